@@ -67,7 +67,7 @@ def append_probes():
     group = f"streamit_bench_{os.getpid()}"
     (plugin,) = glob.glob(os.path.join(harness.BUILD, "lib*", "streamit", "storage_mmap.so"))
     try:
-        measure.run(["perf", "probe", "-x", plugin, "-a", f"{group}:append=smm_append", "-a", f"{group}:append=smm_append%return"])
+        measure.run(["perf", "probe", "-x", plugin, "-a", f"{group}:append=seglog_append", "-a", f"{group}:append=seglog_append%return"])
     except Failure as why:
         raise Skipped(str(why)) from None
     try:
@@ -302,7 +302,7 @@ GROUPS = (
               *both("produce 1 KB", "MB/s", "mb", fastest(), peer("java", "mb"), peer("nats", "mb"), peer("redis", "mb"),
                     Limit("bare client and node", "bare_log.mb"), Limit("bare writes", "bare.mb")),
               *both("produce 1 KB: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")))),
-    Group("appender", appender, 3, "1,000,000 such records, traced by perf: the time of all system calls in smm_append except pwritev. "
+    Group("appender", appender, 3, "1,000,000 such records, traced by perf: the time of all system calls in seglog_append except pwritev. "
           "That includes waits for locks, but no time in user space", (
         Row("produce 1 KB: appends in calls other than pwritev", "ms", "native.outside_ms", (Limit("the whole load", "native.whole_ms"),)),)),
     Group("fetch", fetch, 3, "2 GB of one partition, every CRC checked. Before each load, mincore checks that the files are in the page cache", (

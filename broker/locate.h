@@ -5,6 +5,6 @@
 #include "streamit/broker.h"
 
 /* Implements sti_broker.locate. */
-int brk_locate(void *self, struct sti_location *location);
+int broker_locate(void *self, struct sti_location *location);
 
 #endif /* STREAMIT_BROKER_LOCATE_H */

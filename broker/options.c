@@ -6,18 +6,18 @@
 
 #include "lib/base/option_row.h"
 
-#define CONF struct brk_conf
+#define CONF struct broker_conf
 
 static const struct sti_option *const declared_options[] = {
-    OPTION_STRING(struct brk_declared, "name", name, NULL, 0, 0, "Name of the topic.",
+    OPTION_STRING(struct broker_declared, "name", name, NULL, 0, 0, "Name of the topic.",
                   .flags = STI_OPT_REQUIRED),
-    OPTION_INT(struct brk_declared, "partitions", partitions, "0", 0, 1000000, NULL,
+    OPTION_INT(struct broker_declared, "partitions", partitions, "0", 0, 1000000, NULL,
                "Number of partitions; 0: broker.default_partitions."),
-    OPTION_INT(struct brk_declared, "replication", replication, "0", 0, 1000, NULL,
+    OPTION_INT(struct broker_declared, "replication", replication, "0", 0, 1000, NULL,
                "Replicas of each partition; 0: broker.default_replication."),
-    OPTION_ROW(struct brk_declared, "config", config, STRINGS,
+    OPTION_ROW(struct broker_declared, "config", config, STRINGS,
                "Topic settings, for example \"segment.bytes=1048576\"."),
-    OPTION_ROW(struct brk_declared, "where", where, PLACE,
+    OPTION_ROW(struct broker_declared, "where", where, PLACE,
                "Place of the group in the configuration."),
     NULL};
 
@@ -67,7 +67,7 @@ static const struct sti_option *const own_options[] = {
                "its new records need. With more keys than fit, it needs several "
                "passes." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "compaction_parallel", compaction.parallel, "1", 1,
-               BRK_COMPACTION_PARALLEL_MAX, NULL,
+               BROKER_COMPACTION_PARALLEL_MAX, NULL,
                "Limit on the partitions that are compacted at the same time. One more is compacted "
                "if its topic has another owner; they then share the rate. Each can use a core. A "
                "higher value leaves less memory for each, so the default is that of Kafka."),
@@ -193,8 +193,8 @@ static const struct sti_option *const own_options[] = {
                   "Objects instance that stores the old records of tiered topics; needed only if "
                   "several are configured. All nodes must reach the same store.",
                   .iface = STI_OBJECTS_ID, .flags = STI_OPT_RELOADABLE),
-    OPTION_INT(CONF, "offsets_partitions", groups.partitions, "16", 1, BRK_OFFSETS_PARTITIONS_MAX,
-               NULL,
+    OPTION_INT(CONF, "offsets_partitions", groups.partitions, "16", 1,
+               BROKER_OFFSETS_PARTITIONS_MAX, NULL,
                "Partitions of the internal topic __consumer_offsets. Only used when the topic is "
                "created. At most this many nodes coordinate groups; each partition costs files and "
                "up to 16 MiB that are not compacted."),
@@ -297,7 +297,7 @@ static const struct sti_option *const own_options[] = {
                "Topics that are created at the start of the node if they are missing. Existing "
                "topics are never changed; differences are logged as warnings.",
                .flags = STI_OPT_ROOT, .nested = declared_options,
-               .nested_size = sizeof(struct brk_declared)),
+               .nested_size = sizeof(struct broker_declared)),
     OPTION_INT(CONF, "topics_max", topics.topics_max, "0", 0, 10000000, NULL,
                "Limit on the number of topics. 0: one for each 16 KiB of node.memory_bytes_max."),
     OPTION_INT(CONF, "topics_per_client_max", topics.topics_per_client_max, "-1", -1, 10000000,
@@ -327,7 +327,7 @@ static const struct sti_option *const own_options[] = {
 
 enum { OWN_OPTIONS = sizeof own_options / sizeof own_options[0], DEFAULT_HELP_SIZE = 160 };
 
-const struct sti_option *brk_options[OWN_OPTIONS + TOPIC_SETTINGS_MAX + 1];
+const struct sti_option *broker_options[OWN_OPTIONS + TOPIC_SETTINGS_MAX + 1];
 
 /* Make the option for the node's default of a topic setting. It points to `help`. */
 static struct sti_option default_option(const struct topic_setting *setting,
@@ -369,19 +369,19 @@ __attribute__((constructor)) static void options_init(void)
     int count = 0;
 
     for (int i = 0; i < OWN_OPTIONS; i++) {
-        brk_options[count++] = own_options[i];
+        broker_options[count++] = own_options[i];
     }
 
     for (int i = 0; i < topic_setting_count; i++) {
         if (topic_settings[i].option != NULL) {
             defaults[i] = default_option(&topic_settings[i], helps[i]);
-            brk_options[count++] = &defaults[i];
+            broker_options[count++] = &defaults[i];
         }
     }
 }
 
 /* Returns the value of an option as text, possibly in `number`. NULL for a list or no value. */
-static const char *option_text(const struct brk_conf *conf, const struct sti_option *option,
+static const char *option_text(const struct broker_conf *conf, const struct sti_option *option,
                                char number[UNITS_TEXT_MAX])
 {
     const void *at = (const char *)conf + option->offset;
@@ -404,16 +404,16 @@ static const char *option_text(const struct brk_conf *conf, const struct sti_opt
 static void option_describe(struct broker *broker, const struct sti_option *option,
                             char numbers[2][UNITS_TEXT_MAX], struct sti_topic_config *out)
 {
-    const struct brk_conf *conf =
-        (const void *)((const char *)broker->defaults - offsetof(struct brk_conf, defaults));
+    const struct broker_conf *conf =
+        (const void *)((const char *)broker->defaults - offsetof(struct broker_conf, defaults));
     const char *value = option_text(conf, option, numbers[0]), *def = option->def;
     int64_t number;
     if (option->type == STI_OPT_INT && def != NULL && units_parse(option->unit, def, &number)) {
-        if (option->offset == offsetof(struct brk_conf, topics.default_replication) &&
+        if (option->offset == offsetof(struct broker_conf, topics.default_replication) &&
             conf->topics.default_replication == 0) { /* show what 0 stands for */
-            const struct cat_image *image = cat_get(broker->catalog);
-            number = brk_topic_default_replication(broker, image);
-            cat_unref(image);
+            const struct catalog_image *image = catalog_get(broker->catalog);
+            number = broker_topic_default_replication(broker, image);
+            catalog_unref(image);
             value = numbers[1];
         }
         units_text(NULL, number, numbers[1]);
@@ -429,17 +429,17 @@ static void option_describe(struct broker *broker, const struct sti_option *opti
         .values = {[STI_CONFIG_DEFAULT] = def, [STI_CONFIG_NODE] = is_set ? value : NULL}};
 }
 
-int brk_describe_options(void *self, const struct sti_request *request,
-                         void (*visit)(void *arg, const struct sti_topic_config *option), void *arg,
-                         struct sti_err *err)
+int broker_describe_options(void *self, const struct sti_request *request,
+                            void (*visit)(void *arg, const struct sti_topic_config *option),
+                            void *arg, struct sti_err *err)
 {
     struct broker *broker = self;
     uint32_t retry_after_ms;
-    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
-        rc = brk_authorize(broker, request, STI_OP_DESCRIBE_CONFIGS, "", err);
+        rc = broker_authorize(broker, request, STI_OP_DESCRIBE_CONFIGS, "", err);
     }
-    for (const struct sti_option *const *at = brk_options; rc == STI_OK && *at != NULL; at++) {
+    for (const struct sti_option *const *at = broker_options; rc == STI_OK && *at != NULL; at++) {
         char numbers[2][UNITS_TEXT_MAX];
         struct sti_topic_config option;
         option_describe(broker, *at, numbers, &option);

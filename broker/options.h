@@ -9,26 +9,26 @@
 #include "broker/transactions/transactions.h"
 #include "streamit/assignment.h"
 
-struct brk_conf {
+struct broker_conf {
     struct topic_config_defaults defaults;
     const char *metadata, *replication; /* names of instances; NULL: the only one */
-    struct brk_limits_conf limits;
-    struct brk_partitions_conf partitions;
-    struct brk_cluster_conf cluster;
-    struct brk_compaction_conf compaction;
-    struct brk_topics_conf topics;
-    struct brk_tiering_conf tiering;
-    struct brk_requests_conf requests;
-    struct brk_groups_conf groups;
-    struct brk_transactions_conf transactions;
+    struct broker_limits_conf limits;
+    struct broker_partitions_conf partitions;
+    struct broker_cluster_conf cluster;
+    struct broker_compaction_conf compaction;
+    struct broker_topics_conf topics;
+    struct broker_tiering_conf tiering;
+    struct broker_requests_conf requests;
+    struct broker_groups_conf groups;
+    struct broker_transactions_conf transactions;
 };
 
 /* All options, terminated by NULL. They do not change once main has begun. */
-extern const struct sti_option *brk_options[];
+extern const struct sti_option *broker_options[];
 
 /* The function of struct sti_broker, which documents it. */
-int brk_describe_options(void *self, const struct sti_request *request,
-                         void (*visit)(void *arg, const struct sti_topic_config *option), void *arg,
-                         struct sti_err *err);
+int broker_describe_options(void *self, const struct sti_request *request,
+                            void (*visit)(void *arg, const struct sti_topic_config *option),
+                            void *arg, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_OPTIONS_H */

@@ -40,9 +40,9 @@ enum {
 /* ---- modules ------------------------------------------------------------------------------- */
 
 /* A part of the broker that has a lifecycle. Each function is optional. */
-struct brk_module {
+struct broker_module {
     size_t state_at, state_size; /* its pointer in struct broker, which gets zeroed memory */
-    size_t conf_at;              /* its options in struct brk_conf, which outlive it */
+    size_t conf_at;              /* its options in struct broker_conf, which outlive it */
     /* Returns false if memory has run out. `fini` runs then too. */
     bool (*init)(struct broker *broker, const void *conf);
     int (*check)(struct broker *broker, struct sti_err *err); /* validates the configuration */
@@ -53,17 +53,17 @@ struct brk_module {
     void (*stop)(struct broker *broker);  /* undoes `start` */
     bool (*wait)(struct broker *broker, uint32_t deadline_ms); /* for the stop; false: timeout */
     void (*fini)(struct broker *broker);
-    /* See `role_changed` in brk_partitions_callbacks. */
-    void (*on_role)(struct brk_partition *part);
-    struct brk_peer_method {
+    /* See `role_changed` in broker_partitions_callbacks. */
+    void (*on_role)(struct broker_partition *part);
+    struct broker_peer_method {
         const char *name;
         void (*serve)(struct broker *broker, struct sti_peer_incoming *incoming);
     } peer_methods[PEER_METHODS_MAX];
 };
 
-static const struct brk_conf *conf_of(const struct broker *broker)
+static const struct broker_conf *conf_of(const struct broker *broker)
 {
-    return STI_CONTAINER_OF(broker->defaults, struct brk_conf, defaults);
+    return STI_CONTAINER_OF(broker->defaults, struct broker_conf, defaults);
 }
 
 static int partitions_check(struct broker *broker, struct sti_err *err)
@@ -81,7 +81,7 @@ static int partitions_check(struct broker *broker, struct sti_err *err)
  * as much room for their offsets and ids. */
 static uint64_t retained_total(struct broker *broker)
 {
-    const struct brk_conf *conf = conf_of(broker);
+    const struct broker_conf *conf = conf_of(broker);
     uint64_t total = pool_total(broker->host, POOL_RETAINED, conf->limits.retained_bytes_max);
     if (conf->limits.retained_bytes_max >= 0) {
         return total;
@@ -159,66 +159,66 @@ static int cluster_plugins_check(struct broker *broker, struct sti_err *err)
 
 static int topics_check(struct broker *broker, struct sti_err *err)
 {
-    return brk_declared_check(broker->host, broker->defaults, broker->topics->conf, err);
+    return broker_declared_check(broker->host, broker->defaults, broker->topics->conf, err);
 }
 
 static int tiering_bind(struct broker *broker, struct sti_err *err)
 {
-    return brk_tiering_bind(broker, conf_of(broker)->tiering.objects, err);
+    return broker_tiering_bind(broker, conf_of(broker)->tiering.objects, err);
 }
 
 static int groups_bind(struct broker *broker, struct sti_err *err)
 {
-    return brk_groups_bind(broker, conf_of(broker)->groups.assignment, err);
+    return broker_groups_bind(broker, conf_of(broker)->groups.assignment, err);
 }
 
 #define STATE(name)                                                                                \
-    .state_at = offsetof(struct broker, name), .state_size = sizeof(struct brk_##name)
-#define CONF(name) .conf_at = offsetof(struct brk_conf, name)
+    .state_at = offsetof(struct broker, name), .state_size = sizeof(struct broker_##name)
+#define CONF(name) .conf_at = offsetof(struct broker_conf, name)
 
-static const struct brk_module modules[] = {
-    {STATE(limits), CONF(limits), .init = brk_limits_init, .check = brk_limits_check,
-     .bind = brk_limits_bind, .drain = brk_disk_stop, .stop = brk_limits_stop,
-     .fini = brk_limits_fini},
+static const struct broker_module modules[] = {
+    {STATE(limits), CONF(limits), .init = broker_limits_init, .check = broker_limits_check,
+     .bind = broker_limits_bind, .drain = broker_disk_stop, .stop = broker_limits_stop,
+     .fini = broker_limits_fini},
     {.init = retained_init, .start = retained_start, .stop = retained_stop, .fini = retained_fini},
-    {STATE(partitions), CONF(partitions), .init = brk_partitions_init, .check = partitions_check,
-     .start = partitions_start, .serve = brk_retention_start, .drain = brk_retention_stop,
-     .stop = partitions_stop, .fini = brk_partitions_fini},
-    {STATE(recovery), .init = brk_recovery_init, .serve = brk_comparison_start,
-     .drain = brk_recovery_stop, .fini = brk_recovery_fini},
-    {STATE(moves), .init = brk_moves_init, .serve = brk_moves_start, .drain = brk_moves_stop,
-     .fini = brk_moves_fini},
-    {STATE(cluster), CONF(cluster), .init = brk_cluster_init, .check = cluster_plugins_check,
-     .bind = brk_cluster_bind, .fini = brk_cluster_fini},
-    {STATE(users), .init = brk_users_init, .serve = brk_users_start, .drain = brk_users_stop,
-     .fini = brk_users_fini},
-    {STATE(compaction), CONF(compaction), .init = brk_compaction_init,
-     .serve = brk_compaction_start, .drain = brk_compaction_stop, .fini = brk_compaction_fini,
-     .on_role = brk_stale_on_role},
-    {STATE(topics), CONF(topics), .init = brk_topics_init, .check = topics_check,
-     .start = brk_topic_metrics_start, .serve = brk_orphans_start, .stop = brk_topic_metrics_stop,
-     .fini = brk_topics_fini},
-    {CONF(tiering), .init = brk_tiering_init, .bind = tiering_bind, .serve = brk_tiering_start,
-     .drain = brk_tiering_stop, .fini = brk_tiering_fini},
-    {STATE(requests), CONF(requests), .init = brk_requests_init, .start = brk_requests_start,
-     .stop = brk_requests_stop, .fini = brk_requests_fini},
-    {STATE(groups), CONF(groups), .init = brk_groups_init, .bind = groups_bind,
-     .start = brk_groups_start, .drain = brk_groups_drain, .stop = brk_groups_stop,
-     .wait = brk_groups_stopped, .fini = brk_groups_fini, .on_role = brk_groups_on_role,
-     .peer_methods = {{"positions", brk_groups_serve_log_offsets},
-                      {"lags", brk_groups_serve_lags},
-                      {"queue_store", brk_groups_serve_queue_store},
-                      {"queue_resume", brk_groups_serve_queue_resume},
-                      {"queue_change", brk_groups_serve_broadcast}}},
-    {STATE(transactions), CONF(transactions), .init = brk_transactions_init,
-     .start = brk_transactions_start, .drain = brk_transactions_drain,
-     .stop = brk_transactions_stop, .wait = brk_transactions_stopped, .fini = brk_transactions_fini,
-     .on_role = brk_transactions_on_role,
-     .peer_methods = {{"question", brk_transactions_serve_verification},
-                      {"markers", brk_transactions_serve_markers}}},
-    {STATE(queues), .init = brk_queues_init, .start = brk_queues_start, .drain = brk_queues_drain,
-     .stop = brk_queues_stop, .wait = brk_queues_stopped, .fini = brk_queues_fini,
-     .peer_methods = {{"dead_letters", que_dead_letters_serve}}},
+    {STATE(partitions), CONF(partitions), .init = broker_partitions_init, .check = partitions_check,
+     .start = partitions_start, .serve = broker_retention_start, .drain = broker_retention_stop,
+     .stop = partitions_stop, .fini = broker_partitions_fini},
+    {STATE(recovery), .init = broker_recovery_init, .serve = broker_comparison_start,
+     .drain = broker_recovery_stop, .fini = broker_recovery_fini},
+    {STATE(moves), .init = broker_moves_init, .serve = broker_moves_start,
+     .drain = broker_moves_stop, .fini = broker_moves_fini},
+    {STATE(cluster), CONF(cluster), .init = broker_cluster_init, .check = cluster_plugins_check,
+     .bind = broker_cluster_bind, .fini = broker_cluster_fini},
+    {STATE(users), .init = broker_users_init, .serve = broker_users_start,
+     .drain = broker_users_stop, .fini = broker_users_fini},
+    {STATE(compaction), CONF(compaction), .init = broker_compaction_init,
+     .serve = broker_compaction_start, .drain = broker_compaction_stop,
+     .fini = broker_compaction_fini, .on_role = broker_stale_on_role},
+    {STATE(topics), CONF(topics), .init = broker_topics_init, .check = topics_check,
+     .start = broker_topic_metrics_start, .serve = broker_orphans_start,
+     .stop = broker_topic_metrics_stop, .fini = broker_topics_fini},
+    {CONF(tiering), .init = broker_tiering_init, .bind = tiering_bind,
+     .serve = broker_tiering_start, .drain = broker_tiering_stop, .fini = broker_tiering_fini},
+    {STATE(requests), CONF(requests), .init = broker_requests_init, .start = broker_requests_start,
+     .stop = broker_requests_stop, .fini = broker_requests_fini},
+    {STATE(groups), CONF(groups), .init = broker_groups_init, .bind = groups_bind,
+     .start = broker_groups_start, .drain = broker_groups_drain, .stop = broker_groups_stop,
+     .wait = broker_groups_stopped, .fini = broker_groups_fini, .on_role = broker_groups_on_role,
+     .peer_methods = {{"positions", broker_groups_serve_log_offsets},
+                      {"lags", broker_groups_serve_lags},
+                      {"queue_store", broker_groups_serve_queue_store},
+                      {"queue_resume", broker_groups_serve_queue_resume},
+                      {"queue_change", broker_groups_serve_broadcast}}},
+    {STATE(transactions), CONF(transactions), .init = broker_transactions_init,
+     .start = broker_transactions_start, .drain = broker_transactions_drain,
+     .stop = broker_transactions_stop, .wait = broker_transactions_stopped,
+     .fini = broker_transactions_fini, .on_role = broker_transactions_on_role,
+     .peer_methods = {{"question", broker_transactions_serve_verification},
+                      {"markers", broker_transactions_serve_markers}}},
+    {STATE(queues), .init = broker_queues_init, .start = broker_queues_start,
+     .drain = broker_queues_drain, .stop = broker_queues_stop, .wait = broker_queues_stopped,
+     .fini = broker_queues_fini, .peer_methods = {{"dead_letters", queue_dead_letters_serve}}},
 };
 
 enum { MODULES = sizeof modules / sizeof modules[0] };
@@ -227,7 +227,7 @@ enum direction { FORWARD, REVERSE };
 /* Call a function without a result in each module that has it. */
 #define MODULES_CALL(direction, function, arg)                                                     \
     for (int at = 0; at < MODULES; at++) {                                                         \
-        const struct brk_module *module =                                                          \
+        const struct broker_module *module =                                                       \
             &modules[(direction) == FORWARD ? at : MODULES - 1 - at];                              \
         if (module->function != NULL) {                                                            \
             module->function(arg);                                                                 \
@@ -236,54 +236,54 @@ enum direction { FORWARD, REVERSE };
 
 /* ---- callbacks from earlier folders into later ones ---------------------------------------- */
 
-static void on_role(struct brk_partition *part)
+static void on_role(struct broker_partition *part)
 {
     MODULES_CALL(FORWARD, on_role, part);
 }
 
-static struct sti_task *on_news(struct brk_reader *reader, enum brk_news news, int64_t grown,
+static struct sti_task *on_news(struct broker_reader *reader, enum broker_news news, int64_t grown,
                                 bool may_inline)
 {
     if (reader->row == NULL) {
-        brk_queues_on_news(reader);
+        broker_queues_on_news(reader);
         return NULL;
     }
-    return brk_fetch_on_news(reader, news, grown, may_inline);
+    return broker_fetch_on_news(reader, news, grown, may_inline);
 }
 
-static const struct brk_partitions_callbacks partition_callbacks = {
+static const struct broker_partitions_callbacks partition_callbacks = {
     .news = on_news,
-    .settled = brk_topic_settled,
-    .schedule_recovery = brk_recovery_schedule,
-    .schedule_moves = brk_moves_schedule,
-    .forget_move = brk_move_forget,
-    .unusable = brk_topics_schedule_recheck,
+    .settled = broker_topic_settled,
+    .schedule_recovery = broker_recovery_schedule,
+    .schedule_moves = broker_moves_schedule,
+    .forget_move = broker_move_forget,
+    .unusable = broker_topics_schedule_recheck,
     .role_changed = on_role,
-    .confirm_leadership = brk_confirm_leadership,
-    .ask = brk_transactions_ask,
-    .transaction_ended = brk_groups_on_marker,
-    .remote_changed = brk_tiering_changed};
+    .confirm_leadership = broker_confirm_leadership,
+    .ask = broker_transactions_ask,
+    .transaction_ended = broker_groups_on_marker,
+    .remote_changed = broker_tiering_changed};
 
 /* Start the background work and accept requests. The partitions may still be opening. */
 static void begin_serving(struct broker *broker)
 {
-    int created = BRK_CREATED;
+    int created = BROKER_CREATED;
     MODULES_CALL(FORWARD, serve, broker);
-    (void)atomic_compare_exchange_strong(&broker->state, &created, BRK_SERVING);
+    (void)atomic_compare_exchange_strong(&broker->state, &created, BROKER_SERVING);
 }
 
 static void on_joined(struct broker *broker)
 {
     atomic_store(&broker->topics->joined_us, sti_now_us(broker->host));
-    brk_topics_open_all(broker);
+    broker_topics_open_all(broker);
     begin_serving(broker);
-    brk_declared_start_background(broker);
+    broker_declared_start_background(broker);
 }
 
 static bool serve_peer(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     for (int i = 0; i < MODULES; i++) {
-        const struct brk_peer_method *methods = modules[i].peer_methods;
+        const struct broker_peer_method *methods = modules[i].peer_methods;
         for (int k = 0; k < PEER_METHODS_MAX && methods[k].name != NULL; k++) {
             if (strcmp(methods[k].name, incoming->method) == 0) {
                 methods[k].serve(broker, incoming);
@@ -294,23 +294,23 @@ static bool serve_peer(struct broker *broker, struct sti_peer_incoming *incoming
     return false;
 }
 
-static const struct brk_cluster_callbacks cluster_callbacks = {.joined = on_joined,
-                                                               .serve = serve_peer};
+static const struct broker_cluster_callbacks cluster_callbacks = {.joined = on_joined,
+                                                                  .serve = serve_peer};
 
 static bool create_internal_topic(struct broker *broker, const char *name)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    struct brk_journal_topic *journal = NULL;
-    if (strcmp(name, CAT_OFFSETS_TOPIC) == 0) {
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    struct broker_journal_topic *journal = NULL;
+    if (strcmp(name, CATALOG_OFFSETS_TOPIC) == 0) {
         journal = &broker->groups->coordinator.topic;
-    } else if (strcmp(name, CAT_TRANSACTIONS_TOPIC) == 0 &&
-               cat_level_finalized(image, CAT_LEVEL_TRANSACTIONS)) {
+    } else if (strcmp(name, CATALOG_TRANSACTIONS_TOPIC) == 0 &&
+               catalog_level_finalized(image, CATALOG_LEVEL_TRANSACTIONS)) {
         journal = &broker->transactions->coordinator.topic;
     }
-    cat_unref(image);
+    catalog_unref(image);
     if (journal != NULL) {
         int32_t index, leader;
-        (void)brk_journal_find(journal, "", &index, &leader, NULL); /* creates a missing topic */
+        (void)broker_journal_find(journal, "", &index, &leader, NULL); /* creates a missing topic */
     }
     return journal != NULL;
 }
@@ -343,43 +343,43 @@ static void broker_destroy(void *self)
 {
     struct broker *broker = self;
     MODULES_CALL(REVERSE, fini, broker);
-    cat_unref(broker->catalog->image);
+    catalog_unref(broker->catalog->image);
     pthread_mutex_destroy(&broker->catalog->mu);
     pthread_mutex_destroy(&broker->admin_mu);
     sti_work_free(broker->pending);
-    brk_fair_queues_fini(&broker->fair_queues);
-    brk_timeouts_fini(&broker->timeouts);
+    broker_fair_queues_fini(&broker->fair_queues);
+    broker_timeouts_fini(&broker->timeouts);
     free(broker);
 }
 
 static int broker_create(const struct sti_host *host, const void *options, void **self,
                          struct sti_err *err)
 {
-    const struct brk_conf *conf = options;
+    const struct broker_conf *conf = options;
     struct broker *broker = broker_alloc();
     *self = NULL;
-    if (broker == NULL || (broker->catalog->image = cat_image_copy(NULL, 0)) == NULL) {
+    if (broker == NULL || (broker->catalog->image = catalog_image_copy(NULL, 0)) == NULL) {
         free(broker);
         return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     }
     broker->host = host;
     broker->defaults = &conf->defaults;
-    brk_fair_queues_init(&broker->fair_queues, host);
-    brk_timeouts_init(&broker->timeouts, host);
+    broker_fair_queues_init(&broker->fair_queues, host);
+    broker_timeouts_init(&broker->timeouts, host);
     broker->pending = sti_work_new();
     pthread_mutex_init(&broker->admin_mu, NULL);
     pthread_mutex_init(&broker->catalog->mu, NULL);
-    broker->limits->run_retention = brk_retention_check_now;
-    broker->limits->disk_down = brk_recovery_check_disks;
+    broker->limits->run_retention = broker_retention_check_now;
+    broker->limits->disk_down = broker_recovery_check_disks;
     broker->partitions->callbacks = &partition_callbacks;
     broker->cluster->callbacks = &cluster_callbacks;
-    broker->topics->removals_changed = brk_tiering_on_removals;
+    broker->topics->removals_changed = broker_tiering_on_removals;
     broker->transactions->offsets_topic = &broker->groups->coordinator.topic;
-    broker->groups->drop_queue = brk_queues_drop;
-    broker->groups->resume_queue = brk_queues_resume;
+    broker->groups->drop_queue = broker_queues_drop;
+    broker->groups->resume_queue = broker_queues_resume;
     broker->topics->create_internal = create_internal_topic;
     bool ok = broker->pending != NULL;
-    for (const struct brk_module *m = modules; m < modules + MODULES; m++) {
+    for (const struct broker_module *m = modules; m < modules + MODULES; m++) {
         ok = (m->init == NULL || m->init(broker, (const char *)conf + m->conf_at)) && ok;
     }
     int rc = ok ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
@@ -397,7 +397,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
 static int broker_bind(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
-    const struct brk_conf *conf = conf_of(broker);
+    const struct broker_conf *conf = conf_of(broker);
     int rc = host->bind(host->ctx, STI_METADATA_ID, conf->metadata, STI_METADATA_MAJOR, 0,
                         &broker->metadata, err);
     if (rc == STI_OK) {
@@ -417,24 +417,25 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
 static int broker_reload(void *self, const void *conf, struct sti_err *err)
 {
     struct broker *broker = self;
-    int rc = quota_set(&broker->limits->quota, &((const struct brk_conf *)conf)->limits.quota, err);
-    brk_quotas_advise(broker);
+    int rc =
+        quota_set(&broker->limits->quota, &((const struct broker_conf *)conf)->limits.quota, err);
+    broker_quotas_advise(broker);
     return rc;
 }
 
 /* Refuse new requests, and stop the background work. */
 static void quiesce(struct broker *broker)
 {
-    atomic_store(&broker->state, BRK_DRAINING);
+    atomic_store(&broker->state, BROKER_DRAINING);
     MODULES_CALL(REVERSE, drain, broker);
-    brk_topics_drain(broker);
+    broker_topics_drain(broker);
 }
 
 static int broker_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct broker *broker = self;
     (void)err;
-    brk_cluster_leave(broker, deadline_ms / 2);
+    broker_cluster_leave(broker, deadline_ms / 2);
     quiesce(broker);
     return STI_OK;
 }
@@ -442,17 +443,17 @@ static int broker_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct broker *broker = self;
-    brk_cluster_stop(broker);
+    broker_cluster_stop(broker);
     quiesce(broker);
-    atomic_store(&broker->state, BRK_STOPPED);
+    atomic_store(&broker->state, BROKER_STOPPED);
     MODULES_CALL(REVERSE, stop, broker);
-    bool all = brk_topics_close_all(broker, deadline_ms);
+    bool all = broker_topics_close_all(broker, deadline_ms);
     for (int i = MODULES - 1; i >= 0; i--) {
         all = (modules[i].wait == NULL || modules[i].wait(broker, deadline_ms)) && all;
     }
-    brk_timeouts_stop(&broker->timeouts);
+    broker_timeouts_stop(&broker->timeouts);
     sti_metadata_of(&broker->metadata)->close(broker->metadata.self);
-    all = brk_tiering_stopped(broker, deadline_ms) && all;
+    all = broker_tiering_stopped(broker, deadline_ms) && all;
     if (!all) {
         return sti_err_set(err, STI_E_TIMED_OUT, "partitions were still being closed after %u ms",
                            deadline_ms);
@@ -463,35 +464,35 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
                            "the last records of a partition may be lost after a disk error: see "
                            "partition_poisoned and partition_close_failed in the log");
     }
-    return brk_epoch_bump_check(broker, true, err);
+    return broker_epoch_bump_check(broker, true, err);
 }
 
 static int broker_start(void *self, struct sti_err *err)
 {
     struct broker *broker = self;
-    brk_metrics_register(broker);
+    broker_metrics_register(broker);
     int rc = broker_bind(broker, err);
     if (rc != STI_OK) {
         return rc;
     }
-    rc = sti_metadata_of(&broker->metadata)->open(broker->metadata.self, &brk_fsm, broker, err);
+    rc = sti_metadata_of(&broker->metadata)->open(broker->metadata.self, &broker_fsm, broker, err);
     if (rc != STI_OK) {
         return rc;
     }
     if (!broker->clustered) { /* after the replay */
-        rc = brk_users_load(broker, broker->catalog->image->access, err);
+        rc = broker_users_load(broker, broker->catalog->image->access, err);
     }
     if (rc == STI_OK) {
-        rc = brk_locations_load(broker, err);
+        rc = broker_locations_load(broker, err);
     }
     if (rc == STI_OK) {
-        rc = brk_applied_index_load(broker, err);
+        rc = broker_applied_index_load(broker, err);
     }
     if (rc == STI_OK) {
-        rc = brk_disk_start(broker, err);
+        rc = broker_disk_start(broker, err);
     }
     if (rc == STI_OK) {
-        rc = brk_cluster_start(broker, err);
+        rc = broker_cluster_start(broker, err);
     }
     if (rc != STI_OK) {
         sti_metadata_of(&broker->metadata)->close(broker->metadata.self);
@@ -501,9 +502,9 @@ static int broker_start(void *self, struct sti_err *err)
     if (broker->clustered) {
         return STI_OK; /* on_joined continues the start */
     }
-    brk_epoch_bump_start(broker);
-    brk_topics_open_all(broker);
-    rc = brk_declared_start(broker, err);
+    broker_epoch_bump_start(broker);
+    broker_topics_open_all(broker);
+    rc = broker_declared_start(broker, err);
     if (rc != STI_OK) {
         struct sti_err stop;
         (void)broker_stop(broker, STOP_MS, &stop);
@@ -528,10 +529,10 @@ static void add_missing_topics(void *arg, const struct sti_cluster_info *info)
     const struct cluster_visit *call = arg;
     struct broker *broker = call->broker;
 
-    struct brk_missing_topics missing;
-    const struct cat_image *image = cat_get(broker->catalog);
-    brk_missing_topics_list(broker, call->request, image, sti_now_us(broker->host), &missing);
-    cat_unref(image);
+    struct broker_missing_topics missing;
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    broker_missing_topics_list(broker, call->request, image, sti_now_us(broker->host), &missing);
+    catalog_unref(image);
 
     struct sti_cluster_info complete = *info;
     complete.missing_topics = missing.names;
@@ -544,7 +545,7 @@ static int describe_cluster(void *self, const struct sti_request *request,
                             void *arg, struct sti_err *err)
 {
     struct cluster_visit call = {.broker = self, .request = request, .visit = visit, .arg = arg};
-    return brk_describe_cluster(self, request, add_missing_topics, &call, err);
+    return broker_describe_cluster(self, request, add_missing_topics, &call, err);
 }
 
 static const struct sti_broker vtable = {
@@ -552,54 +553,54 @@ static const struct sti_broker vtable = {
               .major = STI_BROKER_MAJOR,
               .minor = STI_BROKER_MINOR,
               .id = STI_BROKER_ID},
-    .produce = brk_produce,
-    .fetch = brk_fetch,
-    .fetch_cancel = brk_fetch_cancel,
-    .list_offsets = brk_list_offsets,
-    .delete_records = brk_delete_records,
-    .create_topic = brk_create_topic,
-    .alter_topic = brk_alter_topic,
-    .delete_topic = brk_delete_topic,
-    .list_topics = brk_list_topics,
-    .describe_topic = brk_describe_topic,
-    .describe_settings = brk_describe_settings,
-    .describe_options = brk_describe_options,
-    .find_leader = brk_find_leader,
-    .admit = brk_admit,
-    .await_topic = brk_await_topic,
-    .authenticate = brk_authenticate,
-    .limits_time = brk_limits_time,
-    .charge_time = brk_charge_time,
-    .init_producer = brk_init_producer,
-    .listener = brk_listener,
-    .find_node = brk_find_node,
+    .produce = broker_produce,
+    .fetch = broker_fetch,
+    .fetch_cancel = broker_fetch_cancel,
+    .list_offsets = broker_list_offsets,
+    .delete_records = broker_delete_records,
+    .create_topic = broker_create_topic,
+    .alter_topic = broker_alter_topic,
+    .delete_topic = broker_delete_topic,
+    .list_topics = broker_list_topics,
+    .describe_topic = broker_describe_topic,
+    .describe_settings = broker_describe_settings,
+    .describe_options = broker_describe_options,
+    .find_leader = broker_find_leader,
+    .admit = broker_admit,
+    .await_topic = broker_await_topic,
+    .authenticate = broker_authenticate,
+    .limits_time = broker_limits_time,
+    .charge_time = broker_charge_time,
+    .init_producer = broker_init_producer,
+    .listener = broker_listener,
+    .find_node = broker_find_node,
     .describe_cluster = describe_cluster,
-    .change_cluster = brk_change_cluster,
-    .group_poll = brk_group_poll,
-    .group_poll_cancel = brk_group_poll_cancel,
-    .group_classic = brk_group_classic,
-    .group_classic_cancel = brk_group_classic_cancel,
-    .group_call = brk_group_call,
-    .group_settings = brk_group_settings,
-    .authorize = brk_authorize_resource,
-    .login = brk_login,
-    .access = brk_access,
-    .offer = brk_offer,
-    .metadata = brk_metadata,
-    .watch_open = brk_watch_open,
-    .watch_update = brk_watch_update,
-    .watch_remove = brk_watch_remove,
-    .watch_close = brk_watch_close,
-    .transaction = brk_transaction,
-    .locate = brk_locate,
-    .upload_records = brk_upload_records,
-    .remote = brk_remote_call,
-    .plugins = brk_plugins,
-    .queue_open = brk_queue_open,
-    .queue_call = brk_queue_call,
-    .queue_cancel = brk_queue_cancel,
-    .queue_return = brk_queue_return,
-    .queue_close = brk_queue_close,
+    .change_cluster = broker_change_cluster,
+    .group_poll = broker_group_poll,
+    .group_poll_cancel = broker_group_poll_cancel,
+    .group_classic = broker_group_classic,
+    .group_classic_cancel = broker_group_classic_cancel,
+    .group_call = broker_group_call,
+    .group_settings = broker_group_settings,
+    .authorize = broker_authorize_resource,
+    .login = broker_login,
+    .access = broker_access,
+    .offer = broker_offer,
+    .metadata = broker_metadata,
+    .watch_open = broker_watch_open,
+    .watch_update = broker_watch_update,
+    .watch_remove = broker_watch_remove,
+    .watch_close = broker_watch_close,
+    .transaction = broker_transaction,
+    .locate = broker_locate,
+    .upload_records = broker_upload_records,
+    .remote = broker_remote_call,
+    .plugins = broker_plugins,
+    .queue_open = broker_queue_open,
+    .queue_call = broker_queue_call,
+    .queue_cancel = broker_queue_cancel,
+    .queue_return = broker_queue_return,
+    .queue_close = broker_queue_close,
 };
 
 static struct fair_queue *large_queue(void *self)
@@ -619,11 +620,11 @@ static uint64_t progress_us(void *self)
 
 static const struct shutdown_provider shutdown_vtable = {
     .iface = {.struct_size = sizeof shutdown_vtable, .major = SHUTDOWN_MAJOR, .id = SHUTDOWN_ID},
-    .hand_over = brk_cluster_hand_over,
+    .hand_over = broker_cluster_hand_over,
     .progress_us = progress_us};
 
 static const struct sti_iface *const provides[] = {
-    &vtable.iface, &large_vtable.iface, &brk_reload_vtable.iface, &shutdown_vtable.iface, NULL};
+    &vtable.iface, &large_vtable.iface, &broker_reload_vtable.iface, &shutdown_vtable.iface, NULL};
 
 #define NEED(name, prefix, oldest, how)                                                            \
     static const struct sti_requirement need_##name = {.struct_size =                              \
@@ -665,8 +666,8 @@ const struct sti_plugin sti_broker_plugin = {
     .version = "0.3.0",
     .license = "Apache-2.0",
     .summary = "Topics, partitions, produce and fetch",
-    .options = brk_options,
-    .conf_size = sizeof(struct brk_conf),
+    .options = broker_options,
+    .conf_size = sizeof(struct broker_conf),
     .provides = provides,
     .needs = needs,
     .life = &life,

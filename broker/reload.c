@@ -41,11 +41,11 @@ static void address_add(void *arg, const struct sti_binding *binding)
         return;
     }
     /* The nodes of a cluster register a name. Only a standalone node can do without one. */
-    const struct cat_image *image = cat_get(list->broker->catalog);
+    const struct catalog_image *image = catalog_get(list->broker->catalog);
     bool named = address_advertised_host(list->host, sizeof list->host, at.host, "");
     list->info.host = named || image->nodes != NULL ? list->host : "";
     list->info.port = at.port;
-    cat_unref(image);
+    catalog_unref(image);
 }
 
 static void listing_visit(struct sti_plugins_call *inner, const struct sti_instance_info *info)
@@ -68,7 +68,7 @@ static void listing_done(struct sti_plugins_call *inner)
     call->done(call);
 }
 
-int brk_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err)
+int broker_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err)
 {
     struct broker *broker = self;
     bool lists = call->operation == STI_PLUGINS_LIST;
@@ -77,10 +77,10 @@ int brk_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err)
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", call->operation);
     }
     int rc =
-        brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+        broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
-        rc = brk_authorize_action(broker, call->request, lists ? STI_OP_DESCRIBE : STI_OP_ALTER,
-                                  STI_RESOURCE_CLUSTER, "", lists ? NULL : "reload", err);
+        rc = broker_authorize_action(broker, call->request, lists ? STI_OP_DESCRIBE : STI_OP_ALTER,
+                                     STI_RESOURCE_CLUSTER, "", lists ? NULL : "reload", err);
     }
     if (rc == STI_OK && broker->kernel.submit == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "the host of this broker has no plugins");
@@ -96,7 +96,7 @@ int brk_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err)
 static void finish(void *self, struct sti_plugins_call *call)
 {
     if (call->operation == STI_PLUGINS_RELOAD && call->status == STI_OK) {
-        brk_audit_done(self, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "configuration");
+        broker_audit_done(self, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "configuration");
     }
     call->done(call);
 }
@@ -140,11 +140,11 @@ static int choice_check(struct providers found, const char *option, const char *
 static int storage_check(struct broker *broker, const char *name, struct reload_bindings planned,
                          struct sti_err *err)
 {
-    const struct brk_disks *disks = broker->limits->disks;
+    const struct broker_disks *disks = broker->limits->disks;
     for (uint32_t i = 0; i < disks->count; i++) {
         const char *present = disks->rows[i]->storage.name;
         if (providers_of(planned, STI_STORAGE_ID, present).chosen == NULL &&
-            brk_storage_is_used(broker, present)) {
+            broker_storage_is_used(broker, present)) {
             return sti_err_set(
                 err, STI_E_CONFIG,
                 "plugins.%s cannot be removed, because topics use it: move them with "
@@ -160,7 +160,7 @@ static int assignment_check(struct broker *broker, const char *name, struct relo
 {
     struct providers found = providers_of(planned, STI_ASSIGNMENT_ID, name);
     int rc = choice_check(found, "assignment", name, err);
-    return rc == STI_OK ? brk_assignors_check(broker, found.count > 0, found.caps, err) : rc;
+    return rc == STI_OK ? broker_assignors_check(broker, found.count > 0, found.caps, err) : rc;
 }
 
 static int objects_check(struct broker *broker, const char *name, struct reload_bindings planned,
@@ -168,7 +168,7 @@ static int objects_check(struct broker *broker, const char *name, struct reload_
 {
     struct providers found = providers_of(planned, STI_OBJECTS_ID, name);
     int rc = choice_check(found, "objects", name, err);
-    return rc == STI_OK ? brk_tiering_check(broker, found.chosen, err) : rc;
+    return rc == STI_OK ? broker_tiering_check(broker, found.chosen, err) : rc;
 }
 
 static void count_one(void *count, const struct sti_binding *binding)
@@ -181,7 +181,7 @@ static int prepare(void *self, const void *options, struct reload_bindings plann
                    struct sti_err *err)
 {
     struct broker *broker = self;
-    const struct brk_conf *conf = options;
+    const struct broker_conf *conf = options;
     size_t transports = 0;
     broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, count_one, &transports);
     if (transports > 0 && providers_of(planned, STI_TRANSPORT_ID, NULL).count == 0) {
@@ -193,7 +193,7 @@ static int prepare(void *self, const void *options, struct reload_bindings plann
         rc = assignment_check(broker, conf->groups.assignment, planned, err);
     }
     if (rc == STI_OK) {
-        rc = brk_validators_check_reload(broker, planned, err);
+        rc = broker_validators_check_reload(broker, planned, err);
     }
     return rc == STI_OK ? objects_check(broker, conf->tiering.objects, planned, err) : rc;
 }
@@ -203,19 +203,19 @@ static int prepare(void *self, const void *options, struct reload_bindings plann
 static void commit(void *self, const void *options)
 {
     struct broker *broker = self;
-    const struct brk_conf *conf = options;
+    const struct broker_conf *conf = options;
     struct sti_err err;
-    brk_validators_schedule_report(broker);
-    int rc = brk_disks_bind(broker, &err);
+    broker_validators_schedule_report(broker);
+    int rc = broker_disks_bind(broker, &err);
     if (rc == STI_OK) {
         broker->defaults = &conf->defaults;
-        rc = brk_groups_bind(broker, conf->groups.assignment, &err);
+        rc = broker_groups_bind(broker, conf->groups.assignment, &err);
     }
     if (rc == STI_OK) {
-        rc = brk_tiering_bind(broker, conf->tiering.objects, &err);
+        rc = broker_tiering_bind(broker, conf->tiering.objects, &err);
     }
     if (rc == STI_OK) {
-        rc = brk_listeners_publish(broker, &err);
+        rc = broker_listeners_publish(broker, &err);
     }
     if (rc != STI_OK) { /* `uses` keeps the instances that are still bound */
         sti_log(broker->host, STI_LOG_ERROR, "reload_incomplete",
@@ -228,15 +228,15 @@ static bool uses(void *self, const struct sti_binding *dropped)
 {
     const char *iface = dropped->vtable->id;
     if (strcmp(iface, STI_STORAGE_ID) == 0) {
-        return brk_disk_uses(self, dropped) || brk_storage_is_used(self, dropped->name);
+        return broker_disk_uses(self, dropped) || broker_storage_is_used(self, dropped->name);
     }
-    return strcmp(iface, STI_ASSIGNMENT_ID) == 0 ? brk_groups_use(self, dropped)
-           : strcmp(iface, STI_OBJECTS_ID) == 0  ? brk_tiering_uses(self, dropped)
+    return strcmp(iface, STI_ASSIGNMENT_ID) == 0 ? broker_groups_use(self, dropped)
+           : strcmp(iface, STI_OBJECTS_ID) == 0  ? broker_tiering_uses(self, dropped)
                                                  : false;
 }
 
-const struct reload_provider brk_reload_vtable = {
-    .iface = {.struct_size = sizeof brk_reload_vtable, .major = RELOAD_MAJOR, .id = RELOAD_ID},
+const struct reload_provider broker_reload_vtable = {
+    .iface = {.struct_size = sizeof broker_reload_vtable, .major = RELOAD_MAJOR, .id = RELOAD_ID},
     .attach = attach,
     .finish = finish,
     .prepare = prepare,

@@ -4,9 +4,9 @@
 
 #include "lib/base/reload.h"
 
-extern const struct reload_provider brk_reload_vtable;
+extern const struct reload_provider broker_reload_vtable;
 
 /* Implements sti_broker.plugins. */
-int brk_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err);
+int broker_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_RELOAD_H */

@@ -22,7 +22,7 @@ install(FILES "${CMAKE_CURRENT_BINARY_DIR}/streamit.pc" DESTINATION "${CMAKE_INS
 streamit_unit_test(test_client_wire tests/test_wire.c LINK client_code)
 streamit_unit_test(test_client_assignment tests/test_assignment.c LINK client_code)
 streamit_unit_test(test_client_routing tests/test_routing.c LINK client_code)
-target_link_options(test_client_routing PRIVATE -Wl,--wrap=cl_connect_start)
+target_link_options(test_client_routing PRIVATE -Wl,--wrap=client_connect_start)
 
 # Runs the library by commands from standard input, for tests/integration/test_client.py.
 add_executable(client_driver tests/client_driver.c)

@@ -12,7 +12,8 @@
 
 enum { LEADERS_WAIT_MS = 2000 };
 
-Streamit__V1__ConfigEntry **cl_settings_rows(const struct sti_admin_setting *settings, size_t count)
+Streamit__V1__ConfigEntry **client_settings_rows(const struct sti_admin_setting *settings,
+                                                 size_t count)
 {
     static char empty[] = "";
     Streamit__V1__ConfigEntry **rows =
@@ -28,7 +29,7 @@ Streamit__V1__ConfigEntry **cl_settings_rows(const struct sti_admin_setting *set
     return rows;
 }
 
-struct sti_admin_config cl_config_of(const Streamit__V1__TopicConfig *config)
+struct sti_admin_config client_config_of(const Streamit__V1__TopicConfig *config)
 {
     static const char *const sources[] = {"default", "node", "topic", "cluster", "group"};
     unsigned source = (unsigned)config->source;
@@ -40,7 +41,7 @@ struct sti_admin_config cl_config_of(const Streamit__V1__TopicConfig *config)
 
 /* ---- create, alter, delete ----------------------------------------------------------------- */
 
-static int create_parse(struct cl_request *req)
+static int create_parse(struct client_request *req)
 {
     const Streamit__V1__CreateTopicResponse *m = req->response;
     struct sti_admin_created *out = req->result;
@@ -64,19 +65,19 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
     bool repeatable = getentropy(id, sizeof id) == 0;
     id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
     id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);
-    struct cl_request req = {.method = CL_CREATE_TOPIC,
-                             .message = &request.base,
-                             .idempotent = repeatable,
-                             .parse = create_parse,
-                             .result = out};
+    struct client_request req = {.method = CLIENT_CREATE_TOPIC,
+                                 .message = &request.base,
+                                 .idempotent = repeatable,
+                                 .parse = create_parse,
+                                 .result = out};
     request.name = (char *)(uintptr_t)name;
     request.topic_id = (ProtobufCBinaryData){.len = repeatable ? sizeof id : 0, .data = id};
     request.partitions = partitions;
     request.replication = replication;
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
-    request.config = cl_settings_rows(settings, count);
-    int rc = request.config == NULL ? cl_no_memory(err) : cl_request_run(client, &req, err);
+    request.config = client_settings_rows(settings, count);
+    int rc = request.config == NULL ? client_no_memory(err) : client_request_run(client, &req, err);
     free(request.config);
     return rc;
 }
@@ -93,8 +94,8 @@ int sti_admin_alter_topic_with(struct sti_client *client, const char *name, int3
                                uint32_t flags, struct sti_err *err)
 {
     Streamit__V1__AlterTopicRequest request = STREAMIT__V1__ALTER_TOPIC_REQUEST__INIT;
-    struct cl_request req = {
-        .method = CL_ALTER_TOPIC, .message = &request.base, .idempotent = true};
+    struct client_request req = {
+        .method = CLIENT_ALTER_TOPIC, .message = &request.base, .idempotent = true};
     if (name != NULL) {
         request.name = (char *)(uintptr_t)name;
     }
@@ -103,8 +104,8 @@ int sti_admin_alter_topic_with(struct sti_client *client, const char *name, int3
     request.partitions = partitions;
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
-    request.config = cl_settings_rows(settings, count);
-    int rc = request.config == NULL ? cl_no_memory(err) : cl_request_run(client, &req, err);
+    request.config = client_settings_rows(settings, count);
+    int rc = request.config == NULL ? client_no_memory(err) : client_request_run(client, &req, err);
     free(request.config);
     return rc;
 }
@@ -112,10 +113,10 @@ int sti_admin_alter_topic_with(struct sti_client *client, const char *name, int3
 int sti_admin_delete_topic(struct sti_client *client, const char *name, struct sti_err *err)
 {
     Streamit__V1__DeleteTopicRequest request = STREAMIT__V1__DELETE_TOPIC_REQUEST__INIT;
-    struct cl_request req = {.method = CL_DELETE_TOPIC, .message = &request.base};
+    struct client_request req = {.method = CLIENT_DELETE_TOPIC, .message = &request.base};
     request.name = (char *)(uintptr_t)name;
     request.timeout_ms = client->config.timeout_ms;
-    return cl_request_run(client, &req, err);
+    return client_request_run(client, &req, err);
 }
 
 /* ---- list ---------------------------------------------------------------------------------- */
@@ -125,11 +126,11 @@ struct topics_block {
     struct sti_admin_topic rows[];
 };
 
-static int list_parse(struct cl_request *req)
+static int list_parse(struct client_request *req)
 {
     const Streamit__V1__ListTopicsResponse *m = req->response;
     struct topics_block *block =
-        cl_result_new(req, sizeof *block + m->n_topics * sizeof *block->rows);
+        client_result_new(req, sizeof *block + m->n_topics * sizeof *block->rows);
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
@@ -150,18 +151,18 @@ int sti_admin_list_topics(struct sti_client *client, struct sti_admin_topics **o
                           struct sti_err *err)
 {
     Streamit__V1__ListTopicsRequest request = STREAMIT__V1__LIST_TOPICS_REQUEST__INIT;
-    struct cl_request req = {.method = CL_LIST_TOPICS,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .parse = list_parse};
-    int rc = cl_request_run(client, &req, err);
+    struct client_request req = {.method = CLIENT_LIST_TOPICS,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .parse = list_parse};
+    int rc = client_request_run(client, &req, err);
     *out = req.result;
     return rc;
 }
 
 void sti_admin_topics_free(struct sti_admin_topics *topics)
 {
-    cl_result_free(topics);
+    client_result_free(topics);
 }
 
 /* ---- describe ------------------------------------------------------------------------------ */
@@ -202,14 +203,14 @@ static void partition_fill(struct sti_admin_partition *out, struct sti_admin_tie
         .remote_bytes = p->remote_bytes};
 }
 
-static int describe_parse(struct cl_request *req)
+static int describe_parse(struct client_request *req)
 {
     const Streamit__V1__DescribeTopicResponse *m = req->response;
     const Streamit__V1__TopicDescription *t = m->topic;
     if (t == NULL) {
-        return cl_malformed(req);
+        return client_malformed(req);
     }
-    struct description_block *block = cl_result_new(
+    struct description_block *block = client_result_new(
         req, sizeof *block + t->n_partitions * (sizeof *block->partitions + sizeof *block->tiers) +
                  t->n_config * sizeof *block->config);
     if (block == NULL) {
@@ -222,7 +223,7 @@ static int describe_parse(struct cl_request *req)
         partition_fill(&block->partitions[i], &block->tiers[i], t->partitions[i]);
     }
     for (size_t i = 0; i < t->n_config; i++) {
-        block->config[i] = cl_config_of(t->config[i]);
+        block->config[i] = client_config_of(t->config[i]);
     }
     block->description = (struct sti_admin_description){.name = t->name,
                                                         .replication = t->replication,
@@ -242,15 +243,15 @@ static int describe(struct sti_client *client, const char *name, int32_t leader_
                     uint64_t *due_us, struct sti_admin_description **out, struct sti_err *err)
 {
     Streamit__V1__DescribeTopicRequest request = STREAMIT__V1__DESCRIBE_TOPIC_REQUEST__INIT;
-    struct cl_request req = {.method = CL_DESCRIBE_TOPIC,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .due_us = *due_us,
-                             .topic = leader_of < 0 ? NULL : cl_topic_get(client, name),
-                             .partition = leader_of,
-                             .parse = describe_parse};
+    struct client_request req = {.method = CLIENT_DESCRIBE_TOPIC,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .due_us = *due_us,
+                                 .topic = leader_of < 0 ? NULL : client_topic_get(client, name),
+                                 .partition = leader_of,
+                                 .parse = describe_parse};
     request.name = (char *)(uintptr_t)name;
-    int rc = cl_request_run(client, &req, err);
+    int rc = client_request_run(client, &req, err);
     *due_us = req.due_us;
     *out = req.result;
     return rc;
@@ -279,8 +280,8 @@ static void rows_take(struct description_block *block, struct description_block 
  * does not respond stay unchanged. */
 static void describe_from_leaders(struct sti_client *client, struct description_block *block)
 {
-    struct cl_topic *topic = cl_topic_get(client, block->description.name);
-    uint64_t due = cl_due_us(LEADERS_WAIT_MS);
+    struct client_topic *topic = client_topic_get(client, block->description.name);
+    uint64_t due = client_due_us(LEADERS_WAIT_MS);
     for (size_t i = 0; topic != NULL && i < block->description.partition_count; i++) {
         const struct sti_admin_partition *row = &block->partitions[i];
         struct sti_admin_description *answer = NULL;
@@ -289,7 +290,7 @@ static void describe_from_leaders(struct sti_client *client, struct description_
             queried = block->partitions[before].leader == row->leader;
         }
         uint64_t before_us = atomic_load(&topic->throttled_us);
-        bool wanted = !queried && cl_topic_ensure(topic, due, NULL) == STI_OK;
+        bool wanted = !queried && client_topic_ensure(topic, due, NULL) == STI_OK;
         due += atomic_load(&topic->throttled_us) - before_us;
         if (wanted && describe(client, topic->name, (int32_t)i, &due, &answer, NULL) == STI_OK) {
             rows_take(block, block_of(answer));
@@ -300,7 +301,7 @@ static void describe_from_leaders(struct sti_client *client, struct description_
 int sti_admin_describe_topic(struct sti_client *client, const char *name,
                              struct sti_admin_description **out, struct sti_err *err)
 {
-    uint64_t due = cl_due_us(client->config.timeout_ms);
+    uint64_t due = client_due_us(client->config.timeout_ms);
     int rc = describe(client, name == NULL ? "" : name, -1, &due, out, err);
     if (rc == STI_OK && name != NULL) {
         describe_from_leaders(client, block_of(*out));
@@ -344,22 +345,22 @@ void sti_admin_ask_replicas(struct sti_client *client, struct sti_admin_descript
 {
     struct description_block *block = block_of(topic);
     Streamit__V1__DescribeTopicRequest request = STREAMIT__V1__DESCRIBE_TOPIC_REQUEST__INIT;
-    uint64_t due = cl_due_us(LEADERS_WAIT_MS);
+    uint64_t due = client_due_us(LEADERS_WAIT_MS);
     request.name = (char *)(uintptr_t)topic->name;
-    for (size_t i = 0; i < block->message->n_nodes && cl_now_us() < due; i++) {
+    for (size_t i = 0; i < block->message->n_nodes && client_now_us() < due; i++) {
         const Streamit__V1__NodeAddress *node = block->message->nodes[i];
-        struct cl_request req = {.method = CL_DESCRIBE_TOPIC,
-                                 .message = &request.base,
-                                 .due_us = MIN(due, cl_due_us(LEADERS_WAIT_MS / 2)),
-                                 .fixed = true,
-                                 .once = true,
-                                 .parse = describe_parse};
+        struct client_request req = {.method = CLIENT_DESCRIBE_TOPIC,
+                                     .message = &request.base,
+                                     .due_us = MIN(due, client_due_us(LEADERS_WAIT_MS / 2)),
+                                     .fixed = true,
+                                     .once = true,
+                                     .parse = describe_parse};
         uint64_t first_due_us = req.due_us;
-        char address[CL_ADDRESS_SIZE];
-        cl_address_format(address, node->host, node->port);
+        char address[CLIENT_ADDRESS_SIZE];
+        client_address_format(address, node->host, node->port);
         if (said_by(block, node->node_id) == NULL && is_in_sync(topic, node->node_id) &&
-            (req.conn = cl_conn_get(client, address)) != NULL &&
-            cl_request_run(client, &req, NULL) == STI_OK) {
+            (req.conn = client_conn_get(client, address)) != NULL &&
+            client_request_run(client, &req, NULL) == STI_OK) {
             block_of(req.result)->next = block->next;
             block->next = block_of(req.result);
         }
@@ -385,7 +386,7 @@ void sti_admin_description_free(struct sti_admin_description *description)
     while (description != NULL) {
         struct description_block *block = block_of(description);
         description = block->next == NULL ? NULL : &block->next->description;
-        cl_result_free(block);
+        client_result_free(block);
     }
 }
 
@@ -409,7 +410,7 @@ static bool topic_not_ready(const struct sti_admin_description *topic, struct st
 int sti_admin_await_topic(struct sti_client *client, const char *name, uint32_t timeout_ms,
                           struct sti_err *err)
 {
-    uint64_t due = cl_due_us(timeout_ms);
+    uint64_t due = client_due_us(timeout_ms);
     uint32_t cancels = atomic_load(&client->cancels);
     struct sti_err own;
     for (uint32_t tries = 0;; tries++) {
@@ -428,12 +429,12 @@ int sti_admin_await_topic(struct sti_client *client, const char *name, uint32_t 
         } else if (rc != STI_OK && rc != STI_E_UNAVAILABLE && rc != STI_E_TIMED_OUT) {
             break;
         }
-        uint64_t wait = cl_backoff_us(client, tries < 3 ? tries : 3, 0);
+        uint64_t wait = client_backoff_us(client, tries < 3 ? tries : 3, 0);
         if (atomic_load(&client->cancels) != cancels) {
             (void)sti_err_set(&own, STI_E_CANCELLED, "topic %.200s: the wait was cancelled", name);
             break;
         }
-        if (cl_now_us() + wait >= due) {
+        if (client_now_us() + wait >= due) {
             break;
         }
         struct timespec pause = {.tv_sec = (time_t)(wait / 1000000u),
@@ -449,7 +450,7 @@ int sti_admin_await_topic(struct sti_client *client, const char *name, uint32_t 
 
 /* ---- leaders and offsets ------------------------------------------------------------------- */
 
-static int leader_parse(struct cl_request *req)
+static int leader_parse(struct client_request *req)
 {
     const Streamit__V1__FindLeaderResponse *m = req->response;
     struct sti_admin_leader *out = req->result;
@@ -464,25 +465,25 @@ int sti_admin_find_leader(struct sti_client *client, const char *topic, int32_t 
                           struct sti_admin_leader *out, struct sti_err *err)
 {
     Streamit__V1__FindLeaderRequest request = STREAMIT__V1__FIND_LEADER_REQUEST__INIT;
-    struct cl_request req = {.method = CL_FIND_LEADER,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .parse = leader_parse,
-                             .result = out};
+    struct client_request req = {.method = CLIENT_FIND_LEADER,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .parse = leader_parse,
+                                 .result = out};
     request.topic = (char *)(uintptr_t)topic;
     request.partition = partition;
-    return cl_request_run(client, &req, err);
+    return client_request_run(client, &req, err);
 }
 
-static int offset_parse(struct cl_request *req)
+static int offset_parse(struct client_request *req)
 {
     const Streamit__V1__ListOffsetsResponse *m = req->response;
     if (m->n_partitions != 1) {
-        return cl_malformed(req);
+        return client_malformed(req);
     }
     const Streamit__V1__Error *error = m->partitions[0]->error;
     if (error != NULL && error->code != STREAMIT__V1__ERROR_CODE__OK) {
-        cl_failure_from_error(&req->failure, error);
+        client_failure_from_error(&req->failure, error);
         return req->failure.err.code;
     }
     *(int64_t *)req->result = m->partitions[0]->offset;
@@ -490,23 +491,23 @@ static int offset_parse(struct cl_request *req)
 }
 
 /* Send a request for an offset to the leader of a partition. */
-static int offset_request_run(struct sti_client *client, enum cl_method method,
+static int offset_request_run(struct sti_client *client, enum client_method method,
                               const ProtobufCMessage *request, const char *topic, int32_t partition,
                               int64_t *offset, struct sti_err *err)
 {
-    struct cl_request req = {.method = method,
-                             .message = request,
-                             .idempotent = true,
-                             .topic = cl_topic_get(client, topic),
-                             .partition = partition,
-                             .parse = offset_parse,
-                             .result = offset};
+    struct client_request req = {.method = method,
+                                 .message = request,
+                                 .idempotent = true,
+                                 .topic = client_topic_get(client, topic),
+                                 .partition = partition,
+                                 .parse = offset_parse,
+                                 .result = offset};
     *offset = -1;
-    return cl_request_run(client, &req, err);
+    return client_request_run(client, &req, err);
 }
 
-int cl_list_offset(struct sti_client *client, const char *topic, int32_t partition,
-                   int64_t timestamp_ms, bool stable, int64_t *offset, struct sti_err *err)
+int client_list_offset(struct sti_client *client, const char *topic, int32_t partition,
+                       int64_t timestamp_ms, bool stable, int64_t *offset, struct sti_err *err)
 {
     Streamit__V1__ListOffsetsRequest request = STREAMIT__V1__LIST_OFFSETS_REQUEST__INIT;
     Streamit__V1__ListOffsetsPartition row = STREAMIT__V1__LIST_OFFSETS_PARTITION__INIT;
@@ -517,20 +518,20 @@ int cl_list_offset(struct sti_client *client, const char *topic, int32_t partiti
     request.read_committed = stable;
     request.n_partitions = 1;
     request.partitions = rows;
-    return offset_request_run(client, CL_LIST_OFFSETS, &request.base, topic, partition, offset,
+    return offset_request_run(client, CLIENT_LIST_OFFSETS, &request.base, topic, partition, offset,
                               err);
 }
 
 int sti_admin_list_offset(struct sti_client *client, const char *topic, int32_t partition,
                           int64_t timestamp_ms, int64_t *offset, struct sti_err *err)
 {
-    return cl_list_offset(client, topic, partition, timestamp_ms, false, offset, err);
+    return client_list_offset(client, topic, partition, timestamp_ms, false, offset, err);
 }
 
 int sti_admin_list_stable_offset(struct sti_client *client, const char *topic, int32_t partition,
                                  int64_t timestamp_ms, int64_t *offset, struct sti_err *err)
 {
-    return cl_list_offset(client, topic, partition, timestamp_ms, true, offset, err);
+    return client_list_offset(client, topic, partition, timestamp_ms, true, offset, err);
 }
 
 /* Resolve the first offset to keep. Doing so before the deletion means that a retry does not delete
@@ -570,6 +571,6 @@ int sti_admin_delete_records(struct sti_client *client, const struct sti_assigne
     *start = -1;
     int rc = deletion_end(client, before, &row.before_offset, err);
     return rc != STI_OK ? rc
-                        : offset_request_run(client, CL_DELETE_RECORDS, &request.base,
+                        : offset_request_run(client, CLIENT_DELETE_RECORDS, &request.base,
                                              before->topic, before->partition, start, err);
 }

@@ -10,15 +10,16 @@ _Static_assert((int)STREAMIT__V1__ACL_OPERATION__ACL_READ == (int)STI_ADMIN_ACL_
 
 /* ---- changes ---- */
 
-static int change(struct sti_client *client, enum cl_method method, const ProtobufCMessage *request,
-                  struct sti_err *err)
+static int change(struct sti_client *client, enum client_method method,
+                  const ProtobufCMessage *request, struct sti_err *err)
 {
     /* A retry of the other methods would fail, or invalidate new tokens. */
-    struct cl_request req = {.method = method,
-                             .message = request,
-                             .idempotent = method == CL_ADD_ACLS || method == CL_ALTER_QUOTA,
-                             .secret = method == CL_CREATE_USER};
-    return cl_request_run(client, &req, err);
+    struct client_request req = {.method = method,
+                                 .message = request,
+                                 .idempotent =
+                                     method == CLIENT_ADD_ACLS || method == CLIENT_ALTER_QUOTA,
+                                 .secret = method == CLIENT_CREATE_USER};
+    return client_request_run(client, &req, err);
 }
 
 int sti_admin_create_user(struct sti_client *client, const char *name, const char *password,
@@ -28,18 +29,18 @@ int sti_admin_create_user(struct sti_client *client, const char *name, const cha
     request.name = (char *)(uintptr_t)name;
     request.password = (char *)(uintptr_t)password;
     request.replace = replace;
-    int rc = cl_secret_allowed(client, "password", err);
-    return rc == STI_OK ? change(client, CL_CREATE_USER, &request.base, err) : rc;
+    int rc = client_secret_allowed(client, "password", err);
+    return rc == STI_OK ? change(client, CLIENT_CREATE_USER, &request.base, err) : rc;
 }
 
 int sti_admin_delete_user(struct sti_client *client, const char *name, struct sti_err *err)
 {
     Streamit__V1__DeleteUserRequest request = STREAMIT__V1__DELETE_USER_REQUEST__INIT;
     request.name = (char *)(uintptr_t)name;
-    return change(client, CL_DELETE_USER, &request.base, err);
+    return change(client, CLIENT_DELETE_USER, &request.base, err);
 }
 
-static int acls_change(struct sti_client *client, enum cl_method method,
+static int acls_change(struct sti_client *client, enum client_method method,
                        const struct sti_admin_acl *acls, size_t count, struct sti_err *err)
 {
     Streamit__V1__AclsRequest request = STREAMIT__V1__ACLS_REQUEST__INIT;
@@ -56,7 +57,7 @@ static int acls_change(struct sti_client *client, enum cl_method method,
         rows[i].deny = acls[i].deny;
         request.acls[i] = &rows[i];
     }
-    int rc = made ? change(client, method, &request.base, err) : cl_no_memory(err);
+    int rc = made ? change(client, method, &request.base, err) : client_no_memory(err);
     free(request.acls);
     free(rows);
     return rc;
@@ -65,13 +66,13 @@ static int acls_change(struct sti_client *client, enum cl_method method,
 int sti_admin_add_acls(struct sti_client *client, const struct sti_admin_acl *acls, size_t count,
                        struct sti_err *err)
 {
-    return acls_change(client, CL_ADD_ACLS, acls, count, err);
+    return acls_change(client, CLIENT_ADD_ACLS, acls, count, err);
 }
 
 int sti_admin_remove_acls(struct sti_client *client, const struct sti_admin_acl *acls, size_t count,
                           struct sti_err *err)
 {
-    return acls_change(client, CL_REMOVE_ACLS, acls, count, err);
+    return acls_change(client, CLIENT_REMOVE_ACLS, acls, count, err);
 }
 
 int sti_admin_alter_quota(struct sti_client *client, const struct sti_admin_quota *quota,
@@ -84,7 +85,7 @@ int sti_admin_alter_quota(struct sti_client *client, const struct sti_admin_quot
     request.consumer_byte_rate = quota->rates[STI_ADMIN_CONSUMER_BYTE_RATE];
     request.request_percentage = quota->rates[STI_ADMIN_REQUEST_PERCENTAGE];
     request.controller_mutation_rate = quota->rates[STI_ADMIN_CONTROLLER_MUTATION_RATE];
-    return change(client, CL_ALTER_QUOTA, &request.base, err);
+    return change(client, CLIENT_ALTER_QUOTA, &request.base, err);
 }
 
 /* ---- lists ---- */
@@ -94,13 +95,13 @@ struct access_block {
     struct sti_admin_acl acls[];    /* the users and the quotas follow in the same block */
 };
 
-static int list_parse(struct cl_request *req)
+static int list_parse(struct client_request *req)
 {
     const Streamit__V1__AccessResponse *m = req->response;
     struct access_block *block =
-        cl_result_new(req, sizeof *block + m->n_acls * sizeof block->acls[0] +
-                               m->n_users * sizeof(struct sti_admin_user) +
-                               m->n_quotas * sizeof(struct sti_admin_quota));
+        client_result_new(req, sizeof *block + m->n_acls * sizeof block->acls[0] +
+                                   m->n_users * sizeof(struct sti_admin_user) +
+                                   m->n_quotas * sizeof(struct sti_admin_quota));
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
@@ -133,12 +134,12 @@ static int list_parse(struct cl_request *req)
     return STI_OK;
 }
 
-static int list(struct sti_client *client, enum cl_method method, const ProtobufCMessage *request,
-                struct sti_admin_access **out, struct sti_err *err)
+static int list(struct sti_client *client, enum client_method method,
+                const ProtobufCMessage *request, struct sti_admin_access **out, struct sti_err *err)
 {
-    struct cl_request req = {
+    struct client_request req = {
         .method = method, .message = request, .idempotent = true, .parse = list_parse};
-    int rc = cl_request_run(client, &req, err);
+    int rc = client_request_run(client, &req, err);
     *out = req.result;
     return rc;
 }
@@ -147,24 +148,24 @@ int sti_admin_list_users(struct sti_client *client, struct sti_admin_access **ou
                          struct sti_err *err)
 {
     Streamit__V1__ListUsersRequest request = STREAMIT__V1__LIST_USERS_REQUEST__INIT;
-    return list(client, CL_LIST_USERS, &request.base, out, err);
+    return list(client, CLIENT_LIST_USERS, &request.base, out, err);
 }
 
 int sti_admin_list_acls(struct sti_client *client, struct sti_admin_access **out,
                         struct sti_err *err)
 {
     Streamit__V1__ListAclsRequest request = STREAMIT__V1__LIST_ACLS_REQUEST__INIT;
-    return list(client, CL_LIST_ACLS, &request.base, out, err);
+    return list(client, CLIENT_LIST_ACLS, &request.base, out, err);
 }
 
 int sti_admin_list_quotas(struct sti_client *client, struct sti_admin_access **out,
                           struct sti_err *err)
 {
     Streamit__V1__ListQuotasRequest request = STREAMIT__V1__LIST_QUOTAS_REQUEST__INIT;
-    return list(client, CL_LIST_QUOTAS, &request.base, out, err);
+    return list(client, CLIENT_LIST_QUOTAS, &request.base, out, err);
 }
 
 void sti_admin_access_free(struct sti_admin_access *access)
 {
-    cl_result_free(access);
+    client_result_free(access);
 }

@@ -31,7 +31,7 @@ static struct sti_admin_node node_of(const Streamit__V1__NodeDescription *n)
                                    .feature_level = n->feature_level};
 }
 
-static int describe_parse(struct cl_request *req)
+static int describe_parse(struct client_request *req)
 {
     const Streamit__V1__DescribeClusterResponse *m = req->response;
     bool good = m->partitions != NULL;
@@ -39,10 +39,10 @@ static int describe_parse(struct cl_request *req)
         good = m->nodes[i]->address != NULL;
     }
     if (!good) {
-        return cl_malformed(req);
+        return client_malformed(req);
     }
     size_t nodes = m->n_nodes, conditions = m->n_conditions;
-    struct cluster_block *block = cl_result_new(
+    struct cluster_block *block = client_result_new(
         req, sizeof *block + nodes * sizeof block->nodes[0] +
                  conditions * sizeof block->conditions[0] + nodes * sizeof(const char *));
     if (block == NULL) {
@@ -83,23 +83,23 @@ int sti_admin_describe_cluster(struct sti_client *client, struct sti_admin_clust
                                struct sti_err *err)
 {
     Streamit__V1__DescribeClusterRequest request = STREAMIT__V1__DESCRIBE_CLUSTER_REQUEST__INIT;
-    struct cl_request req = {.method = CL_DESCRIBE_CLUSTER,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .parse = describe_parse};
-    int rc = cl_request_run(client, &req, err);
+    struct client_request req = {.method = CLIENT_DESCRIBE_CLUSTER,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .parse = describe_parse};
+    int rc = client_request_run(client, &req, err);
     *out = req.result;
     return rc;
 }
 
 void sti_admin_cluster_free(struct sti_admin_cluster *cluster)
 {
-    cl_result_free(cluster);
+    client_result_free(cluster);
 }
 
 /* ---- change ---- */
 
-static int change_parse(struct cl_request *req)
+static int change_parse(struct client_request *req)
 {
     const Streamit__V1__ChangeClusterResponse *m = req->response;
     *(int32_t *)req->result = m->changed;
@@ -111,13 +111,13 @@ int sti_admin_change_cluster(struct sti_client *client, const struct sti_admin_c
 {
     struct sti_admin_change own = {.partition = -1};
     Streamit__V1__ChangeClusterRequest request = STREAMIT__V1__CHANGE_CLUSTER_REQUEST__INIT;
-    struct cl_request req = {.method = CL_CHANGE_CLUSTER,
-                             .message = &request.base,
-                             .idempotent = true, /* it states the target state */
-                             .parse = change_parse,
-                             .result = changed};
+    struct client_request req = {.method = CLIENT_CHANGE_CLUSTER,
+                                 .message = &request.base,
+                                 .idempotent = true, /* it states the target state */
+                                 .parse = change_parse,
+                                 .result = changed};
     *changed = 0;
-    int rc = cl_config_copy(&own, sizeof own, change, sizeof own, "cluster change", err);
+    int rc = client_config_copy(&own, sizeof own, change, sizeof own, "cluster change", err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -137,5 +137,5 @@ int sti_admin_change_cluster(struct sti_client *client, const struct sti_admin_c
     request.accept_loss = (own.flags & STI_ADMIN_ACCEPT_LOSS) != 0;
     request.validate_only = (own.flags & STI_ADMIN_DRY_RUN) != 0;
     request.timeout_ms = client->config.timeout_ms;
-    return cl_request_run(client, &req, err);
+    return client_request_run(client, &req, err);
 }

@@ -21,7 +21,7 @@ static const char *state_word(Streamit__V1__GroupState state)
 /* The result, and the messages that its strings point into. */
 struct groups_block {
     struct sti_admin_groups groups;
-    struct cl_reply *replies;
+    struct client_reply *replies;
     struct sti_admin_group rows[];
 };
 
@@ -33,10 +33,10 @@ static int by_name(const void *a, const void *b)
 
 /* Merge the responses into one sorted list. A group that has moved meanwhile appears once. Returns
  * NULL if memory runs out. */
-static struct groups_block *groups_gather(struct cl_reply *replies)
+static struct groups_block *groups_gather(struct client_reply *replies)
 {
     size_t count = 0, kept = 0;
-    for (const struct cl_reply *reply = replies; reply != NULL; reply = reply->next) {
+    for (const struct client_reply *reply = replies; reply != NULL; reply = reply->next) {
         count += ((const Streamit__V1__ListGroupsResponse *)reply->message)->n_groups;
     }
     struct groups_block *block = calloc(1, sizeof *block + (count + 1) * sizeof block->rows[0]);
@@ -44,7 +44,7 @@ static struct groups_block *groups_gather(struct cl_reply *replies)
         return NULL;
     }
     count = 0;
-    for (const struct cl_reply *reply = replies; reply != NULL; reply = reply->next) {
+    for (const struct client_reply *reply = replies; reply != NULL; reply = reply->next) {
         const Streamit__V1__ListGroupsResponse *m = (const void *)reply->message;
         for (size_t i = 0; i < m->n_groups; i++) {
             const Streamit__V1__GroupSummary *g = m->groups[i];
@@ -70,12 +70,12 @@ int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **o
                           struct sti_err *err)
 {
     Streamit__V1__ListGroupsRequest request = STREAMIT__V1__LIST_GROUPS_REQUEST__INIT;
-    struct cl_reply *replies;
-    int rc = cl_request_all_nodes(client, CL_LIST_GROUPS, &request.base, &replies, err);
+    struct client_reply *replies;
+    int rc = client_request_all_nodes(client, CLIENT_LIST_GROUPS, &request.base, &replies, err);
     struct groups_block *block = rc == STI_OK ? groups_gather(replies) : NULL;
     if (rc == STI_OK && block == NULL) {
-        cl_replies_free(replies);
-        rc = cl_no_memory(err);
+        client_replies_free(replies);
+        rc = client_no_memory(err);
     }
     *out = block == NULL ? NULL : &block->groups;
     return rc;
@@ -85,7 +85,7 @@ void sti_admin_groups_free(struct sti_admin_groups *groups)
 {
     if (groups != NULL) {
         struct groups_block *block = STI_CONTAINER_OF(groups, struct groups_block, groups);
-        cl_replies_free(block->replies);
+        client_replies_free(block->replies);
         free(block);
     }
 }
@@ -104,13 +104,13 @@ struct group_block {
     struct sti_admin_wait waits[];
 };
 
-static struct group_block *group_block_new(struct cl_request *req, size_t members, size_t offsets,
-                                           size_t waits, size_t settings)
+static struct group_block *group_block_new(struct client_request *req, size_t members,
+                                           size_t offsets, size_t waits, size_t settings)
 {
-    struct group_block *block =
-        cl_result_new(req, sizeof *block + waits * sizeof *block->waits +
-                               offsets * (sizeof *block->offsets + sizeof *block->progress) +
-                               members * sizeof *block->members + settings * sizeof *block->config);
+    struct group_block *block = client_result_new(
+        req, sizeof *block + waits * sizeof *block->waits +
+                 offsets * (sizeof *block->offsets + sizeof *block->progress) +
+                 members * sizeof *block->members + settings * sizeof *block->config);
     if (block != NULL) {
         block->offsets = (void *)(block->waits + waits);
         block->progress = (void *)(block->offsets + offsets);
@@ -172,7 +172,7 @@ static void queue_fill(struct group_block *block, const Streamit__V1__DescribeGr
         }
     }
     for (size_t i = 0; i < m->n_config; i++) {
-        block->config[i] = cl_config_of(m->config[i]);
+        block->config[i] = client_config_of(m->config[i]);
     }
     block->queue = (struct sti_admin_queue){.partitions = block->progress,
                                             .config_count = m->n_config,
@@ -196,12 +196,12 @@ static int64_t lag_of(const Streamit__V1__GroupOffset *p, int64_t committed)
     return MIN(p->queue->unfinished, next - first) + MAX(p->end - next, 0);
 }
 
-static int describe_parse(struct cl_request *req)
+static int describe_parse(struct client_request *req)
 {
     const Streamit__V1__DescribeGroupResponse *m = req->response;
     for (size_t i = 0; i < m->n_partitions; i++) {
         if (m->partitions[i]->committed == NULL) {
-            return cl_malformed(req);
+            return client_malformed(req);
         }
     }
     struct group_block *block =
@@ -240,14 +240,14 @@ int sti_admin_describe_group(struct sti_client *client, const char *group,
                              struct sti_admin_group_description **out, struct sti_err *err)
 {
     Streamit__V1__DescribeGroupRequest request = STREAMIT__V1__DESCRIBE_GROUP_REQUEST__INIT;
-    struct cl_coordinator coordinator = {.conn = NULL};
-    struct cl_request req = {.method = CL_DESCRIBE_GROUP,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .coordinator = &coordinator,
-                             .parse = describe_parse};
+    struct client_coordinator coordinator = {.conn = NULL};
+    struct client_request req = {.method = CLIENT_DESCRIBE_GROUP,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .coordinator = &coordinator,
+                                 .parse = describe_parse};
     request.group = (char *)(uintptr_t)group;
-    int rc = cl_request_run(client, &req, err);
+    int rc = client_request_run(client, &req, err);
     *out = req.result;
     return rc;
 }
@@ -267,24 +267,24 @@ sti_admin_group_queue(const struct sti_admin_group_description *description)
 
 void sti_admin_group_description_free(struct sti_admin_group_description *description)
 {
-    cl_result_free(description);
+    client_result_free(description);
 }
 
 /* Fail a request with the first error among the rows of its response. */
-static int rows_check(struct cl_request *req, Streamit__V1__GroupPartition *const *rows,
+static int rows_check(struct client_request *req, Streamit__V1__GroupPartition *const *rows,
                       size_t count)
 {
     for (size_t i = 0; i < count; i++) {
         const Streamit__V1__Error *error = rows[i]->error;
         if (error != NULL && error->code != STREAMIT__V1__ERROR_CODE__OK) {
-            cl_failure_from_error(&req->failure, error);
+            client_failure_from_error(&req->failure, error);
             return req->failure.err.code;
         }
     }
     return STI_OK;
 }
 
-static int reset_parse(struct cl_request *req)
+static int reset_parse(struct client_request *req)
 {
     const Streamit__V1__ResetOffsetsResponse *m = req->response;
     int rc = rows_check(req, m->partitions, m->n_partitions);
@@ -306,12 +306,12 @@ int sti_admin_reset_offsets(struct sti_client *client, const char *group,
                             struct sti_admin_group_description **out, struct sti_err *err)
 {
     Streamit__V1__ResetOffsetsRequest request = STREAMIT__V1__RESET_OFFSETS_REQUEST__INIT;
-    struct cl_coordinator coordinator = {.conn = NULL};
-    struct cl_request req = {.method = CL_RESET_OFFSETS,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .coordinator = &coordinator,
-                             .parse = reset_parse};
+    struct client_coordinator coordinator = {.conn = NULL};
+    struct client_request req = {.method = CLIENT_RESET_OFFSETS,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .coordinator = &coordinator,
+                                 .parse = reset_parse};
     request.group = (char *)(uintptr_t)group;
     request.topic = (char *)(uintptr_t)to->topic;
     if (to->partition >= 0) {
@@ -325,11 +325,11 @@ int sti_admin_reset_offsets(struct sti_client *client, const char *group,
         request.offset = to->offset;
     }
     request.validate_only = dry_run;
-    int rc = cl_request_run(client, &req, err);
+    int rc = client_request_run(client, &req, err);
     if (out != NULL) {
         *out = req.result;
     } else {
-        cl_result_free(req.result);
+        client_result_free(req.result);
     }
     return rc;
 }
@@ -341,19 +341,19 @@ int sti_admin_alter_group(struct sti_client *client, const char *group,
                           struct sti_err *err)
 {
     Streamit__V1__AlterGroupRequest request = STREAMIT__V1__ALTER_GROUP_REQUEST__INIT;
-    struct cl_request req = {
-        .method = CL_ALTER_GROUP, .message = &request.base, .idempotent = true};
+    struct client_request req = {
+        .method = CLIENT_ALTER_GROUP, .message = &request.base, .idempotent = true};
     request.group = (char *)(uintptr_t)group;
     request.n_config = count;
-    request.config = cl_settings_rows(settings, count);
-    int rc = request.config == NULL ? cl_no_memory(err) : cl_request_run(client, &req, err);
+    request.config = client_settings_rows(settings, count);
+    int rc = request.config == NULL ? client_no_memory(err) : client_request_run(client, &req, err);
     free(request.config);
     return rc;
 }
 
 /* ---- commit -------------------------------------------------------------------------------- */
 
-static int commit_parse(struct cl_request *req)
+static int commit_parse(struct client_request *req)
 {
     const Streamit__V1__CommitOffsetsResponse *m = req->response;
     return rows_check(req, m->partitions, m->n_partitions);
@@ -363,19 +363,19 @@ int sti_admin_commit_offsets(struct sti_client *client, const char *group,
                              const struct sti_admin_commit *rows, size_t count, struct sti_err *err)
 {
     Streamit__V1__CommitOffsetsRequest request = STREAMIT__V1__COMMIT_OFFSETS_REQUEST__INIT;
-    struct cl_coordinator coordinator = {.conn = NULL};
-    struct cl_request req = {.method = CL_COMMIT_OFFSETS,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .coordinator = &coordinator,
-                             .parse = commit_parse};
+    struct client_coordinator coordinator = {.conn = NULL};
+    struct client_request req = {.method = CLIENT_COMMIT_OFFSETS,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .coordinator = &coordinator,
+                                 .parse = commit_parse};
     if (count == 0) {
         return STI_OK;
     }
     /* The pointers follow the partitions. */
     Streamit__V1__GroupPartition *partitions = calloc(count, sizeof *partitions + sizeof(void *));
     if (partitions == NULL) {
-        return cl_no_memory(err);
+        return client_no_memory(err);
     }
     request.group = (char *)(uintptr_t)group;
     request.partitions = (void *)(partitions + count);
@@ -389,7 +389,7 @@ int sti_admin_commit_offsets(struct sti_client *client, const char *group,
         to->offset = rows[i].offset;
         to->metadata = (char *)(uintptr_t)(rows[i].metadata != NULL ? rows[i].metadata : "");
     }
-    int rc = cl_request_run(client, &req, err);
+    int rc = client_request_run(client, &req, err);
     free(partitions);
     return rc;
 }
@@ -399,21 +399,21 @@ int sti_admin_commit_offsets(struct sti_client *client, const char *group,
 int sti_admin_delete_group(struct sti_client *client, const char *group, struct sti_err *err)
 {
     Streamit__V1__DeleteGroupRequest request = STREAMIT__V1__DELETE_GROUP_REQUEST__INIT;
-    struct cl_coordinator coordinator = {.conn = NULL};
-    struct cl_request req = {
-        .method = CL_DELETE_GROUP, .message = &request.base, .coordinator = &coordinator};
+    struct client_coordinator coordinator = {.conn = NULL};
+    struct client_request req = {
+        .method = CLIENT_DELETE_GROUP, .message = &request.base, .coordinator = &coordinator};
     request.group = (char *)(uintptr_t)group;
-    return cl_request_run(client, &req, err);
+    return client_request_run(client, &req, err);
 }
 
 int sti_admin_delete_offsets(struct sti_client *client, const char *group, const char *topic,
                              struct sti_err *err)
 {
     Streamit__V1__DeleteOffsetsRequest request = STREAMIT__V1__DELETE_OFFSETS_REQUEST__INIT;
-    struct cl_coordinator coordinator = {.conn = NULL};
-    struct cl_request req = {
-        .method = CL_DELETE_OFFSETS, .message = &request.base, .coordinator = &coordinator};
+    struct client_coordinator coordinator = {.conn = NULL};
+    struct client_request req = {
+        .method = CLIENT_DELETE_OFFSETS, .message = &request.base, .coordinator = &coordinator};
     request.group = (char *)(uintptr_t)group;
     request.topic = (char *)(uintptr_t)topic;
-    return cl_request_run(client, &req, err);
+    return client_request_run(client, &req, err);
 }

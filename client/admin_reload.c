@@ -8,11 +8,11 @@ struct plugins_block {
     struct sti_admin_instance rows[];
 };
 
-static int plugins_parse(struct cl_request *req)
+static int plugins_parse(struct client_request *req)
 {
     const Streamit__V1__PluginsResponse *m = req->response;
-    struct plugins_block *block =
-        cl_result_new(req, sizeof *block + m->n_instances * (sizeof *block->rows + sizeof(void *)));
+    struct plugins_block *block = client_result_new(
+        req, sizeof *block + m->n_instances * (sizeof *block->rows + sizeof(void *)));
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
@@ -35,17 +35,17 @@ static int plugins_parse(struct cl_request *req)
     return STI_OK;
 }
 
-static int plugins_run(struct sti_client *client, enum cl_method method,
+static int plugins_run(struct sti_client *client, enum client_method method,
                        const ProtobufCMessage *message, struct sti_admin_plugins **out,
                        struct sti_err *err)
 {
-    struct cl_request req = {.method = method,
-                             .message = message,
-                             .idempotent = method == CL_LIST_PLUGINS,
-                             .conn = client->conns, /* the first one never changes */
-                             .fixed = true,
-                             .parse = plugins_parse};
-    int rc = cl_request_run(client, &req, err);
+    struct client_request req = {.method = method,
+                                 .message = message,
+                                 .idempotent = method == CLIENT_LIST_PLUGINS,
+                                 .conn = client->conns, /* the first one never changes */
+                                 .fixed = true,
+                                 .parse = plugins_parse};
+    int rc = client_request_run(client, &req, err);
     *out = req.result;
     return rc;
 }
@@ -54,7 +54,7 @@ int sti_admin_list_plugins(struct sti_client *client, struct sti_admin_plugins *
                            struct sti_err *err)
 {
     const Streamit__V1__ListPluginsRequest request = STREAMIT__V1__LIST_PLUGINS_REQUEST__INIT;
-    return plugins_run(client, CL_LIST_PLUGINS, &request.base, out, err);
+    return plugins_run(client, CLIENT_LIST_PLUGINS, &request.base, out, err);
 }
 
 int sti_admin_reload(struct sti_client *client, bool dry_run, struct sti_admin_plugins **out,
@@ -62,10 +62,10 @@ int sti_admin_reload(struct sti_client *client, bool dry_run, struct sti_admin_p
 {
     Streamit__V1__ReloadRequest request = STREAMIT__V1__RELOAD_REQUEST__INIT;
     request.dry_run = dry_run;
-    return plugins_run(client, CL_RELOAD, &request.base, out, err);
+    return plugins_run(client, CLIENT_RELOAD, &request.base, out, err);
 }
 
 void sti_admin_plugins_free(struct sti_admin_plugins *plugins)
 {
-    cl_result_free(plugins);
+    client_result_free(plugins);
 }

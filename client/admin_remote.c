@@ -20,13 +20,13 @@ static bool is_error(const Streamit__V1__Error *error)
  * first row decides where the request goes, and whether it is retried. Other rows that have failed
  * are in a later request. */
 struct upload {
-    struct cl_request req;
+    struct client_request req;
     Streamit__V1__UploadRecordsRequest message;
     Streamit__V1__UploadRecordsPartition rows[UPLOAD_ROWS_MAX], *pointers[UPLOAD_ROWS_MAX];
     int64_t *ends;
 };
 
-static int upload_parse(struct cl_request *req)
+static int upload_parse(struct client_request *req)
 {
     struct upload *upload = STI_CONTAINER_OF(req, struct upload, req);
     const Streamit__V1__ListOffsetsResponse *m = req->response;
@@ -35,11 +35,11 @@ static int upload_parse(struct cl_request *req)
         if (!is_error(m->partitions[i]->error)) {
             upload->ends[upload->rows[i].partition] = m->partitions[i]->offset;
         } else if (i == 0) {
-            cl_failure_from_error(&req->failure, m->partitions[i]->error);
+            client_failure_from_error(&req->failure, m->partitions[i]->error);
         }
     }
     if (req->failure.err.code == STI_OK && upload->ends[req->partition] < 0) {
-        (void)cl_malformed(req);
+        (void)client_malformed(req);
     }
     return req->failure.err.code;
 }
@@ -47,11 +47,11 @@ static int upload_parse(struct cl_request *req)
 /* Put the partition of the request into its message, and later ones that have the same leader. */
 static void upload_fill(struct upload *upload, int32_t count)
 {
-    const struct cl_request *req = &upload->req;
-    const struct cl_conn *leader = cl_topic_leader(req->topic, req->partition);
+    const struct client_request *req = &upload->req;
+    const struct client_conn *leader = client_topic_leader(req->topic, req->partition);
     size_t n = 0;
     for (int32_t p = req->partition; p < count && n < UPLOAD_ROWS_MAX; p++) {
-        if (n == 0 || (upload->ends[p] < 0 && cl_topic_leader(req->topic, p) == leader)) {
+        if (n == 0 || (upload->ends[p] < 0 && client_topic_leader(req->topic, p) == leader)) {
             streamit__v1__upload_records_partition__init(&upload->rows[n]);
             upload->rows[n].topic = req->topic->name;
             upload->rows[n].partition = p;
@@ -68,26 +68,26 @@ int sti_admin_upload_records(struct sti_client *client, const char *topic, int64
                              int32_t count, struct sti_err *err)
 {
     struct upload upload = {.ends = remote_ends};
-    struct cl_topic *known = cl_topic_get(client, topic);
+    struct client_topic *known = client_topic_get(client, topic);
     if (known == NULL) {
-        return cl_no_memory(err);
+        return client_no_memory(err);
     }
-    int rc = cl_topic_ensure(known, cl_due_us(client->config.timeout_ms), err);
+    int rc = client_topic_ensure(known, client_due_us(client->config.timeout_ms), err);
     for (int32_t p = 0; rc == STI_OK && p < count; p++) {
         if (remote_ends[p] >= 0) {
             continue;
         }
-        uint64_t due_us = cl_due_us(client->config.timeout_ms);
-        upload.req = (struct cl_request){.method = CL_UPLOAD_RECORDS,
-                                         .message = &upload.message.base,
-                                         .idempotent = true,
-                                         .due_us = due_us,
-                                         .store_due_us = due_us + CL_DEADLINE_SLACK_US,
-                                         .topic = known,
-                                         .partition = p,
-                                         .parse = upload_parse};
+        uint64_t due_us = client_due_us(client->config.timeout_ms);
+        upload.req = (struct client_request){.method = CLIENT_UPLOAD_RECORDS,
+                                             .message = &upload.message.base,
+                                             .idempotent = true,
+                                             .due_us = due_us,
+                                             .store_due_us = due_us + CLIENT_DEADLINE_SLACK_US,
+                                             .topic = known,
+                                             .partition = p,
+                                             .parse = upload_parse};
         upload_fill(&upload, count);
-        rc = cl_request_run(client, &upload.req, err);
+        rc = client_request_run(client, &upload.req, err);
     }
     return rc;
 }
@@ -142,16 +142,16 @@ static int by_number(const void *a, const void *b)
     return (x->partition > y->partition) - (x->partition < y->partition);
 }
 
-static int remote_parse(struct cl_request *req)
+static int remote_parse(struct client_request *req)
 {
     const Streamit__V1__RemoteResponse *m = req->response;
-    if (req->method == CL_RESTORE_TOPIC && m->n_topics != 1) {
-        return cl_malformed(req);
+    if (req->method == CLIENT_RESTORE_TOPIC && m->n_topics != 1) {
+        return client_malformed(req);
     }
     struct sti_admin_remote_partition *partitions;
     struct remote_block *block =
-        cl_result_new(req, sizeof *block + m->n_topics * sizeof *block->topics +
-                               m->n_partitions * sizeof *partitions);
+        client_result_new(req, sizeof *block + m->n_topics * sizeof *block->topics +
+                                   m->n_partitions * sizeof *partitions);
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
@@ -171,19 +171,19 @@ static int remote_parse(struct cl_request *req)
     return STI_OK;
 }
 
-static int remote_run(struct sti_client *client, enum cl_method method,
+static int remote_run(struct sti_client *client, enum client_method method,
                       const ProtobufCMessage *message, bool idempotent, uint32_t timeout_ms,
                       struct sti_admin_remote **out, struct sti_err *err)
 {
-    uint64_t store_due_us = timeout_ms == 0 ? UINT64_MAX : cl_due_us(timeout_ms);
-    uint64_t due_us = cl_due_us(client->config.timeout_ms);
-    struct cl_request req = {.method = method,
-                             .message = message,
-                             .idempotent = idempotent,
-                             .due_us = due_us < store_due_us ? due_us : store_due_us,
-                             .store_due_us = store_due_us,
-                             .parse = remote_parse};
-    int rc = cl_request_run(client, &req, err);
+    uint64_t store_due_us = timeout_ms == 0 ? UINT64_MAX : client_due_us(timeout_ms);
+    uint64_t due_us = client_due_us(client->config.timeout_ms);
+    struct client_request req = {.method = method,
+                                 .message = message,
+                                 .idempotent = idempotent,
+                                 .due_us = due_us < store_due_us ? due_us : store_due_us,
+                                 .store_due_us = store_due_us,
+                                 .parse = remote_parse};
+    int rc = client_request_run(client, &req, err);
     *out = req.result;
     return rc;
 }
@@ -193,7 +193,7 @@ int sti_admin_list_remote(struct sti_client *client, const char *topic, uint32_t
 {
     Streamit__V1__ListRemoteRequest request = STREAMIT__V1__LIST_REMOTE_REQUEST__INIT;
     request.topic = (char *)(uintptr_t)topic;
-    return remote_run(client, CL_LIST_REMOTE, &request.base, true, timeout_ms, out, err);
+    return remote_run(client, CLIENT_LIST_REMOTE, &request.base, true, timeout_ms, out, err);
 }
 
 int sti_admin_verify_remote(struct sti_client *client, const char *topic, int32_t partition,
@@ -205,7 +205,7 @@ int sti_admin_verify_remote(struct sti_client *client, const char *topic, int32_
     request.known_partition_case = STREAMIT__V1__VERIFY_REMOTE_REQUEST__KNOWN_PARTITION_PARTITION;
     request.partition = partition;
     request.records = records;
-    return remote_run(client, CL_VERIFY_REMOTE, &request.base, true, timeout_ms, out, err);
+    return remote_run(client, CLIENT_VERIFY_REMOTE, &request.base, true, timeout_ms, out, err);
 }
 
 int sti_admin_restore_topic(struct sti_client *client, const struct sti_admin_restore *restore,
@@ -218,11 +218,11 @@ int sti_admin_restore_topic(struct sti_client *client, const struct sti_admin_re
     request.replication = restore->replication;
     request.take_over = (restore->flags & STI_RESTORE_TAKE_OVER) != 0;
     request.dry_run = (restore->flags & STI_RESTORE_DRY_RUN) != 0;
-    return remote_run(client, CL_RESTORE_TOPIC, &request.base, request.dry_run, timeout_ms, out,
+    return remote_run(client, CLIENT_RESTORE_TOPIC, &request.base, request.dry_run, timeout_ms, out,
                       err);
 }
 
 void sti_admin_remote_free(struct sti_admin_remote *remote)
 {
-    cl_result_free(remote);
+    client_result_free(remote);
 }

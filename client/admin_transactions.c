@@ -12,12 +12,12 @@
 /* The result, and the messages that its strings point into. The partitions follow the rows. */
 struct transactions_block {
     struct sti_admin_transactions result;
-    struct cl_reply *replies;
+    struct client_reply *replies;
     struct sti_admin_transaction rows[];
 };
 
 /* Return the transactions of a response to ListTransactions or DescribeTransaction. */
-static Streamit__V1__TransactionDescription *const *described(const struct cl_reply *reply,
+static Streamit__V1__TransactionDescription *const *described(const struct client_reply *reply,
                                                               size_t *count)
 {
     const Streamit__V1__ListTransactionsResponse *list = (const void *)reply->message;
@@ -56,11 +56,11 @@ static int by_id(const void *a, const void *b)
 }
 
 /* Merge responses into one sorted list, which takes them over. Each id appears once. */
-static int transactions_gather(struct cl_reply *replies, struct sti_admin_transactions **out,
+static int transactions_gather(struct client_reply *replies, struct sti_admin_transactions **out,
                                struct sti_err *err)
 {
     size_t rows = 0, partitions = 0, count, kept = 0;
-    for (const struct cl_reply *reply = replies; reply != NULL; reply = reply->next) {
+    for (const struct client_reply *reply = replies; reply != NULL; reply = reply->next) {
         Streamit__V1__TransactionDescription *const *from = described(reply, &count);
         for (size_t i = 0; i < count; i++, rows++) {
             partitions += from[i]->n_partitions;
@@ -70,12 +70,12 @@ static int transactions_gather(struct cl_reply *replies, struct sti_admin_transa
     struct transactions_block *block =
         calloc(1, sizeof *block + rows * sizeof *block->rows + partitions * sizeof *next);
     if (block == NULL) {
-        cl_replies_free(replies);
-        return cl_no_memory(err);
+        client_replies_free(replies);
+        return client_no_memory(err);
     }
     next = (void *)(block->rows + rows);
     rows = 0;
-    for (const struct cl_reply *reply = replies; reply != NULL; reply = reply->next) {
+    for (const struct client_reply *reply = replies; reply != NULL; reply = reply->next) {
         Streamit__V1__TransactionDescription *const *from = described(reply, &count);
         for (size_t i = 0; i < count; i++) {
             if (from[i]->transaction != NULL) {
@@ -101,14 +101,15 @@ int sti_admin_list_transactions(struct sti_client *client, const char *topic,
                                 struct sti_admin_transactions **out, struct sti_err *err)
 {
     Streamit__V1__ListTransactionsRequest request = STREAMIT__V1__LIST_TRANSACTIONS_REQUEST__INIT;
-    struct cl_reply *replies;
+    struct client_reply *replies;
     *out = NULL;
     if (topic != NULL) {
         request.topic = (char *)(uintptr_t)topic;
     }
     request.older_than_ms = older_than_ms;
     request.all = all;
-    int rc = cl_request_all_nodes(client, CL_LIST_TRANSACTIONS, &request.base, &replies, err);
+    int rc =
+        client_request_all_nodes(client, CLIENT_LIST_TRANSACTIONS, &request.base, &replies, err);
     return rc == STI_OK ? transactions_gather(replies, out, err) : rc;
 }
 
@@ -117,15 +118,15 @@ int sti_admin_describe_transaction(struct sti_client *client, const char *id,
 {
     Streamit__V1__DescribeTransactionRequest request =
         STREAMIT__V1__DESCRIBE_TRANSACTION_REQUEST__INIT;
-    struct cl_coordinator coordinator = {.conn = NULL};
-    struct cl_request req = {.method = CL_DESCRIBE_TRANSACTION,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .coordinator = &coordinator,
-                             .parse = cl_parse_reply};
+    struct client_coordinator coordinator = {.conn = NULL};
+    struct client_request req = {.method = CLIENT_DESCRIBE_TRANSACTION,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .coordinator = &coordinator,
+                                 .parse = client_parse_reply};
     *out = NULL;
     request.id = (char *)(uintptr_t)id;
-    int rc = cl_request_run(client, &req, err);
+    int rc = client_request_run(client, &req, err);
     if (rc == STI_OK) {
         rc = transactions_gather(req.result, out, err);
     }
@@ -142,7 +143,7 @@ void sti_admin_transactions_free(struct sti_admin_transactions *transactions)
     if (transactions != NULL) {
         struct transactions_block *block =
             STI_CONTAINER_OF(transactions, struct transactions_block, result);
-        cl_replies_free(block->replies);
+        client_replies_free(block->replies);
         free(block);
     }
 }
@@ -150,11 +151,11 @@ void sti_admin_transactions_free(struct sti_admin_transactions *transactions)
 int sti_admin_abort_transaction(struct sti_client *client, const char *id, struct sti_err *err)
 {
     Streamit__V1__AbortTransactionRequest request = STREAMIT__V1__ABORT_TRANSACTION_REQUEST__INIT;
-    struct cl_coordinator coordinator = {.conn = NULL};
-    struct cl_request req = {
-        .method = CL_ABORT_TRANSACTION, .message = &request.base, .coordinator = &coordinator};
+    struct client_coordinator coordinator = {.conn = NULL};
+    struct client_request req = {
+        .method = CLIENT_ABORT_TRANSACTION, .message = &request.base, .coordinator = &coordinator};
     request.id = (char *)(uintptr_t)id;
-    return cl_request_run(client, &req, err);
+    return client_request_run(client, &req, err);
 }
 
 /* ---- producers ------------------------------------------------------------------------------- */
@@ -164,11 +165,11 @@ struct producers_block {
     struct sti_admin_producer rows[];
 };
 
-static int producers_parse(struct cl_request *req)
+static int producers_parse(struct client_request *req)
 {
     const Streamit__V1__DescribeProducersResponse *m = req->response;
     struct producers_block *block =
-        cl_result_new(req, sizeof *block + m->n_producers * sizeof *block->rows);
+        client_result_new(req, sizeof *block + m->n_producers * sizeof *block->rows);
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
@@ -187,20 +188,20 @@ int sti_admin_describe_producers(struct sti_client *client, const char *topic, i
                                  struct sti_admin_producers **out, struct sti_err *err)
 {
     Streamit__V1__DescribeProducersRequest request = STREAMIT__V1__DESCRIBE_PRODUCERS_REQUEST__INIT;
-    struct cl_request req = {.method = CL_DESCRIBE_PRODUCERS,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .topic = cl_topic_get(client, topic),
-                             .partition = partition,
-                             .parse = producers_parse};
+    struct client_request req = {.method = CLIENT_DESCRIBE_PRODUCERS,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .topic = client_topic_get(client, topic),
+                                 .partition = partition,
+                                 .parse = producers_parse};
     request.topic = (char *)(uintptr_t)topic;
     request.partition = partition;
-    int rc = cl_request_run(client, &req, err);
+    int rc = client_request_run(client, &req, err);
     *out = req.result;
     return rc;
 }
 
 void sti_admin_producers_free(struct sti_admin_producers *producers)
 {
-    cl_result_free(producers);
+    client_result_free(producers);
 }

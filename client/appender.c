@@ -13,14 +13,14 @@
 
 struct sti_appender {
     struct sti_client *client;
-    struct cl_topic *topic;
+    struct client_topic *topic;
     uint8_t topic_id[16];
     int32_t partition;
     bool keeps_offsets;
     int64_t producer_id;
     int32_t producer_epoch, sequence;
     bool started; /* the result has not been taken */
-    struct cl_request request;
+    struct client_request request;
     int64_t expected_offset, offset_count, log_end;
     pthread_mutex_t mu; /* protects the fields below; no other lock is taken under it */
     pthread_cond_t ended;
@@ -28,7 +28,7 @@ struct sti_appender {
     struct sti_err result;
 };
 
-static int id_parse(struct cl_request *req)
+static int id_parse(struct client_request *req)
 {
     const Streamit__V1__InitProducerResponse *response = req->response;
     struct sti_appender *appender = req->result;
@@ -39,17 +39,17 @@ static int id_parse(struct cl_request *req)
 
 static int partition_find(struct sti_appender *appender, struct sti_err *err)
 {
-    struct cl_topic *topic = appender->topic;
-    uint64_t due_us = cl_due_us(appender->client->config.timeout_ms);
+    struct client_topic *topic = appender->topic;
+    uint64_t due_us = client_due_us(appender->client->config.timeout_ms);
     int rc = appender->partition < atomic_load(&topic->count)
-                 ? cl_topic_ensure(topic, due_us, err)
-                 : cl_topic_refresh(topic, due_us, err);
+                 ? client_topic_ensure(topic, due_us, err)
+                 : client_topic_refresh(topic, due_us, err);
     if (rc == STI_OK &&
         (appender->partition < 0 || appender->partition >= atomic_load(&topic->count))) {
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "topic %.200s has no partition %d",
                            topic->name, appender->partition);
     }
-    cl_topic_id(topic, appender->topic_id);
+    client_topic_id(topic, appender->topic_id);
     return rc;
 }
 
@@ -61,9 +61,9 @@ int sti_appender_new(struct sti_appender **out, struct sti_client *client, const
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "appender: unknown flags 0x%x", flags);
     }
     struct sti_appender *appender = calloc(1, sizeof *appender);
-    if (appender == NULL || (appender->topic = cl_topic_get(client, topic)) == NULL) {
+    if (appender == NULL || (appender->topic = client_topic_get(client, topic)) == NULL) {
         free(appender);
-        return cl_no_memory(err);
+        return client_no_memory(err);
     }
     appender->client = client;
     appender->partition = partition;
@@ -71,29 +71,29 @@ int sti_appender_new(struct sti_appender **out, struct sti_client *client, const
     int rc = partition_find(appender, err);
     if (rc == STI_OK && !appender->keeps_offsets) {
         Streamit__V1__InitProducerRequest request = STREAMIT__V1__INIT_PRODUCER_REQUEST__INIT;
-        struct cl_request req = {.method = CL_INIT_PRODUCER,
-                                 .message = &request.base,
-                                 .idempotent = true,
-                                 .parse = id_parse,
-                                 .result = appender};
-        rc = cl_request_run(client, &req, err);
+        struct client_request req = {.method = CLIENT_INIT_PRODUCER,
+                                     .message = &request.base,
+                                     .idempotent = true,
+                                     .parse = id_parse,
+                                     .result = appender};
+        rc = client_request_run(client, &req, err);
     }
     if (rc != STI_OK) {
         free(appender);
         return rc;
     }
     pthread_mutex_init(&appender->mu, NULL);
-    cl_cond_init(&appender->ended);
+    client_cond_init(&appender->ended);
     *out = appender;
     return STI_OK;
 }
 
-static int append_parse(struct cl_request *req)
+static int append_parse(struct client_request *req)
 {
     struct sti_appender *appender = STI_CONTAINER_OF(req, struct sti_appender, request);
     const Streamit__V1__ProduceResponse *response = req->response;
     if (response->n_partitions != 1) {
-        return cl_malformed(req);
+        return client_malformed(req);
     }
     const Streamit__V1__ProduceResult *row = response->partitions[0];
     if (row->error != NULL && row->error->code != STREAMIT__V1__ERROR_CODE__OK &&
@@ -101,7 +101,7 @@ static int append_parse(struct cl_request *req)
         bool conflicts =
             row->known_log_end_case == STREAMIT__V1__PRODUCE_RESULT__KNOWN_LOG_END_LOG_END;
         appender->log_end = conflicts ? row->log_end : -1;
-        cl_failure_from_error(&req->failure, row->error);
+        client_failure_from_error(&req->failure, row->error);
         req->failure.leader_epoch = row->leader_epoch;
         return req->failure.err.code;
     }
@@ -117,7 +117,7 @@ static int append_parse(struct cl_request *req)
     return STI_OK;
 }
 
-static void append_done(struct cl_request *req, const struct sti_err *err)
+static void append_done(struct client_request *req, const struct sti_err *err)
 {
     struct sti_appender *appender = STI_CONTAINER_OF(req, struct sti_appender, request);
     /* Only the committed batch of another writer proves that no earlier attempt is stored. */
@@ -149,14 +149,14 @@ static void append_send(struct sti_appender *appender, const uint8_t *batch, siz
     row.batch = (ProtobufCBinaryData){.len = len, .data = (uint8_t *)(uintptr_t)batch};
     request.n_partitions = 1;
     request.partitions = rows;
-    appender->request = (struct cl_request){.method = CL_PRODUCE,
-                                            .message = &request.base,
-                                            .idempotent = true,
-                                            .topic = appender->topic,
-                                            .partition = appender->partition,
-                                            .parse = append_parse,
-                                            .done = append_done};
-    cl_request_start(appender->client, &appender->request);
+    appender->request = (struct client_request){.method = CLIENT_PRODUCE,
+                                                .message = &request.base,
+                                                .idempotent = true,
+                                                .topic = appender->topic,
+                                                .partition = appender->partition,
+                                                .parse = append_parse,
+                                                .done = append_done};
+    client_request_start(appender->client, &appender->request);
 }
 
 int sti_appender_start(struct sti_appender *appender, int64_t expected_offset, const uint8_t *batch,
@@ -173,7 +173,7 @@ int sti_appender_start(struct sti_appender *appender, int64_t expected_offset, c
     appender->offset_count = (int64_t)header.last_offset_delta + 1;
     if (!appender->keeps_offsets) {
         if ((numbered = malloc(len)) == NULL) {
-            return cl_no_memory(err);
+            return client_no_memory(err);
         }
         memcpy(numbered, batch, len);
         sti_batch_number(numbered + STI_BATCH_PATCH_LEN, len, appender->producer_id,
@@ -194,7 +194,7 @@ int sti_appender_wait(struct sti_appender *appender, int64_t *log_end, struct st
     if (!appender->started) {
         return sti_err_set(err, STI_E_NOT_FOUND, "appender: no append was started");
     }
-    if (cl_on_poll_thread(appender->client)) {
+    if (client_on_poll_thread(appender->client)) {
         return sti_err_set(err, STI_E_WOULD_BLOCK, "not from a callback: the call would wait");
     }
     pthread_mutex_lock(&appender->mu);
@@ -235,7 +235,7 @@ void sti_appender_free(struct sti_appender *appender)
         return;
     }
     if (appender->started) {
-        cl_request_cancel(appender->client, &appender->request);
+        client_request_cancel(appender->client, &appender->request);
         (void)sti_appender_wait(appender, &log_end, NULL);
     }
     pthread_mutex_destroy(&appender->mu);

@@ -6,7 +6,7 @@
 
 static int compare(const void *a, const void *b)
 {
-    const struct cl_assignment_entry *x = a, *y = b;
+    const struct client_assignment_entry *x = a, *y = b;
     int order = x->topic == y->topic ? 0 : strcmp(x->topic, y->topic);
     if (order == 0) {
         order = (x->partition > y->partition) - (x->partition < y->partition);
@@ -14,10 +14,10 @@ static int compare(const void *a, const void *b)
     return order != 0 ? order : memcmp(x->topic_id, y->topic_id, sizeof x->topic_id);
 }
 
-bool cl_assignment_update(struct cl_assignment *assignment, struct cl_assignment_entry *answer,
-                          size_t count)
+bool client_assignment_update(struct client_assignment *assignment,
+                              struct client_assignment_entry *answer, size_t count)
 {
-    struct cl_assignment_entry *rows = malloc((assignment->count + count + 1) * sizeof *rows);
+    struct client_assignment_entry *rows = malloc((assignment->count + count + 1) * sizeof *rows);
     size_t old = 0, new = 0, out = 0;
     if (rows == NULL) {
         return false;
@@ -47,7 +47,8 @@ bool cl_assignment_update(struct cl_assignment *assignment, struct cl_assignment
     return true;
 }
 
-size_t cl_assignment_count(const struct cl_assignment *assignment, enum cl_entry_state state)
+size_t client_assignment_count(const struct client_assignment *assignment,
+                               enum client_entry_state state)
 {
     size_t count = 0;
     for (size_t i = 0; i < assignment->count; i++) {
@@ -56,7 +57,7 @@ size_t cl_assignment_count(const struct cl_assignment *assignment, enum cl_entry
     return count;
 }
 
-void cl_assignment_remove(struct cl_assignment *assignment, enum cl_entry_state state)
+void client_assignment_remove(struct client_assignment *assignment, enum client_entry_state state)
 {
     size_t kept = 0;
     for (size_t i = 0; i < assignment->count; i++) {
@@ -67,8 +68,8 @@ void cl_assignment_remove(struct cl_assignment *assignment, enum cl_entry_state 
     assignment->count = kept;
 }
 
-void cl_assignment_free(struct cl_assignment *assignment)
+void client_assignment_free(struct client_assignment *assignment)
 {
     free(assignment->rows);
-    *assignment = (struct cl_assignment){.count = 0};
+    *assignment = (struct client_assignment){.count = 0};
 }

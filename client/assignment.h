@@ -13,35 +13,36 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum cl_entry_state { ENTRY_ASSIGNED, ENTRY_READING, ENTRY_REVOKED };
+enum client_entry_state { ENTRY_ASSIGNED, ENTRY_READING, ENTRY_REVOKED };
 
 struct reader;
 
-struct cl_assignment_entry {
+struct client_assignment_entry {
     const char *topic; /* lives as long as the client */
     int32_t partition;
     int32_t epoch;        /* epoch of the record before `offset`; -1: not known */
     uint8_t topic_id[16]; /* changes when the topic is deleted and created again */
     int64_t offset;       /* the first offset to read */
-    enum cl_entry_state state;
+    enum client_entry_state state;
     struct reader *reader; /* NULL while the state is ENTRY_ASSIGNED */
 };
 
 /* Entries sorted by topic, partition and topic id. All zero is an empty assignment. */
-struct cl_assignment {
-    struct cl_assignment_entry *rows;
+struct client_assignment {
+    struct client_assignment_entry *rows;
     size_t count;
 };
 
 /* Apply a response of the coordinator. `answer` is borrowed, and sorted in place.
  * @return false if memory runs out; nothing has changed then */
-bool cl_assignment_update(struct cl_assignment *assignment, struct cl_assignment_entry *answer,
-                          size_t count);
+bool client_assignment_update(struct client_assignment *assignment,
+                              struct client_assignment_entry *answer, size_t count);
 /* Return the number of entries in a state. */
-size_t cl_assignment_count(const struct cl_assignment *assignment, enum cl_entry_state state);
+size_t client_assignment_count(const struct client_assignment *assignment,
+                               enum client_entry_state state);
 /* Remove the entries in a state. */
-void cl_assignment_remove(struct cl_assignment *assignment, enum cl_entry_state state);
+void client_assignment_remove(struct client_assignment *assignment, enum client_entry_state state);
 /* Free the entries, and leave the assignment empty. */
-void cl_assignment_free(struct cl_assignment *assignment);
+void client_assignment_free(struct client_assignment *assignment);
 
 #endif /* STREAMIT_CLIENT_ASSIGNMENT_H */

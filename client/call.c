@@ -13,7 +13,7 @@
 
 /* ---- failures ------------------------------------------------------------------------------ */
 
-bool cl_may_retry(uint32_t traits, bool idempotent)
+bool client_may_retry(uint32_t traits, bool idempotent)
 {
     return (traits & STI_TRAIT_RETRIABLE) != 0 &&
            (idempotent || (traits & STI_TRAIT_INDEFINITE) == 0);
@@ -22,7 +22,7 @@ bool cl_may_retry(uint32_t traits, bool idempotent)
 /* A quota can ask for a wait of a day. An earlier retry finds out whether it was raised. */
 enum { THROTTLE_MAX_MS = 5000 };
 
-void cl_failure_from_error(struct cl_failure *out, const Streamit__V1__Error *error)
+void client_failure_from_error(struct client_failure *out, const Streamit__V1__Error *error)
 {
     const char *text = error->message != NULL && error->message[0] != '\0'
                            ? error->message
@@ -44,14 +44,14 @@ void cl_failure_from_error(struct cl_failure *out, const Streamit__V1__Error *er
     (void)snprintf(out->leader_hint, sizeof out->leader_hint, "%s", error->leader_hint);
 }
 
-struct sti_err cl_refusal_update(struct cl_refusal *refusal, const struct cl_conn *from,
-                                 const struct cl_failure *failure)
+struct sti_err client_refusal_update(struct client_refusal *refusal, const struct client_conn *from,
+                                     const struct client_failure *failure)
 {
     int code = failure->err.code;
     /* A server that only points to another one does not name the cause. */
     bool redirect = failure->leader_hint[0] != '\0' || code == STI_E_UNAUTHENTICATED;
     if (failure->answered && !redirect) {
-        *refusal = (struct cl_refusal){.from = from, .err = failure->err};
+        *refusal = (struct client_refusal){.from = from, .err = failure->err};
     } else if (failure->answered || from == refusal->from) {
         refusal->from = NULL;
     }
@@ -86,15 +86,15 @@ static int code_of_status(grpc_status_code status)
     }
 }
 
-void cl_failure_from_status(struct cl_failure *out, const char *address, grpc_status_code status,
-                            const char *details, size_t details_len, const uint8_t *trailer,
-                            size_t trailer_len)
+void client_failure_from_status(struct client_failure *out, const char *address,
+                                grpc_status_code status, const char *details, size_t details_len,
+                                const uint8_t *trailer, size_t trailer_len)
 {
     Streamit__V1__Error *error =
         trailer_len == 0 ? NULL : streamit__v1__error__unpack(NULL, trailer_len, trailer);
-    *out = (struct cl_failure){.retry_after_ms = 0};
+    *out = (struct client_failure){.retry_after_ms = 0};
     if (error != NULL && error->code != STREAMIT__V1__ERROR_CODE__OK) {
-        cl_failure_from_error(out, error);
+        client_failure_from_error(out, error);
     } else if (status == GRPC_STATUS_DEADLINE_EXCEEDED) {
         sti_err_set(&out->err, STI_E_TIMED_OUT, "%.120s: no answer in time", address);
     } else {
@@ -117,7 +117,7 @@ void cl_failure_from_status(struct cl_failure *out, const char *address, grpc_st
 
 /* ---- messages ------------------------------------------------------------------------------ */
 
-grpc_byte_buffer *cl_pack(const ProtobufCMessage *message)
+grpc_byte_buffer *client_pack(const ProtobufCMessage *message)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
     grpc_slice slice = grpc_slice_malloc(len);
@@ -127,7 +127,7 @@ grpc_byte_buffer *cl_pack(const ProtobufCMessage *message)
     return buffer;
 }
 
-uint8_t *cl_gather(grpc_byte_buffer *buffer, size_t *len)
+uint8_t *client_gather(grpc_byte_buffer *buffer, size_t *len)
 {
     grpc_byte_buffer_reader reader;
     grpc_slice *slice;
@@ -146,11 +146,11 @@ uint8_t *cl_gather(grpc_byte_buffer *buffer, size_t *len)
     return data;
 }
 
-size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct cl_connect *connect)
+size_t client_metadata(grpc_metadata to[CLIENT_METADATA_MAX], const struct client_connect *connect)
 {
     const struct sti_client *client = connect->conn->client;
     size_t count = 0;
-    memset(to, 0, CL_METADATA_MAX * sizeof *to);
+    memset(to, 0, CLIENT_METADATA_MAX * sizeof *to);
     to[count].key = grpc_slice_from_static_string("x-client-id");
     to[count++].value = grpc_slice_from_static_string(client->config.client_id);
     bool direct = connect->via == connect->conn;
@@ -160,7 +160,7 @@ size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct cl_connect *c
         to[count].key = grpc_slice_from_static_string("x-trace-id");
         to[count++].value = grpc_slice_from_static_string(client->config.trace_id);
     }
-    const struct cl_cluster *cluster = atomic_load(&client->cluster);
+    const struct client_cluster *cluster = atomic_load(&client->cluster);
     if (cluster != NULL) {
         to[count].key = grpc_slice_from_static_string("x-cluster-id");
         to[count++].value = grpc_slice_from_static_string(cluster->id);
@@ -172,7 +172,7 @@ size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct cl_connect *c
     return count;
 }
 
-const uint8_t *cl_trailer(const grpc_metadata_array *trailing, size_t *len)
+const uint8_t *client_trailer(const grpc_metadata_array *trailing, size_t *len)
 {
     const uint8_t *data = NULL;
     *len = 0;
@@ -187,7 +187,7 @@ const uint8_t *cl_trailer(const grpc_metadata_array *trailing, size_t *len)
 
 /* ---- the call ------------------------------------------------------------------------------ */
 
-static void call_release(struct cl_call *call)
+static void call_release(struct client_call *call)
 {
     grpc_metadata_array_destroy(&call->initial);
     grpc_metadata_array_destroy(&call->trailing);
@@ -206,22 +206,22 @@ static void call_release(struct cl_call *call)
     }
 }
 
-static void call_complete(struct cl_tag *tag, bool ok)
+static void call_complete(struct client_tag *tag, bool ok)
 {
-    struct cl_call *call = STI_CONTAINER_OF(tag, struct cl_call, tag);
-    struct cl_failure failure;
+    struct client_call *call = STI_CONTAINER_OF(tag, struct client_call, tag);
+    struct client_failure failure;
     grpc_byte_buffer *in = call->in;
     bool good = ok && call->status == GRPC_STATUS_OK && in != NULL;
     call->in = NULL;
     if (!good) {
         size_t trailer_len = 0;
-        const uint8_t *trailer = cl_trailer(&call->trailing, &trailer_len);
-        cl_failure_from_status(&failure, call->connect.conn->address, call->status,
-                               (const char *)GRPC_SLICE_START_PTR(call->details),
-                               GRPC_SLICE_LENGTH(call->details), trailer, trailer_len);
-        cl_auth_on_failure(&call->connect, &failure);
+        const uint8_t *trailer = client_trailer(&call->trailing, &trailer_len);
+        client_failure_from_status(&failure, call->connect.conn->address, call->status,
+                                   (const char *)GRPC_SLICE_START_PTR(call->details),
+                                   GRPC_SLICE_LENGTH(call->details), trailer, trailer_len);
+        client_auth_on_failure(&call->connect, &failure);
     }
-    cl_conn_record_status(call->connect.conn, good ? STI_OK : failure.err.code);
+    client_conn_record_status(call->connect.conn, good ? STI_OK : failure.err.code);
     call_release(call);
     call->done(call, good ? in : NULL, good ? NULL : &failure);
     if (in != NULL) {
@@ -229,24 +229,24 @@ static void call_complete(struct cl_tag *tag, bool ok)
     }
 }
 
-static void call_fail(struct cl_call *call, int code, const char *reason)
+static void call_fail(struct client_call *call, int code, const char *reason)
 {
-    struct cl_failure failure = {.retry_after_ms = 0};
+    struct client_failure failure = {.retry_after_ms = 0};
     sti_err_set(&failure.err, code, "%.100s: %s", call->connect.conn->address, reason);
     call_release(call);
     call->done(call, NULL, &failure);
 }
 
-static void call_connected(struct cl_connect *connect, const struct cl_failure *failure)
+static void call_connected(struct client_connect *connect, const struct client_failure *failure)
 {
-    struct cl_call *call = STI_CONTAINER_OF(connect, struct cl_call, connect);
-    struct cl_conn *conn = connect->conn;
+    struct client_call *call = STI_CONTAINER_OF(connect, struct client_call, connect);
+    struct client_conn *conn = connect->conn;
     if (failure != NULL) {
         call_release(call);
         call->done(call, NULL, failure);
         return;
     }
-    grpc_call *handle = cl_connect_call(connect, call->method, cl_deadline(call->due_us));
+    grpc_call *handle = client_connect_call(connect, call->method, client_deadline(call->due_us));
     pthread_mutex_lock(&conn->client->call_mu);
     call->call = handle;
     bool cancelled = call->cancelled;
@@ -258,7 +258,7 @@ static void call_connected(struct cl_connect *connect, const struct cl_failure *
     grpc_op ops[6];
     memset(ops, 0, sizeof ops);
     ops[0].op = GRPC_OP_SEND_INITIAL_METADATA;
-    ops[0].data.send_initial_metadata.count = cl_metadata(call->metadata, connect);
+    ops[0].data.send_initial_metadata.count = client_metadata(call->metadata, connect);
     ops[0].data.send_initial_metadata.metadata = call->metadata;
     ops[1].op = GRPC_OP_SEND_MESSAGE;
     ops[1].data.send_message.send_message = call->out;
@@ -271,15 +271,15 @@ static void call_connected(struct cl_connect *connect, const struct cl_failure *
     ops[5].data.recv_status_on_client.trailing_metadata = &call->trailing;
     ops[5].data.recv_status_on_client.status = &call->status;
     ops[5].data.recv_status_on_client.status_details = &call->details;
-    if (cl_batch_start(handle, ops, 6, &call->tag) != GRPC_CALL_OK) {
+    if (client_batch_start(handle, ops, 6, &call->tag) != GRPC_CALL_OK) {
         call_fail(call, STI_E_INTERNAL, "gRPC refuses the call");
     }
 }
 
-void cl_call_start(struct cl_call *call, struct cl_conn *conn, enum cl_method method,
-                   grpc_byte_buffer *out, uint64_t due_us)
+void client_call_start(struct client_call *call, struct client_conn *conn,
+                       enum client_method method, grpc_byte_buffer *out, uint64_t due_us)
 {
-    call->tag = (struct cl_tag){.complete = call_complete};
+    call->tag = (struct client_tag){.complete = call_complete};
     call->method = method;
     call->due_us = call->answer_due_us != 0 ? call->answer_due_us : due_us;
     call->out = out;
@@ -288,12 +288,12 @@ void cl_call_start(struct cl_call *call, struct cl_conn *conn, enum cl_method me
     call->status = GRPC_STATUS_UNKNOWN;
     grpc_metadata_array_init(&call->initial);
     grpc_metadata_array_init(&call->trailing);
-    call->connect.anonymous = method == CL_LOGIN;
+    call->connect.anonymous = method == CLIENT_LOGIN;
     call->connect.done = call_connected;
-    cl_connect_start(&call->connect, conn, due_us);
+    client_connect_start(&call->connect, conn, due_us);
 }
 
-void cl_call_cancel(struct sti_client *client, struct cl_call *call)
+void client_call_cancel(struct sti_client *client, struct client_call *call)
 {
     pthread_mutex_lock(&client->call_mu);
     call->cancelled = true;

@@ -9,7 +9,7 @@
 
 static _Thread_local const struct sti_client *polling;
 
-bool cl_on_poll_thread(const struct sti_client *client)
+bool client_on_poll_thread(const struct sti_client *client)
 {
     return polling == client;
 }
@@ -26,28 +26,28 @@ void __tsan_release(void *addr);
 #define TAG_GIVEN(tag) ((void)0)
 #endif
 
-grpc_call_error cl_batch_start(grpc_call *call, const grpc_op *ops, size_t count,
-                               struct cl_tag *tag)
+grpc_call_error client_batch_start(grpc_call *call, const grpc_op *ops, size_t count,
+                                   struct client_tag *tag)
 {
     TAG_GIVEN(tag);
     return grpc_call_start_batch(call, ops, count, tag, NULL);
 }
 
-void cl_tag_post(struct sti_client *client, struct cl_tag *tag)
+void client_tag_post(struct sti_client *client, struct client_tag *tag)
 {
-    (void)cl_batch_start(client->wake_call, NULL, 0, tag);
+    (void)client_batch_start(client->wake_call, NULL, 0, tag);
 }
 
-static void wake_complete(struct cl_tag *tag, bool ok)
+static void wake_complete(struct client_tag *tag, bool ok)
 {
     (void)tag;
     (void)ok;
 }
 
-void cl_wake(struct sti_client *client)
+void client_wake(struct sti_client *client)
 {
-    if (!cl_on_poll_thread(client)) {
-        cl_tag_post(client, &client->wake_tag);
+    if (!client_on_poll_thread(client)) {
+        client_tag_post(client, &client->wake_tag);
     }
 }
 
@@ -56,13 +56,13 @@ static void *poll_main(void *arg)
     struct sti_client *client = arg;
     polling = client;
     for (;;) {
-        uint64_t due = cl_timers_fire(client, cl_now_us());
-        grpc_event event = grpc_completion_queue_next(client->queue, cl_deadline(due), NULL);
+        uint64_t due = client_timers_fire(client, client_now_us());
+        grpc_event event = grpc_completion_queue_next(client->queue, client_deadline(due), NULL);
         if (event.type == GRPC_QUEUE_SHUTDOWN) {
             return NULL;
         }
         if (event.type == GRPC_OP_COMPLETE) {
-            struct cl_tag *tag = event.tag;
+            struct client_tag *tag = event.tag;
             TAG_TAKEN(tag);
             tag->complete(tag, event.success != 0);
         }
@@ -76,55 +76,55 @@ static void *poll_main(void *arg)
 
 /* ---- connections --------------------------------------------------------------------------- */
 
-static const char *const method_names[CL_METHOD_COUNT] = {
-    [CL_PRODUCE_STREAM] = "/streamit.v1.StreamIt/ProduceStream",
-    [CL_PRODUCE] = "/streamit.v1.StreamIt/Produce",
-    [CL_FETCH_STREAM] = "/streamit.v1.StreamIt/FetchStream",
-    [CL_LIST_OFFSETS] = "/streamit.v1.StreamIt/ListOffsets",
-    [CL_DELETE_RECORDS] = "/streamit.v1.StreamIt/DeleteRecords",
-    [CL_UPLOAD_RECORDS] = "/streamit.v1.StreamIt/UploadRecords",
-    [CL_LIST_PLUGINS] = "/streamit.v1.StreamIt/ListPlugins",
-    [CL_RELOAD] = "/streamit.v1.StreamIt/Reload",
-    [CL_LIST_REMOTE] = "/streamit.v1.StreamIt/ListRemote",
-    [CL_VERIFY_REMOTE] = "/streamit.v1.StreamIt/VerifyRemote",
-    [CL_RESTORE_TOPIC] = "/streamit.v1.StreamIt/RestoreTopic",
-    [CL_CREATE_TOPIC] = "/streamit.v1.StreamIt/CreateTopic",
-    [CL_ALTER_TOPIC] = "/streamit.v1.StreamIt/AlterTopic",
-    [CL_DELETE_TOPIC] = "/streamit.v1.StreamIt/DeleteTopic",
-    [CL_LIST_TOPICS] = "/streamit.v1.StreamIt/ListTopics",
-    [CL_DESCRIBE_TOPIC] = "/streamit.v1.StreamIt/DescribeTopic",
-    [CL_FIND_LEADER] = "/streamit.v1.StreamIt/FindLeader",
-    [CL_INIT_PRODUCER] = "/streamit.v1.StreamIt/InitProducer",
-    [CL_DESCRIBE_CLUSTER] = "/streamit.v1.StreamIt/DescribeCluster",
-    [CL_CHANGE_CLUSTER] = "/streamit.v1.StreamIt/ChangeCluster",
-    [CL_POLL_ASSIGNMENT] = "/streamit.v1.StreamIt/PollAssignment",
-    [CL_COMMIT_OFFSETS] = "/streamit.v1.StreamIt/CommitOffsets",
-    [CL_FETCH_OFFSETS] = "/streamit.v1.StreamIt/FetchOffsets",
-    [CL_LEAVE_GROUP] = "/streamit.v1.StreamIt/LeaveGroup",
-    [CL_LIST_GROUPS] = "/streamit.v1.StreamIt/ListGroups",
-    [CL_DESCRIBE_GROUP] = "/streamit.v1.StreamIt/DescribeGroup",
-    [CL_ALTER_GROUP] = "/streamit.v1.StreamIt/AlterGroup",
-    [CL_RESET_OFFSETS] = "/streamit.v1.StreamIt/ResetOffsets",
-    [CL_DELETE_GROUP] = "/streamit.v1.StreamIt/DeleteGroup",
-    [CL_DELETE_OFFSETS] = "/streamit.v1.StreamIt/DeleteOffsets",
-    [CL_END_TRANSACTION] = "/streamit.v1.StreamIt/EndTransaction",
-    [CL_LIST_TRANSACTIONS] = "/streamit.v1.StreamIt/ListTransactions",
-    [CL_DESCRIBE_TRANSACTION] = "/streamit.v1.StreamIt/DescribeTransaction",
-    [CL_ABORT_TRANSACTION] = "/streamit.v1.StreamIt/AbortTransaction",
-    [CL_DESCRIBE_PRODUCERS] = "/streamit.v1.StreamIt/DescribeProducers",
-    [CL_LOGIN] = "/streamit.v1.StreamIt/Login",
-    [CL_CREATE_USER] = "/streamit.v1.StreamIt/CreateUser",
-    [CL_DELETE_USER] = "/streamit.v1.StreamIt/DeleteUser",
-    [CL_LIST_USERS] = "/streamit.v1.StreamIt/ListUsers",
-    [CL_ADD_ACLS] = "/streamit.v1.StreamIt/AddAcls",
-    [CL_REMOVE_ACLS] = "/streamit.v1.StreamIt/RemoveAcls",
-    [CL_LIST_ACLS] = "/streamit.v1.StreamIt/ListAcls",
-    [CL_ALTER_QUOTA] = "/streamit.v1.StreamIt/AlterQuota",
-    [CL_LIST_QUOTAS] = "/streamit.v1.StreamIt/ListQuotas",
-    [CL_PROBE] = "/streamit.v1.StreamIt/Nothing",
+static const char *const method_names[CLIENT_METHOD_COUNT] = {
+    [CLIENT_PRODUCE_STREAM] = "/streamit.v1.StreamIt/ProduceStream",
+    [CLIENT_PRODUCE] = "/streamit.v1.StreamIt/Produce",
+    [CLIENT_FETCH_STREAM] = "/streamit.v1.StreamIt/FetchStream",
+    [CLIENT_LIST_OFFSETS] = "/streamit.v1.StreamIt/ListOffsets",
+    [CLIENT_DELETE_RECORDS] = "/streamit.v1.StreamIt/DeleteRecords",
+    [CLIENT_UPLOAD_RECORDS] = "/streamit.v1.StreamIt/UploadRecords",
+    [CLIENT_LIST_PLUGINS] = "/streamit.v1.StreamIt/ListPlugins",
+    [CLIENT_RELOAD] = "/streamit.v1.StreamIt/Reload",
+    [CLIENT_LIST_REMOTE] = "/streamit.v1.StreamIt/ListRemote",
+    [CLIENT_VERIFY_REMOTE] = "/streamit.v1.StreamIt/VerifyRemote",
+    [CLIENT_RESTORE_TOPIC] = "/streamit.v1.StreamIt/RestoreTopic",
+    [CLIENT_CREATE_TOPIC] = "/streamit.v1.StreamIt/CreateTopic",
+    [CLIENT_ALTER_TOPIC] = "/streamit.v1.StreamIt/AlterTopic",
+    [CLIENT_DELETE_TOPIC] = "/streamit.v1.StreamIt/DeleteTopic",
+    [CLIENT_LIST_TOPICS] = "/streamit.v1.StreamIt/ListTopics",
+    [CLIENT_DESCRIBE_TOPIC] = "/streamit.v1.StreamIt/DescribeTopic",
+    [CLIENT_FIND_LEADER] = "/streamit.v1.StreamIt/FindLeader",
+    [CLIENT_INIT_PRODUCER] = "/streamit.v1.StreamIt/InitProducer",
+    [CLIENT_DESCRIBE_CLUSTER] = "/streamit.v1.StreamIt/DescribeCluster",
+    [CLIENT_CHANGE_CLUSTER] = "/streamit.v1.StreamIt/ChangeCluster",
+    [CLIENT_POLL_ASSIGNMENT] = "/streamit.v1.StreamIt/PollAssignment",
+    [CLIENT_COMMIT_OFFSETS] = "/streamit.v1.StreamIt/CommitOffsets",
+    [CLIENT_FETCH_OFFSETS] = "/streamit.v1.StreamIt/FetchOffsets",
+    [CLIENT_LEAVE_GROUP] = "/streamit.v1.StreamIt/LeaveGroup",
+    [CLIENT_LIST_GROUPS] = "/streamit.v1.StreamIt/ListGroups",
+    [CLIENT_DESCRIBE_GROUP] = "/streamit.v1.StreamIt/DescribeGroup",
+    [CLIENT_ALTER_GROUP] = "/streamit.v1.StreamIt/AlterGroup",
+    [CLIENT_RESET_OFFSETS] = "/streamit.v1.StreamIt/ResetOffsets",
+    [CLIENT_DELETE_GROUP] = "/streamit.v1.StreamIt/DeleteGroup",
+    [CLIENT_DELETE_OFFSETS] = "/streamit.v1.StreamIt/DeleteOffsets",
+    [CLIENT_END_TRANSACTION] = "/streamit.v1.StreamIt/EndTransaction",
+    [CLIENT_LIST_TRANSACTIONS] = "/streamit.v1.StreamIt/ListTransactions",
+    [CLIENT_DESCRIBE_TRANSACTION] = "/streamit.v1.StreamIt/DescribeTransaction",
+    [CLIENT_ABORT_TRANSACTION] = "/streamit.v1.StreamIt/AbortTransaction",
+    [CLIENT_DESCRIBE_PRODUCERS] = "/streamit.v1.StreamIt/DescribeProducers",
+    [CLIENT_LOGIN] = "/streamit.v1.StreamIt/Login",
+    [CLIENT_CREATE_USER] = "/streamit.v1.StreamIt/CreateUser",
+    [CLIENT_DELETE_USER] = "/streamit.v1.StreamIt/DeleteUser",
+    [CLIENT_LIST_USERS] = "/streamit.v1.StreamIt/ListUsers",
+    [CLIENT_ADD_ACLS] = "/streamit.v1.StreamIt/AddAcls",
+    [CLIENT_REMOVE_ACLS] = "/streamit.v1.StreamIt/RemoveAcls",
+    [CLIENT_LIST_ACLS] = "/streamit.v1.StreamIt/ListAcls",
+    [CLIENT_ALTER_QUOTA] = "/streamit.v1.StreamIt/AlterQuota",
+    [CLIENT_LIST_QUOTAS] = "/streamit.v1.StreamIt/ListQuotas",
+    [CLIENT_PROBE] = "/streamit.v1.StreamIt/Nothing",
 };
 
-const ProtobufCMethodDescriptor *cl_method_descriptor(enum cl_method method)
+const ProtobufCMethodDescriptor *client_method_descriptor(enum client_method method)
 {
     return protobuf_c_service_descriptor_get_method_by_name(&streamit__v1__stream_it__descriptor,
                                                             strrchr(method_names[method], '/') + 1);
@@ -182,21 +182,21 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
     return grpc_channel_create(address, client->credentials, &channel_args);
 }
 
-static void methods_register(struct cl_conn *conn)
+static void methods_register(struct client_conn *conn)
 {
-    for (int i = 0; i < CL_METHOD_COUNT; i++) {
+    for (int i = 0; i < CLIENT_METHOD_COUNT; i++) {
         conn->methods[i] = grpc_channel_register_call(conn->channel, method_names[i], NULL, NULL);
     }
 }
 
-struct cl_conn *cl_conn_get(struct sti_client *client, const char *address)
+struct client_conn *client_conn_get(struct sti_client *client, const char *address)
 {
     pthread_mutex_lock(&client->mu);
-    struct cl_conn **at = &client->conns;
+    struct client_conn **at = &client->conns;
     while (*at != NULL && strcmp((*at)->address, address) != 0) {
         at = &(*at)->next;
     }
-    struct cl_conn *conn = *at;
+    struct client_conn *conn = *at;
     if (conn == NULL && (conn = calloc(1, sizeof *conn)) != NULL) {
         conn->address = strdup(address);
         conn->client = client;
@@ -215,11 +215,11 @@ struct cl_conn *cl_conn_get(struct sti_client *client, const char *address)
     return conn;
 }
 
-struct cl_conn *cl_conn_any(struct sti_client *client, const struct cl_conn *after)
+struct client_conn *client_conn_any(struct sti_client *client, const struct client_conn *after)
 {
     pthread_mutex_lock(&client->mu);
-    struct cl_conn *first = after == NULL || after->next == NULL ? client->conns : after->next;
-    struct cl_conn *conn = first;
+    struct client_conn *first = after == NULL || after->next == NULL ? client->conns : after->next;
+    struct client_conn *conn = first;
     while (conn != NULL && atomic_load(&conn->failing)) {
         conn = conn->next == NULL ? client->conns : conn->next;
         if (conn == first) {
@@ -230,7 +230,7 @@ struct cl_conn *cl_conn_any(struct sti_client *client, const struct cl_conn *aft
     return conn;
 }
 
-void cl_conn_record_status(struct cl_conn *conn, int code)
+void client_conn_record_status(struct client_conn *conn, int code)
 {
     bool failing = code == STI_E_UNAVAILABLE || code == STI_E_CONNECTION_LOST ||
                    code == STI_E_TIMED_OUT || code == STI_E_NOT_CONTROLLER;
@@ -254,7 +254,7 @@ void cl_conn_record_status(struct cl_conn *conn, int code)
 #define SPARE_CONNECT_US 30000000u /* the same, while the spare has not reported a failure */
 #define STATE_CHECK_US   1000000u  /* a wait for a channel looks at its spare this often */
 
-static void spare_drop(struct cl_conn *conn)
+static void spare_drop(struct client_conn *conn)
 {
     if (conn->spare != NULL) {
         grpc_channel_destroy(conn->spare);
@@ -264,7 +264,7 @@ static void spare_drop(struct cl_conn *conn)
 
 /* Create or renew the spare of a disconnected channel when that is due.
  * @return true if the spare has connected, and has replaced the channel */
-static bool spare_advance(struct cl_conn *conn)
+static bool spare_advance(struct client_conn *conn)
 {
     STI_ASSERT_LOCKED(&conn->client->call_mu);
     grpc_connectivity_state state = conn->spare == NULL
@@ -278,7 +278,7 @@ static bool spare_advance(struct cl_conn *conn)
         return true;
     }
 
-    uint64_t now = cl_now_us();
+    uint64_t now = client_now_us();
     uint64_t wait_us = state == GRPC_CHANNEL_TRANSIENT_FAILURE ? SPARE_AFTER_US : SPARE_CONNECT_US;
     if (conn->waiting_since_us == 0) {
         conn->waiting_since_us = now;
@@ -292,7 +292,7 @@ static bool spare_advance(struct cl_conn *conn)
 }
 
 /* Return the state of the channel to a server, and make it connect. */
-static grpc_connectivity_state conn_state(struct cl_conn *conn)
+static grpc_connectivity_state conn_state(struct client_conn *conn)
 {
     pthread_mutex_lock(&conn->client->call_mu);
     grpc_connectivity_state state = grpc_channel_check_connectivity_state(conn->channel, 1);
@@ -346,7 +346,7 @@ static const struct {
 };
 
 /* Record why a connection attempt has failed. */
-static void conn_record_failure(struct cl_conn *conn, const char *details, size_t len)
+static void conn_record_failure(struct client_conn *conn, const char *details, size_t len)
 {
     char text[600], *last = text; /* large enough for the longest host name */
     (void)snprintf(text, sizeof text, "%.*s", (int)len, details);
@@ -382,7 +382,7 @@ static bool conns_failure_text(struct sti_client *client, char *text, size_t siz
     size_t len = 0;
     text[0] = '\0';
     pthread_mutex_lock(&client->mu);
-    for (const struct cl_conn *conn = client->conns; conn != NULL; conn = conn->next) {
+    for (const struct client_conn *conn = client->conns; conn != NULL; conn = conn->next) {
         all_refuse = all_refuse && conn->refused;
         len +=
             (size_t)snprintf(text + len, size - len, "%s%.100s: %s", len > 0 ? "; " : "",
@@ -395,10 +395,10 @@ static bool conns_failure_text(struct sti_client *client, char *text, size_t siz
     return all_refuse;
 }
 
-bool cl_all_servers_refuse(struct sti_client *client, uint64_t since_us, struct sti_err *err)
+bool client_all_servers_refuse(struct sti_client *client, uint64_t since_us, struct sti_err *err)
 {
     char text[sizeof err->msg];
-    if (atomic_load(&client->connected) || cl_now_us() < since_us + REFUSED_GRACE_US ||
+    if (atomic_load(&client->connected) || client_now_us() < since_us + REFUSED_GRACE_US ||
         !conns_failure_text(client, text, sizeof text)) {
         return false;
     }
@@ -406,9 +406,9 @@ bool cl_all_servers_refuse(struct sti_client *client, uint64_t since_us, struct 
     return true;
 }
 
-void cl_notify_throttled(struct sti_client *client, const struct cl_failure *failure)
+void client_notify_throttled(struct sti_client *client, const struct client_failure *failure)
 {
-    if (client->config.on_throttled != NULL && cl_on_poll_thread(client)) {
+    if (client->config.on_throttled != NULL && client_on_poll_thread(client)) {
         client->throttled = *failure;
     }
 }
@@ -416,11 +416,11 @@ void cl_notify_throttled(struct sti_client *client, const struct cl_failure *fai
 /* Return true at most once: when on_waiting must be called. */
 static bool waiting_is_due(struct sti_client *client, uint64_t since_us)
 {
-    return client->config.on_waiting != NULL && cl_now_us() >= since_us + WAITING_US &&
+    return client->config.on_waiting != NULL && client_now_us() >= since_us + WAITING_US &&
            !atomic_exchange(&client->waiting_reported, true);
 }
 
-void cl_notify_waiting(struct sti_client *client, uint64_t since_us)
+void client_notify_waiting(struct sti_client *client, uint64_t since_us)
 {
     char text[512];
     if (!atomic_load(&client->connected) && waiting_is_due(client, since_us)) {
@@ -429,20 +429,20 @@ void cl_notify_waiting(struct sti_client *client, uint64_t since_us)
     }
 }
 
-void cl_notify_refused(struct sti_client *client, uint64_t since_us, const char *why)
+void client_notify_refused(struct sti_client *client, uint64_t since_us, const char *why)
 {
     if (waiting_is_due(client, since_us)) {
         client->config.on_waiting(client->config.arg, why);
     }
 }
 
-static void connect_complete(struct cl_tag *tag, bool ok);
-static void connect_step(struct cl_connect *connect);
+static void connect_complete(struct client_tag *tag, bool ok);
+static void connect_step(struct client_connect *connect);
 
-grpc_call *cl_connect_call(const struct cl_connect *connect, enum cl_method method,
-                           gpr_timespec deadline)
+grpc_call *client_connect_call(const struct client_connect *connect, enum client_method method,
+                               gpr_timespec deadline)
 {
-    const struct cl_conn *via = connect->via;
+    const struct client_conn *via = connect->via;
 
     pthread_mutex_lock(&via->client->call_mu);
     grpc_call *call = grpc_channel_create_registered_call(
@@ -453,30 +453,30 @@ grpc_call *cl_connect_call(const struct cl_connect *connect, enum cl_method meth
     return call;
 }
 
-static void connect_fail(struct cl_connect *connect)
+static void connect_fail(struct client_connect *connect)
 {
-    struct cl_conn *via = connect->via;
-    struct cl_failure failure = {.retry_after_ms = 0};
+    struct client_conn *via = connect->via;
+    struct client_failure failure = {.retry_after_ms = 0};
     pthread_mutex_lock(&via->client->mu);
     (void)sti_err_set(&failure.err, STI_E_UNAVAILABLE, "%.120s: %s", via->address,
                       via->reason[0] == '\0' ? "cannot connect in time" : via->reason);
     pthread_mutex_unlock(&via->client->mu);
-    cl_conn_record_status(via, STI_E_UNAVAILABLE);
+    client_conn_record_status(via, STI_E_UNAVAILABLE);
     connect->done(connect, &failure);
 }
 
 struct detour {
-    struct cl_call call; /* first */
-    struct cl_connect *connect;
+    struct client_call call; /* first */
+    struct client_connect *connect;
 };
 
-static void detour_done(struct cl_call *call, grpc_byte_buffer *in,
-                        const struct cl_failure *failure)
+static void detour_done(struct client_call *call, grpc_byte_buffer *in,
+                        const struct client_failure *failure)
 {
-    struct cl_connect *connect = ((struct detour *)(void *)call)->connect;
-    struct cl_conn *conn = connect->conn, *via = call->connect.trial;
+    struct client_connect *connect = ((struct detour *)(void *)call)->connect;
+    struct client_conn *conn = connect->conn, *via = call->connect.trial;
     struct sti_client *client = conn->client;
-    char text[2 * CL_ADDRESS_SIZE + 200];
+    char text[2 * CLIENT_ADDRESS_SIZE + 200];
     (void)in;
     free(call);
     if (failure != NULL) {
@@ -493,16 +493,16 @@ static void detour_done(struct cl_call *call, grpc_byte_buffer *in,
             conn->address, via->address);
         client->config.on_forwarding(client->config.arg, text);
     }
-    cl_connect_start(connect, conn, connect->due_us);
+    client_connect_start(connect, conn, connect->due_us);
 }
 
 /* Try to reach a node through another server. Returns false if there is no reason to. */
-static bool detour_start(struct cl_connect *connect)
+static bool detour_start(struct client_connect *connect)
 {
-    struct cl_conn *conn = connect->conn, *via = NULL;
-    uint64_t now = cl_now_us();
+    struct client_conn *conn = connect->conn, *via = NULL;
+    uint64_t now = client_now_us();
     pthread_mutex_lock(&conn->client->mu);
-    for (struct cl_conn *other = conn->client->conns; other != NULL; other = other->next) {
+    for (struct client_conn *other = conn->client->conns; other != NULL; other = other->next) {
         if (atomic_load(&other->reached) && (via == NULL || atomic_load(&via->failing))) {
             via = other;
         }
@@ -522,20 +522,20 @@ static bool detour_start(struct cl_connect *connect)
     atomic_store(&conn->detour_due_us, now + DETOUR_US);
     *detour =
         (struct detour){.call = {.connect.trial = via, .done = detour_done}, .connect = connect};
-    cl_call_start(&detour->call, conn, CL_LIST_TRANSACTIONS, cl_pack(&request.base),
-                  connect->due_us < now + DETOUR_US ? connect->due_us : now + DETOUR_US);
+    client_call_start(&detour->call, conn, CLIENT_LIST_TRANSACTIONS, client_pack(&request.base),
+                      connect->due_us < now + DETOUR_US ? connect->due_us : now + DETOUR_US);
     return true;
 }
 
-static void connect_end(struct cl_connect *connect, bool connected)
+static void connect_end(struct client_connect *connect, bool connected)
 {
-    struct cl_conn *conn = connect->conn, *via = connect->via;
+    struct client_conn *conn = connect->conn, *via = connect->via;
     if (connected) {
         if (!atomic_load(&via->reached)) {
             atomic_store(&via->reached, true);
             atomic_store(&conn->client->connected, true);
         }
-        cl_auth_connected(connect);
+        client_auth_connected(connect);
     } else if (via != conn) { /* the next attempt looks for another server */
         atomic_store(&conn->via, NULL);
         connect_fail(connect);
@@ -544,9 +544,9 @@ static void connect_end(struct cl_connect *connect, bool connected)
     }
 }
 
-static void probe_complete(struct cl_tag *tag, bool ok)
+static void probe_complete(struct client_tag *tag, bool ok)
 {
-    struct cl_connect *connect = STI_CONTAINER_OF(tag, struct cl_connect, tag);
+    struct client_connect *connect = STI_CONTAINER_OF(tag, struct client_connect, tag);
     bool failed = connect->status == GRPC_STATUS_UNAVAILABLE;
     (void)ok;
     if (failed) {
@@ -557,7 +557,7 @@ static void probe_complete(struct cl_tag *tag, bool ok)
     grpc_metadata_array_destroy(&connect->initial);
     grpc_metadata_array_destroy(&connect->trailing);
     grpc_call_unref(connect->probe);
-    if (failed || cl_now_us() >= connect->due_us) {
+    if (failed || client_now_us() >= connect->due_us) {
         connect_end(connect, false);
     } else { /* the channel has connected meanwhile */
         connect->tag.complete = connect_complete;
@@ -565,7 +565,7 @@ static void probe_complete(struct cl_tag *tag, bool ok)
     }
 }
 
-static void connect_probe(struct cl_connect *connect)
+static void connect_probe(struct client_connect *connect)
 {
     /* If the call reaches a server, gRPC reports its status only after its headers were received.
      */
@@ -580,17 +580,17 @@ static void connect_probe(struct cl_connect *connect)
     ops[1].data.recv_status_on_client.status = &connect->status;
     ops[1].data.recv_status_on_client.status_details = &connect->details;
     ops[2].data.recv_initial_metadata.recv_initial_metadata = &connect->initial;
-    connect->probe = cl_connect_call(connect, CL_PROBE, cl_deadline(connect->due_us));
-    if (cl_batch_start(connect->probe, ops, 3, &connect->tag) != GRPC_CALL_OK) {
+    connect->probe = client_connect_call(connect, CLIENT_PROBE, client_deadline(connect->due_us));
+    if (client_batch_start(connect->probe, ops, 3, &connect->tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
     }
 }
 
 /* Continue with connect_step when the channel has left `state`, or at `due_us`. */
-static void connect_watch(struct cl_connect *connect, grpc_connectivity_state state,
+static void connect_watch(struct client_connect *connect, grpc_connectivity_state state,
                           uint64_t due_us)
 {
-    const struct cl_conn *via = connect->via;
+    const struct client_conn *via = connect->via;
     struct sti_client *client = via->client;
 
     pthread_mutex_lock(&client->call_mu);
@@ -600,15 +600,15 @@ static void connect_watch(struct cl_connect *connect, grpc_connectivity_state st
     }
 
     TAG_GIVEN(&connect->tag); /* the poll thread owns the tag from here on */
-    grpc_channel_watch_connectivity_state(via->channel, state, cl_deadline(due_us), client->queue,
-                                          &connect->tag);
+    grpc_channel_watch_connectivity_state(via->channel, state, client_deadline(due_us),
+                                          client->queue, &connect->tag);
     pthread_mutex_unlock(&client->call_mu);
 }
 
-static void connect_step(struct cl_connect *connect)
+static void connect_step(struct client_connect *connect)
 {
     grpc_connectivity_state state = conn_state(connect->via);
-    uint64_t now = cl_now_us();
+    uint64_t now = client_now_us();
 
     if (state == GRPC_CHANNEL_READY || now >= connect->due_us) {
         connect_end(connect, state == GRPC_CHANNEL_READY);
@@ -619,22 +619,22 @@ static void connect_step(struct cl_connect *connect)
     }
 }
 
-static void connect_complete(struct cl_tag *tag, bool ok)
+static void connect_complete(struct client_tag *tag, bool ok)
 {
     (void)ok; /* false at the deadline, which connect_step checks itself */
-    connect_step(STI_CONTAINER_OF(tag, struct cl_connect, tag));
+    connect_step(STI_CONTAINER_OF(tag, struct client_connect, tag));
 }
 
 /* Return the server whose channel carries the calls of `conn` now. */
-static struct cl_conn *via_of(struct cl_conn *conn)
+static struct client_conn *via_of(struct client_conn *conn)
 {
-    struct cl_conn *via = atomic_load(&conn->via);
+    struct client_conn *via = atomic_load(&conn->via);
     return via == NULL || conn_state(conn) == GRPC_CHANNEL_READY ? conn : via;
 }
 
-void cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t due_us)
+void client_connect_start(struct client_connect *connect, struct client_conn *conn, uint64_t due_us)
 {
-    connect->tag = (struct cl_tag){.complete = connect_complete};
+    connect->tag = (struct client_tag){.complete = connect_complete};
     connect->conn = conn;
     conn = connect->via = connect->trial != NULL ? connect->trial : via_of(conn);
     connect->due_us = due_us;
@@ -645,12 +645,12 @@ void cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t
     }
 
     /* The channel keeps its failed state until a new attempt succeeds. */
-    connect_watch(connect, GRPC_CHANNEL_TRANSIENT_FAILURE, cl_now_us() + RECONNECT_US);
+    connect_watch(connect, GRPC_CHANNEL_TRANSIENT_FAILURE, client_now_us() + RECONNECT_US);
 }
 
 /* ---- addresses ----------------------------------------------------------------------------- */
 
-char *cl_address_normalise(const char *server, size_t len)
+char *client_address_normalise(const char *server, size_t len)
 {
     const char *colon = NULL;
     char *out = NULL;
@@ -691,27 +691,27 @@ char *cl_address_normalise(const char *server, size_t len)
     return out;
 }
 
-void cl_address_format(char out[CL_ADDRESS_SIZE], const char *host, int32_t port)
+void client_address_format(char out[CLIENT_ADDRESS_SIZE], const char *host, int32_t port)
 {
     bool bare_v6 = strchr(host, ':') != NULL && host[0] != '[';
-    (void)snprintf(out, CL_ADDRESS_SIZE, bare_v6 ? "[%.255s]:%d" : "%.255s:%d", host, port);
+    (void)snprintf(out, CLIENT_ADDRESS_SIZE, bare_v6 ? "[%.255s]:%d" : "%.255s:%d", host, port);
 }
 
 static int servers_parse(struct sti_client *client, const char *servers, struct sti_err *err)
 {
     for (const char *from = servers;;) {
         size_t len = strcspn(from, ",");
-        char *address = cl_address_normalise(from, len);
+        char *address = client_address_normalise(from, len);
         if (address == NULL) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "server \"%.*s\": expected HOST:PORT or [IPV6]:PORT, with port 1 "
                                "to 65535",
                                (int)(len > 100 ? 100 : len), from);
         }
-        struct cl_conn *conn = cl_conn_get(client, address);
+        struct client_conn *conn = client_conn_get(client, address);
         free(address);
         if (conn == NULL) {
-            return cl_no_memory(err);
+            return client_no_memory(err);
         }
         conn->given = true;
         if (from[len] == '\0') {
@@ -736,8 +736,8 @@ void sti_client_config_init(struct sti_client_config *config)
                                          .receive_window_bytes = 4u << 20};
 }
 
-int cl_config_copy(void *to, size_t size, const void *from, size_t size_min, const char *what,
-                   struct sti_err *err)
+int client_config_copy(void *to, size_t size, const void *from, size_t size_min, const char *what,
+                       struct sti_err *err)
 {
     uint32_t given;
     memcpy(&given, from, sizeof given); /* struct_size is always the first field */
@@ -755,8 +755,8 @@ static int config_take(struct sti_client *client, const struct sti_client_config
                        struct sti_err *err)
 {
     sti_client_config_init(&client->config);
-    int rc = cl_config_copy(&client->config, sizeof client->config, config,
-                            offsetof(struct sti_client_config, backoff_min_ms), "client", err);
+    int rc = client_config_copy(&client->config, sizeof client->config, config,
+                                offsetof(struct sti_client_config, backoff_min_ms), "client", err);
     const struct sti_client_config given = client->config;
     const char *id = given.client_id, *trace = given.trace_id, *servers = given.servers;
     client->config.client_id = client->config.trace_id = NULL; /* replaced by copies below */
@@ -776,11 +776,11 @@ static int config_take(struct sti_client *client, const struct sti_client_config
     client->config.client_id = strdup(id == NULL ? "libstreamit" : id);
     client->config.trace_id = trace == NULL ? NULL : strdup(trace);
     if (client->config.client_id == NULL || (trace != NULL && client->config.trace_id == NULL)) {
-        return cl_no_memory(err);
+        return client_no_memory(err);
     }
-    rc = cl_tls_init(client, &given, err);
+    rc = client_tls_init(client, &given, err);
     if (rc == STI_OK) {
-        rc = cl_auth_init(client, &given, err);
+        rc = client_auth_init(client, &given, err);
     }
     return rc == STI_OK ? servers_parse(client, servers, err) : rc;
 }
@@ -791,7 +791,7 @@ int sti_client_new(struct sti_client **out, const struct sti_client_config *conf
     struct sti_client *client = calloc(1, sizeof *client);
     *out = NULL;
     if (client == NULL) {
-        return cl_no_memory(err);
+        return client_no_memory(err);
     }
     grpc_init();
     client->queue = grpc_completion_queue_create_for_next(NULL);
@@ -805,7 +805,7 @@ int sti_client_new(struct sti_client **out, const struct sti_client_config *conf
     pthread_mutex_init(&client->timer_mu, NULL);
     pthread_mutex_init(&client->mu, NULL);
     pthread_mutex_init(&client->call_mu, NULL);
-    cl_cond_init(&client->idle);
+    client_cond_init(&client->idle);
     int rc = config_take(client, config, err);
     if (rc == STI_OK && pthread_create(&client->thread, NULL, poll_main, client) != 0) {
         rc = sti_err_set(err, STI_E_INTERNAL, "client: the poll thread cannot be started");
@@ -815,7 +815,7 @@ int sti_client_new(struct sti_client **out, const struct sti_client_config *conf
         sti_client_free(client);
         return rc;
     }
-    cl_topics_watch(client);
+    client_topics_watch(client);
     *out = client;
     return STI_OK;
 }
@@ -823,13 +823,13 @@ int sti_client_new(struct sti_client **out, const struct sti_client_config *conf
 void sti_client_cancel(struct sti_client *client)
 {
     atomic_fetch_add(&client->cancels, 1);
-    cl_requests_cancel(client, false);
+    client_requests_cancel(client, false);
 }
 
 static void conns_free(struct sti_client *client)
 {
     while (client->conns != NULL) {
-        struct cl_conn *conn = client->conns;
+        struct client_conn *conn = client->conns;
         client->conns = conn->next;
         grpc_channel_destroy(conn->channel);
         spare_drop(conn);
@@ -844,7 +844,7 @@ void sti_client_free(struct sti_client *client)
     if (client == NULL) {
         return;
     }
-    cl_requests_cancel(client, true);
+    client_requests_cancel(client, true);
     grpc_call_unref(client->wake_call);
     grpc_completion_queue_shutdown(client->queue);
     if (client->thread_started) {
@@ -855,12 +855,12 @@ void sti_client_free(struct sti_client *client)
         }
     }
     conns_free(client);
-    cl_auth_fini(client);
+    client_auth_fini(client);
     grpc_channel_credentials_release(client->credentials);
     grpc_channel_destroy(client->wake_channel);
     grpc_completion_queue_destroy(client->queue);
-    cl_topics_free(client);
-    for (struct cl_cluster *cluster = client->cluster, *next; cluster != NULL; cluster = next) {
+    client_topics_free(client);
+    for (struct client_cluster *cluster = client->cluster, *next; cluster != NULL; cluster = next) {
         next = cluster->previous;
         free(cluster);
     }

@@ -16,7 +16,7 @@ struct commit_row {
 struct commit {
     struct commit *next;
     struct member *member;
-    struct cl_request req;
+    struct client_request req;
     char member_id[MEMBER_ID_SIZE];
     int32_t member_epoch;
     struct commit_transaction *transaction; /* of the thread that waits; NULL: none */
@@ -122,7 +122,7 @@ static int offsets_add(struct commit *commit, const struct sti_assigned *offsets
 /* ---- sending --------------------------------------------------------------------------------- */
 
 /* Check the rows of the response. A retriable error in one row retries the whole request. */
-static int commit_parse(struct cl_request *req)
+static int commit_parse(struct client_request *req)
 {
     struct commit *commit = STI_CONTAINER_OF(req, struct commit, req);
     const Streamit__V1__CommitOffsetsResponse *m = req->response;
@@ -131,7 +131,7 @@ static int commit_parse(struct cl_request *req)
     for (size_t i = 0; rc == STI_OK && i < m->n_partitions; i++) {
         const Streamit__V1__GroupPartition *row = m->partitions[i];
         if (row->error != NULL && row->error->code != STREAMIT__V1__ERROR_CODE__OK) {
-            cl_failure_from_error(&req->failure, row->error);
+            client_failure_from_error(&req->failure, row->error);
             uint32_t traits = req->failure.err.traits;
             sti_err_wrap(&req->failure.err, req->failure.err.code, "group %s: %s-%d",
                          commit->member->config.group, row->topic, row->partition);
@@ -145,7 +145,7 @@ static int commit_parse(struct cl_request *req)
     return rc;
 }
 
-static void commit_done(struct cl_request *req, const struct sti_err *err);
+static void commit_done(struct client_request *req, const struct sti_err *err);
 
 /* Convert rows to messages, in one block that the caller frees. Returns NULL if memory runs out. */
 static Streamit__V1__GroupPartition **rows_pack(struct commit_row *from, size_t count)
@@ -190,14 +190,14 @@ static void commit_send(struct commit *commit)
     request.member_id = commit->member_id;
     request.member_epoch = commit->member_epoch;
     request.transaction = commit->transaction == NULL ? NULL : &commit->transaction->name;
-    commit->req.method = CL_COMMIT_OFFSETS;
+    commit->req.method = CLIENT_COMMIT_OFFSETS;
     commit->req.message = &request.base;
     commit->req.idempotent = true;
-    commit->req.due_us = cl_due_us(c->config.timeout_ms);
+    commit->req.due_us = client_due_us(c->config.timeout_ms);
     commit->req.coordinator = &commit->member->coordinator;
     commit->req.parse = commit_parse;
     commit->req.done = commit_done;
-    cl_request_start(c->client, &commit->req);
+    client_request_start(c->client, &commit->req);
     free(request.partitions);
 }
 
@@ -209,7 +209,7 @@ static bool should_report(int code)
            code != STI_E_UNKNOWN_TOPIC && code != STI_E_UNKNOWN_PARTITION;
 }
 
-static void commit_done(struct cl_request *req, const struct sti_err *err)
+static void commit_done(struct client_request *req, const struct sti_err *err)
 {
     struct commit *commit = STI_CONTAINER_OF(req, struct commit, req);
     struct member *m = commit->member;
@@ -262,7 +262,7 @@ static bool commit_push(struct commit *commit)
     return first;
 }
 
-void commit_timer_fire(struct cl_timer *timer, bool cancelled)
+void commit_timer_fire(struct client_timer *timer, bool cancelled)
 {
     struct member *m = STI_CONTAINER_OF(timer, struct member, commit_timer);
     struct sti_consumer *c = m->consumer;
@@ -272,7 +272,7 @@ void commit_timer_fire(struct cl_timer *timer, bool cancelled)
     bool first = commit != NULL && commit_push(commit);
     if (!m->ended) {
         c->pending++;
-        cl_timer_start(c->client, timer, cl_due_us(m->config.commit_interval_ms));
+        client_timer_start(c->client, timer, client_due_us(m->config.commit_interval_ms));
     }
     pthread_mutex_unlock(&c->mu);
     if (first) {
@@ -358,7 +358,7 @@ static int commit_run(struct sti_consumer *c, struct commit_transaction *transac
     struct commit *commit = NULL;
     bool first = false;
     int rc = member_require(c, err);
-    if (rc == STI_OK && cl_on_poll_thread(c->client)) {
+    if (rc == STI_OK && client_on_poll_thread(c->client)) {
         rc = sti_err_set(err, STI_E_WOULD_BLOCK, "not from a callback: the call would wait");
     }
     if (rc == STI_OK) {
@@ -428,18 +428,18 @@ int sti_consumer_commit_start(struct sti_consumer *c, const struct sti_assigned 
 /* ---- committed offsets ----------------------------------------------------------------------- */
 
 struct committed_request {
-    struct cl_request req;
+    struct client_request req;
     struct commit_row *rows; /* they get their offsets and epochs */
     size_t count;
     bool lenient; /* a deleted partition is no error, and has no offset */
 };
 
-static int committed_parse(struct cl_request *req)
+static int committed_parse(struct client_request *req)
 {
     struct committed_request *op = STI_CONTAINER_OF(req, struct committed_request, req);
     const Streamit__V1__FetchOffsetsResponse *m = req->response;
     if (m->n_partitions != op->count) {
-        return cl_malformed(req);
+        return client_malformed(req);
     }
     int rc = STI_OK;
     for (size_t i = 0; rc == STI_OK && i < op->count; i++) {
@@ -450,7 +450,7 @@ static int committed_parse(struct cl_request *req)
         if (op->lenient && (rc == STI_E_UNKNOWN_TOPIC || rc == STI_E_UNKNOWN_PARTITION)) {
             rc = STI_OK;
         } else if (rc != STI_OK) {
-            cl_failure_from_error(&req->failure, row->error);
+            client_failure_from_error(&req->failure, row->error);
         }
     }
     return rc;
@@ -461,10 +461,10 @@ static int committed_fetch(struct sti_consumer *c, struct commit_row *rows, size
                            bool lenient, struct sti_err *err)
 {
     Streamit__V1__FetchOffsetsRequest request = STREAMIT__V1__FETCH_OFFSETS_REQUEST__INIT;
-    struct committed_request op = {.req = {.method = CL_FETCH_OFFSETS,
+    struct committed_request op = {.req = {.method = CLIENT_FETCH_OFFSETS,
                                            .message = &request.base,
                                            .idempotent = true,
-                                           .due_us = cl_due_us(c->config.timeout_ms),
+                                           .due_us = client_due_us(c->config.timeout_ms),
                                            .coordinator = &c->member->coordinator,
                                            .parse = committed_parse},
                                    .rows = rows,
@@ -475,7 +475,7 @@ static int committed_fetch(struct sti_consumer *c, struct commit_row *rows, size
     request.n_partitions = count;
     int rc = request.partitions == NULL
                  ? sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", request.group)
-                 : cl_request_run(c->client, &op.req, err);
+                 : client_request_run(c->client, &op.req, err);
     free(request.partitions);
     return rc;
 }

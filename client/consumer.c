@@ -91,10 +91,10 @@ void consumer_notice(struct reader *r, const struct sti_err *err, bool in_line)
 static void ready_cut(struct ready *ready, int64_t offset)
 {
     struct sti_batch_header header = {.total_len = 0};
-    struct cl_cursor at = ready->batches;
+    struct client_cursor at = ready->batches;
     while (at.left > 0 && consumer_header(&at, &header, NULL) == STI_OK &&
            header.base_offset < offset) {
-        (void)cl_cursor_skip(&at, (size_t)header.total_len);
+        (void)client_cursor_skip(&at, (size_t)header.total_len);
     }
     ready->batches.left -= at.left;
 }
@@ -199,7 +199,7 @@ static int current_wait(struct sti_consumer *c, uint64_t due_us, struct sti_err 
     int rc = STI_OK;
     pthread_mutex_lock(&c->mu);
     while (c->ready_head == NULL && !c->woken && !c->member_update && in_time) {
-        in_time = cl_cond_wait_until(&c->cond, &c->mu, due_us);
+        in_time = client_cond_wait_until(&c->cond, &c->mu, due_us);
     }
     struct reader *r = c->ready_head;
     if (c->woken) {
@@ -238,12 +238,12 @@ bool consumer_follows(const struct sti_batch_header *header, int64_t expected, b
                  : header->base_offset == expected;
 }
 
-int consumer_header(const struct cl_cursor *at, struct sti_batch_header *header,
+int consumer_header(const struct client_cursor *at, struct sti_batch_header *header,
                     struct sti_err *err)
 {
     uint8_t bytes[STI_BATCH_HEADER_LEN];
-    struct cl_cursor copy = *at;
-    if (!cl_cursor_copy(&copy, bytes, sizeof bytes)) {
+    struct client_cursor copy = *at;
+    if (!client_cursor_copy(&copy, bytes, sizeof bytes)) {
         return sti_err_set(err, STI_E_CORRUPT_BATCH, "it is cut short");
     }
     int rc = sti_batch_header_decode(bytes, sizeof bytes, header, err);
@@ -292,7 +292,7 @@ static int batch_open(struct sti_consumer *c, struct ready *ready, struct sti_er
     struct reader *r = ready->reader;
     struct sti_batch_header header = {.total_len = 0};
     struct sti_err cause;
-    struct cl_cursor behind = ready->batches;
+    struct client_cursor behind = ready->batches;
     size_t count = 0;
     int rc = consumer_header(&behind, &header, &cause);
     if (rc == STI_OK && !pieces_reserve(c, behind.count)) {
@@ -300,7 +300,7 @@ static int batch_open(struct sti_consumer *c, struct ready *ready, struct sti_er
                            r->topic->name, r->partition, (unsigned long long)header.total_len);
     }
     if (rc == STI_OK) {
-        count = cl_cursor_take(&behind, (size_t)header.total_len, c->pieces);
+        count = client_cursor_take(&behind, (size_t)header.total_len, c->pieces);
         rc = sti_batch_check(c->pieces, count, STI_CHECK_CRC, UINT64_MAX, &header, &cause);
     }
     if (rc == STI_OK && !consumer_follows(&header, r->next_offset, !ready->opened)) {
@@ -367,7 +367,8 @@ static bool current_fail(struct sti_consumer *c, int code)
     pthread_mutex_lock(&c->mu);
     if (c->member != NULL && c->current->err.code == STI_OK) {
         reader_begin(r, r->next_offset, r->read_epoch);
-        consumer_retry(r, cl_now_us() + cl_backoff_us(c->client, CL_BACKOFF_STEPS_ALL, 0), true);
+        consumer_retry(
+            r, client_now_us() + client_backoff_us(c->client, CLIENT_BACKOFF_STEPS_ALL, 0), true);
         report = consumer_outage_add(c, &r->decoding, code, true);
     } else {
         r->stopped = true;
@@ -482,7 +483,7 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
 int sti_consumer_poll(struct sti_consumer *c, uint32_t timeout_ms, struct sti_records *out,
                       struct sti_err *err)
 {
-    uint64_t due = cl_on_poll_thread(c->client) ? 0 : cl_due_us(timeout_ms);
+    uint64_t due = client_on_poll_thread(c->client) ? 0 : client_due_us(timeout_ms);
     if (c->member == NULL) {
         return records_poll(c, due, out, err);
     }
@@ -529,14 +530,14 @@ static int reader_require(const struct sti_consumer *c, const char *topic, int32
 static int start_offset(struct sti_consumer *c, const struct sti_assigned *from, int64_t *offset,
                         struct sti_err *err)
 {
-    struct cl_topic *topic = cl_topic_get(c->client, from->topic);
+    struct client_topic *topic = client_topic_get(c->client, from->topic);
     if (topic == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
     }
-    int rc = cl_topic_ensure(topic, cl_due_us(c->config.timeout_ms), err);
+    int rc = client_topic_ensure(topic, client_due_us(c->config.timeout_ms), err);
     int32_t count = atomic_load(&topic->count);
     if (rc == STI_OK && from->partition >= count) { /* the topic may have grown */
-        rc = cl_topic_refresh(topic, cl_due_us(c->config.timeout_ms), err);
+        rc = client_topic_refresh(topic, client_due_us(c->config.timeout_ms), err);
         count = atomic_load(&topic->count);
     }
     if (rc == STI_OK && (from->partition < 0 || from->partition >= count)) {
@@ -547,16 +548,17 @@ static int start_offset(struct sti_consumer *c, const struct sti_assigned *from,
     bool stable = !c->config.read_uncommitted;
     *offset = from->offset;
     if (rc == STI_OK && from->timestamp_ms >= 0) {
-        rc = cl_list_offset(c->client, from->topic, from->partition, from->timestamp_ms, stable,
-                            offset, err);
+        rc = client_list_offset(c->client, from->topic, from->partition, from->timestamp_ms, stable,
+                                offset, err);
         if (rc == STI_OK && *offset < 0) {
             *offset = STI_START_END;
         }
     }
     if (rc == STI_OK && *offset < 0) {
-        rc = cl_list_offset(c->client, from->topic, from->partition,
-                            *offset == STI_START_BEGINNING ? STI_START_BEGINNING : STI_START_END,
-                            stable, offset, err);
+        rc =
+            client_list_offset(c->client, from->topic, from->partition,
+                               *offset == STI_START_BEGINNING ? STI_START_BEGINNING : STI_START_END,
+                               stable, offset, err);
     }
     return rc;
 }
@@ -569,7 +571,7 @@ static void reader_begin(struct reader *r, int64_t offset, int32_t epoch)
     ready_drop(r);
     consumer_drop(r, false);
     if (r->backing_off) {
-        cl_timer_cancel(r->consumer->client, &r->retry);
+        client_timer_cancel(r->consumer->client, &r->retry);
     }
     r->fetch_offset = r->next_offset = offset;
     r->fetched_epoch = r->first_epoch = r->read_epoch = epoch;
@@ -586,7 +588,7 @@ static void reader_place(struct reader *r, const struct sti_assigned *to, int64_
 {
     bool given = to->timestamp_ms < 0 && to->offset >= 0;
     if (renew_id) {
-        cl_topic_id(r->topic, r->topic_id);
+        client_topic_id(r->topic, r->topic_id);
     }
     reader_begin(r, offset, given && to->epoch <= INT32_MAX ? (int32_t)to->epoch - 1 : -1);
     /* With an epoch, the application has also read the earlier records. */
@@ -612,7 +614,7 @@ static struct reader *reader_new(struct sti_consumer *c, const struct sti_assign
     }
     if (r != NULL) {
         r->consumer = c;
-        r->topic = cl_topic_get(c->client, from->topic);
+        r->topic = client_topic_get(c->client, from->topic);
         r->partition = from->partition;
         c->readers[c->count++] = r;
     }
@@ -800,7 +802,7 @@ int sti_consumer_position(struct sti_consumer *c, const char *topic, int32_t par
 
 int32_t sti_consumer_topic_partitions(struct sti_consumer *c, const char *topic)
 {
-    const struct cl_topic *known = cl_topic_get(c->client, topic);
+    const struct client_topic *known = client_topic_get(c->client, topic);
     return known == NULL ? 0 : atomic_load(&known->count);
 }
 
@@ -824,8 +826,8 @@ int sti_consumer_new(struct sti_consumer **out, struct sti_client *client,
     *out = NULL;
     sti_consumer_config_init(&own);
     int rc =
-        cl_config_copy(&own, sizeof own, config,
-                       offsetof(struct sti_consumer_config, read_uncommitted), "consumer", err);
+        client_config_copy(&own, sizeof own, config,
+                           offsetof(struct sti_consumer_config, read_uncommitted), "consumer", err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -846,7 +848,7 @@ int sti_consumer_new(struct sti_consumer **out, struct sti_client *client,
     c->records = records;
     c->stream_readers_max = CALL_ROWS_MAX;
     pthread_mutex_init(&c->mu, NULL);
-    cl_cond_init(&c->cond);
+    client_cond_init(&c->cond);
     rc = sti_consumer_assign(c, assigned, count, err);
     if (rc != STI_OK) {
         sti_consumer_close(c);

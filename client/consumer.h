@@ -31,10 +31,10 @@ struct message {
 /* An entry in a partition's queue: a row of batches, an error, or a marker for missing records. */
 struct ready {
     struct ready *next;
-    struct reader *reader;    /* NULL: the partition was unassigned or repositioned meanwhile */
-    struct message *message;  /* NULL for an error or a marker */
-    struct cl_cursor batches; /* the batches that have not been opened */
-    bool opened;              /* a batch of this row was opened */
+    struct reader *reader;        /* NULL: the partition was unassigned or repositioned meanwhile */
+    struct message *message;      /* NULL for an error or a marker */
+    struct client_cursor batches; /* the batches that have not been opened */
+    bool opened;                  /* a batch of this row was opened */
     int64_t high_watermark;
     uint64_t buffered_bytes; /* bytes that count against prefetch_bytes */
     bool diverging;          /* marker: the log differs from what was read, from `offset` on */
@@ -58,7 +58,7 @@ struct outage {
 /* An assigned partition. */
 struct reader {
     struct sti_consumer *consumer;
-    struct cl_topic *topic;
+    struct client_topic *topic;
     int32_t partition;
     uint32_t version;       /* the topic's version when `stream` was chosen */
     struct fstream *stream; /* the stream to its leader */
@@ -84,7 +84,7 @@ struct reader {
     struct outage decoding; /* of the batch at `next_offset`; only the caller changes it */
     uint32_t failures;      /* of its own rows, during `fetching` */
     bool notice_queued;
-    struct cl_timer retry;
+    struct client_timer retry;
     struct ready *head, *tail; /* the queue of rows to return */
     struct reader *ready_next;
     bool queued; /* it is in the consumer's queue of partitions with rows */
@@ -96,7 +96,7 @@ enum fstream_state { FSTREAM_CLOSED, FSTREAM_CONNECTING, FSTREAM_OPEN, FSTREAM_E
 struct fstream {
     struct fstream *next;
     struct sti_consumer *consumer;
-    struct cl_conn *conn;
+    struct client_conn *conn;
     size_t reader_count; /* partitions that are attached to it; valid within consumer_route */
     enum fstream_state state;
     bool dirty; /* the set of partitions has changed, so the call must be reopened */
@@ -105,14 +105,14 @@ struct fstream {
     uint32_t failures;
     uint64_t recv_since_us;   /* start of the current receive */
     uint64_t silent_since_us; /* when it was found to take too long; 0: it was not */
-    struct cl_timer retry, watch;
+    struct client_timer retry, watch;
     bool backing_off, watching;
-    struct cl_connect connect;
+    struct client_connect connect;
     grpc_call *call;
     uint32_t ops;
-    struct cl_tag send_tag, recv_tag, status_tag;
+    struct client_tag send_tag, recv_tag, status_tag;
     grpc_byte_buffer *out, *in;
-    grpc_metadata metadata[CL_METADATA_MAX];
+    grpc_metadata metadata[CLIENT_METADATA_MAX];
     grpc_metadata_array initial, trailing;
     grpc_status_code status;
     grpc_slice details;
@@ -134,8 +134,9 @@ struct sti_consumer {
     uint64_t buffered_bytes;
     uint32_t pending;      /* completions, connection attempts and timers in progress */
     uint64_t retry_due_us; /* the latest retry time that failing partitions can share */
-    struct cl_timer route; /* calls consumer_route once for all retries that were due together */
-    bool routing;          /* `route` is armed */
+    struct client_timer
+        route;    /* calls consumer_route once for all retries that were due together */
+    bool routing; /* `route` is armed */
     bool closing, woken;
     bool member_update;    /* `member` has an update for the next poll */
     struct member *member; /* NULL: partitions are assigned manually */
@@ -183,7 +184,7 @@ void consumer_notice(struct reader *r, const struct sti_err *err, bool in_line);
 bool consumer_follows(const struct sti_batch_header *header, int64_t expected, bool first);
 /* Decode the header of the batch at the cursor.
  * @return STI_OK, STI_E_CORRUPT_BATCH (truncated), or an error of sti_batch_header_decode */
-int consumer_header(const struct cl_cursor *at, struct sti_batch_header *header,
+int consumer_header(const struct client_cursor *at, struct sti_batch_header *header,
                     struct sti_err *err);
 
 /* ---- consumer_stream.c; consumer->mu is held ------------------------------------------------- */

@@ -33,10 +33,11 @@ void consumer_pending_end(struct sti_consumer *c)
     pthread_mutex_unlock(&c->mu);
 }
 
-static void consumer_timer_start(struct sti_consumer *c, struct cl_timer *timer, uint64_t due_us)
+static void consumer_timer_start(struct sti_consumer *c, struct client_timer *timer,
+                                 uint64_t due_us)
 {
     c->pending++;
-    cl_timer_start(c->client, timer, due_us);
+    client_timer_start(c->client, timer, due_us);
 }
 
 static bool should_fetch(const struct reader *r)
@@ -58,7 +59,7 @@ void consumer_drop(struct reader *r, bool by_server)
 
 /* ---- failures ------------------------------------------------------------------------------ */
 
-static void route_fire(struct cl_timer *timer, bool cancelled)
+static void route_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_consumer *c = STI_CONTAINER_OF(timer, struct sti_consumer, route);
     (void)cancelled;
@@ -68,7 +69,7 @@ static void route_fire(struct cl_timer *timer, bool cancelled)
     consumer_pending_end(c);
 }
 
-static void reader_retry_fire(struct cl_timer *timer, bool cancelled)
+static void reader_retry_fire(struct client_timer *timer, bool cancelled)
 {
     struct reader *r = STI_CONTAINER_OF(timer, struct reader, retry);
     struct sti_consumer *c = r->consumer;
@@ -80,7 +81,7 @@ static void reader_retry_fire(struct cl_timer *timer, bool cancelled)
     } else if (!c->routing) {
         c->routing = true;
         c->route.fire = route_fire;
-        consumer_timer_start(c, &c->route, cl_now_us());
+        consumer_timer_start(c, &c->route, client_now_us());
     }
     consumer_pending_end(c);
 }
@@ -99,7 +100,7 @@ void consumer_retry(struct reader *r, uint64_t due_us, bool awaits_leader)
  * wait for that, because nobody else reads its partitions. */
 static bool should_stop(const struct sti_consumer *c, const struct sti_err *err)
 {
-    if (cl_may_retry(err->traits, true)) {
+    if (client_may_retry(err->traits, true)) {
         return false;
     }
     switch (err->code) {
@@ -117,7 +118,7 @@ static bool should_stop(const struct sti_consumer *c, const struct sti_err *err)
 
 bool consumer_outage_add(const struct sti_consumer *c, struct outage *outage, int code, bool urgent)
 {
-    uint64_t now = cl_now_us(), next = now + (uint64_t)c->config.timeout_ms * 1000u;
+    uint64_t now = client_now_us(), next = now + (uint64_t)c->config.timeout_ms * 1000u;
     if (outage->since_us == 0) {
         *outage = (struct outage){.since_us = now, .report_due_us = next};
     }
@@ -133,7 +134,7 @@ bool consumer_outage_add(const struct sti_consumer *c, struct outage *outage, in
 /* Report a failure to the application every timeout_ms. The first report comes at once if the
  * failure is not temporary, or if the server asks for a longer wait than that. Returns false if the
  * failure has stopped the partition. */
-static bool reader_report(struct reader *r, const struct cl_failure *failure)
+static bool reader_report(struct reader *r, const struct client_failure *failure)
 {
     const struct sti_consumer *c = r->consumer;
     if (should_stop(c, &failure->err)) {
@@ -143,12 +144,12 @@ static bool reader_report(struct reader *r, const struct cl_failure *failure)
     if (failure->over_quota) { /* only the group learns of it, as a cause of lag */
         (void)consumer_outage_add(c, &r->fetching, failure->err.code, false);
         r->fetching.report_due_us =
-            cl_due_us(c->config.timeout_ms) + failure->retry_after_ms * UINT64_C(1000);
-        cl_notify_throttled(c->client, failure);
+            client_due_us(c->config.timeout_ms) + failure->retry_after_ms * UINT64_C(1000);
+        client_notify_throttled(c->client, failure);
         return true;
     }
     bool long_wait = failure->retry_after_ms >= c->config.timeout_ms;
-    bool urgent = long_wait || !cl_may_retry(failure->err.traits, true);
+    bool urgent = long_wait || !client_may_retry(failure->err.traits, true);
     if (consumer_outage_add(c, &r->fetching, failure->err.code, urgent)) {
         consumer_notice(r, &failure->err, !long_wait && failure->err.code == STI_E_THROTTLED);
     }
@@ -163,34 +164,34 @@ static void reader_recovered(struct reader *r)
 
 /* A wait that the server asks for is limited to backoff_max_ms, because its cause may be removed
  * earlier. That of a quota is not, because early retries count against request_percentage. */
-static bool wait_is_honoured(const struct sti_client *client, const struct cl_failure *failure)
+static bool wait_is_honoured(const struct sti_client *client, const struct client_failure *failure)
 {
     return failure->over_quota || failure->retry_after_ms <= client->config.backoff_max_ms;
 }
 
 /* Return the delay before the next fetch.
  * @param failures  at least 1 */
-static uint64_t retry_wait_us(const struct sti_client *client, const struct cl_failure *failure,
+static uint64_t retry_wait_us(const struct sti_client *client, const struct client_failure *failure,
                               uint32_t failures)
 {
     uint32_t asked_ms = failure->retry_after_ms;
-    if (!cl_may_retry(failure->err.traits, true) || !wait_is_honoured(client, failure)) {
-        return cl_backoff_us(client, CL_BACKOFF_STEPS_ALL, 0);
+    if (!client_may_retry(failure->err.traits, true) || !wait_is_honoured(client, failure)) {
+        return client_backoff_us(client, CLIENT_BACKOFF_STEPS_ALL, 0);
     }
     if (failure->err.code == STI_E_THROTTLED && asked_ms >= client->config.backoff_min_ms) {
         /* Consumers that share a quota take turns: the one that was refused most often is first. */
         return (uint64_t)asked_ms * 1000u + FAIR_SLICE_US / failures;
     }
-    return cl_backoff_us(client, failures - 1, asked_ms) /
-           (failure->err.code == STI_E_NOT_LEADER ? CL_ELECTION_BACKOFF_DIVISOR : 1u);
+    return client_backoff_us(client, failures - 1, asked_ms) /
+           (failure->err.code == STI_E_NOT_LEADER ? CLIENT_ELECTION_BACKOFF_DIVISOR : 1u);
 }
 
 /* Return the time for the retry of a partition. Each retry reopens a call with all its partitions,
  * so partitions with a similar backoff share one time. A turn at a quota is not moved. */
-static uint64_t retry_due_us(const struct reader *r, const struct cl_failure *failure)
+static uint64_t retry_due_us(const struct reader *r, const struct client_failure *failure)
 {
     struct sti_consumer *c = r->consumer;
-    uint64_t now = cl_now_us(), wait_us = retry_wait_us(c->client, failure, r->failures);
+    uint64_t now = client_now_us(), wait_us = retry_wait_us(c->client, failure, r->failures);
     if (wait_is_honoured(c->client, failure) && failure->err.code == STI_E_THROTTLED) {
         return now + wait_us;
     }
@@ -201,7 +202,7 @@ static uint64_t retry_due_us(const struct reader *r, const struct cl_failure *fa
 }
 
 /* Handle an error in a partition's row: retry the partition, or stop it. */
-static void reader_failed(struct reader *r, const struct cl_failure *failure)
+static void reader_failed(struct reader *r, const struct client_failure *failure)
 {
     struct sti_consumer *c = r->consumer;
     consumer_drop(r, true);
@@ -209,19 +210,20 @@ static void reader_failed(struct reader *r, const struct cl_failure *failure)
         atomic_store(&r->topic->outdated, true);
     }
     r->failures++;
-    struct cl_failure effective = *failure;
+    struct client_failure effective = *failure;
     bool gone =
         failure->err.code == STI_E_UNKNOWN_TOPIC || failure->err.code == STI_E_UNKNOWN_PARTITION;
     /* In a group, retry: the coordinator revokes the partitions of a deleted topic. */
     if ((gone && c->member != NULL) ||
-        cl_topic_leader_is_stale(r->topic, failure->err.code, r->topic_id)) {
+        client_topic_leader_is_stale(r->topic, failure->err.code, r->topic_id)) {
         effective.err.traits |= STI_TRAIT_RETRIABLE;
     }
     if (!reader_report(r, &effective)) {
         return;
     }
     bool refresh = (failure->err.traits & STI_TRAIT_REFRESH) != 0;
-    bool moved = refresh && cl_topic_leader_moved(r->topic, r->partition, r->stream->conn, failure);
+    bool moved =
+        refresh && client_topic_leader_moved(r->topic, r->partition, r->stream->conn, failure);
     bool at_once = moved && r->failures <= IMMEDIATE_RETRIES_MAX;
     consumer_retry(r, at_once ? 0 : retry_due_us(r, &effective), refresh);
 }
@@ -229,7 +231,7 @@ static void reader_failed(struct reader *r, const struct cl_failure *failure)
 /* Handle OFFSET_OUT_OF_RANGE in a group. If unread records were deleted, continue at the start of
  * the log. If the log has lost records that were read, and their leader epoch is not known,
  * continue at its end. Returns false if neither applies, or memory runs out. */
-static bool reader_reset_offset(struct reader *r, const struct cl_fetch_row *row)
+static bool reader_reset_offset(struct reader *r, const struct client_fetch_row *row)
 {
     struct sti_consumer *c = r->consumer;
     int64_t end = row->high_watermark;
@@ -244,7 +246,7 @@ static bool reader_reset_offset(struct reader *r, const struct cl_fetch_row *row
     return true;
 }
 
-static void stream_retry_fire(struct cl_timer *timer, bool cancelled)
+static void stream_retry_fire(struct client_timer *timer, bool cancelled)
 {
     struct fstream *s = STI_CONTAINER_OF(timer, struct fstream, retry);
     struct sti_consumer *c = s->consumer;
@@ -261,10 +263,10 @@ static void stream_retry_fire(struct cl_timer *timer, bool cancelled)
 }
 
 /* Handle the failure of a stream: report it for its partitions, and schedule a retry. */
-static void stream_failed(struct fstream *s, const struct cl_failure *failure)
+static void stream_failed(struct fstream *s, const struct client_failure *failure)
 {
     struct sti_consumer *c = s->consumer;
-    const struct cl_topic *refreshed = NULL;
+    const struct client_topic *refreshed = NULL;
     for (size_t i = 0; i < c->count; i++) {
         struct reader *r = c->readers[i];
         if (r->stream != s || !should_fetch(r)) {
@@ -275,7 +277,7 @@ static void stream_failed(struct fstream *s, const struct cl_failure *failure)
         }
         if (reader_report(r, failure) && r->topic != refreshed) {
             refreshed = r->topic;
-            cl_topic_refresh_start(r->topic);
+            client_topic_refresh_start(r->topic);
         }
     }
     s->failures++;
@@ -283,14 +285,14 @@ static void stream_failed(struct fstream *s, const struct cl_failure *failure)
     s->retry.awaits_leader = true;
     s->backing_off = true;
     consumer_timer_start(c, &s->retry,
-                         cl_now_us() + retry_wait_us(c->client, failure, s->failures));
+                         client_now_us() + retry_wait_us(c->client, failure, s->failures));
 }
 
 /* ---- receiving ------------------------------------------------------------------------------- */
 
 /* Find the partition of a row, or return NULL if it was dropped. Rows arrive in the order of the
  * request, so the search starts after the previous match. */
-static struct reader *call_reader_find(struct fstream *s, const struct cl_fetch_row *row)
+static struct reader *call_reader_find(struct fstream *s, const struct client_fetch_row *row)
 {
     for (size_t i = 0; i < s->call_reader_count; i++) {
         size_t at = (s->call_reader_pos + i) % s->call_reader_count;
@@ -306,7 +308,7 @@ static struct reader *call_reader_find(struct fstream *s, const struct cl_fetch_
 
 /* Return the offset after these batches, and set the epoch of the last one. The scan stops at a
  * malformed or misplaced batch, which the poll later reports. */
-static int64_t offset_after(struct cl_cursor at, int64_t offset, int32_t *epoch)
+static int64_t offset_after(struct client_cursor at, int64_t offset, int32_t *epoch)
 {
     struct sti_batch_header header;
     for (bool first = true;
@@ -314,7 +316,7 @@ static int64_t offset_after(struct cl_cursor at, int64_t offset, int32_t *epoch)
          first = false) {
         offset = sti_batch_last_offset(&header) + 1;
         *epoch = header.leader_epoch;
-        (void)cl_cursor_skip(&at, (size_t)header.total_len);
+        (void)client_cursor_skip(&at, (size_t)header.total_len);
     }
     return offset;
 }
@@ -326,7 +328,7 @@ struct row_context {
 
 /* Queue one row of a response.
  * @locks consumer->mu held */
-static void row_take(void *arg, struct cl_fetch_row *row)
+static void row_take(void *arg, struct client_fetch_row *row)
 {
     struct row_context *row_context = arg;
     struct reader *r = call_reader_find(row_context->s, row);
@@ -346,7 +348,7 @@ static void row_take(void *arg, struct cl_fetch_row *row)
     size_t aborted_bytes = row->aborted_count * sizeof(struct sti_aborted);
     struct ready *ready = row->batches.left == 0 ? NULL : calloc(1, sizeof *ready + aborted_bytes);
     if (!kept || (ready == NULL && row->batches.left > 0)) {
-        struct cl_failure failure = {.retry_after_ms = 0};
+        struct client_failure failure = {.retry_after_ms = 0};
         sti_err_set(&failure.err, STI_E_NO_MEMORY, "%s-%d: no memory for what came", row->topic,
                     row->partition);
         reader_failed(r, &failure); /* fetch it again after a backoff */
@@ -368,7 +370,7 @@ static void row_take(void *arg, struct cl_fetch_row *row)
     ready->high_watermark = row->high_watermark;
     ready->buffered_bytes = row->batches.left + aborted_bytes;
     ready->aborted_count = row->aborted_count;
-    cl_decode_aborted(row, ready->aborted);
+    client_decode_aborted(row, ready->aborted);
     consumer_ready_push(r, ready);
 }
 
@@ -378,14 +380,14 @@ static void message_take(struct fstream *s, grpc_byte_buffer *buffer)
     struct row_context row_context = {.s = s, .message = message};
     const grpc_slice_buffer *slices = &buffer->data.raw.slice_buffer;
     s->failures = 0;
-    cl_conn_record_status(s->conn, STI_OK);
+    client_conn_record_status(s->conn, STI_OK);
     bool good = message != NULL;
     if (good) {
         message->buffer = buffer;
         message->refs = 1;
         s->call_reader_pos = 0;
-        good =
-            cl_decode_fetch(cl_cursor_make(slices->slices, slices->count), row_take, &row_context);
+        good = client_decode_fetch(client_cursor_make(slices->slices, slices->count), row_take,
+                                   &row_context);
     }
     /* The first message has the errors, so the partitions that remain in the call are served. */
     bool resumed = !s->answered || s->silent_since_us != 0;
@@ -413,9 +415,9 @@ static void receive(struct fstream *s)
     op.data.recv_message.recv_message = &s->in;
     s->in = NULL;
     s->receiving = true;
-    s->recv_since_us = cl_now_us();
+    s->recv_since_us = client_now_us();
     s->ops++;
-    if (cl_batch_start(s->call, &op, 1, &s->recv_tag) != GRPC_CALL_OK) {
+    if (client_batch_start(s->call, &op, 1, &s->recv_tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
     }
 }
@@ -445,9 +447,9 @@ static bool calls_shrink(const struct fstream *s, const struct sti_err *err)
     return true;
 }
 
-static struct cl_failure silence_failure(const struct fstream *s)
+static struct client_failure silence_failure(const struct fstream *s)
 {
-    struct cl_failure failure = {.retry_after_ms = 0};
+    struct client_failure failure = {.retry_after_ms = 0};
     sti_err_set(&failure.err, STI_E_TIMED_OUT, "%.100s: the server does not answer",
                 s->conn->address);
     return failure;
@@ -455,17 +457,17 @@ static struct cl_failure silence_failure(const struct fstream *s)
 
 static void stream_ended(struct fstream *s)
 {
-    struct cl_failure failure = {.retry_after_ms = 0};
+    struct client_failure failure = {.retry_after_ms = 0};
     size_t trailer_len = 0;
-    const uint8_t *trailer = cl_trailer(&s->trailing, &trailer_len);
+    const uint8_t *trailer = client_trailer(&s->trailing, &trailer_len);
     bool ours = s->dirty || s->consumer->closing;
     if (s->overdue) {
         failure = silence_failure(s);
     } else {
-        cl_failure_from_status(&failure, s->conn->address, s->status,
-                               (const char *)GRPC_SLICE_START_PTR(s->details),
-                               GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
-        cl_auth_on_failure(&s->connect, &failure);
+        client_failure_from_status(&failure, s->conn->address, s->status,
+                                   (const char *)GRPC_SLICE_START_PTR(s->details),
+                                   GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
+        client_auth_on_failure(&s->connect, &failure);
     }
     bool good = s->status == GRPC_STATUS_OK || failure.at_once ||
                 (ours && s->status == GRPC_STATUS_CANCELLED) || calls_shrink(s, &failure.err);
@@ -485,7 +487,7 @@ static void stream_ended(struct fstream *s)
     s->state = FSTREAM_CLOSED;
     s->dirty = false;
     if (!good && !s->consumer->closing) {
-        cl_conn_record_status(s->conn, failure.err.code);
+        client_conn_record_status(s->conn, failure.err.code);
         stream_failed(s, &failure);
     }
     consumer_route(s->consumer);
@@ -499,7 +501,7 @@ static void op_done(struct fstream *s)
     consumer_pending_end(s->consumer);
 }
 
-static void send_complete(struct cl_tag *tag, bool ok)
+static void send_complete(struct client_tag *tag, bool ok)
 {
     struct fstream *s = STI_CONTAINER_OF(tag, struct fstream, send_tag);
     (void)ok;
@@ -509,7 +511,7 @@ static void send_complete(struct cl_tag *tag, bool ok)
     op_done(s);
 }
 
-static void recv_complete(struct cl_tag *tag, bool ok)
+static void recv_complete(struct client_tag *tag, bool ok)
 {
     struct fstream *s = STI_CONTAINER_OF(tag, struct fstream, recv_tag);
     struct sti_consumer *c = s->consumer;
@@ -530,7 +532,7 @@ static void recv_complete(struct cl_tag *tag, bool ok)
     op_done(s);
 }
 
-static void status_complete(struct cl_tag *tag, bool ok)
+static void status_complete(struct client_tag *tag, bool ok)
 {
     struct fstream *s = STI_CONTAINER_OF(tag, struct fstream, status_tag);
     (void)ok;
@@ -544,11 +546,11 @@ static void status_complete(struct cl_tag *tag, bool ok)
 /* Return true if a partition of the call has another leader. With `silent`, also start lookups. */
 static bool leader_moved(const struct fstream *s, bool silent)
 {
-    static const struct cl_failure no_hint;
+    static const struct client_failure no_hint;
     for (size_t i = 0; i < s->call_reader_count; i++) {
         const struct reader *r = s->call_readers[i];
         if (r != NULL &&
-            cl_topic_leader_moved(r->topic, r->partition, s->conn, silent ? &no_hint : NULL)) {
+            client_topic_leader_moved(r->topic, r->partition, s->conn, silent ? &no_hint : NULL)) {
             return true;
         }
     }
@@ -564,14 +566,14 @@ static uint64_t silence_max_us(const struct sti_consumer *c)
 /* Count the silence of a server as a failure of its partitions. */
 static void stream_silent(struct fstream *s)
 {
-    struct cl_failure failure = silence_failure(s);
-    cl_conn_record_status(s->conn, failure.err.code);
+    struct client_failure failure = silence_failure(s);
+    client_conn_record_status(s->conn, failure.err.code);
     for (size_t i = 0; i < s->call_reader_count; i++) {
         if (s->call_readers[i] != NULL) {
             (void)reader_report(s->call_readers[i], &failure);
         }
     }
-    uint64_t now = cl_now_us();
+    uint64_t now = client_now_us();
     if (s->silent_since_us == 0) {
         s->silent_since_us = now;
     }
@@ -588,11 +590,11 @@ static void watch_arm(struct fstream *s, uint64_t now_us)
 }
 
 /* Cancel the call if the server has been silent for too long, or a partition has a new leader. */
-static void watch_fire(struct cl_timer *timer, bool cancelled)
+static void watch_fire(struct client_timer *timer, bool cancelled)
 {
     struct fstream *s = STI_CONTAINER_OF(timer, struct fstream, watch);
     struct sti_consumer *c = s->consumer;
-    uint64_t now = cl_now_us();
+    uint64_t now = client_now_us();
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
     s->watching = false;
@@ -652,7 +654,7 @@ static grpc_byte_buffer *request_make(struct fstream *s)
         request.max_bytes = c->config.fetch_bytes;
         request.n_partitions = s->call_reader_count;
         request.partitions = pointers;
-        out = cl_pack(&request.base);
+        out = client_pack(&request.base);
     } else {
         free(s->call_readers);
         s->call_readers = NULL;
@@ -683,8 +685,9 @@ static void stream_start(struct fstream *s)
     s->status = GRPC_STATUS_UNKNOWN;
     grpc_metadata_array_init(&s->initial);
     grpc_metadata_array_init(&s->trailing);
-    s->call = cl_connect_call(&s->connect, CL_FETCH_STREAM, gpr_inf_future(GPR_CLOCK_MONOTONIC));
-    send[0].data.send_initial_metadata.count = cl_metadata(s->metadata, &s->connect);
+    s->call =
+        client_connect_call(&s->connect, CLIENT_FETCH_STREAM, gpr_inf_future(GPR_CLOCK_MONOTONIC));
+    send[0].data.send_initial_metadata.count = client_metadata(s->metadata, &s->connect);
     send[0].data.send_initial_metadata.metadata = s->metadata;
     send[1].data.send_message.send_message = s->out;
     recv[0].data.recv_initial_metadata.recv_initial_metadata = &s->initial;
@@ -694,10 +697,10 @@ static void stream_start(struct fstream *s)
     status.data.recv_status_on_client.status_details = &s->details;
     s->ops = 3;
     s->receiving = true;
-    s->recv_since_us = cl_now_us();
-    if (cl_batch_start(s->call, send, 3, &s->send_tag) != GRPC_CALL_OK ||
-        cl_batch_start(s->call, recv, 2, &s->recv_tag) != GRPC_CALL_OK ||
-        cl_batch_start(s->call, &status, 1, &s->status_tag) != GRPC_CALL_OK) {
+    s->recv_since_us = client_now_us();
+    if (client_batch_start(s->call, send, 3, &s->send_tag) != GRPC_CALL_OK ||
+        client_batch_start(s->call, recv, 2, &s->recv_tag) != GRPC_CALL_OK ||
+        client_batch_start(s->call, &status, 1, &s->status_tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
     }
     if (!s->watching) {
@@ -705,7 +708,7 @@ static void stream_start(struct fstream *s)
     }
 }
 
-static void stream_connected(struct cl_connect *connect, const struct cl_failure *failure)
+static void stream_connected(struct client_connect *connect, const struct client_failure *failure)
 {
     struct fstream *s = STI_CONTAINER_OF(connect, struct fstream, connect);
     struct sti_consumer *c = s->consumer;
@@ -730,14 +733,15 @@ static void stream_update(struct fstream *s)
         s->state = FSTREAM_CONNECTING;
         c->pending++;
         pthread_mutex_unlock(&c->mu);
-        cl_connect_start(&s->connect, s->conn,
-                         MIN(cl_due_us(c->config.timeout_ms), cl_now_us() + silence_max_us(c)));
+        client_connect_start(
+            &s->connect, s->conn,
+            MIN(client_due_us(c->config.timeout_ms), client_now_us() + silence_max_us(c)));
         pthread_mutex_lock(&c->mu);
     }
 }
 
 /* Find or create a stream to a server that has room for a partition. Returns NULL if memory runs out. */
-static struct fstream *stream_get(struct sti_consumer *c, struct cl_conn *conn)
+static struct fstream *stream_get(struct sti_consumer *c, struct client_conn *conn)
 {
     struct fstream *s = c->streams;
     while (s != NULL && (s->conn != conn || s->reader_count >= c->stream_readers_max)) {
@@ -763,8 +767,8 @@ static void reader_attach(struct reader *r)
     struct sti_consumer *c = r->consumer;
     struct fstream *s = r->stream;
     uint32_t version = atomic_load(&r->topic->version);
-    struct cl_conn *leader =
-        s != NULL && r->version == version ? s->conn : cl_topic_leader(r->topic, r->partition);
+    struct client_conn *leader =
+        s != NULL && r->version == version ? s->conn : client_topic_leader(r->topic, r->partition);
     r->version = version;
     if (s != NULL && s->conn == leader && s->reader_count <= c->stream_readers_max) {
         return;
@@ -813,15 +817,15 @@ void consumer_streams_close(struct sti_consumer *c)
             (void)grpc_call_cancel(s->call, NULL);
         }
         if (s->backing_off) {
-            cl_timer_cancel(c->client, &s->retry);
+            client_timer_cancel(c->client, &s->retry);
         }
         if (s->watching) {
-            cl_timer_cancel(c->client, &s->watch);
+            client_timer_cancel(c->client, &s->watch);
         }
     }
     for (size_t i = 0; i < c->count; i++) {
         if (c->readers[i]->backing_off) {
-            cl_timer_cancel(c->client, &c->readers[i]->retry);
+            client_timer_cancel(c->client, &c->readers[i]->retry);
         }
     }
     for (;;) {

@@ -9,7 +9,7 @@
  * the call is retried. Only a refused login is final. That refusal is cached for a second, so that
  * an application's retries do not make the server compute a password hash each time.
  *
- * @locks client->mu, for struct cl_auth and struct cl_login
+ * @locks client->mu, for struct client_auth and struct client_login
  */
 #include "internal.h"
 
@@ -25,11 +25,11 @@
 #define JWT_LEN_MAX 16384 /* a token from the application may be longer than that of a login */
 
 /* The login state of one server. */
-struct cl_login {
-    struct cl_request req;
+struct client_login {
+    struct client_request req;
     bool running;
     struct sti_admin_token answer; /* result of the running login */
-    struct cl_failure failure;     /* failure of the latest login; STI_OK: none */
+    struct client_failure failure; /* failure of the latest login; STI_OK: none */
     uint64_t not_before_us;
 };
 
@@ -41,12 +41,12 @@ static void secret_free(void *bytes, size_t len)
     gpr_free(bytes);
 }
 
-grpc_slice cl_secret_slice(size_t len)
+grpc_slice client_secret_slice(size_t len)
 {
     return grpc_slice_new_with_len(gpr_malloc(len + 1), len, secret_free);
 }
 
-int cl_secret_allowed(const struct sti_client *client, const char *what, struct sti_err *err)
+int client_secret_allowed(const struct sti_client *client, const char *what, struct sti_err *err)
 {
     if (client->tls || (client->config.flags & STI_CLIENT_ALLOW_PLAINTEXT) != 0) {
         return STI_OK;
@@ -68,13 +68,14 @@ static bool token_valid(const char *token, size_t len_max)
 }
 
 /* Replace the token; NULL removes it. */
-static void token_set(struct cl_auth *auth, const char *token)
+static void token_set(struct client_auth *auth, const char *token)
 {
     grpc_slice_unref(auth->token.header);
-    auth->token = (struct cl_token){.header = grpc_empty_slice()};
+    auth->token = (struct client_token){.header = grpc_empty_slice()};
     if (token != NULL) {
         size_t len = strlen(BEARER) + strlen(token);
-        auth->token = (struct cl_token){.header = cl_secret_slice(len), .since_us = cl_now_us()};
+        auth->token =
+            (struct client_token){.header = client_secret_slice(len), .since_us = client_now_us()};
         (void)snprintf((char *)auth->token.header.data.refcounted.bytes, len + 1, BEARER "%s",
                        token);
     }
@@ -82,9 +83,9 @@ static void token_set(struct cl_auth *auth, const char *token)
 
 /* ---- one login ----------------------------------------------------------------------------- */
 
-static int login_parse(struct cl_request *req)
+static int login_parse(struct client_request *req)
 {
-    struct sti_admin_token *out = &STI_CONTAINER_OF(req, struct cl_login, req)->answer;
+    struct sti_admin_token *out = &STI_CONTAINER_OF(req, struct client_login, req)->answer;
     const Streamit__V1__LoginResponse *m = req->response;
     bool good = token_valid(m->token, sizeof out->token - 1);
     if (good) {
@@ -93,35 +94,35 @@ static int login_parse(struct cl_request *req)
         out->expires_in_ms = m->expires_in_ms;
     }
     explicit_bzero(m->token, strlen(m->token));
-    return good ? STI_OK : cl_malformed(req);
+    return good ? STI_OK : client_malformed(req);
 }
 
-static struct cl_request login_request(const struct sti_client *client)
+static struct client_request login_request(const struct sti_client *client)
 {
-    return (struct cl_request){.method = CL_LOGIN,
-                               .message = &client->auth.request.base,
-                               .secret = true,
-                               .due_us = cl_due_us(client->config.timeout_ms),
-                               .parse = login_parse};
+    return (struct client_request){.method = CLIENT_LOGIN,
+                                   .message = &client->auth.request.base,
+                                   .secret = true,
+                                   .due_us = client_due_us(client->config.timeout_ms),
+                                   .parse = login_parse};
 }
 
 static void renew_at(struct sti_client *client, uint64_t due_us)
 {
     STI_ASSERT_LOCKED(&client->mu);
-    struct cl_auth *auth = &client->auth;
+    struct client_auth *auth = &client->auth;
     auth->renew_us = due_us;
     if (auth->renewing) {
-        cl_timer_cancel(client, &auth->renew); /* renew_fire restarts it for the new time */
+        client_timer_cancel(client, &auth->renew); /* renew_fire restarts it for the new time */
     } else {
         auth->renewing = true;
-        cl_timer_start(client, &auth->renew, due_us);
+        client_timer_start(client, &auth->renew, due_us);
     }
 }
 
-static void login_failed(struct cl_login *login, const struct sti_err *err)
+static void login_failed(struct client_login *login, const struct sti_err *err)
 {
     struct sti_client *client = login->req.client;
-    bool transient = cl_may_retry(err->traits, true) || err->code == STI_E_CANCELLED;
+    bool transient = client_may_retry(err->traits, true) || err->code == STI_E_CANCELLED;
     uint32_t retry_after_ms = login->req.failure.retry_after_ms;
     /* The waiting calls were not sent, so their outcome is never unknown. */
     int code = transient && err->code != STI_E_THROTTLED ? STI_E_UNAVAILABLE : err->code;
@@ -129,15 +130,15 @@ static void login_failed(struct cl_login *login, const struct sti_err *err)
                       client->auth.request.user, err->msg);
     login->failure.err.traits &= ~STI_TRAIT_INDEFINITE;
     login->failure.retry_after_ms = retry_after_ms;
-    login->not_before_us = transient ? cl_due_us(retry_after_ms) : cl_now_us() + REFUSED_US;
+    login->not_before_us = transient ? client_due_us(retry_after_ms) : client_now_us() + REFUSED_US;
     if (transient && !client->auth.renewing) {
         renew_at(client, login->not_before_us + REFUSED_US);
     }
 }
 
-static void login_done(struct cl_request *req, const struct sti_err *err)
+static void login_done(struct client_request *req, const struct sti_err *err)
 {
-    struct cl_login *login = STI_CONTAINER_OF(req, struct cl_login, req);
+    struct client_login *login = STI_CONTAINER_OF(req, struct client_login, req);
     struct sti_client *client = req->client;
     pthread_mutex_lock(&client->mu);
     login->running = false;
@@ -147,13 +148,14 @@ static void login_done(struct cl_request *req, const struct sti_err *err)
         token_set(&client->auth, login->answer.token);
         explicit_bzero(login->answer.token, sizeof login->answer.token);
         client->auth.issuer = req->conn;
-        renew_at(client, cl_now_us() + (use_us < RENEW_US ? RENEW_US : use_us));
+        renew_at(client, client_now_us() + (use_us < RENEW_US ? RENEW_US : use_us));
     } else {
         login_failed(login, err);
     }
-    for (struct cl_connect *waiter = client->auth.waiters; waiter != NULL; waiter = waiter->next) {
+    for (struct client_connect *waiter = client->auth.waiters; waiter != NULL;
+         waiter = waiter->next) {
         if (err == NULL || waiter->conn == req->conn) {
-            cl_timer_cancel(client, &waiter->wait);
+            client_timer_cancel(client, &waiter->wait);
         }
     }
     pthread_mutex_unlock(&client->mu);
@@ -161,33 +163,33 @@ static void login_done(struct cl_request *req, const struct sti_err *err)
 
 /* Prepare a login at a server; the caller starts it after releasing the lock. Returns NULL if a
  * login is running, the latest failure is still cached, or memory runs out. */
-static struct cl_request *login_prepare(struct cl_conn *conn)
+static struct client_request *login_prepare(struct client_conn *conn)
 {
     STI_ASSERT_LOCKED(&conn->client->mu);
     if (conn->login == NULL) {
         conn->login = calloc(1, sizeof *conn->login);
     }
-    struct cl_login *login = conn->login;
-    if (login == NULL || login->running || cl_now_us() < login->not_before_us) {
+    struct client_login *login = conn->login;
+    if (login == NULL || login->running || client_now_us() < login->not_before_us) {
         return NULL;
     }
-    *login = (struct cl_login){.req = login_request(conn->client), .running = true};
+    *login = (struct client_login){.req = login_request(conn->client), .running = true};
     login->req.conn = conn;
     login->req.fixed = login->req.once = true;
     login->req.done = login_done;
     return &login->req;
 }
 
-static void renew_fire(struct cl_timer *timer, bool cancelled)
+static void renew_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_client *client = STI_CONTAINER_OF(timer, struct sti_client, auth.renew);
-    struct cl_auth *auth = &client->auth;
-    struct cl_conn *other = cl_conn_any(client, NULL);
-    struct cl_request *req = NULL;
+    struct client_auth *auth = &client->auth;
+    struct client_conn *other = client_conn_any(client, NULL);
+    struct client_request *req = NULL;
     (void)cancelled;
     pthread_mutex_lock(&client->mu);
     auth->renewing = false;
-    if (cl_now_us() < auth->renew_us) {
+    if (client_now_us() < auth->renew_us) {
         renew_at(client, auth->renew_us);
     } else if (auth->token.since_us != 0) {
         /* Prefer the issuer: while authentication is being enabled, another node's token may be
@@ -196,14 +198,14 @@ static void renew_fire(struct cl_timer *timer, bool cancelled)
     }
     pthread_mutex_unlock(&client->mu);
     if (req != NULL) {
-        cl_request_start(client, req);
+        client_request_start(client, req);
     }
 }
 
 /* ---- the token of a call ------------------------------------------------------------------- */
 
 /* Pass the token to the waiter and call its `done`. Releases client->mu. */
-static void connect_finish(struct cl_connect *connect)
+static void connect_finish(struct client_connect *connect)
 {
     struct sti_client *client = connect->conn->client;
     grpc_slice header = grpc_slice_ref(client->auth.token.header);
@@ -213,15 +215,15 @@ static void connect_finish(struct cl_connect *connect)
     grpc_slice_unref(header); /* the call now has its own reference */
 }
 
-static void wait_fire(struct cl_timer *timer, bool cancelled)
+static void wait_fire(struct client_timer *timer, bool cancelled)
 {
-    struct cl_connect *connect = STI_CONTAINER_OF(timer, struct cl_connect, wait);
-    struct cl_conn *conn = connect->conn;
+    struct client_connect *connect = STI_CONTAINER_OF(timer, struct client_connect, wait);
+    struct client_conn *conn = connect->conn;
     struct sti_client *client = conn->client;
-    struct cl_failure failure = {.retry_after_ms = 0};
+    struct client_failure failure = {.retry_after_ms = 0};
     (void)cancelled;
     pthread_mutex_lock(&client->mu);
-    struct cl_connect **at = &client->auth.waiters;
+    struct client_connect **at = &client->auth.waiters;
     while (*at != connect) {
         at = &(*at)->next;
     }
@@ -231,7 +233,7 @@ static void wait_fire(struct cl_timer *timer, bool cancelled)
         return;
     }
     if (conn->login == NULL) {
-        (void)cl_no_memory(&failure.err);
+        (void)client_no_memory(&failure.err);
     } else if (conn->login->failure.err.code != STI_OK) {
         failure = conn->login->failure;
     } else {
@@ -239,15 +241,15 @@ static void wait_fire(struct cl_timer *timer, bool cancelled)
                           conn->address);
     }
     pthread_mutex_unlock(&client->mu);
-    cl_conn_record_status(conn, failure.err.code);
+    client_conn_record_status(conn, failure.err.code);
     connect->done(connect, &failure);
 }
 
-void cl_auth_connected(struct cl_connect *connect)
+void client_auth_connected(struct client_connect *connect)
 {
-    struct cl_conn *conn = connect->conn;
+    struct client_conn *conn = connect->conn;
     struct sti_client *client = conn->client;
-    struct cl_auth *auth = &client->auth;
+    struct client_auth *auth = &client->auth;
     if (!auth->logs_in) {
         connect->token = auth->token; /* none, or one that never changes */
     }
@@ -260,19 +262,19 @@ void cl_auth_connected(struct cl_connect *connect)
         connect_finish(connect);
         return;
     }
-    struct cl_request *req = login_prepare(conn);
-    uint64_t due = cl_now_us() + (conn->login != NULL && conn->login->running ? WAIT_US : 0);
+    struct client_request *req = login_prepare(conn);
+    uint64_t due = client_now_us() + (conn->login != NULL && conn->login->running ? WAIT_US : 0);
     connect->next = auth->waiters;
     auth->waiters = connect;
     connect->wait.fire = wait_fire;
-    cl_timer_start(client, &connect->wait, due < connect->due_us ? due : connect->due_us);
+    client_timer_start(client, &connect->wait, due < connect->due_us ? due : connect->due_us);
     pthread_mutex_unlock(&client->mu);
     if (req != NULL) {
-        cl_request_start(client, req);
+        client_request_start(client, req);
     }
 }
 
-void cl_auth_on_failure(const struct cl_connect *connect, struct cl_failure *failure)
+void client_auth_on_failure(const struct client_connect *connect, struct client_failure *failure)
 {
     struct sti_client *client = connect->conn->client;
     if (failure->err.code != STI_E_UNAUTHENTICATED || !client->auth.logs_in || connect->anonymous) {
@@ -284,15 +286,15 @@ void cl_auth_on_failure(const struct cl_connect *connect, struct cl_failure *fai
     }
     pthread_mutex_unlock(&client->mu);
     failure->err.traits = STI_TRAIT_RETRIABLE;
-    failure->at_once = cl_now_us() - connect->token.since_us >= FRESH_US;
+    failure->at_once = client_now_us() - connect->token.since_us >= FRESH_US;
 }
 
 /* ---- the interface ------------------------------------------------------------------------- */
 
-int cl_auth_init(struct sti_client *client, const struct sti_client_config *config,
-                 struct sti_err *err)
+int client_auth_init(struct sti_client *client, const struct sti_client_config *config,
+                     struct sti_err *err)
 {
-    struct cl_auth *auth = &client->auth;
+    struct client_auth *auth = &client->auth;
     if ((config->user == NULL) != (config->password == NULL) ||
         (config->user != NULL && config->token != NULL)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -304,7 +306,7 @@ int cl_auth_init(struct sti_client *client, const struct sti_client_config *conf
                                "token: expected 1 to %d printable ASCII characters", JWT_LEN_MAX);
         }
         token_set(auth, config->token);
-        return cl_secret_allowed(client, "token", err);
+        return client_secret_allowed(client, "token", err);
     }
     if (config->user == NULL) {
         return STI_OK;
@@ -315,13 +317,13 @@ int cl_auth_init(struct sti_client *client, const struct sti_client_config *conf
     auth->request.user = strdup(config->user);
     auth->request.password = strdup(config->password);
     return auth->request.user == NULL || auth->request.password == NULL
-               ? cl_no_memory(err)
-               : cl_secret_allowed(client, "password", err);
+               ? client_no_memory(err)
+               : client_secret_allowed(client, "password", err);
 }
 
-void cl_auth_fini(struct sti_client *client)
+void client_auth_fini(struct sti_client *client)
 {
-    struct cl_auth *auth = &client->auth;
+    struct client_auth *auth = &client->auth;
     token_set(auth, NULL);
     if (auth->request.password != NULL) {
         explicit_bzero(auth->request.password, strlen(auth->request.password));
@@ -332,10 +334,10 @@ void cl_auth_fini(struct sti_client *client)
 
 int sti_admin_login(struct sti_client *client, struct sti_admin_token *out, struct sti_err *err)
 {
-    struct cl_login login = {.req = login_request(client)};
+    struct client_login login = {.req = login_request(client)};
     login.req.idempotent = true;
     int rc = client->auth.logs_in
-                 ? cl_request_run(client, &login.req, err)
+                 ? client_request_run(client, &login.req, err)
                  : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a login needs a user and a password");
     *out = login.answer;
     explicit_bzero(&login.answer, sizeof login.answer);

@@ -28,7 +28,7 @@ static void arm(struct member *m, uint64_t due_us)
     m->armed = true;
     m->poll_timer.awaits_leader = m->failures > 0;
     m->consumer->pending++;
-    cl_timer_start(m->consumer->client, &m->poll_timer, due_us);
+    client_timer_start(m->consumer->client, &m->poll_timer, due_us);
 }
 
 /* Make the next PollAssignment call now, and cancel the one in progress. */
@@ -37,9 +37,9 @@ static void poll_now(struct member *m)
     struct sti_client *client = m->consumer->client;
     if (m->calling) {
         m->stale = true;
-        cl_call_cancel(client, &m->call);
+        client_call_cancel(client, &m->call);
     } else if (m->armed) {
-        cl_timer_cancel(client, &m->poll_timer);
+        client_timer_cancel(client, &m->poll_timer);
     }
 }
 
@@ -73,7 +73,7 @@ static grpc_byte_buffer *request_make(const struct member *m)
     const struct sti_subscription *config = &m->config;
     Streamit__V1__PollAssignmentRequest request = STREAMIT__V1__POLL_ASSIGNMENT_REQUEST__INIT;
     size_t count = m->assignment.count, errors = 0;
-    uint64_t now = cl_now_us();
+    uint64_t now = client_now_us();
     struct {
         Streamit__V1__GroupPartition partition;
         Streamit__V1__Error error;
@@ -108,16 +108,17 @@ static grpc_byte_buffer *request_make(const struct member *m)
         request.session_timeout_ms = config->session_timeout_ms;
         request.rebalance_timeout_ms = config->rebalance_timeout_ms;
         start_fill(&request, config);
-        out = cl_pack(&request.base);
+        out = client_pack(&request.base);
     }
     free(request.owned);
     free(rows);
     return out;
 }
 
-static void poll_done(struct cl_call *call, grpc_byte_buffer *in, const struct cl_failure *failure);
+static void poll_done(struct client_call *call, grpc_byte_buffer *in,
+                      const struct client_failure *failure);
 
-static void poll_fire(struct cl_timer *timer, bool cancelled)
+static void poll_fire(struct client_timer *timer, bool cancelled)
 {
     struct member *m = STI_CONTAINER_OF(timer, struct member, poll_timer);
     struct sti_consumer *c = m->consumer;
@@ -128,20 +129,20 @@ static void poll_fire(struct cl_timer *timer, bool cancelled)
     grpc_byte_buffer *out = wanted ? request_make(m) : NULL;
     if (out != NULL) {
         uint64_t answer_us = heartbeat_us(m) / 2 > ANSWER_US ? heartbeat_us(m) / 2 : ANSWER_US;
-        struct cl_conn *conn =
-            cl_coordinator_conn(c->client, &m->coordinator, m->call.connect.conn);
+        struct client_conn *conn =
+            client_coordinator_conn(c->client, &m->coordinator, m->call.connect.conn);
         memset(&m->call, 0, sizeof m->call);
         m->call.done = poll_done;
         m->calling = true;
         m->stale = false;
-        m->called_us = cl_now_us();
+        m->called_us = client_now_us();
         c->pending++;
         pthread_mutex_unlock(&c->mu);
-        cl_call_start(&m->call, conn, CL_POLL_ASSIGNMENT, out,
-                      m->called_us + heartbeat_us(m) + answer_us);
+        client_call_start(&m->call, conn, CLIENT_POLL_ASSIGNMENT, out,
+                          m->called_us + heartbeat_us(m) + answer_us);
         pthread_mutex_lock(&c->mu);
     } else if (wanted) {
-        arm(m, cl_now_us() + PAUSE_US);
+        arm(m, client_now_us() + PAUSE_US);
     }
     consumer_pending_end(c);
 }
@@ -158,10 +159,10 @@ static void notify_poll(struct member *m)
 /* Give up all partitions. With epoch 0, the next response has the complete assignment. */
 static void assignment_lost(struct member *m)
 {
-    cl_assignment_remove(&m->assignment, ENTRY_ASSIGNED);
+    client_assignment_remove(&m->assignment, ENTRY_ASSIGNED);
     if (m->assignment.count > 0) { /* `lost` is empty: a poll drops it before it starts to read */
         m->lost = m->assignment;
-        m->assignment = (struct cl_assignment){.count = 0};
+        m->assignment = (struct client_assignment){.count = 0};
     }
     m->epoch = 0;
     notify_poll(m);
@@ -194,7 +195,7 @@ static void on_refusal(struct member *m, const struct sti_err *err, uint64_t now
 }
 
 /* Handle a failed call. Returns the time of the next call. */
-static uint64_t on_failure(struct member *m, const struct cl_failure *failure, uint64_t now)
+static uint64_t on_failure(struct member *m, const struct client_failure *failure, uint64_t now)
 {
     if (failure->at_once) {
         m->failures = 0; /* the token expired while the coordinator held the call */
@@ -203,13 +204,14 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
     struct sti_consumer *c = m->consumer;
     if (failure->over_quota) {
         m->failures = 0; /* so the timeout starts with the next failure */
-        cl_notify_throttled(c->client, failure);
-        uint64_t wait_us = cl_backoff_us(c->client, 0, failure->retry_after_ms);
+        client_notify_throttled(c->client, failure);
+        uint64_t wait_us = client_backoff_us(c->client, 0, failure->retry_after_ms);
         return now + MIN(wait_us, heartbeat_us(m)); /* a refused call renews the session too */
     }
     bool removed = failure->err.code == STI_E_UNKNOWN_MEMBER;
     bool final = (failure->err.traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) == 0;
-    bool moved = cl_coordinator_update(c->client, &m->coordinator, m->call.connect.conn, failure);
+    bool moved =
+        client_coordinator_update(c->client, &m->coordinator, m->call.connect.conn, failure);
     struct sti_err all_refuse = {.code = STI_OK};
     if ((removed || final) && m->busy) { /* the next call fails in the same way */
         m->missed = true;
@@ -224,13 +226,13 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
         m->refusal.from = NULL;
         m->reported = STI_OK;
     }
-    struct sti_err reason = cl_refusal_update(&m->refusal, m->call.connect.conn, failure);
+    struct sti_err reason = client_refusal_update(&m->refusal, m->call.connect.conn, failure);
     if (final) {
         on_refusal(m, &failure->err, now);
-        return now + cl_backoff_us(c->client, CL_BACKOFF_STEPS_ALL, 0);
+        return now + client_backoff_us(c->client, CLIENT_BACKOFF_STEPS_ALL, 0);
     }
     if (now - m->failing_since_us >= (uint64_t)c->config.timeout_ms * 1000u ||
-        cl_all_servers_refuse(c->client, m->failing_since_us, &all_refuse)) {
+        client_all_servers_refuse(c->client, m->failing_since_us, &all_refuse)) {
         m->failure = all_refuse.code != STI_OK ? all_refuse : reason;
         m->failing_since_us = now;
         notify_poll(m);
@@ -239,30 +241,30 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
     uint32_t asked_ms = MIN(failure->retry_after_ms, c->client->config.backoff_max_ms);
     return moved && m->failures <= IMMEDIATE_RETRIES_MAX
                ? now
-               : now + cl_backoff_us(c->client, m->failures - 1, asked_ms);
+               : now + client_backoff_us(c->client, m->failures - 1, asked_ms);
 }
 
 /* Convert the partitions of a response to entries, and start lookups of new topics. Returns NULL if
  * memory runs out. */
-static struct cl_assignment_entry *
+static struct client_assignment_entry *
 response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentResponse *answer)
 {
-    struct cl_assignment_entry *entries = calloc(answer->n_assigned + 1, sizeof *entries);
-    const struct cl_topic *before = NULL;
+    struct client_assignment_entry *entries = calloc(answer->n_assigned + 1, sizeof *entries);
+    const struct client_topic *before = NULL;
     for (size_t i = 0; entries != NULL && i < answer->n_assigned; i++) {
         const Streamit__V1__GroupPartition *row = answer->assigned[i];
-        struct cl_topic *topic = before != NULL && strcmp(before->name, row->topic) == 0
-                                     ? (struct cl_topic *)(uintptr_t)before
-                                     : cl_topic_get(client, row->topic);
+        struct client_topic *topic = before != NULL && strcmp(before->name, row->topic) == 0
+                                         ? (struct client_topic *)(uintptr_t)before
+                                         : client_topic_get(client, row->topic);
         if (topic == NULL) {
             free(entries);
             return NULL;
         }
         if (topic != before && atomic_load(&topic->count) == 0) {
-            cl_topic_refresh_start(topic);
+            client_topic_refresh_start(topic);
         }
         before = topic;
-        entries[i] = (struct cl_assignment_entry){
+        entries[i] = (struct client_assignment_entry){
             .topic = topic->name,
             .partition = row->partition,
             .epoch = row->known_last_epoch_case == 0 ? -1 : row->last_epoch,
@@ -276,10 +278,11 @@ response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentRe
 
 /* Handle a response. Returns the time of the next call. */
 static uint64_t on_assignment(struct member *m, const Streamit__V1__PollAssignmentResponse *answer,
-                              struct cl_assignment_entry *entries, uint64_t now)
+                              struct client_assignment_entry *entries, uint64_t now)
 {
     m->failures = 0;
-    (void)cl_coordinator_update(m->consumer->client, &m->coordinator, m->call.connect.conn, NULL);
+    (void)client_coordinator_update(m->consumer->client, &m->coordinator, m->call.connect.conn,
+                                    NULL);
     (void)snprintf(m->id, sizeof m->id, "%s", answer->member_id);
     if (answer->unchanged) {
         if (now < m->called_us + PAUSE_US) {
@@ -287,27 +290,29 @@ static uint64_t on_assignment(struct member *m, const Streamit__V1__PollAssignme
         }
     } else if (m->busy) {
         m->missed = true;
-    } else if (cl_assignment_update(&m->assignment, entries, answer->n_assigned)) {
+    } else if (client_assignment_update(&m->assignment, entries, answer->n_assigned)) {
         m->epoch = answer->member_epoch;
         notify_poll(m);
     } else {
         now += PAUSE_US;
     }
     /* While partitions wait to be released, only heartbeats are needed. */
-    return m->busy || cl_assignment_count(&m->assignment, ENTRY_REVOKED) > 0 ? now + heartbeat_us(m)
-                                                                             : now;
+    return m->busy || client_assignment_count(&m->assignment, ENTRY_REVOKED) > 0
+               ? now + heartbeat_us(m)
+               : now;
 }
 
-static void poll_done(struct cl_call *call, grpc_byte_buffer *in, const struct cl_failure *failure)
+static void poll_done(struct client_call *call, grpc_byte_buffer *in,
+                      const struct client_failure *failure)
 {
     struct member *m = STI_CONTAINER_OF(call, struct member, call);
     struct sti_consumer *c = m->consumer;
     Streamit__V1__PollAssignmentResponse *answer = NULL;
-    struct cl_assignment_entry *entries = NULL;
-    struct cl_failure own = {.retry_after_ms = 0};
+    struct client_assignment_entry *entries = NULL;
+    struct client_failure own = {.retry_after_ms = 0};
     if (failure == NULL) {
         size_t len = 0;
-        uint8_t *data = cl_gather(in, &len);
+        uint8_t *data = client_gather(in, &len);
         answer =
             data == NULL ? NULL : streamit__v1__poll_assignment_response__unpack(NULL, len, data);
         free(data);
@@ -317,10 +322,10 @@ static void poll_done(struct cl_call *call, grpc_byte_buffer *in, const struct c
             failure = &own;
         }
     } else if (failure->other_cluster) {
-        cl_topics_refresh_start(c->client);
+        client_topics_refresh_start(c->client);
     }
     pthread_mutex_lock(&c->mu);
-    uint64_t next = cl_now_us();
+    uint64_t next = client_now_us();
     m->calling = false;
     if (!m->ended && !m->poll_expired && !m->stale) {
         next = failure != NULL ? on_failure(m, failure, next)
@@ -341,14 +346,14 @@ static void poll_done(struct cl_call *call, grpc_byte_buffer *in, const struct c
 /* ---- the application's thread ---------------------------------------------------------------- */
 
 /* Drop out of the group if the application has not polled for max_poll_interval_ms. */
-static void watch_fire(struct cl_timer *timer, bool cancelled)
+static void watch_fire(struct client_timer *timer, bool cancelled)
 {
     struct member *m = STI_CONTAINER_OF(timer, struct member, watch);
     struct sti_consumer *c = m->consumer;
     uint64_t most_us = (uint64_t)m->config.max_poll_interval_ms * 1000u;
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
-    uint64_t now = cl_now_us(), polled = atomic_load(&m->polled_us);
+    uint64_t now = client_now_us(), polled = atomic_load(&m->polled_us);
     if (polled == 0 || polled > now) {
         polled = now;
     }
@@ -359,7 +364,7 @@ static void watch_fire(struct cl_timer *timer, bool cancelled)
     }
     if (!m->ended) {
         c->pending++;
-        cl_timer_start(c->client, timer, (m->poll_expired ? now : polled) + most_us);
+        client_timer_start(c->client, timer, (m->poll_expired ? now : polled) + most_us);
     }
     consumer_pending_end(c);
 }
@@ -373,13 +378,13 @@ static void notify_rebalance(const struct member *m, enum sti_rebalance what,
 }
 
 /* List the partitions in `state` for on_rebalance. Returns NULL if memory runs out. */
-static struct sti_assigned *rows_of(const struct cl_assignment *assignment,
-                                    enum cl_entry_state state, size_t *count)
+static struct sti_assigned *rows_of(const struct client_assignment *assignment,
+                                    enum client_entry_state state, size_t *count)
 {
     struct sti_assigned *rows = calloc(assignment->count + 1, sizeof *rows);
     *count = 0;
     for (size_t i = 0; rows != NULL && i < assignment->count; i++) {
-        const struct cl_assignment_entry *entry = &assignment->rows[i];
+        const struct client_assignment_entry *entry = &assignment->rows[i];
         const struct reader *r = entry->reader;
         if (entry->state == state) {
             rows[(*count)++] = (struct sti_assigned){
@@ -395,15 +400,15 @@ static struct sti_assigned *rows_of(const struct cl_assignment *assignment,
 
 /* Stop reading the partitions in `state`, and remove their entries.
  * @locks consumer->mu held */
-static void stop_reading(struct member *m, struct cl_assignment *assignment,
-                         enum cl_entry_state state)
+static void stop_reading(struct member *m, struct client_assignment *assignment,
+                         enum client_entry_state state)
 {
     for (size_t i = 0; i < assignment->count; i++) {
         if (assignment->rows[i].state == state) {
             consumer_remove(assignment->rows[i].reader);
         }
     }
-    cl_assignment_remove(assignment, state);
+    client_assignment_remove(assignment, state);
     consumer_receive(m->consumer);
     consumer_route(m->consumer);
 }
@@ -424,7 +429,7 @@ static int drop_lost_partitions(struct member *m, struct sti_err *err)
         pthread_mutex_lock(&m->consumer->mu);
         stop_reading(m, &m->lost, ENTRY_READING);
         stop_reading(m, &m->lost, ENTRY_REVOKED);
-        cl_assignment_free(&m->lost);
+        client_assignment_free(&m->lost);
         pthread_mutex_unlock(&m->consumer->mu);
         notify_rebalance(m, STI_REBALANCE_LOST, rows, read);
         notify_rebalance(m, STI_REBALANCE_LOST, more, taken);
@@ -464,7 +469,7 @@ static int start_partitions(struct member *m, struct sti_err *err)
     int rc = rows == NULL ? no_memory(m, err) : STI_OK;
     pthread_mutex_lock(&c->mu);
     for (size_t i = 0; rc == STI_OK && i < m->assignment.count; i++) {
-        struct cl_assignment_entry *entry = &m->assignment.rows[i];
+        struct client_assignment_entry *entry = &m->assignment.rows[i];
         if (entry->state == ENTRY_ASSIGNED) {
             entry->reader = consumer_add(c, entry->topic, entry->partition, entry->topic_id,
                                          entry->offset, entry->epoch);
@@ -531,7 +536,7 @@ int member_enter(struct member *m, struct sti_err *err)
     if (m->poll_expired) {
         m->poll_expired = false;
         if (!m->calling && !m->armed) {
-            arm(m, cl_now_us());
+            arm(m, client_now_us());
         }
     }
     bool any = c->member_update;
@@ -541,7 +546,7 @@ int member_enter(struct member *m, struct sti_err *err)
 
 void member_exit(struct member *m)
 {
-    atomic_store(&m->polled_us, cl_now_us());
+    atomic_store(&m->polled_us, client_now_us());
 }
 
 /* ---- subscribing and closing ----------------------------------------------------------------- */
@@ -630,7 +635,7 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
 {
     struct sti_subscription own;
     sti_subscription_init(&own);
-    int rc = cl_config_copy(&own, sizeof own, subscription, sizeof own, "subscription", err);
+    int rc = client_config_copy(&own, sizeof own, subscription, sizeof own, "subscription", err);
     if (rc == STI_OK) {
         rc = subscription_check(&own, err);
     }
@@ -660,12 +665,13 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
     member_exit(m); /* max_poll_interval_ms starts now */
     pthread_mutex_lock(&c->mu);
     c->member = m;
-    arm(m, cl_now_us());
+    arm(m, client_now_us());
     c->pending++;
-    cl_timer_start(c->client, &m->watch, cl_due_us(m->config.max_poll_interval_ms));
+    client_timer_start(c->client, &m->watch, client_due_us(m->config.max_poll_interval_ms));
     if (m->config.commit_interval_ms > 0) {
         c->pending++;
-        cl_timer_start(c->client, &m->commit_timer, cl_due_us(m->config.commit_interval_ms));
+        client_timer_start(c->client, &m->commit_timer,
+                           client_due_us(m->config.commit_interval_ms));
     }
     pthread_mutex_unlock(&c->mu);
     return STI_OK;
@@ -675,32 +681,32 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
 static void leave(struct member *m, uint64_t due_us)
 {
     Streamit__V1__LeaveGroupRequest request = STREAMIT__V1__LEAVE_GROUP_REQUEST__INIT;
-    struct cl_request req = {.method = CL_LEAVE_GROUP,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .due_us = due_us,
-                             .closing = true,
-                             .coordinator = &m->coordinator};
+    struct client_request req = {.method = CLIENT_LEAVE_GROUP,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .due_us = due_us,
+                                 .closing = true,
+                                 .coordinator = &m->coordinator};
     if (m->id[0] != '\0' && m->config.instance_id == NULL) {
         request.group = (char *)(uintptr_t)m->config.group;
         request.member_id = m->id;
-        (void)cl_request_run(m->consumer->client, &req, NULL);
+        (void)client_request_run(m->consumer->client, &req, NULL);
     }
 }
 
 void member_close(struct member *m)
 {
     struct sti_consumer *c = m->consumer;
-    uint64_t due = cl_due_us(c->config.timeout_ms);
+    uint64_t due = client_due_us(c->config.timeout_ms);
     bool revoked;
     pthread_mutex_lock(&c->mu);
     m->ended = true; /* from here on, only this thread uses `assignment` */
-    uint64_t join_due = cl_due_us(JOIN_MS);
-    while (m->calling && m->id[0] == '\0' && cl_cond_wait_until(&c->cond, &c->mu, join_due)) {
+    uint64_t join_due = client_due_us(JOIN_MS);
+    while (m->calling && m->id[0] == '\0' && client_cond_wait_until(&c->cond, &c->mu, join_due)) {
     }
     poll_now(m);
-    cl_timer_cancel(c->client, &m->watch);
-    cl_timer_cancel(c->client, &m->commit_timer);
+    client_timer_cancel(c->client, &m->watch);
+    client_timer_cancel(c->client, &m->commit_timer);
     for (size_t i = 0; i < m->assignment.count; i++) {
         m->assignment.rows[i].state =
             m->assignment.rows[i].state == ENTRY_ASSIGNED ? ENTRY_ASSIGNED : ENTRY_REVOKED;
@@ -718,8 +724,8 @@ void member_free(struct member *m)
         return;
     }
     dead_letters_close(m);
-    cl_assignment_free(&m->assignment);
-    cl_assignment_free(&m->lost);
+    client_assignment_free(&m->assignment);
+    client_assignment_free(&m->lost);
     topics_free(&m->config);
     free((char *)(uintptr_t)m->config.group);
     free((char *)(uintptr_t)m->config.instance_id);

@@ -26,29 +26,30 @@ struct commit;
 struct member {
     struct sti_consumer *consumer;
     struct sti_subscription config; /* its strings are copies */
-    struct cl_coordinator coordinator;
+    struct client_coordinator coordinator;
     char id[MEMBER_ID_SIZE]; /* "": not joined */
     int32_t epoch;           /* member epoch of `assignment` */
-    struct cl_assignment assignment;
-    struct cl_assignment lost; /* partitions that were lost, and that the application still reads */
-    bool busy;                 /* the application's thread is applying an assignment */
-    bool missed;               /* a response was dropped while `busy` was set */
-    bool poll_expired;         /* max_poll_interval_ms has passed; the next poll rejoins */
-    bool ended;                /* the member is closed or fenced, and makes no more calls */
+    struct client_assignment assignment;
+    struct client_assignment
+        lost;          /* partitions that were lost, and that the application still reads */
+    bool busy;         /* the application's thread is applying an assignment */
+    bool missed;       /* a response was dropped while `busy` was set */
+    bool poll_expired; /* max_poll_interval_ms has passed; the next poll rejoins */
+    bool ended;        /* the member is closed or fenced, and makes no more calls */
     bool calling, armed;
     bool stale; /* the call in progress is outdated, so its response is ignored */
-    struct cl_call call;
-    struct cl_timer poll_timer; /* starts the next PollAssignment call */
+    struct client_call call;
+    struct client_timer poll_timer; /* starts the next PollAssignment call */
     uint64_t called_us, failing_since_us;
     uint32_t failures;
     int reported; /* the refusal that was last reported since `failures` was 0; STI_OK: none */
-    struct cl_refusal refusal;
+    struct client_refusal refusal;
     struct sti_err failure; /* the error for the next poll; STI_OK: none */
     /* Supervision of max_poll_interval_ms. */
     _Atomic uint64_t polled_us; /* when the last poll returned; 0: a poll is running */
-    struct cl_timer watch;
+    struct client_timer watch;
     /* Commits. */
-    struct cl_timer commit_timer;
+    struct client_timer commit_timer;
     struct commit *commits, *commits_last; /* a queue; the first commit is in progress */
     uint32_t commit_count;
     /* Dead letters. */
@@ -75,7 +76,7 @@ void member_free(struct member *m);
 /* ---- commit.c ---- */
 
 /* The callback of m->commit_timer: it makes an automatic commit. */
-void commit_timer_fire(struct cl_timer *timer, bool cancelled);
+void commit_timer_fire(struct client_timer *timer, bool cancelled);
 /* Make the automatic commit, if it is enabled, and wait until no commit is in progress. */
 void commit_finish(struct member *m);
 /* The transaction of a commit. */

@@ -47,9 +47,9 @@ void producer_sticky_advance(struct partition *part, uint64_t bytes)
     }
     producer_sticky_move(topic);
     /* Nothing is sent to a partition without a leader, so only a lookup shows its return. */
-    if (topic->any_offline && cl_now_us() >= topic->lookup_us) {
-        topic->lookup_us = cl_due_us(LOOKUP_MS + (uint32_t)topic->usable);
-        cl_topic_refresh_start(topic->topic);
+    if (topic->any_offline && client_now_us() >= topic->lookup_us) {
+        topic->lookup_us = client_due_us(LOOKUP_MS + (uint32_t)topic->usable);
+        client_topic_refresh_start(topic->topic);
     }
 }
 

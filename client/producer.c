@@ -264,7 +264,7 @@ void producer_batch_end(struct batch *b, const Streamit__V1__ProduceResult *resu
     }
     if (b->reported) {
         batch_put(producer, b);
-    } else if (cl_on_poll_thread(producer->client)) {
+    } else if (client_on_poll_thread(producer->client)) {
         producer_batch_report(b, result, err);
         batch_put(producer, b);
     } else { /* other threads end only failed batches */
@@ -273,12 +273,12 @@ void producer_batch_end(struct batch *b, const Streamit__V1__ProduceResult *resu
         batch_list_push(&producer->ended, b);
         if (!producer->ended_armed) {
             producer->ended_armed = true;
-            producer_timer_start(producer, &producer->ended_timer, cl_now_us());
+            producer_timer_start(producer, &producer->ended_timer, client_now_us());
         }
     }
 }
 
-static void ended_fire(struct cl_timer *timer, bool cancelled)
+static void ended_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, ended_timer);
     (void)cancelled;
@@ -296,11 +296,12 @@ static void ended_fire(struct cl_timer *timer, bool cancelled)
 
 /* ---- timers ---------------------------------------------------------------------------------- */
 
-void producer_timer_start(struct sti_producer *producer, struct cl_timer *timer, uint64_t due_us)
+void producer_timer_start(struct sti_producer *producer, struct client_timer *timer,
+                          uint64_t due_us)
 {
     STI_ASSERT_LOCKED(&producer->mu);
     producer->busy++;
-    cl_timer_start(producer->client, timer, due_us);
+    client_timer_start(producer->client, timer, due_us);
 }
 
 void producer_busy_end(struct sti_producer *producer)
@@ -374,12 +375,12 @@ static void linger_check_pause(struct sti_producer *producer, uint64_t now_us)
     }
 }
 
-static void linger_fire(struct cl_timer *timer, bool cancelled)
+static void linger_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, linger);
     (void)cancelled;
     pthread_mutex_lock(&producer->mu);
-    uint64_t now = cl_now_us();
+    uint64_t now = client_now_us();
     linger_check_pause(producer, now);
     linger_release(producer, now);
     producer->linger_armed = false;
@@ -395,7 +396,7 @@ static void linger_on_record(struct partition *part, uint64_t bytes)
     bool begins = part->open->count == 1, waits = true;
 
     if (producer->config.linger_ms == 0 && (begins || is_holding(producer))) {
-        uint64_t now = begins ? part->open->first_us : cl_now_us();
+        uint64_t now = begins ? part->open->first_us : client_now_us();
         linger_check_pause(producer, now);
         waits = pace_holds(&producer->pace, now, bytes, producer_in_flight(producer));
     }
@@ -524,9 +525,9 @@ static void backlog_wait(struct partition *part, uint64_t batch_bytes)
     }
     uint64_t due_us = part->backlog_due_us;
     producer->waiting++;
-    while (producer_backlog_due_us(part, batch_bytes) != 0 && cl_now_us() < due_us &&
+    while (producer_backlog_due_us(part, batch_bytes) != 0 && client_now_us() < due_us &&
            !producer->closing && !producer->stopped) {
-        (void)cl_cond_wait_until(&producer->changed, &producer->mu, due_us);
+        (void)client_cond_wait_until(&producer->changed, &producer->mu, due_us);
     }
     producer->waiting--;
 }
@@ -543,7 +544,7 @@ static int64_t real_ms(void)
 static void open_begin(struct partition *part, struct batch *b)
 {
     struct sti_producer *producer = part->topic->producer;
-    b->first_us = cl_now_us();
+    b->first_us = client_now_us();
     part->open = b;
     list_push_back(&producer->unreported, &b->node);
     producer->outstanding++;
@@ -624,7 +625,8 @@ static int send_slow(struct sti_producer_topic *topic, const struct sti_producer
 {
     struct sti_producer *producer = topic->producer;
     struct partition *part = NULL;
-    bool no_wait = (record->flags & STI_SEND_NO_WAIT) != 0 || cl_on_poll_thread(producer->client);
+    bool no_wait =
+        (record->flags & STI_SEND_NO_WAIT) != 0 || client_on_poll_thread(producer->client);
     bool full;
     do { /* closing a batch releases the lock, so other threads may fill the window */
         int rc = window_wait(producer, bytes, no_wait, err);
@@ -759,8 +761,9 @@ int sti_producer_new(struct sti_producer **out, struct sti_client *client,
     struct sti_producer_config own;
     *out = NULL;
     sti_producer_config_init(&own);
-    int rc = cl_config_copy(&own, sizeof own, config,
-                            offsetof(struct sti_producer_config, max_in_flight), "producer", err);
+    int rc =
+        client_config_copy(&own, sizeof own, config,
+                           offsetof(struct sti_producer_config, max_in_flight), "producer", err);
     if (rc == STI_OK) {
         rc = config_check(&own, err);
     }
@@ -784,7 +787,7 @@ int sti_producer_new(struct sti_producer **out, struct sti_client *client,
     producer->linger.fire = linger_fire;
     producer->ended_timer.fire = ended_fire;
     pthread_mutex_init(&producer->mu, NULL);
-    cl_cond_init(&producer->changed);
+    client_cond_init(&producer->changed);
     *out = producer;
     return STI_OK;
 }
@@ -818,7 +821,7 @@ void producer_flush(struct sti_producer *producer, uint64_t due_us)
     producer_kick_all(producer);
     while (producer->outstanding > 0 && in_time) {
         producer->waiting++;
-        in_time = cl_cond_wait_until(&producer->changed, &producer->mu, due_us);
+        in_time = client_cond_wait_until(&producer->changed, &producer->mu, due_us);
         producer->waiting--;
     }
     producer->flushing--;
@@ -826,8 +829,8 @@ void producer_flush(struct sti_producer *producer, uint64_t due_us)
 
 int sti_producer_flush(struct sti_producer *producer, uint32_t timeout_ms, struct sti_err *err)
 {
-    uint64_t due = cl_due_us(timeout_ms);
-    if (cl_on_poll_thread(producer->client)) {
+    uint64_t due = client_due_us(timeout_ms);
+    if (client_on_poll_thread(producer->client)) {
         return sti_err_set(err, STI_E_WOULD_BLOCK, "flush: not from a callback");
     }
     pthread_mutex_lock(&producer->mu);
@@ -901,7 +904,7 @@ void sti_producer_purge(struct sti_producer *producer, uint32_t what)
 static void cancel_retry(struct partition *part)
 {
     if (part->backing_off) {
-        cl_timer_cancel(part->topic->producer->client, &part->retry);
+        client_timer_cancel(part->topic->producer->client, &part->retry);
     }
 }
 
@@ -925,22 +928,22 @@ void sti_producer_close(struct sti_producer *producer, uint32_t timeout_ms)
         for_all(producer, cancel_retry);
         producer_streams_cancel(producer);
         if (producer->id_pending) {
-            cl_request_cancel(producer->client, &producer->id_request);
+            client_request_cancel(producer->client, &producer->id_request);
         }
         if (producer->outstanding > 0) {
-            (void)cl_cond_wait_until(&producer->changed, &producer->mu, cl_due_us(10));
+            (void)client_cond_wait_until(&producer->changed, &producer->mu, client_due_us(10));
         }
     } while (producer->outstanding > 0);
     producer->waiting--;
     producer_streams_close(producer);
     if (producer->expiry_armed) {
-        cl_timer_cancel(producer->client, &producer->expiry);
+        client_timer_cancel(producer->client, &producer->expiry);
     }
     if (producer->silence_armed) {
-        cl_timer_cancel(producer->client, &producer->silence);
+        client_timer_cancel(producer->client, &producer->silence);
     }
     if (producer->linger_armed) {
-        cl_timer_cancel(producer->client, &producer->linger);
+        client_timer_cancel(producer->client, &producer->linger);
     }
     producer->waiting++;
     while (producer->busy > 0) {

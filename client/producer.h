@@ -85,7 +85,7 @@ struct partition {
     bool backing_off; /* nothing is sent until `retry` has fired */
     bool wait;        /* the retry needs a backoff */
     bool leaderless;  /* the backoff ends when a new leader is found */
-    bool elected;     /* the backoff is short; see CL_ELECTION_BACKOFF_DIVISOR */
+    bool elected;     /* the backoff is short; see CLIENT_ELECTION_BACKOFF_DIVISOR */
     bool over_quota;  /* the backoff is throttle time */
     uint32_t retry_after_ms;
     uint32_t failures;  /* consecutive failures */
@@ -97,14 +97,14 @@ struct partition {
     int32_t epoch;          /* producer epoch in this partition */
     int32_t sequence;       /* of the next record */
     uint32_t numbered;      /* batches that have received a sequence number */
-    int32_t acked_epoch;    /* the leader epoch that cl_topic_leader_acked has got last */
+    int32_t acked_epoch;    /* the leader epoch that client_topic_leader_acked has got last */
     uint32_t acked_version; /* the topic's version at that time */
     bool gap;               /* the next batch that is not in doubt begins a new epoch */
     bool id_refused;        /* the new epoch needs a new producer id */
     bool lost;              /* the log has lost acknowledged records; not reported yet */
     uint32_t losses;        /* number of reported losses */
     int64_t acked_end;      /* offset after the last acknowledged record */
-    struct cl_timer retry;
+    struct client_timer retry;
     struct partition *ready_next; /* in the stream's list of partitions that can send */
     bool listed;
     struct list_node linger_node; /* in producer->lingering */
@@ -113,7 +113,7 @@ struct partition {
 struct sti_producer_topic {
     struct sti_producer_topic *next;
     struct sti_producer *producer;
-    struct cl_topic *topic;
+    struct client_topic *topic;
     struct partition **parts; /* the array grows; the partitions do not move */
     int32_t count;
     int32_t usable; /* the first of `parts` that exist; fewer if the topic was created again */
@@ -146,25 +146,25 @@ enum pstream_state {
 struct pstream {
     struct pstream *next;
     struct sti_producer *producer;
-    struct cl_conn *conn;
+    struct client_conn *conn;
     enum pstream_state state;
     bool answered;     /* the current call has delivered a result */
     uint32_t failures; /* consecutive failures */
     uint64_t not_before_us;
     /* The value of client->elections at the failure. The backoff ends early when that changes. */
     uint32_t elections;
-    struct cl_timer retry;
+    struct client_timer retry;
     bool backing_off;
-    struct cl_connect connect;
+    struct client_connect connect;
     grpc_call *call;
     uint32_t ops; /* outstanding completions */
     bool sending, has_status;
     bool receiving; /* a receive operation was started, or the responses have ended */
     bool answering; /* the poll thread handles a response, and writes only after its last row */
     bool purged;    /* the call was cancelled by the user */
-    struct cl_tag init_tag, send_tag, recv_tag, status_tag, close_tag;
+    struct client_tag init_tag, send_tag, recv_tag, status_tag, close_tag;
     grpc_byte_buffer *in, *out;
-    grpc_metadata metadata[CL_METADATA_MAX];
+    grpc_metadata metadata[CLIENT_METADATA_MAX];
     grpc_metadata_array initial, trailing;
     grpc_status_code status;
     grpc_slice details;
@@ -192,7 +192,7 @@ enum transaction_state {
 
 struct transaction {
     char id[TRANSACTIONAL_ID_MAX + 1];
-    struct cl_coordinator coordinator;
+    struct client_coordinator coordinator;
     enum transaction_state state;
     bool calling;          /* a thread is in one of the four functions */
     bool closing;          /* sti_producer_close aborts it */
@@ -214,17 +214,17 @@ struct sti_producer {
     uint64_t block_count;   /* of all batches, including the spare ones */
     uint8_t *spare_block;   /* see block_new */
     struct list unreported; /* batches without a report, the oldest first */
-    struct cl_timer expiry;
+    struct client_timer expiry;
     bool expiry_armed;
-    struct cl_timer silence; /* checks for servers that do not respond */
+    struct client_timer silence; /* checks for servers that do not respond */
     bool silence_armed;
     struct pace pace;
     struct list lingering; /* partitions whose open batch waits for linger_ms or for `pace` */
-    struct cl_timer linger;
+    struct client_timer linger;
     bool linger_armed;
     /* Batches that failed on another thread; the poll thread reports them. */
     struct batch_list ended;
-    struct cl_timer ended_timer;
+    struct client_timer ended_timer;
     bool ended_armed;
     uint64_t window_used, window_count;
     uint64_t outstanding; /* batches without a report, open ones included */
@@ -237,9 +237,9 @@ struct sti_producer {
     int64_t id; /* producer id for partitions that need a new one; -1: none yet */
     int32_t id_epoch;
     bool id_pending; /* `id_request` is in progress or scheduled */
-    struct cl_request id_request;
+    struct client_request id_request;
     _Atomic uint64_t id_throttled_us;
-    struct cl_timer id_timer;
+    struct client_timer id_timer;
     bool moved; /* a partition has moved to another stream, which must be pumped */
     struct transaction transaction; /* with one, `id` and `id_epoch` are those of all partitions */
 };
@@ -288,7 +288,8 @@ bool producer_has_sendable(struct partition *part);
  * the partition has no backlog. */
 uint64_t producer_backlog_due_us(const struct partition *part, uint64_t batch_bytes);
 /* Start a timer and increment `busy`. Its callback must end with producer_busy_end. */
-void producer_timer_start(struct sti_producer *producer, struct cl_timer *timer, uint64_t due_us);
+void producer_timer_start(struct sti_producer *producer, struct client_timer *timer,
+                          uint64_t due_us);
 /* Decrement `busy` and release the lock. A close may then free the producer. */
 void producer_busy_end(struct sti_producer *producer);
 
@@ -346,7 +347,7 @@ void producer_streams_free(struct sti_producer *producer);
 
 /* The `parse` of producer->id_request: it sets the producer's id and epoch.
  * @locks none */
-int producer_id_parse(struct cl_request *req);
+int producer_id_parse(struct client_request *req);
 /* Initialize the sequence state of a new partition. */
 void producer_partition_init(struct partition *part);
 /* Return true if an earlier attempt of the batch may have been stored. */
@@ -360,7 +361,7 @@ void producer_assign_sequence(struct batch *b);
 int64_t producer_lost_end(struct batch *b, const Streamit__V1__ProduceResult *result);
 /* Handle the result of a batch in flight. If `result` is NULL, `lost` says why there is none. */
 void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *result,
-                        const struct cl_failure *lost);
+                        const struct client_failure *lost);
 /* Continue a partition after one of its batches has left flight. */
 void producer_resume(struct partition *part);
 /* Make the delivery timeout of the partition's batches start no earlier than `since_us`. */
@@ -371,6 +372,6 @@ uint64_t producer_batch_due_us(const struct batch *b);
 void producer_expiry_arm(struct sti_producer *producer, uint64_t due_us);
 /* The callback of producer->expiry: it fails the batches that have timed out.
  * @locks none */
-void producer_expiry_fire(struct cl_timer *timer, bool cancelled);
+void producer_expiry_fire(struct client_timer *timer, bool cancelled);
 
 #endif /* CLIENT_PRODUCER_H */

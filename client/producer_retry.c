@@ -42,12 +42,12 @@ enum { IMMEDIATE_RETRIES_MAX = 3, EPOCH_MAX = INT16_MAX, FINISH_WAIT_US = 10000 
 
 /* ---- producer ids -------------------------------------------------------------------------- */
 
-int producer_id_parse(struct cl_request *req)
+int producer_id_parse(struct client_request *req)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(req, struct sti_producer, id_request);
     const Streamit__V1__InitProducerResponse *init = req->response;
     const Streamit__V1__EndTransactionResponse *end = req->response;
-    bool ended = req->method == CL_END_TRANSACTION;
+    bool ended = req->method == CLIENT_END_TRANSACTION;
     pthread_mutex_lock(&producer->mu);
     producer->id = ended ? end->producer_id : init->producer_id;
     producer->id_epoch = ended ? end->producer_epoch : init->producer_epoch;
@@ -60,21 +60,21 @@ int producer_id_parse(struct cl_request *req)
 static void id_check_throttled(struct sti_producer *producer)
 {
     if (producer->id_pending && atomic_load(&producer->id_throttled_us) > 0) {
-        uint64_t now = cl_now_us();
+        uint64_t now = client_now_us();
         LIST_FOR_EACH (b, &producer->unreported, struct batch, node) {
             producer_restart_timeout(b->part, now);
         }
     }
 }
 
-static void id_done(struct cl_request *req, const struct sti_err *err)
+static void id_done(struct client_request *req, const struct sti_err *err)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(req, struct sti_producer, id_request);
     pthread_mutex_lock(&producer->mu);
     id_check_throttled(producer);
     atomic_store(&producer->id_throttled_us, 0);
     producer->id_pending = false;
-    if (err != NULL && !cl_may_retry(err->traits, true) && err->code != STI_E_CANCELLED) {
+    if (err != NULL && !client_may_retry(err->traits, true) && err->code != STI_E_CANCELLED) {
         struct sti_err reason = *err;
         (void)sti_err_wrap(&reason, err->code,
                            err->code == STI_E_UNSUPPORTED
@@ -87,16 +87,16 @@ static void id_done(struct cl_request *req, const struct sti_err *err)
     producer_busy_end(producer);
 }
 
-/* Start the request from a timer, without the lock, because it may end within cl_request_start. */
-static void id_fire(struct cl_timer *timer, bool cancelled)
+/* Start the request from a timer, without the lock, because it may end within client_request_start. */
+static void id_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, id_timer);
     Streamit__V1__InitProducerRequest request = STREAMIT__V1__INIT_PRODUCER_REQUEST__INIT;
     (void)cancelled;
     producer->id_request.message = &request.base;
-    producer->id_request.due_us = cl_due_us(producer->config.delivery_timeout_ms);
+    producer->id_request.due_us = client_due_us(producer->config.delivery_timeout_ms);
     producer->id_request.throttled_us = &producer->id_throttled_us;
-    cl_request_start(producer->client, &producer->id_request);
+    client_request_start(producer->client, &producer->id_request);
 }
 
 static void id_schedule(struct sti_producer *producer)
@@ -104,12 +104,12 @@ static void id_schedule(struct sti_producer *producer)
     if (!producer->id_pending) {
         producer->id_pending = true;
         producer->id_timer.fire = id_fire;
-        producer->id_request = (struct cl_request){.method = CL_INIT_PRODUCER,
-                                                   /* An unused id does no harm. */
-                                                   .idempotent = true,
-                                                   .parse = producer_id_parse,
-                                                   .done = id_done};
-        producer_timer_start(producer, &producer->id_timer, cl_now_us());
+        producer->id_request = (struct client_request){.method = CLIENT_INIT_PRODUCER,
+                                                       /* An unused id does no harm. */
+                                                       .idempotent = true,
+                                                       .parse = producer_id_parse,
+                                                       .done = id_done};
+        producer_timer_start(producer, &producer->id_timer, client_now_us());
     }
 }
 
@@ -241,8 +241,8 @@ static bool should_retry(struct batch *b, const struct sti_err *err, bool *refus
         *refused = gap_found(b, code);
         return *refused;
     }
-    return cl_may_retry(err->traits, true) ||
-           cl_topic_leader_is_stale(b->part->topic->topic, code, b->topic_id) ||
+    return client_may_retry(err->traits, true) ||
+           client_topic_leader_is_stale(b->part->topic->topic, code, b->topic_id) ||
            (b->in_doubt && (code == STI_E_IO || code == STI_E_INTERNAL || code == STI_E_POISONED));
 }
 
@@ -277,15 +277,15 @@ uint64_t producer_batch_due_us(const struct batch *b)
 }
 
 /* Record the failure of a batch. Returns true if it is to be retried. */
-static bool row_failed(struct batch *b, const struct cl_failure *failure)
+static bool row_failed(struct batch *b, const struct client_failure *failure)
 {
     struct partition *part = b->part;
     bool idempotent = part->topic->producer->idempotent, refused;
     bool refresh = (failure->err.traits & STI_TRAIT_REFRESH) != 0;
-    bool moved = refresh && cl_topic_leader_moved(part->topic->topic, part->index,
-                                                  part->stream->conn, failure);
+    bool moved = refresh && client_topic_leader_moved(part->topic->topic, part->index,
+                                                      part->stream->conn, failure);
     if (failure->err.code == STI_E_UNKNOWN_TOPIC) { /* a batch with a topic id creates no topic */
-        cl_topic_auto_create_start(part->topic->topic);
+        client_topic_auto_create_start(part->topic->topic);
     }
     if ((failure->err.traits & STI_TRAIT_INDEFINITE) != 0) {
         if (!idempotent) {
@@ -311,7 +311,7 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
     }
     if (failure->over_quota) {
         part->over_quota = true;
-        cl_notify_throttled(part->topic->producer->client, failure);
+        client_notify_throttled(part->topic->producer->client, failure);
     }
     if (!refused && !moved) {
         part->wait = true;
@@ -322,7 +322,7 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
     return true;
 }
 
-static void retry_fire(struct cl_timer *timer, bool cancelled)
+static void retry_fire(struct client_timer *timer, bool cancelled)
 {
     struct partition *part = STI_CONTAINER_OF(timer, struct partition, retry);
     struct sti_producer *producer = part->topic->producer;
@@ -336,11 +336,11 @@ static void retry_fire(struct cl_timer *timer, bool cancelled)
 static void round_end(struct partition *part)
 {
     struct sti_producer *producer = part->topic->producer;
-    uint64_t wait = 0, now = cl_now_us();
+    uint64_t wait = 0, now = client_now_us();
     bool again = part->sent.head != NULL;
     if (again && (part->wait || part->failures > IMMEDIATE_RETRIES_MAX)) {
-        wait = cl_backoff_us(producer->client, part->failures, part->retry_after_ms) /
-               (part->elected ? CL_ELECTION_BACKOFF_DIVISOR : 1u);
+        wait = client_backoff_us(producer->client, part->failures, part->retry_after_ms) /
+               (part->elected ? CLIENT_ELECTION_BACKOFF_DIVISOR : 1u);
     }
     if (again && part->over_quota) {
         uint64_t since_us = part->stuck ? batch_since_us(part->sent.head) : now;
@@ -396,17 +396,17 @@ static void leader_acked(const struct batch *b, int32_t epoch)
     if (epoch > 0 && (epoch != part->acked_epoch || part->version != part->acked_version)) {
         part->acked_epoch = epoch;
         part->acked_version = part->version;
-        cl_topic_leader_acked(part->topic->topic, part->index, part->stream->conn, epoch,
-                              b->topic_id);
+        client_topic_leader_acked(part->topic->topic, part->index, part->stream->conn, epoch,
+                                  b->topic_id);
     }
 }
 
 /* A former leader lacks the newer batches, so what it says about sequence numbers means nothing. */
-static void ignore_former_leader(const struct partition *part, struct cl_failure *failure)
+static void ignore_former_leader(const struct partition *part, struct client_failure *failure)
 {
     int code = failure->err.code;
     if ((code == STI_E_OUT_OF_ORDER_SEQUENCE || code == STI_E_UNKNOWN_PRODUCER) &&
-        cl_topic_leader_is_former(part->topic->topic, part->index, part->stream->conn)) {
+        client_topic_leader_is_former(part->topic->topic, part->index, part->stream->conn)) {
         (void)sti_err_set(&failure->err, STI_E_NOT_LEADER,
                           "%.100s-%d: %.80s is no longer the leader", part->topic->topic->name,
                           part->index, part->stream->conn->address);
@@ -414,16 +414,16 @@ static void ignore_former_leader(const struct partition *part, struct cl_failure
 }
 
 void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *result,
-                        const struct cl_failure *lost)
+                        const struct client_failure *lost)
 {
     STI_ASSERT_LOCKED(&b->part->topic->producer->mu);
     struct partition *part = b->part;
-    struct cl_failure failure = {.retry_after_ms = 0};
+    struct client_failure failure = {.retry_after_ms = 0};
     if (lost != NULL) {
         failure = *lost;
     } else if (result->error != NULL && result->error->code != STREAMIT__V1__ERROR_CODE__OK &&
                result->error->code != STREAMIT__V1__ERROR_CODE__IDEMPOTENT_REPLAY) {
-        cl_failure_from_error(&failure, result->error);
+        client_failure_from_error(&failure, result->error);
         failure.leader_epoch = result->leader_epoch;
         if (result->known_refused_record_case != 0 && (uint32_t)result->refused_record < b->count) {
             b->refused_record = result->refused_record;
@@ -433,11 +433,11 @@ void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *resu
         leader_acked(b, result->leader_epoch);
         part->failures = 0;
         part->stuck = false;
-        part->stream->progress_us = cl_now_us();
+        part->stream->progress_us = client_now_us();
     }
 
     part->pending--;
-    produce_window_leave(&part->in_flight, b->len, cl_now_us());
+    produce_window_leave(&part->in_flight, b->len, client_now_us());
 
     bool stored = failure.err.code == STI_OK;
     if (stored || !row_failed(b, &failure)) {
@@ -470,7 +470,7 @@ static void expiry_reason(const struct batch *b, struct sti_err *err)
     } else if (producer->id_pending && producer->id_request.failure.err.code != STI_OK) {
         *err = producer->id_request.failure.err;
     } else {
-        const struct cl_conn *silent = producer->id_pending ? producer->id_request.conn : NULL;
+        const struct client_conn *silent = producer->id_pending ? producer->id_request.conn : NULL;
         (void)sti_err_set(err, STI_E_TIMED_OUT, "%.100s-%d: not sent within %u ms%s%.80s%s",
                           part->topic->topic->name, part->index,
                           producer->config.delivery_timeout_ms, silent == NULL ? "" : ": ",
@@ -495,7 +495,7 @@ static bool batch_expire(struct batch *b)
         return false;
     }
     if (b->state == BATCH_SENT) {
-        if (cl_now_us() < producer_batch_due_us(b) + CL_DEADLINE_SLACK_US) {
+        if (client_now_us() < producer_batch_due_us(b) + CLIENT_DEADLINE_SLACK_US) {
             return false; /* give the server time to report its own timeout */
         }
         (void)sti_err_set(&err, STI_E_TIMED_OUT, "%.100s-%d: no answer from %.80s within %u ms",
@@ -523,14 +523,14 @@ static struct batch *batch_of(struct list_node *node)
     return LIST_OBJECT(node, struct batch, node);
 }
 
-void producer_expiry_fire(struct cl_timer *timer, bool cancelled)
+void producer_expiry_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, expiry);
     uint64_t timeout_us = (uint64_t)producer->config.delivery_timeout_ms * 1000u;
     pthread_mutex_lock(&producer->mu);
     producer->expiry_armed = false;
     id_check_throttled(producer);
-    uint64_t now = cl_now_us(), next = now + timeout_us;
+    uint64_t now = client_now_us(), next = now + timeout_us;
     struct batch *b = cancelled ? NULL : batch_of(list_first(&producer->unreported));
     while (b != NULL && b->first_us + timeout_us <= now) {
         uint64_t due = producer_batch_due_us(b);
@@ -541,7 +541,7 @@ void producer_expiry_fire(struct cl_timer *timer, bool cancelled)
             continue;
         }
         if (due <= now) {
-            due = b->state == BATCH_SENT ? due + CL_DEADLINE_SLACK_US : now + FINISH_WAIT_US;
+            due = b->state == BATCH_SENT ? due + CLIENT_DEADLINE_SLACK_US : now + FINISH_WAIT_US;
         }
         next = MIN(next, due);
         b = batch_of(list_next(&producer->unreported, &b->node));

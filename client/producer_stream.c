@@ -32,15 +32,15 @@ static void stream_release(struct pstream *s);
 
 /* ---- choosing a stream ----------------------------------------------------------------------- */
 
-static void stream_retry_fire(struct cl_timer *timer, bool cancelled);
-static void stream_connected(struct cl_connect *connect, const struct cl_failure *failure);
-static void init_complete(struct cl_tag *tag, bool ok);
-static void send_complete(struct cl_tag *tag, bool ok);
-static void recv_complete(struct cl_tag *tag, bool ok);
-static void status_complete(struct cl_tag *tag, bool ok);
+static void stream_retry_fire(struct client_timer *timer, bool cancelled);
+static void stream_connected(struct client_connect *connect, const struct client_failure *failure);
+static void init_complete(struct client_tag *tag, bool ok);
+static void send_complete(struct client_tag *tag, bool ok);
+static void recv_complete(struct client_tag *tag, bool ok);
+static void status_complete(struct client_tag *tag, bool ok);
 
 /* Find or create the stream to a server. Returns NULL if memory runs out. */
-static struct pstream *stream_get(struct sti_producer *producer, struct cl_conn *conn)
+static struct pstream *stream_get(struct sti_producer *producer, struct client_conn *conn)
 {
     struct pstream *s = producer->streams;
     while (s != NULL && s->conn != conn) {
@@ -66,10 +66,11 @@ static struct pstream *stream_get(struct sti_producer *producer, struct cl_conn 
  * changes only while the partition has nothing in flight. */
 static struct pstream *stream_of(struct partition *part)
 {
-    struct cl_topic *topic = part->topic->topic;
+    struct client_topic *topic = part->topic->topic;
     uint32_t version = atomic_load(&topic->version);
     if (part->stream == NULL || (part->version != version && part->pending == 0)) {
-        struct pstream *s = stream_get(part->topic->producer, cl_topic_leader(topic, part->index));
+        struct pstream *s =
+            stream_get(part->topic->producer, client_topic_leader(topic, part->index));
         if (s != part->stream) {
             producer_restart_timeout(part, part->stream == NULL ? 0 : part->stream->progress_us);
             part->resume_id = 0; /* request ids apply only to the old stream */
@@ -133,7 +134,7 @@ struct pstream *producer_enlist(struct partition *part)
 void producer_kick(struct partition *part)
 {
     struct pstream *s = producer_enlist(part);
-    if (s != NULL && !(s->answering && cl_on_poll_thread(s->producer->client))) {
+    if (s != NULL && !(s->answering && client_on_poll_thread(s->producer->client))) {
         stream_pump(s);
     }
 }
@@ -173,7 +174,7 @@ static void stream_release(struct pstream *s)
     producer_pump(s->producer);
 }
 
-static void stream_retry_fire(struct cl_timer *timer, bool cancelled)
+static void stream_retry_fire(struct client_timer *timer, bool cancelled)
 {
     struct pstream *s = STI_CONTAINER_OF(timer, struct pstream, retry);
     (void)cancelled;
@@ -185,11 +186,11 @@ static void stream_retry_fire(struct cl_timer *timer, bool cancelled)
 }
 
 /* Mark the stream as closed, and start its backoff. `failure` is NULL after a graceful close. */
-static void stream_failed(struct pstream *s, const struct cl_failure *failure)
+static void stream_failed(struct pstream *s, const struct client_failure *failure)
 {
     struct sti_client *client = s->producer->client;
     if (failure != NULL && failure->err.code == STI_E_UNAUTHENTICATED &&
-        !cl_may_retry(failure->err.traits, true)) {
+        !client_may_retry(failure->err.traits, true)) {
         producer_fail_queued(s->producer, &failure->err); /* do not wait for the timeout */
     }
     s->state = PSTREAM_CLOSED;
@@ -198,14 +199,15 @@ static void stream_failed(struct pstream *s, const struct cl_failure *failure)
     }
     s->last = failure->err;
     s->elections = atomic_load(&client->elections);
-    s->not_before_us = cl_now_us() + cl_backoff_us(client, s->failures++, failure->retry_after_ms);
+    s->not_before_us =
+        client_now_us() + client_backoff_us(client, s->failures++, failure->retry_after_ms);
     if (failure->over_quota) {
         s->progress_us = s->not_before_us; /* the delivery timeouts start again then */
-        cl_notify_throttled(client, failure);
+        client_notify_throttled(client, failure);
     }
     for (struct partition *part = s->ready; part != NULL; part = part->ready_next) {
         if (part == s->ready || part->topic != s->ready->topic) {
-            cl_topic_refresh_start(part->topic->topic); /* the leader may have changed */
+            client_topic_refresh_start(part->topic->topic); /* the leader may have changed */
         }
     }
 }
@@ -215,7 +217,7 @@ static void stream_ops(struct pstream *s)
     grpc_op init = {.op = GRPC_OP_SEND_INITIAL_METADATA};
     grpc_op recv[2] = {{.op = GRPC_OP_RECV_INITIAL_METADATA}, {.op = GRPC_OP_RECV_MESSAGE}};
     grpc_op status = {.op = GRPC_OP_RECV_STATUS_ON_CLIENT};
-    init.data.send_initial_metadata.count = cl_metadata(s->metadata, &s->connect);
+    init.data.send_initial_metadata.count = client_metadata(s->metadata, &s->connect);
     init.data.send_initial_metadata.metadata = s->metadata;
     recv[0].data.recv_initial_metadata.recv_initial_metadata = &s->initial;
     recv[1].data.recv_message.recv_message = &s->in;
@@ -223,14 +225,14 @@ static void stream_ops(struct pstream *s)
     status.data.recv_status_on_client.status = &s->status;
     status.data.recv_status_on_client.status_details = &s->details;
     s->ops = 3;
-    if (cl_batch_start(s->call, &init, 1, &s->init_tag) != GRPC_CALL_OK ||
-        cl_batch_start(s->call, recv, 2, &s->recv_tag) != GRPC_CALL_OK ||
-        cl_batch_start(s->call, &status, 1, &s->status_tag) != GRPC_CALL_OK) {
+    if (client_batch_start(s->call, &init, 1, &s->init_tag) != GRPC_CALL_OK ||
+        client_batch_start(s->call, recv, 2, &s->recv_tag) != GRPC_CALL_OK ||
+        client_batch_start(s->call, &status, 1, &s->status_tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
     }
 }
 
-static void stream_connected(struct cl_connect *connect, const struct cl_failure *failure)
+static void stream_connected(struct client_connect *connect, const struct client_failure *failure)
 {
     struct pstream *s = STI_CONTAINER_OF(connect, struct pstream, connect);
     struct sti_producer *producer = s->producer;
@@ -248,8 +250,8 @@ static void stream_connected(struct cl_connect *connect, const struct cl_failure
         s->status = GRPC_STATUS_UNKNOWN;
         grpc_metadata_array_init(&s->initial);
         grpc_metadata_array_init(&s->trailing);
-        s->call =
-            cl_connect_call(&s->connect, CL_PRODUCE_STREAM, gpr_inf_future(GPR_CLOCK_MONOTONIC));
+        s->call = client_connect_call(&s->connect, CLIENT_PRODUCE_STREAM,
+                                      gpr_inf_future(GPR_CLOCK_MONOTONIC));
         stream_ops(s);
         stream_pump(s);
     }
@@ -262,7 +264,7 @@ static void stream_open(struct pstream *s)
     if (s->backing_off || producer->closing) {
         return;
     }
-    if (cl_now_us() < s->not_before_us &&
+    if (client_now_us() < s->not_before_us &&
         s->elections == atomic_load(&producer->client->elections)) {
         s->backing_off = true;
         producer_timer_start(producer, &s->retry, s->not_before_us);
@@ -271,8 +273,8 @@ static void stream_open(struct pstream *s)
     s->state = PSTREAM_CONNECTING;
     producer->busy++;
     pthread_mutex_unlock(&producer->mu);
-    cl_connect_start(&s->connect, s->conn,
-                     cl_due_us(MIN(producer->config.delivery_timeout_ms, CONNECT_MS)));
+    client_connect_start(&s->connect, s->conn,
+                         client_due_us(MIN(producer->config.delivery_timeout_ms, CONNECT_MS)));
     pthread_mutex_lock(&producer->mu);
 }
 
@@ -336,7 +338,7 @@ static struct request *request_gather(struct pstream *s)
             continue;
         }
         /* The whole message must stay within the smallest max.message.bytes of its topics. */
-        uint64_t len = next_len(part) + CL_PRODUCE_ROW_MAX;
+        uint64_t len = next_len(part) + CLIENT_PRODUCE_ROW_MAX;
         uint64_t limit = part->topic->message_bytes_max;
         most = MIN(most, limit);
         if (req->count > 0 && bytes + len > most) {
@@ -354,7 +356,7 @@ static struct request *request_gather(struct pstream *s)
         return NULL;
     }
     req->id = ++s->last_id;
-    req->since_us = cl_now_us();
+    req->since_us = client_now_us();
     if (s->requests_tail != NULL) {
         s->requests_tail->next = req;
     } else {
@@ -381,7 +383,7 @@ static size_t put_header(uint8_t to[STI_BATCH_HEADER_LEN], const struct batch *b
 /* Return the timeout for the server: until the latest delivery timeout of the batches. */
 static uint32_t request_timeout_ms(const struct request *req)
 {
-    uint64_t now = cl_now_us(), due = now;
+    uint64_t now = client_now_us(), due = now;
     for (size_t i = 0; i < req->count; i++) {
         uint64_t mine = producer_batch_due_us(req->rows[i]);
         due = MAX(due, mine);
@@ -398,15 +400,15 @@ static grpc_byte_buffer *request_encode(const struct pstream *s, const struct re
                                     [STI_PRODUCER_ACKS_LEADER] = STREAMIT__V1__ACKS__ACKS_LEADER,
                                     [STI_PRODUCER_ACKS_NONE] = STREAMIT__V1__ACKS__ACKS_NONE};
     const struct sti_producer_config *config = &s->producer->config;
-    uint8_t text[CL_PRODUCE_HEAD_MAX + CL_PRODUCE_ROW_MAX + STI_BATCH_HEADER_LEN];
+    uint8_t text[CLIENT_PRODUCE_HEAD_MAX + CLIENT_PRODUCE_ROW_MAX + STI_BATCH_HEADER_LEN];
     grpc_slice slices[2 * MESSAGE_ROWS];
     size_t len, count = 0;
-    struct cl_produce_head head = {.id = req->id,
-                                   .answered = answered,
-                                   .acks = wire_acks[config->acks],
-                                   .timeout_ms = timeout_ms,
-                                   .replicas_min = config->replicas_min,
-                                   .replicas_synced_min = config->replicas_synced_min};
+    struct client_produce_head head = {.id = req->id,
+                                       .answered = answered,
+                                       .acks = wire_acks[config->acks],
+                                       .timeout_ms = timeout_ms,
+                                       .replicas_min = config->replicas_min,
+                                       .replicas_synced_min = config->replicas_synced_min};
     Streamit__V1__Transaction transaction = STREAMIT__V1__TRANSACTION__INIT;
     if (producer_is_transactional(s->producer)) {
         transaction.id = s->producer->transaction.id;
@@ -414,11 +416,11 @@ static grpc_byte_buffer *request_encode(const struct pstream *s, const struct re
         transaction.epoch = req->rows[0]->epoch;
         head.transaction = &transaction;
     }
-    len = cl_encode_produce_head(text, &head);
+    len = client_encode_produce_head(text, &head);
     for (size_t i = 0; i < req->count; i++) {
         struct batch *b = req->rows[i];
-        len += cl_encode_produce_row(text + len, b->part->topic->topic->name, b->part->index,
-                                     b->topic_id, b->len);
+        len += client_encode_produce_row(text + len, b->part->topic->topic->name, b->part->index,
+                                         b->topic_id, b->len);
         len += put_header(text + len, b);
         slices[count++] = grpc_slice_from_copied_buffer((const char *)text, len);
         slices[count++] = producer_batch_slice(b);
@@ -476,7 +478,7 @@ static void request_unlink(struct pstream *s, struct request *req)
     }
     *at = req->next;
     if (before == NULL && req->next != NULL) {
-        req->next->since_us = cl_now_us();
+        req->next->since_us = client_now_us();
     }
     if (s->requests_tail == req) {
         s->requests_tail = before;
@@ -501,7 +503,7 @@ static bool receive_claim(struct pstream *s)
 static void receive_start(struct pstream *s)
 {
     grpc_op op = {.op = GRPC_OP_RECV_MESSAGE, .data.recv_message.recv_message = &s->in};
-    if (cl_batch_start(s->call, &op, 1, &s->recv_tag) != GRPC_CALL_OK) {
+    if (client_batch_start(s->call, &op, 1, &s->recv_tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
     }
 }
@@ -537,7 +539,7 @@ static bool stream_write(struct pstream *s)
     grpc_op op = {.op = GRPC_OP_SEND_MESSAGE};
     s->out = request_encode(s, req, answered, timeout_ms);
     op.data.send_message.send_message = s->out;
-    if (cl_batch_start(s->call, &op, 1, &s->send_tag) != GRPC_CALL_OK) {
+    if (client_batch_start(s->call, &op, 1, &s->send_tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
     }
     if (receives) {
@@ -567,19 +569,19 @@ static void stream_pump(struct pstream *s)
     producer->busy--; /* no wakeup is needed: the caller is also busy */
 }
 
-static void init_complete(struct cl_tag *tag, bool ok)
+static void init_complete(struct client_tag *tag, bool ok)
 {
     (void)ok; /* a failure shows in the status */
     stream_completed(STI_CONTAINER_OF(tag, struct pstream, init_tag));
 }
 
-static void close_complete(struct cl_tag *tag, bool ok)
+static void close_complete(struct client_tag *tag, bool ok)
 {
     (void)ok;
     stream_completed(STI_CONTAINER_OF(tag, struct pstream, close_tag));
 }
 
-static void send_complete(struct cl_tag *tag, bool ok)
+static void send_complete(struct client_tag *tag, bool ok)
 {
     struct pstream *s = STI_CONTAINER_OF(tag, struct pstream, send_tag);
     (void)ok;
@@ -626,7 +628,7 @@ static void receive_next(struct pstream *s)
     }
 }
 
-static void recv_complete(struct cl_tag *tag, bool ok)
+static void recv_complete(struct client_tag *tag, bool ok)
 {
     struct pstream *s = STI_CONTAINER_OF(tag, struct pstream, recv_tag);
     struct sti_producer *producer = s->producer;
@@ -636,7 +638,7 @@ static void recv_complete(struct cl_tag *tag, bool ok)
     s->in = NULL;
     if (good) {
         size_t len = 0;
-        uint8_t *data = cl_gather(in, &len);
+        uint8_t *data = client_gather(in, &len);
         m = data == NULL ? NULL : streamit__v1__produce_stream_response__unpack(NULL, len, data);
         free(data);
     }
@@ -652,8 +654,8 @@ static void recv_complete(struct cl_tag *tag, bool ok)
              * it wakes the server's CPU while the next request is built. */
             receive_next(s);
         }
-        s->last_response_us = cl_now_us();
-        cl_conn_record_status(s->conn, STI_OK);
+        s->last_response_us = client_now_us();
+        client_conn_record_status(s->conn, STI_OK);
         s->answering = true;
         bool understood = m != NULL && answer_take(s, m);
         s->answering = false;
@@ -678,13 +680,13 @@ static void recv_complete(struct cl_tag *tag, bool ok)
  * paused or isolated server keeps its connections, so no error would reveal the change. */
 static void stream_silent(struct pstream *s)
 {
-    static const struct cl_failure no_hint;
+    static const struct client_failure no_hint;
     bool moved = false;
-    cl_conn_record_status(s->conn, STI_E_TIMED_OUT);
+    client_conn_record_status(s->conn, STI_E_TIMED_OUT);
     for (const struct request *req = s->requests; req != NULL && !moved; req = req->next) {
         for (size_t row = 0; row < req->count && !moved; row++) {
             const struct partition *part = req->rows[row]->part;
-            moved = cl_topic_leader_moved(part->topic->topic, part->index, s->conn, &no_hint);
+            moved = client_topic_leader_moved(part->topic->topic, part->index, s->conn, &no_hint);
         }
     }
     if (moved) {
@@ -692,7 +694,7 @@ static void stream_silent(struct pstream *s)
     }
 }
 
-static void silence_fire(struct cl_timer *timer, bool cancelled)
+static void silence_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, silence);
     (void)cancelled;
@@ -701,7 +703,7 @@ static void silence_fire(struct cl_timer *timer, bool cancelled)
     for (struct pstream *s = producer->streams; s != NULL && !producer->closing; s = s->next) {
         uint64_t since = s->requests == NULL ? UINT64_MAX : s->requests->since_us;
         since = MAX(since, s->last_response_us);
-        if (s->state == PSTREAM_OPEN && since < cl_now_us() - SILENCE_US) {
+        if (s->state == PSTREAM_OPEN && since < client_now_us() - SILENCE_US) {
             stream_silent(s);
         } else if (s->state == PSTREAM_CONNECTING) {
             stream_release(s); /* there may be a new leader by now */
@@ -720,21 +722,21 @@ void producer_silence_watch(struct sti_producer *producer)
         producer->silence_armed = true;
         producer->silence.fire = silence_fire;
         producer->silence.awaits_leader = true;
-        producer_timer_start(producer, &producer->silence, cl_now_us() + SILENCE_US / 4);
+        producer_timer_start(producer, &producer->silence, client_now_us() + SILENCE_US / 4);
     }
 }
 
 /* ---- the end of a stream ------------------------------------------------------------------- */
 
 /* Get the error with which the stream has ended. */
-static void stream_end_failure(struct pstream *s, struct cl_failure *out)
+static void stream_end_failure(struct pstream *s, struct client_failure *out)
 {
     size_t trailer_len = 0;
-    const uint8_t *trailer = cl_trailer(&s->trailing, &trailer_len);
-    cl_failure_from_status(out, s->conn->address, s->status,
-                           (const char *)GRPC_SLICE_START_PTR(s->details),
-                           GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
-    cl_auth_on_failure(&s->connect, out);
+    const uint8_t *trailer = client_trailer(&s->trailing, &trailer_len);
+    client_failure_from_status(out, s->conn->address, s->status,
+                               (const char *)GRPC_SLICE_START_PTR(s->details),
+                               GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
+    client_auth_on_failure(&s->connect, out);
     /* A listener drains its streams when a reload replaces it, and its successor is ready then. The
      * delay that every UNAVAILABLE asks for applies only if the next stream delivers no result. */
     if (s->answered && out->answered && out->err.code == STI_E_UNAVAILABLE) {
@@ -762,7 +764,7 @@ static const struct request *too_large(const struct request *list, const struct 
 }
 
 /* Fail all requests of a stream that has ended. */
-static void requests_fail(struct pstream *s, const struct cl_failure *failure)
+static void requests_fail(struct pstream *s, const struct client_failure *failure)
 {
     struct request *list = s->requests;
     const struct request *refused = too_large(list, &failure->err);
@@ -773,7 +775,7 @@ static void requests_fail(struct pstream *s, const struct cl_failure *failure)
         list = req->next;
         for (size_t row = 0; row < req->count; row++) {
             struct batch *b = req->rows[row];
-            struct cl_failure lost = *failure;
+            struct client_failure lost = *failure;
             if ((req == refused || none_executed) && !s->purged) {
                 producer_on_result(b, NULL, &lost); /* the batch is known not to be stored */
                 continue;
@@ -797,11 +799,11 @@ static void requests_fail(struct pstream *s, const struct cl_failure *failure)
 
 static void stream_ended(struct pstream *s)
 {
-    struct cl_failure failure;
+    struct client_failure failure;
     bool in_order = s->producer->closing && s->requests == NULL;
     stream_end_failure(s, &failure);
     if (!s->purged && !s->producer->closing) {
-        cl_conn_record_status(s->conn, failure.err.code);
+        client_conn_record_status(s->conn, failure.err.code);
     }
     grpc_call *call = s->call;
     s->call = NULL;
@@ -833,7 +835,7 @@ static void stream_completed(struct pstream *s)
     producer_busy_end(s->producer);
 }
 
-static void status_complete(struct cl_tag *tag, bool ok)
+static void status_complete(struct client_tag *tag, bool ok)
 {
     struct pstream *s = STI_CONTAINER_OF(tag, struct pstream, status_tag);
     (void)ok;
@@ -873,24 +875,24 @@ static bool all_closed(const struct sti_producer *producer)
 
 void producer_streams_close(struct sti_producer *producer)
 {
-    uint64_t due = cl_due_us(CLOSE_WAIT_MS);
+    uint64_t due = client_due_us(CLOSE_WAIT_MS);
     for (struct pstream *s = producer->streams; s != NULL; s = s->next) {
         if (s->backing_off) {
-            cl_timer_cancel(producer->client, &s->retry);
+            client_timer_cancel(producer->client, &s->retry);
         }
         if (s->call != NULL && s->state == PSTREAM_OPEN && !s->sending) {
             grpc_op op = {.op = GRPC_OP_SEND_CLOSE_FROM_CLIENT};
             s->close_tag.complete = close_complete;
             s->state = PSTREAM_ENDING;
             s->ops++;
-            if (cl_batch_start(s->call, &op, 1, &s->close_tag) != GRPC_CALL_OK) {
+            if (client_batch_start(s->call, &op, 1, &s->close_tag) != GRPC_CALL_OK) {
                 abort(); /* gRPC fails here only on API misuse */
             }
         }
     }
     producer->waiting++;
     while (!all_closed(producer)) {
-        if (due != 0 && !cl_cond_wait_until(&producer->changed, &producer->mu, due)) {
+        if (due != 0 && !client_cond_wait_until(&producer->changed, &producer->mu, due)) {
             for (struct pstream *s = producer->streams; s != NULL; s = s->next) {
                 if (s->call != NULL) {
                     (void)grpc_call_cancel(s->call, NULL);

@@ -31,7 +31,7 @@ static void topic_begin(struct sti_producer_topic *topic, const uint8_t id[16], 
 {
     memcpy(topic->id, id, sizeof topic->id);
     topic->usable = count;
-    topic->sticky = (int32_t)(cl_now_us() % (uint64_t)count);
+    topic->sticky = (int32_t)(client_now_us() % (uint64_t)count);
     for (int32_t i = 0; i < topic->count; i++) {
         topic->parts[i]->acked_end = 0; /* offsets start again, and that is no loss */
         topic->parts[i]->lost = false;
@@ -40,7 +40,7 @@ static void topic_begin(struct sti_producer_topic *topic, const uint8_t id[16], 
 
 void producer_topic_update(struct sti_producer_topic *topic)
 {
-    struct cl_topic *known = topic->topic;
+    struct client_topic *known = topic->topic;
     pthread_mutex_lock(&known->mu);
     int32_t count = atomic_load(&known->count);
     atomic_store(&topic->message_bytes_max, known->message_bytes_max);
@@ -93,14 +93,14 @@ int sti_producer_topic_open(struct sti_producer_topic **out, struct sti_producer
     if (*out != NULL) {
         return STI_OK;
     }
-    struct cl_topic *known = cl_topic_get(producer->client, name);
+    struct client_topic *known = client_topic_get(producer->client, name);
     if (known == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "producer: out of memory");
     }
-    int rc = cl_topic_refresh(known, cl_due_us(timeout_ms), err);
+    int rc = client_topic_refresh(known, client_due_us(timeout_ms), err);
     if (rc == STI_E_UNKNOWN_TOPIC &&
-        cl_topic_auto_create(known, cl_due_us(timeout_ms), err) == STI_OK) {
-        rc = cl_topic_refresh(known, cl_due_us(timeout_ms), err);
+        client_topic_auto_create(known, client_due_us(timeout_ms), err) == STI_OK) {
+        rc = client_topic_refresh(known, client_due_us(timeout_ms), err);
     }
     if (rc != STI_OK) {
         return rc;

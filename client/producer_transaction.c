@@ -87,19 +87,20 @@ static Streamit__V1__Transaction current(struct sti_producer *producer)
 }
 
 /* Send a request whose response has the producer id and epoch of the next transaction. */
-static int request_run(struct sti_producer *producer, enum cl_method method,
+static int request_run(struct sti_producer *producer, enum client_method method,
                        const ProtobufCMessage *message, uint32_t timeout_ms, struct sti_err *err)
 {
-    producer->id_request = (struct cl_request){.method = method,
-                                               .message = message,
-                                               .idempotent = true,
-                                               .due_us = cl_due_us(timeout_ms),
-                                               .closing = producer->transaction.closing,
-                                               .coordinator = &producer->transaction.coordinator,
-                                               .parse = producer_id_parse};
+    producer->id_request =
+        (struct client_request){.method = method,
+                                .message = message,
+                                .idempotent = true,
+                                .due_us = client_due_us(timeout_ms),
+                                .closing = producer->transaction.closing,
+                                .coordinator = &producer->transaction.coordinator,
+                                .parse = producer_id_parse};
     sti_err_clear(err);
     pthread_mutex_unlock(&producer->mu);
-    int rc = cl_request_run(producer->client, &producer->id_request, err);
+    int rc = client_request_run(producer->client, &producer->id_request, err);
     pthread_mutex_lock(&producer->mu);
     producer->transaction.used = producer->transaction.used && rc != STI_OK;
     return rc;
@@ -112,7 +113,7 @@ static int init(struct sti_producer *producer, struct sti_err *err)
     request.transactional_id = previous.id;
     request.timeout_ms = producer->config.transaction_timeout_ms;
     request.previous = producer->id < 0 ? NULL : &previous;
-    return request_run(producer, CL_INIT_PRODUCER, &request.base,
+    return request_run(producer, CLIENT_INIT_PRODUCER, &request.base,
                        producer->config.delivery_timeout_ms, err);
 }
 
@@ -122,7 +123,7 @@ static int end(struct sti_producer *producer, bool commit, uint32_t timeout_ms, 
     Streamit__V1__Transaction name = current(producer);
     request.transaction = &name;
     request.commit = commit;
-    return request_run(producer, CL_END_TRANSACTION, &request.base, timeout_ms, err);
+    return request_run(producer, CLIENT_END_TRANSACTION, &request.base, timeout_ms, err);
 }
 
 /* ---- the steps; producer->mu is held, and released meanwhile --------------------------------- */
@@ -194,7 +195,8 @@ static void commit(struct sti_producer *producer, struct sti_err *err)
     struct transaction *t = &producer->transaction;
     if (t->state == TRANSACTION_OPEN && !producer->stopped) {
         t->state = TRANSACTION_FLUSHING;
-        producer_flush(producer, cl_due_us(UINT32_MAX)); /* the delivery timeout limits the wait */
+        producer_flush(producer,
+                       client_due_us(UINT32_MAX)); /* the delivery timeout limits the wait */
         t->state = producer->stopped ? TRANSACTION_OPEN
                    : t->used         ? TRANSACTION_DECIDING
                                      : TRANSACTION_IDLE;
@@ -289,7 +291,7 @@ static bool enter(struct sti_producer *producer, const struct sti_consumer *cons
     struct transaction *t = &producer->transaction;
     sti_err_clear(err);
     pthread_mutex_lock(&producer->mu);
-    if (cl_on_poll_thread(producer->client)) {
+    if (client_on_poll_thread(producer->client)) {
         (void)sti_err_set(err, STI_E_WOULD_BLOCK, "not from a callback: the call would wait");
     } else if (t->calling) {
         (void)sti_err_set(err, STI_E_PRECONDITION, "another thread is using the transaction");

@@ -24,9 +24,9 @@
 #define STORE_RETRY_US 2000000u
 #define NODE_WAIT_MS   5000u /* timeout for one of all nodes; then the round starts again */
 
-static void attempt(struct cl_request *req);
+static void attempt(struct client_request *req);
 
-static void request_end(struct cl_request *req, const struct sti_err *err)
+static void request_end(struct client_request *req, const struct sti_err *err)
 {
     struct sti_client *client = req->client;
     grpc_slice_unref(req->packed);
@@ -40,7 +40,7 @@ static void request_end(struct cl_request *req, const struct sti_err *err)
     pthread_mutex_unlock(&client->mu);
 }
 
-static void request_unlink(struct cl_request *req)
+static void request_unlink(struct client_request *req)
 {
     pthread_mutex_lock(&req->client->mu);
     list_remove(&req->node);
@@ -49,23 +49,25 @@ static void request_unlink(struct cl_request *req)
 
 /* ---- coordinators ---------------------------------------------------------------------------- */
 
-struct cl_conn *cl_coordinator_conn(struct sti_client *client, struct cl_coordinator *coordinator,
-                                    const struct cl_conn *after)
+struct client_conn *client_coordinator_conn(struct sti_client *client,
+                                            struct client_coordinator *coordinator,
+                                            const struct client_conn *after)
 {
     pthread_mutex_lock(&client->mu);
-    struct cl_conn *conn = coordinator->conn;
+    struct client_conn *conn = coordinator->conn;
     pthread_mutex_unlock(&client->mu);
-    return conn != NULL ? conn : cl_conn_any(client, after);
+    return conn != NULL ? conn : client_conn_any(client, after);
 }
 
-bool cl_coordinator_update(struct sti_client *client, struct cl_coordinator *coordinator,
-                           struct cl_conn *from, const struct cl_failure *failure)
+bool client_coordinator_update(struct sti_client *client, struct client_coordinator *coordinator,
+                               struct client_conn *from, const struct client_failure *failure)
 {
-    struct cl_conn *next = from; /* a success or a final refusal comes from the coordinator */
-    uint64_t now = cl_now_us();
+    struct client_conn *next = from; /* a success or a final refusal comes from the coordinator */
+    uint64_t now = client_now_us();
     if (failure != NULL && failure->err.code != STI_E_UNAUTHENTICATED &&
         (failure->err.traits & (STI_TRAIT_REFRESH | STI_TRAIT_RETRIABLE)) != 0) {
-        next = failure->leader_hint[0] == '\0' ? NULL : cl_conn_get(client, failure->leader_hint);
+        next =
+            failure->leader_hint[0] == '\0' ? NULL : client_conn_get(client, failure->leader_hint);
     }
     pthread_mutex_lock(&client->mu);
     if (failure != NULL && failure->err.code == STI_E_TIMED_OUT) {
@@ -84,10 +86,10 @@ bool cl_coordinator_update(struct sti_client *client, struct cl_coordinator *coo
 
 /* Return the wait of a request that is over a quota. Neither that wait nor the refused attempt
  * counts against its timeout. */
-static uint64_t throttle(struct cl_request *req)
+static uint64_t throttle(struct client_request *req)
 {
-    uint64_t wait_us = cl_backoff_us(req->client, 0, req->failure.retry_after_ms);
-    uint64_t throttled_us = cl_now_us() - req->attempt_us + wait_us;
+    uint64_t wait_us = client_backoff_us(req->client, 0, req->failure.retry_after_ms);
+    uint64_t throttled_us = client_now_us() - req->attempt_us + wait_us;
     req->due_us += throttled_us;
     if (req->store_due_us != 0 && req->store_due_us != UINT64_MAX) {
         req->store_due_us += throttled_us;
@@ -95,12 +97,12 @@ static uint64_t throttle(struct cl_request *req)
     if (req->throttled_us != NULL) {
         atomic_fetch_add(req->throttled_us, throttled_us);
     }
-    cl_notify_throttled(req->client, &req->failure);
+    client_notify_throttled(req->client, &req->failure);
     return wait_us;
 }
 
 /* Return true if the failed request may be retried, and set the delay before the retry. */
-static bool may_repeat(struct cl_request *req, uint64_t *wait_us)
+static bool may_repeat(struct client_request *req, uint64_t *wait_us)
 {
     const struct sti_err *err = &req->failure.err;
     if (req->once || req->failure.at_once) {
@@ -113,49 +115,51 @@ static bool may_repeat(struct cl_request *req, uint64_t *wait_us)
     }
     uint32_t tried = ++req->failures;
     bool moved = req->coordinator != NULL &&
-                 cl_coordinator_update(req->client, req->coordinator, req->conn, &req->failure);
+                 client_coordinator_update(req->client, req->coordinator, req->conn, &req->failure);
     bool others = tried < atomic_load(&req->client->conn_count);
     bool unknown = err->code == STI_E_UNKNOWN_TOPIC || err->code == STI_E_UNKNOWN_PARTITION;
     bool better = req->coordinator == NULL ? err->code != STI_E_THROTTLED && !req->fixed : moved;
     if (req->topic != NULL && (err->traits & STI_TRAIT_REFRESH) != 0) {
-        better = cl_topic_leader_moved(req->topic, req->partition, req->conn, &req->failure);
+        better = client_topic_leader_moved(req->topic, req->partition, req->conn, &req->failure);
     }
-    *wait_us =
-        others && better ? 0 : cl_backoff_us(req->client, tried - 1, req->failure.retry_after_ms);
+    *wait_us = others && better
+                   ? 0
+                   : client_backoff_us(req->client, tried - 1, req->failure.retry_after_ms);
     if (unknown && req->idempotent) {
-        return req->topic != NULL ? cl_topic_leader_is_stale(req->topic, err->code, NULL) : others;
+        return req->topic != NULL ? client_topic_leader_is_stale(req->topic, err->code, NULL)
+                                  : others;
     }
     if (err->code == STI_E_UNAVAILABLE &&
-        cl_all_servers_refuse(req->client, req->began_us, &req->failure.err)) {
+        client_all_servers_refuse(req->client, req->began_us, &req->failure.err)) {
         return false;
     }
     if (req->store_due_us != 0 && err->code == STI_E_UNAVAILABLE && req->failure.answered &&
-        !others && cl_now_us() > req->began_us + STORE_RETRY_US) {
+        !others && client_now_us() > req->began_us + STORE_RETRY_US) {
         return false;
     }
     /* The new coordinator of a queue group refuses these for a whole session timeout. */
     if (req->failure.answered && err->code == STI_E_UNAVAILABLE &&
-        (req->method == CL_RESET_OFFSETS || req->method == CL_DELETE_GROUP ||
-         req->method == CL_DELETE_OFFSETS)) {
-        cl_notify_refused(req->client, req->began_us, err->msg);
+        (req->method == CLIENT_RESET_OFFSETS || req->method == CLIENT_DELETE_GROUP ||
+         req->method == CLIENT_DELETE_OFFSETS)) {
+        client_notify_refused(req->client, req->began_us, err->msg);
     }
-    cl_notify_waiting(req->client, req->began_us);
-    return cl_may_retry(err->traits, req->idempotent);
+    client_notify_waiting(req->client, req->began_us);
+    return client_may_retry(err->traits, req->idempotent);
 }
 
-static void request_failed(struct cl_request *req)
+static void request_failed(struct client_request *req)
 {
     uint64_t wait;
     req->in_doubt = req->in_doubt || (req->failure.err.traits & STI_TRAIT_INDEFINITE) != 0;
     bool useful = may_repeat(req, &wait);
     if (useful) {
-        req->failure.err = cl_refusal_update(&req->refusal, req->conn, &req->failure);
+        req->failure.err = client_refusal_update(&req->refusal, req->conn, &req->failure);
     }
     pthread_mutex_lock(&req->client->mu);
     bool cancelled = req->cancelled;
-    bool again = !cancelled && useful && cl_now_us() + wait < req->due_us;
+    bool again = !cancelled && useful && client_now_us() + wait < req->due_us;
     if (again) {
-        cl_timer_start(req->client, &req->retry, cl_now_us() + wait);
+        client_timer_start(req->client, &req->retry, client_now_us() + wait);
     }
     pthread_mutex_unlock(&req->client->mu);
     if (!again) {
@@ -170,9 +174,9 @@ static void request_failed(struct cl_request *req)
     }
 }
 
-static void retry_fire(struct cl_timer *timer, bool cancelled)
+static void retry_fire(struct client_timer *timer, bool cancelled)
 {
-    struct cl_request *req = STI_CONTAINER_OF(timer, struct cl_request, retry);
+    struct client_request *req = STI_CONTAINER_OF(timer, struct client_request, retry);
     if (cancelled) {
         request_failed(req);
     } else {
@@ -180,43 +184,43 @@ static void retry_fire(struct cl_timer *timer, bool cancelled)
     }
 }
 
-int cl_malformed(struct cl_request *req)
+int client_malformed(struct client_request *req)
 {
     return sti_err_set(&req->failure.err, STI_E_INTERNAL, "%s: malformed response",
-                       cl_method_descriptor(req->method)->name);
+                       client_method_descriptor(req->method)->name);
 }
 
-int cl_response_parse(struct cl_request *req, const uint8_t *data, size_t len)
+int client_response_parse(struct client_request *req, const uint8_t *data, size_t len)
 {
     if (req->parse == NULL) {
         return STI_OK;
     }
     req->response =
-        protobuf_c_message_unpack(cl_method_descriptor(req->method)->output, NULL, len, data);
-    int rc = req->response == NULL ? cl_malformed(req) : req->parse(req);
+        protobuf_c_message_unpack(client_method_descriptor(req->method)->output, NULL, len, data);
+    int rc = req->response == NULL ? client_malformed(req) : req->parse(req);
     protobuf_c_message_free_unpacked(req->response, NULL); /* NULL if a result owns it */
     req->response = NULL;
     return rc;
 }
 
-static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
-                         const struct cl_failure *failure)
+static void attempt_done(struct client_call *call, grpc_byte_buffer *in,
+                         const struct client_failure *failure)
 {
-    struct cl_request *req = STI_CONTAINER_OF(call, struct cl_request, call);
+    struct client_request *req = STI_CONTAINER_OF(call, struct client_request, call);
     size_t len = 0;
     memset(&req->failure, 0, sizeof req->failure);
     if (failure != NULL) {
         req->failure = *failure;
         if (failure->other_cluster && !req->lookup) {
-            cl_topics_refresh_start(req->client);
+            client_topics_refresh_start(req->client);
         }
         request_failed(req);
         return;
     }
-    uint8_t *data = cl_gather(in, &len);
+    uint8_t *data = client_gather(in, &len);
     int rc = data == NULL ? sti_err_set(&req->failure.err, STI_E_NO_MEMORY,
                                         "client: no memory for an answer of %zu bytes", len)
-                          : cl_response_parse(req, data, len);
+                          : client_response_parse(req, data, len);
     if (req->secret && data != NULL) {
         explicit_bzero(data, len);
     }
@@ -226,52 +230,53 @@ static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
         return;
     }
     if (req->coordinator != NULL) {
-        (void)cl_coordinator_update(req->client, req->coordinator, req->conn, NULL);
+        (void)client_coordinator_update(req->client, req->coordinator, req->conn, NULL);
     }
     request_unlink(req);
     request_end(req, NULL);
 }
 
-static void attempt(struct cl_request *req)
+static void attempt(struct client_request *req)
 {
     uint64_t due = req->due_us;
-    req->attempt_us = cl_now_us();
+    req->attempt_us = client_now_us();
     /* After a refused token, stay with the same server: it accepts the token that it issues. */
     if (!req->fixed && req->failure.err.code != STI_E_UNAUTHENTICATED) {
-        req->conn = req->topic != NULL ? cl_topic_leader(req->topic, req->partition)
+        req->conn = req->topic != NULL ? client_topic_leader(req->topic, req->partition)
                     : req->coordinator != NULL
-                        ? cl_coordinator_conn(req->client, req->coordinator, req->conn)
-                        : cl_conn_any(req->client, req->conn);
+                        ? client_coordinator_conn(req->client, req->coordinator, req->conn)
+                        : client_conn_any(req->client, req->conn);
     }
     if (req->idempotent && atomic_load(&req->client->conn_count) > 1) {
         uint32_t doubled =
             /* A coordinator may wait for replicas. */
             req->failures + (req->coordinator != NULL ? 2u : 0u);
-        uint64_t most = cl_now_us() + ((uint64_t)ATTEMPT_MIN_US << (doubled < 16 ? doubled : 16));
+        uint64_t most =
+            client_now_us() + ((uint64_t)ATTEMPT_MIN_US << (doubled < 16 ? doubled : 16));
         due = MIN(due, most);
     }
     req->call.done = attempt_done;
     req->call.answer_due_us = req->store_due_us;
-    cl_call_start(&req->call, req->conn, req->method, grpc_raw_byte_buffer_create(&req->packed, 1),
-                  due + CL_DEADLINE_SLACK_US);
+    client_call_start(&req->call, req->conn, req->method,
+                      grpc_raw_byte_buffer_create(&req->packed, 1), due + CLIENT_DEADLINE_SLACK_US);
 }
 
 /* ---- the interface ------------------------------------------------------------------------- */
 
-void cl_request_start(struct sti_client *client, struct cl_request *req)
+void client_request_start(struct sti_client *client, struct client_request *req)
 {
     size_t len = protobuf_c_message_get_packed_size(req->message);
     req->client = client;
     if (req->due_us == 0) {
-        req->due_us = cl_due_us(client->config.timeout_ms);
+        req->due_us = client_due_us(client->config.timeout_ms);
     }
-    req->packed = req->secret ? cl_secret_slice(len) : grpc_slice_malloc(len);
+    req->packed = req->secret ? client_secret_slice(len) : grpc_slice_malloc(len);
     (void)protobuf_c_message_pack(req->message, GRPC_SLICE_START_PTR(req->packed));
     memset(&req->call, 0, sizeof req->call);
     memset(&req->retry, 0, sizeof req->retry);
     req->retry.fire = retry_fire;
     req->retry.awaits_leader = req->topic != NULL;
-    req->began_us = cl_now_us();
+    req->began_us = client_now_us();
     req->failures = 0;
     req->refusal.from = NULL;
     req->failure.err.code = STI_OK;
@@ -293,28 +298,28 @@ void cl_request_start(struct sti_client *client, struct cl_request *req)
 }
 
 /* @locks client->mu held */
-static void cancel(struct sti_client *client, struct cl_request *req)
+static void cancel(struct sti_client *client, struct client_request *req)
 {
     STI_ASSERT_LOCKED(&client->mu);
     req->cancelled = true;
     if (list_is_linked(&req->node)) { /* the request is active */
-        cl_call_cancel(client, &req->call);
-        cl_timer_cancel(client, &req->retry);
+        client_call_cancel(client, &req->call);
+        client_timer_cancel(client, &req->retry);
     }
 }
 
-void cl_request_cancel(struct sti_client *client, struct cl_request *req)
+void client_request_cancel(struct sti_client *client, struct client_request *req)
 {
     pthread_mutex_lock(&client->mu);
     cancel(client, req);
     pthread_mutex_unlock(&client->mu);
 }
 
-void cl_requests_cancel(struct sti_client *client, bool stop)
+void client_requests_cancel(struct sti_client *client, bool stop)
 {
     pthread_mutex_lock(&client->mu);
     client->stopping = client->stopping || stop;
-    LIST_FOR_EACH (req, &client->requests, struct cl_request, node) {
+    LIST_FOR_EACH (req, &client->requests, struct client_request, node) {
         cancel(client, req);
     }
     while (stop && client->requests_active > 0) {
@@ -331,7 +336,7 @@ struct waiter {
     struct sti_err *err;
 };
 
-static void waiter_done(struct cl_request *req, const struct sti_err *err)
+static void waiter_done(struct client_request *req, const struct sti_err *err)
 {
     struct waiter *w = req->arg;
     pthread_mutex_lock(&w->mu);
@@ -344,17 +349,17 @@ static void waiter_done(struct cl_request *req, const struct sti_err *err)
     pthread_mutex_unlock(&w->mu);
 }
 
-int cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err)
+int client_request_run(struct sti_client *client, struct client_request *req, struct sti_err *err)
 {
     struct waiter w = {.rc = STI_OK, .err = err};
-    if (cl_on_poll_thread(client)) {
+    if (client_on_poll_thread(client)) {
         return sti_err_set(err, STI_E_WOULD_BLOCK, "not from a callback: the call would wait");
     }
     pthread_mutex_init(&w.mu, NULL);
-    cl_cond_init(&w.cond);
+    client_cond_init(&w.cond);
     req->done = waiter_done;
     req->arg = &w;
-    cl_request_start(client, req);
+    client_request_start(client, req);
     pthread_mutex_lock(&w.mu);
     while (!w.done) {
         pthread_cond_wait(&w.cond, &w.mu);
@@ -372,11 +377,11 @@ struct result {
     max_align_t bytes[];
 };
 
-void *cl_result_new(struct cl_request *req, size_t size)
+void *client_result_new(struct client_request *req, size_t size)
 {
     struct result *result = calloc(1, sizeof *result + size);
     if (result == NULL) {
-        (void)cl_no_memory(&req->failure.err);
+        (void)client_no_memory(&req->failure.err);
         return NULL;
     }
     result->response = req->response;
@@ -385,7 +390,7 @@ void *cl_result_new(struct cl_request *req, size_t size)
     return req->result;
 }
 
-void cl_result_free(void *result)
+void client_result_free(void *result)
 {
     if (result != NULL) {
         struct result *whole = STI_CONTAINER_OF(result, struct result, bytes);
@@ -394,10 +399,10 @@ void cl_result_free(void *result)
     }
 }
 
-int cl_parse_reply(struct cl_request *req)
+int client_parse_reply(struct client_request *req)
 {
-    const struct cl_reply newest = {.next = req->result, .message = req->response};
-    struct cl_reply *reply = cl_result_new(req, sizeof *reply);
+    const struct client_reply newest = {.next = req->result, .message = req->response};
+    struct client_reply *reply = client_result_new(req, sizeof *reply);
     if (reply == NULL) {
         return STI_E_NO_MEMORY;
     }
@@ -405,16 +410,16 @@ int cl_parse_reply(struct cl_request *req)
     return STI_OK;
 }
 
-void cl_replies_free(struct cl_reply *replies)
+void client_replies_free(struct client_reply *replies)
 {
     while (replies != NULL) {
-        struct cl_reply *next = replies->next;
-        cl_result_free(replies);
+        struct client_reply *next = replies->next;
+        client_result_free(replies);
         replies = next;
     }
 }
 
-static const char *next_node(const struct cl_reply *reply)
+static const char *next_node(const struct client_reply *reply)
 {
     const ProtobufCFieldDescriptor *field =
         protobuf_c_message_descriptor_get_field_by_name(reply->message->descriptor, "next_node");
@@ -422,9 +427,9 @@ static const char *next_node(const struct cl_reply *reply)
 }
 
 /* Return true if the newest response names a next node that an earlier one has named. */
-static bool ring_closed(const struct cl_reply *newest)
+static bool ring_closed(const struct client_reply *newest)
 {
-    for (const struct cl_reply *reply = newest->next; reply != NULL; reply = reply->next) {
+    for (const struct client_reply *reply = newest->next; reply != NULL; reply = reply->next) {
         if (strcmp(next_node(reply), next_node(newest)) == 0) {
             return true;
         }
@@ -434,11 +439,11 @@ static bool ring_closed(const struct cl_reply *newest)
 
 /* Collect the responses of all nodes. Each names the next node, so the nodes form a ring.
  * Throttle time is added to the deadline of `any`. */
-static int ring_run(struct sti_client *client, struct cl_request *any, struct cl_reply **out,
-                    struct sti_err *err)
+static int ring_run(struct sti_client *client, struct client_request *any,
+                    struct client_reply **out, struct sti_err *err)
 {
-    struct cl_request req = *any;
-    int rc = cl_request_run(client, &req, err);
+    struct client_request req = *any;
+    int rc = client_request_run(client, &req, err);
     any->due_us = req.due_us;
     while (rc == STI_OK && req.result != NULL && !ring_closed(req.result)) {
         const char *address = next_node(req.result);
@@ -447,39 +452,39 @@ static int ring_run(struct sti_client *client, struct cl_request *any, struct cl
                              "a server is too old to list groups: upgrade servers before clients");
             break;
         }
-        struct cl_reply *replies = req.result;
+        struct client_reply *replies = req.result;
         req = *any;
         req.result = replies;
-        uint64_t due_us = MIN(cl_due_us(NODE_WAIT_MS), any->due_us);
+        uint64_t due_us = MIN(client_due_us(NODE_WAIT_MS), any->due_us);
         req.due_us = due_us;
-        req.conn = cl_conn_get(client, address);
+        req.conn = client_conn_get(client, address);
         req.fixed = true;
-        rc = req.conn == NULL ? cl_no_memory(err) : cl_request_run(client, &req, err);
+        rc = req.conn == NULL ? client_no_memory(err) : client_request_run(client, &req, err);
         any->due_us += req.due_us - due_us;
     }
     if (rc != STI_OK) {
-        cl_replies_free(req.result);
+        client_replies_free(req.result);
     }
     *out = rc == STI_OK ? req.result : NULL;
     return rc;
 }
 
-int cl_request_all_nodes(struct sti_client *client, enum cl_method method,
-                         const ProtobufCMessage *message, struct cl_reply **out,
-                         struct sti_err *err)
+int client_request_all_nodes(struct sti_client *client, enum client_method method,
+                             const ProtobufCMessage *message, struct client_reply **out,
+                             struct sti_err *err)
 {
-    struct cl_request any = {.method = method,
-                             .message = message,
-                             .idempotent = true,
-                             .due_us = cl_due_us(client->config.timeout_ms),
-                             .parse = cl_parse_reply};
+    struct client_request any = {.method = method,
+                                 .message = message,
+                                 .idempotent = true,
+                                 .due_us = client_due_us(client->config.timeout_ms),
+                                 .parse = client_parse_reply};
     struct sti_err own;
     int rc;
     do { /* the next attempt skips a node that has failed */
         sti_err_clear(&own);
         rc = ring_run(client, &any, out, &own);
-    } while (rc != STI_OK && rc != STI_E_WOULD_BLOCK && cl_may_retry(own.traits, true) &&
-             cl_now_us() < any.due_us && atomic_load(&client->connected));
+    } while (rc != STI_OK && rc != STI_E_WOULD_BLOCK && client_may_retry(own.traits, true) &&
+             client_now_us() < any.due_us && atomic_load(&client->connected));
     if (rc != STI_OK && err != NULL) {
         *err = own;
     }

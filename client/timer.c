@@ -9,21 +9,21 @@
 #include <sys/param.h>
 #include <time.h>
 
-uint64_t cl_now_us(void)
+uint64_t client_now_us(void)
 {
     struct timespec ts;
     clock_gettime(CLOCK_MONOTONIC, &ts);
     return (uint64_t)ts.tv_sec * 1000000u + (uint64_t)ts.tv_nsec / 1000u;
 }
 
-uint64_t cl_due_us(uint32_t timeout_ms)
+uint64_t client_due_us(uint32_t timeout_ms)
 {
-    return cl_now_us() + (uint64_t)timeout_ms * 1000u;
+    return client_now_us() + (uint64_t)timeout_ms * 1000u;
 }
 
-gpr_timespec cl_deadline(uint64_t due_us)
+gpr_timespec client_deadline(uint64_t due_us)
 {
-    uint64_t now = cl_now_us();
+    uint64_t now = client_now_us();
     if (due_us == UINT64_MAX) {
         return gpr_inf_future(GPR_CLOCK_MONOTONIC);
     }
@@ -37,7 +37,7 @@ static uint64_t jitter(void)
 {
     static _Thread_local uint64_t state;
     if (state == 0) {
-        state = (cl_now_us() ^ (uint64_t)(uintptr_t)&state) | 1u;
+        state = (client_now_us() ^ (uint64_t)(uintptr_t)&state) | 1u;
     }
     state ^= state << 13; /* xorshift64 */
     state ^= state >> 7;
@@ -45,7 +45,8 @@ static uint64_t jitter(void)
     return state;
 }
 
-uint64_t cl_backoff_us(const struct sti_client *client, uint32_t failures, uint32_t retry_after_ms)
+uint64_t client_backoff_us(const struct sti_client *client, uint32_t failures,
+                           uint32_t retry_after_ms)
 {
     uint64_t most = (uint64_t)client->config.backoff_max_ms * 1000u;
     uint64_t backoff = (uint64_t)client->config.backoff_min_ms * 1000u;
@@ -64,13 +65,13 @@ uint64_t cl_backoff_us(const struct sti_client *client, uint32_t failures, uint3
  * No timer is due later than its children. `link` is the address of the pointer to a timer. */
 
 /* Merge two heaps whose roots have no siblings. */
-static struct cl_timer *heap_join(struct cl_timer *a, struct cl_timer *b)
+static struct client_timer *heap_join(struct client_timer *a, struct client_timer *b)
 {
     if (a == NULL || b == NULL) {
         return a == NULL ? b : a;
     }
     if (b->due_us < a->due_us) {
-        struct cl_timer *first = b;
+        struct client_timer *first = b;
         b = a;
         a = first;
     }
@@ -84,11 +85,11 @@ static struct cl_timer *heap_join(struct cl_timer *a, struct cl_timer *b)
 }
 
 /* Merge a list of siblings into one heap: first in pairs, then all pairs. */
-static struct cl_timer *heap_gather(struct cl_timer *list)
+static struct client_timer *heap_gather(struct client_timer *list)
 {
-    struct cl_timer *pairs = NULL, *all = NULL;
+    struct client_timer *pairs = NULL, *all = NULL;
     while (list != NULL) {
-        struct cl_timer *a = list, *b = a->next;
+        struct client_timer *a = list, *b = a->next;
         list = b == NULL ? NULL : b->next;
         a->next = NULL;
         if (b != NULL) {
@@ -99,7 +100,7 @@ static struct cl_timer *heap_gather(struct cl_timer *list)
         pairs = a;
     }
     while (pairs != NULL) {
-        struct cl_timer *a = pairs;
+        struct client_timer *a = pairs;
         pairs = a->next;
         a->next = NULL;
         all = heap_join(all, a);
@@ -107,7 +108,7 @@ static struct cl_timer *heap_gather(struct cl_timer *list)
     return all;
 }
 
-static void heap_root(struct sti_client *client, struct cl_timer *root)
+static void heap_root(struct sti_client *client, struct client_timer *root)
 {
     client->timers = root;
     if (root != NULL) {
@@ -115,7 +116,7 @@ static void heap_root(struct sti_client *client, struct cl_timer *root)
     }
 }
 
-static void heap_add(struct sti_client *client, struct cl_timer *timer)
+static void heap_add(struct sti_client *client, struct client_timer *timer)
 {
     STI_ASSERT_LOCKED(&client->timer_mu);
     timer->child = timer->next = NULL;
@@ -123,7 +124,7 @@ static void heap_add(struct sti_client *client, struct cl_timer *timer)
     heap_root(client, heap_join(client->timers, timer));
 }
 
-static void heap_remove(struct sti_client *client, struct cl_timer *timer)
+static void heap_remove(struct sti_client *client, struct client_timer *timer)
 {
     STI_ASSERT_LOCKED(&client->timer_mu);
     *timer->link = timer->next;
@@ -138,7 +139,7 @@ static void heap_remove(struct sti_client *client, struct cl_timer *timer)
 
 /* ---- timers ---------------------------------------------------------------------------------- */
 
-void cl_timer_start(struct sti_client *client, struct cl_timer *timer, uint64_t due_us)
+void client_timer_start(struct sti_client *client, struct client_timer *timer, uint64_t due_us)
 {
     pthread_mutex_lock(&client->timer_mu);
     timer->due_us = due_us;
@@ -147,11 +148,11 @@ void cl_timer_start(struct sti_client *client, struct cl_timer *timer, uint64_t 
     bool first = client->timers == timer;
     pthread_mutex_unlock(&client->timer_mu);
     if (first) {
-        cl_wake(client);
+        client_wake(client);
     }
 }
 
-void cl_timer_cancel(struct sti_client *client, struct cl_timer *timer)
+void client_timer_cancel(struct sti_client *client, struct client_timer *timer)
 {
     pthread_mutex_lock(&client->timer_mu);
     bool armed = timer->armed;
@@ -163,21 +164,21 @@ void cl_timer_cancel(struct sti_client *client, struct cl_timer *timer)
     }
     pthread_mutex_unlock(&client->timer_mu);
     if (armed) {
-        cl_wake(client);
+        client_wake(client);
     }
 }
 
-void cl_timers_on_new_leader(struct sti_client *client)
+void client_timers_on_new_leader(struct sti_client *client)
 {
     atomic_fetch_add(&client->elections, 1);
     pthread_mutex_lock(&client->timer_mu);
-    struct cl_timer *all = client->timers;
+    struct client_timer *all = client->timers;
     client->timers = NULL;
     while (all != NULL) {
-        struct cl_timer *timer = all;
+        struct client_timer *timer = all;
         all = timer->next;
         while (timer->child != NULL) {
-            struct cl_timer *child = timer->child;
+            struct client_timer *child = timer->child;
             timer->child = child->next;
             child->next = all;
             all = child;
@@ -190,11 +191,11 @@ void cl_timers_on_new_leader(struct sti_client *client)
     pthread_mutex_unlock(&client->timer_mu);
 }
 
-uint64_t cl_timers_fire(struct sti_client *client, uint64_t until_us)
+uint64_t client_timers_fire(struct sti_client *client, uint64_t until_us)
 {
     for (;;) {
         pthread_mutex_lock(&client->timer_mu);
-        struct cl_timer *timer = client->timers;
+        struct client_timer *timer = client->timers;
         uint64_t due = timer == NULL ? UINT64_MAX : timer->due_us;
         bool now = timer != NULL && due <= until_us;
         bool cancelled = now && timer->cancelled;
@@ -211,7 +212,7 @@ uint64_t cl_timers_fire(struct sti_client *client, uint64_t until_us)
 
 /* ---- waiting ------------------------------------------------------------------------------- */
 
-void cl_cond_init(pthread_cond_t *cond)
+void client_cond_init(pthread_cond_t *cond)
 {
     pthread_condattr_t attr;
     pthread_condattr_init(&attr);
@@ -220,7 +221,7 @@ void cl_cond_init(pthread_cond_t *cond)
     pthread_condattr_destroy(&attr);
 }
 
-bool cl_cond_wait_until(pthread_cond_t *cond, pthread_mutex_t *mu, uint64_t due_us)
+bool client_cond_wait_until(pthread_cond_t *cond, pthread_mutex_t *mu, uint64_t due_us)
 {
     struct timespec ts = {.tv_sec = (time_t)(due_us / 1000000u),
                           .tv_nsec = (long)(due_us % 1000000u) * 1000};

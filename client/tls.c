@@ -141,8 +141,8 @@ static grpc_channel_credentials *credentials_create(const struct sti_client_conf
     return grpc_tls_credentials_create(options); /* takes the options */
 }
 
-int cl_tls_init(struct sti_client *client, const struct sti_client_config *config,
-                struct sti_err *err)
+int client_tls_init(struct sti_client *client, const struct sti_client_config *config,
+                    struct sti_err *err)
 {
     client->tls = (config->flags & STI_CLIENT_TLS) != 0 || config->tls_ca != NULL ||
                   config->tls_certificate != NULL || config->tls_key != NULL;

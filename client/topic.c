@@ -6,7 +6,7 @@
  * Leader changes. After an error with STI_TRAIT_REFRESH, its leader hint is applied at once;
  * without a hint the topic is looked up. Servers learn of an election at different times, so the
  * highest leader epoch wins. While a leader is missing or unreachable, the lookup is repeated with
- * backoff. A new leader ends all waits for one (cl_timers_on_new_leader). Known topics are also
+ * backoff. A new leader ends all waits for one (client_timers_on_new_leader). Known topics are also
  * looked up every metadata_refresh_ms.
  *
  * A leader that is cut off still answers as one. So an acknowledgement also raises the epoch, and
@@ -32,43 +32,44 @@ enum {
 };
 
 /* A lookup in progress. */
-struct cl_refresh {
-    struct cl_topic *topic;
-    struct cl_request req;
+struct client_refresh {
+    struct client_topic *topic;
+    struct client_request req;
     int32_t count;
-    struct cl_leader *leaders;
+    struct client_leader *leaders;
     uint64_t message_bytes_max;
     uint8_t id[16];
 };
 
 /* ---- leaders --------------------------------------------------------------------------------- */
 
-static bool reachable(const struct cl_conn *conn)
+static bool reachable(const struct client_conn *conn)
 {
     return conn != NULL && !atomic_load(&conn->failing);
 }
 
-static void lookup_fire(struct cl_timer *timer, bool cancelled)
+static void lookup_fire(struct client_timer *timer, bool cancelled)
 {
-    struct cl_topic *topic = STI_CONTAINER_OF(timer, struct cl_topic, lookup_timer);
+    struct client_topic *topic = STI_CONTAINER_OF(timer, struct client_topic, lookup_timer);
     (void)cancelled;
     pthread_mutex_lock(&topic->mu);
     topic->lookup_armed = false;
     pthread_mutex_unlock(&topic->mu);
-    cl_topic_refresh_start(topic);
+    client_topic_refresh_start(topic);
 }
 
 /* Apply the result of a lookup. Returns true if a known topic has a new leader or leader epoch.
  * @locks topic->mu held */
-static bool refresh_apply(struct cl_topic *topic, struct cl_refresh *r)
+static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
 {
     STI_ASSERT_LOCKED(&topic->mu);
     int32_t known =
         memcmp(topic->id, r->id, sizeof topic->id) == 0 ? atomic_load(&topic->count) : 0;
     bool was_known = atomic_load(&topic->count) > 0, changed = false, lacking = false;
     for (int32_t i = 0; i < r->count; i++) {
-        struct cl_leader *leader = &r->leaders[i];
-        struct cl_leader before = i < known ? topic->leaders[i] : (struct cl_leader){.epoch = -1};
+        struct client_leader *leader = &r->leaders[i];
+        struct client_leader before =
+            i < known ? topic->leaders[i] : (struct client_leader){.epoch = -1};
         if (leader->epoch < before.epoch) {
             *leader = before; /* the server has not seen the latest election yet */
         }
@@ -94,18 +95,18 @@ static bool refresh_apply(struct cl_topic *topic, struct cl_refresh *r)
         uint32_t pauses =
             topic->lookups / 3 < BACKOFF_STEPS_MAX ? topic->lookups / 3 : BACKOFF_STEPS_MAX;
         uint64_t pause =
-            cl_backoff_us(topic->client, pauses, 0) * (1u + (uint32_t)r->count / LARGE);
+            client_backoff_us(topic->client, pauses, 0) * (1u + (uint32_t)r->count / LARGE);
         topic->lookup_armed = true;
         topic->lookup_timer.fire = lookup_fire;
-        cl_timer_start(topic->client, &topic->lookup_timer, cl_now_us() + pause);
+        client_timer_start(topic->client, &topic->lookup_timer, client_now_us() + pause);
     }
     return changed && was_known;
 }
 
 /* End a lookup and wake its waiters. */
-static void refresh_end(struct cl_refresh *r, const struct sti_err *err)
+static void refresh_end(struct client_refresh *r, const struct sti_err *err)
 {
-    struct cl_topic *topic = r->topic;
+    struct client_topic *topic = r->topic;
     pthread_mutex_lock(&topic->mu);
     sti_err_clear(&topic->last);
     if (err != NULL) {
@@ -117,22 +118,22 @@ static void refresh_end(struct cl_refresh *r, const struct sti_err *err)
     pthread_cond_broadcast(&topic->refreshed);
     pthread_mutex_unlock(&topic->mu);
     if (changed) {
-        cl_timers_on_new_leader(topic->client);
+        client_timers_on_new_leader(topic->client);
     }
     free(r->leaders);
     free(r);
 }
 
-bool cl_topic_leader_moved(struct cl_topic *topic, int32_t partition, const struct cl_conn *from,
-                           const struct cl_failure *failure)
+bool client_topic_leader_moved(struct client_topic *topic, int32_t partition,
+                               const struct client_conn *from, const struct client_failure *failure)
 {
     bool hinted = failure != NULL && failure->leader_hint[0] != '\0';
-    struct cl_conn *hint = hinted ? cl_conn_get(topic->client, failure->leader_hint) : NULL;
+    struct client_conn *hint = hinted ? client_conn_get(topic->client, failure->leader_hint) : NULL;
     int32_t epoch = failure == NULL ? 0 : failure->leader_epoch;
     bool moved = false;
     pthread_mutex_lock(&topic->mu);
     if (partition < atomic_load(&topic->count)) {
-        struct cl_leader *leader = &topic->leaders[partition];
+        struct client_leader *leader = &topic->leaders[partition];
         /* Epoch 0 is either not known, or the first one. */
         bool current = epoch <= 0 ? leader->acked == NULL : epoch >= leader->epoch;
         if (hint != from && hint != leader->conn && reachable(hint) && current) {
@@ -149,19 +150,19 @@ bool cl_topic_leader_moved(struct cl_topic *topic, int32_t partition, const stru
     }
     pthread_mutex_unlock(&topic->mu);
     if (!moved && failure != NULL) {
-        cl_topic_refresh_start(topic);
+        client_topic_refresh_start(topic);
     }
     return moved;
 }
 
-void cl_topic_leader_acked(struct cl_topic *topic, int32_t partition, struct cl_conn *conn,
-                           int32_t epoch, const uint8_t id[16])
+void client_topic_leader_acked(struct client_topic *topic, int32_t partition,
+                               struct client_conn *conn, int32_t epoch, const uint8_t id[16])
 {
     pthread_mutex_lock(&topic->mu);
     if (partition < atomic_load(&topic->count) && memcmp(id, topic->id, sizeof topic->id) == 0) {
-        struct cl_leader *leader = &topic->leaders[partition];
+        struct client_leader *leader = &topic->leaders[partition];
         if (epoch > leader->epoch) {
-            *leader = (struct cl_leader){.conn = conn, .epoch = epoch};
+            *leader = (struct client_leader){.conn = conn, .epoch = epoch};
             atomic_fetch_add(&topic->version, 1);
         }
         if (epoch > 0 && epoch >= leader->acked_epoch) {
@@ -172,20 +173,20 @@ void cl_topic_leader_acked(struct cl_topic *topic, int32_t partition, struct cl_
     pthread_mutex_unlock(&topic->mu);
 }
 
-bool cl_topic_leader_is_former(struct cl_topic *topic, int32_t partition,
-                               const struct cl_conn *conn)
+bool client_topic_leader_is_former(struct client_topic *topic, int32_t partition,
+                                   const struct client_conn *conn)
 {
     bool former = false;
     pthread_mutex_lock(&topic->mu);
     if (partition < atomic_load(&topic->count)) {
-        const struct cl_leader *leader = &topic->leaders[partition];
+        const struct client_leader *leader = &topic->leaders[partition];
         former = leader->acked != NULL && conn != leader->acked && conn != leader->conn;
     }
     pthread_mutex_unlock(&topic->mu);
     return former;
 }
 
-bool cl_topic_leader_is_stale(struct cl_topic *topic, int code, const uint8_t id[16])
+bool client_topic_leader_is_stale(struct client_topic *topic, int code, const uint8_t id[16])
 {
     static const uint8_t any[16];
     if ((code != STI_E_UNKNOWN_TOPIC && code != STI_E_UNKNOWN_PARTITION) ||
@@ -202,27 +203,29 @@ bool cl_topic_leader_is_stale(struct cl_topic *topic, int code, const uint8_t id
 
 /* ---- looking a topic up -------------------------------------------------------------------- */
 
-int cl_topic_auto_create(struct cl_topic *topic, uint64_t due_us, struct sti_err *err)
+int client_topic_auto_create(struct client_topic *topic, uint64_t due_us, struct sti_err *err)
 {
     Streamit__V1__FindLeaderRequest request = STREAMIT__V1__FIND_LEADER_REQUEST__INIT;
-    struct cl_request req = {
-        .method = CL_FIND_LEADER, .message = &request.base, .idempotent = true, .due_us = due_us};
+    struct client_request req = {.method = CLIENT_FIND_LEADER,
+                                 .message = &request.base,
+                                 .idempotent = true,
+                                 .due_us = due_us};
     request.topic = topic->name;
-    return cl_request_run(topic->client, &req, err);
+    return client_request_run(topic->client, &req, err);
 }
 
-static void create_done(struct cl_request *req, const struct sti_err *err)
+static void create_done(struct client_request *req, const struct sti_err *err)
 {
-    struct cl_topic *topic = STI_CONTAINER_OF(req, struct cl_topic, create);
+    struct client_topic *topic = STI_CONTAINER_OF(req, struct client_topic, create);
     pthread_mutex_lock(&topic->mu);
     topic->creating = false;
     pthread_mutex_unlock(&topic->mu);
     if (err == NULL) {
-        cl_topic_refresh_start(topic);
+        client_topic_refresh_start(topic);
     }
 }
 
-void cl_topic_auto_create_start(struct cl_topic *topic)
+void client_topic_auto_create_start(struct client_topic *topic)
 {
     Streamit__V1__FindLeaderRequest request = STREAMIT__V1__FIND_LEADER_REQUEST__INIT;
     pthread_mutex_lock(&topic->mu);
@@ -231,30 +234,31 @@ void cl_topic_auto_create_start(struct cl_topic *topic)
     pthread_mutex_unlock(&topic->mu);
     if (start) {
         request.topic = topic->name;
-        topic->create = (struct cl_request){.method = CL_FIND_LEADER,
-                                            .message = &request.base,
-                                            .idempotent = true,
-                                            .due_us = cl_due_us(topic->client->config.timeout_ms),
-                                            .done = create_done};
-        cl_request_start(topic->client, &topic->create);
+        topic->create =
+            (struct client_request){.method = CLIENT_FIND_LEADER,
+                                    .message = &request.base,
+                                    .idempotent = true,
+                                    .due_us = client_due_us(topic->client->config.timeout_ms),
+                                    .done = create_done};
+        client_request_start(topic->client, &topic->create);
     }
 }
 
 /* Return the servers for the nodes of a response, in the same order; NULL for nodes that are not
  * needed. Returns NULL if memory runs out. */
-static struct cl_conn **nodes_connect(struct sti_client *client,
-                                      const Streamit__V1__DescribeTopicResponse *m)
+static struct client_conn **nodes_connect(struct sti_client *client,
+                                          const Streamit__V1__DescribeTopicResponse *m)
 {
-    struct cl_conn **conns = calloc(m->n_nodes + 1, sizeof(void *));
+    struct client_conn **conns = calloc(m->n_nodes + 1, sizeof(void *));
     for (size_t i = 0; conns != NULL && i < m->n_nodes; i++) {
         const Streamit__V1__NodeAddress *node = m->nodes[i];
-        char address[CL_ADDRESS_SIZE];
+        char address[CLIENT_ADDRESS_SIZE];
         bool needed = atomic_load(&client->conn_count) < SERVERS_ENOUGH;
         for (size_t p = 0; !needed && p < m->topic->n_partitions; p++) {
             needed = m->topic->partitions[p]->leader == node->node_id;
         }
-        cl_address_format(address, node->host, node->port);
-        conns[i] = needed ? cl_conn_get(client, address) : NULL;
+        client_address_format(address, node->host, node->port);
+        conns[i] = needed ? client_conn_get(client, address) : NULL;
     }
     return conns;
 }
@@ -262,26 +266,26 @@ static struct cl_conn **nodes_connect(struct sti_client *client,
 /* Remember the cluster id of a response. It replaces an earlier one only if the topic still has its
  * id: then the cluster was recovered.
  * @return STI_OK, STI_E_UNAVAILABLE (another cluster), STI_E_NO_MEMORY */
-static int cluster_learn(struct cl_refresh *r, const Streamit__V1__DescribeTopicResponse *m,
+static int cluster_learn(struct client_refresh *r, const Streamit__V1__DescribeTopicResponse *m,
                          struct sti_err *err)
 {
     struct sti_client *client = r->topic->client;
-    struct cl_cluster *known = atomic_load(&client->cluster);
+    struct client_cluster *known = atomic_load(&client->cluster);
     size_t len = strlen(m->cluster_id);
     if (len != sizeof known->id - 1 || strspn(m->cluster_id, "0123456789abcdef") != len ||
         (known != NULL && strcmp(known->id, m->cluster_id) == 0)) {
         return STI_OK; /* an older server sends no id */
     }
     uint8_t id[16];
-    cl_topic_id(r->topic, id);
+    client_topic_id(r->topic, id);
     const ProtobufCBinaryData *found = &m->topic->topic_id;
     if (known != NULL && (found->len != sizeof id || memcmp(found->data, id, sizeof id) != 0)) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "%.100s belongs to another cluster",
                            r->req.conn->address);
     }
-    struct cl_cluster *cluster = malloc(sizeof *cluster);
+    struct client_cluster *cluster = malloc(sizeof *cluster);
     if (cluster == NULL) {
-        return cl_no_memory(err);
+        return client_no_memory(err);
     }
     cluster->previous = known;
     memcpy(cluster->id, m->cluster_id, sizeof cluster->id);
@@ -289,18 +293,18 @@ static int cluster_learn(struct cl_refresh *r, const Streamit__V1__DescribeTopic
     return STI_OK;
 }
 
-static int describe_parse(struct cl_request *req)
+static int describe_parse(struct client_request *req)
 {
-    struct cl_refresh *r = STI_CONTAINER_OF(req, struct cl_refresh, req);
+    struct client_refresh *r = STI_CONTAINER_OF(req, struct client_refresh, req);
     const Streamit__V1__DescribeTopicResponse *m = req->response;
     if (m->topic == NULL || m->topic->n_partitions == 0 || m->topic->n_partitions >= INT32_MAX) {
-        return cl_malformed(req);
+        return client_malformed(req);
     }
     int rc = cluster_learn(r, m, &req->failure.err);
     if (rc != STI_OK) {
         return rc;
     }
-    struct cl_conn **conns = nodes_connect(req->client, m);
+    struct client_conn **conns = nodes_connect(req->client, m);
     r->count = (int32_t)m->topic->n_partitions;
     free(r->leaders); /* left by an attempt that ran out of memory */
     r->leaders = calloc(m->topic->n_partitions, sizeof *r->leaders);
@@ -311,7 +315,7 @@ static int describe_parse(struct cl_request *req)
         while (node < m->n_nodes && m->nodes[node]->node_id != p->leader) {
             node++;
         }
-        r->leaders[i] = (struct cl_leader){.conn = conns[node], .epoch = p->leader_epoch};
+        r->leaders[i] = (struct client_leader){.conn = conns[node], .epoch = p->leader_epoch};
     }
     bool complete = conns != NULL && r->leaders != NULL;
     free(conns);
@@ -323,26 +327,26 @@ static int describe_parse(struct cl_request *req)
             r->message_bytes_max = strtoull(m->topic->config[i]->value, NULL, 10);
         }
     }
-    return complete ? STI_OK : cl_no_memory(&req->failure.err);
+    return complete ? STI_OK : client_no_memory(&req->failure.err);
 }
 
-static void describe_done(struct cl_request *req, const struct sti_err *err)
+static void describe_done(struct client_request *req, const struct sti_err *err)
 {
-    refresh_end(STI_CONTAINER_OF(req, struct cl_refresh, req), err);
+    refresh_end(STI_CONTAINER_OF(req, struct client_refresh, req), err);
 }
 
 /* Start a lookup, unless one is in progress. */
-static void refresh_begin(struct cl_topic *topic, uint64_t due_us)
+static void refresh_begin(struct client_topic *topic, uint64_t due_us)
 {
     Streamit__V1__DescribeTopicRequest request = STREAMIT__V1__DESCRIBE_TOPIC_REQUEST__INIT;
-    struct cl_refresh *r = calloc(1, sizeof *r);
+    struct client_refresh *r = calloc(1, sizeof *r);
     pthread_mutex_lock(&topic->mu);
     bool running = topic->running != NULL;
-    struct cl_conn *last_server = topic->last_server;
+    struct client_conn *last_server = topic->last_server;
     if (!running && r != NULL) {
         topic->running = r;
     } else if (!running) {
-        cl_no_memory(&topic->last);
+        client_no_memory(&topic->last);
         topic->refreshes++;
     }
     pthread_mutex_unlock(&topic->mu);
@@ -353,23 +357,23 @@ static void refresh_begin(struct cl_topic *topic, uint64_t due_us)
     r->topic = topic;
     request.name = topic->name;
     uint8_t id[16];
-    cl_topic_id(topic, id);
+    client_topic_id(topic, id);
     request.known_topic_id = (ProtobufCBinaryData){.len = sizeof id, .data = id};
-    r->req = (struct cl_request){.method = CL_DESCRIBE_TOPIC,
-                                 .message = &request.base,
-                                 .conn = last_server,
-                                 .lookup = atomic_load(&topic->count) > 0,
-                                 .idempotent = true,
-                                 .due_us = due_us,
-                                 .throttled_us = &topic->throttled_us,
-                                 .parse = describe_parse,
-                                 .done = describe_done};
-    cl_request_start(topic->client, &r->req);
+    r->req = (struct client_request){.method = CLIENT_DESCRIBE_TOPIC,
+                                     .message = &request.base,
+                                     .conn = last_server,
+                                     .lookup = atomic_load(&topic->count) > 0,
+                                     .idempotent = true,
+                                     .due_us = due_us,
+                                     .throttled_us = &topic->throttled_us,
+                                     .parse = describe_parse,
+                                     .done = describe_done};
+    client_request_start(topic->client, &r->req);
 }
 
-int cl_topic_refresh(struct cl_topic *topic, uint64_t due_us, struct sti_err *err)
+int client_topic_refresh(struct client_topic *topic, uint64_t due_us, struct sti_err *err)
 {
-    if (cl_on_poll_thread(topic->client)) {
+    if (client_on_poll_thread(topic->client)) {
         return sti_err_set(err, STI_E_WOULD_BLOCK, "topic %s: not from a callback", topic->name);
     }
     pthread_mutex_lock(&topic->mu);
@@ -380,8 +384,8 @@ int cl_topic_refresh(struct cl_topic *topic, uint64_t due_us, struct sti_err *er
     bool in_time = true;
     while (topic->refreshes == seen && in_time) {
         uint64_t throttled_us = atomic_load(&topic->throttled_us);
-        uint64_t until_us = due_us + CL_DEADLINE_SLACK_US + (throttled_us - before_us);
-        in_time = cl_cond_wait_until(&topic->refreshed, &topic->mu, until_us) ||
+        uint64_t until_us = due_us + CLIENT_DEADLINE_SLACK_US + (throttled_us - before_us);
+        in_time = client_cond_wait_until(&topic->refreshed, &topic->mu, until_us) ||
                   atomic_load(&topic->throttled_us) != throttled_us;
     }
     int rc = STI_OK;
@@ -398,48 +402,48 @@ int cl_topic_refresh(struct cl_topic *topic, uint64_t due_us, struct sti_err *er
     return rc;
 }
 
-void cl_topic_refresh_start(struct cl_topic *topic)
+void client_topic_refresh_start(struct client_topic *topic)
 {
     pthread_mutex_lock(&topic->mu);
     bool soon = topic->lookup_armed;
     pthread_mutex_unlock(&topic->mu);
     if (!soon) {
-        refresh_begin(topic, cl_due_us(topic->client->config.timeout_ms));
+        refresh_begin(topic, client_due_us(topic->client->config.timeout_ms));
     }
 }
 
-int cl_topic_ensure(struct cl_topic *topic, uint64_t due_us, struct sti_err *err)
+int client_topic_ensure(struct client_topic *topic, uint64_t due_us, struct sti_err *err)
 {
     return atomic_load(&topic->count) > 0 && !atomic_load(&topic->outdated)
                ? STI_OK
-               : cl_topic_refresh(topic, due_us, err);
+               : client_topic_refresh(topic, due_us, err);
 }
 
-void cl_topic_id(struct cl_topic *topic, uint8_t id[16])
+void client_topic_id(struct client_topic *topic, uint8_t id[16])
 {
     pthread_mutex_lock(&topic->mu);
     memcpy(id, topic->id, sizeof topic->id);
     pthread_mutex_unlock(&topic->mu);
 }
 
-struct cl_conn *cl_topic_leader(struct cl_topic *topic, int32_t partition)
+struct client_conn *client_topic_leader(struct client_topic *topic, int32_t partition)
 {
     pthread_mutex_lock(&topic->mu);
-    struct cl_conn *conn = NULL;
+    struct client_conn *conn = NULL;
     if (partition < atomic_load(&topic->count)) {
-        const struct cl_leader *leader = &topic->leaders[partition];
+        const struct client_leader *leader = &topic->leaders[partition];
         conn = leader->conn == NULL && reachable(leader->acked) ? leader->acked : leader->conn;
     }
     pthread_mutex_unlock(&topic->mu);
-    return conn != NULL ? conn : cl_conn_any(topic->client, NULL);
+    return conn != NULL ? conn : client_conn_any(topic->client, NULL);
 }
 
 /* ---- all topics ---------------------------------------------------------------------------- */
 
-struct cl_topic *cl_topic_get(struct sti_client *client, const char *name)
+struct client_topic *client_topic_get(struct sti_client *client, const char *name)
 {
     pthread_mutex_lock(&client->mu);
-    struct cl_topic *topic = client->topics;
+    struct client_topic *topic = client->topics;
     while (topic != NULL && strcmp(topic->name, name) != 0) {
         topic = topic->next;
     }
@@ -451,7 +455,7 @@ struct cl_topic *cl_topic_get(struct sti_client *client, const char *name)
             topic = NULL;
         } else {
             pthread_mutex_init(&topic->mu, NULL);
-            cl_cond_init(&topic->refreshed);
+            client_cond_init(&topic->refreshed);
             topic->next = client->topics;
             client->topics = topic;
         }
@@ -460,38 +464,39 @@ struct cl_topic *cl_topic_get(struct sti_client *client, const char *name)
     return topic;
 }
 
-void cl_topics_refresh_start(struct sti_client *client)
+void client_topics_refresh_start(struct sti_client *client)
 {
     pthread_mutex_lock(&client->mu);
-    struct cl_topic *topic = client->topics;
+    struct client_topic *topic = client->topics;
     pthread_mutex_unlock(&client->mu);
     for (; topic != NULL; topic = topic->next) { /* safe: the list only grows at its head */
         if (atomic_load(&topic->count) > 0) {
-            cl_topic_refresh_start(topic);
+            client_topic_refresh_start(topic);
         }
     }
 }
 
-static void watch_fire(struct cl_timer *timer, bool cancelled)
+static void watch_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_client *client = STI_CONTAINER_OF(timer, struct sti_client, watch);
     (void)cancelled;
-    cl_topics_refresh_start(client);
-    cl_topics_watch(client);
+    client_topics_refresh_start(client);
+    client_topics_watch(client);
 }
 
-void cl_topics_watch(struct sti_client *client)
+void client_topics_watch(struct sti_client *client)
 {
     if (client->config.metadata_refresh_ms > 0) {
         client->watch.fire = watch_fire;
-        cl_timer_start(client, &client->watch, cl_due_us(client->config.metadata_refresh_ms));
+        client_timer_start(client, &client->watch,
+                           client_due_us(client->config.metadata_refresh_ms));
     }
 }
 
-void cl_topics_free(struct sti_client *client)
+void client_topics_free(struct sti_client *client)
 {
     while (client->topics != NULL) {
-        struct cl_topic *topic = client->topics;
+        struct client_topic *topic = client->topics;
         client->topics = topic->next;
         pthread_cond_destroy(&topic->refreshed);
         pthread_mutex_destroy(&topic->mu);

@@ -25,7 +25,8 @@ static uint64_t of_int32(int32_t value)
     return (uint64_t)(int64_t)value;
 }
 
-size_t cl_encode_produce_head(uint8_t to[CL_PRODUCE_HEAD_MAX], const struct cl_produce_head *head)
+size_t client_encode_produce_head(uint8_t to[CLIENT_PRODUCE_HEAD_MAX],
+                                  const struct client_produce_head *head)
 {
     size_t n = put_number(to, 1, head->id);
     n += put_number(to + n, 2, (uint64_t)head->acks);
@@ -41,8 +42,8 @@ size_t cl_encode_produce_head(uint8_t to[CL_PRODUCE_HEAD_MAX], const struct cl_p
     return n;
 }
 
-size_t cl_encode_produce_row(uint8_t to[CL_PRODUCE_ROW_MAX], const char *topic, int32_t partition,
-                             const uint8_t topic_id[16], size_t batch_len)
+size_t client_encode_produce_row(uint8_t to[CLIENT_PRODUCE_ROW_MAX], const char *topic,
+                                 int32_t partition, const uint8_t topic_id[16], size_t batch_len)
 {
     static const uint8_t no_id[16];
     bool has_id = memcmp(topic_id, no_id, sizeof no_id) != 0;
@@ -70,9 +71,9 @@ size_t cl_encode_produce_row(uint8_t to[CL_PRODUCE_ROW_MAX], const char *topic, 
 
 /* ---- reading over slices ------------------------------------------------------------------- */
 
-struct cl_cursor cl_cursor_make(const grpc_slice *slices, size_t count)
+struct client_cursor client_cursor_make(const grpc_slice *slices, size_t count)
 {
-    struct cl_cursor at = {.slices = slices, .count = count};
+    struct client_cursor at = {.slices = slices, .count = count};
     for (size_t i = 0; i < count; i++) {
         at.left += GRPC_SLICE_LENGTH(slices[i]);
     }
@@ -81,7 +82,7 @@ struct cl_cursor cl_cursor_make(const grpc_slice *slices, size_t count)
 
 /* Skip exhausted slices, and return the bytes left in the current one, at most `want`. The cursor
  * must not be at its end. */
-static size_t contiguous_len(struct cl_cursor *at, size_t want)
+static size_t contiguous_len(struct client_cursor *at, size_t want)
 {
     while (at->pos == GRPC_SLICE_LENGTH(at->slices[at->index])) {
         at->index++;
@@ -91,7 +92,7 @@ static size_t contiguous_len(struct cl_cursor *at, size_t want)
     return have < want ? have : want;
 }
 
-bool cl_cursor_copy(struct cl_cursor *at, void *to, size_t len)
+bool client_cursor_copy(struct client_cursor *at, void *to, size_t len)
 {
     uint8_t *out = to;
     if (len > at->left) {
@@ -110,12 +111,12 @@ bool cl_cursor_copy(struct cl_cursor *at, void *to, size_t len)
     return true;
 }
 
-bool cl_cursor_skip(struct cl_cursor *at, size_t len)
+bool client_cursor_skip(struct client_cursor *at, size_t len)
 {
-    return cl_cursor_copy(at, NULL, len);
+    return client_cursor_copy(at, NULL, len);
 }
 
-size_t cl_cursor_take(struct cl_cursor *at, size_t len, struct sti_slice *pieces)
+size_t client_cursor_take(struct client_cursor *at, size_t len, struct sti_slice *pieces)
 {
     size_t count = 0;
     len = MIN(len, at->left);
@@ -130,11 +131,11 @@ size_t cl_cursor_take(struct cl_cursor *at, size_t len, struct sti_slice *pieces
     return count;
 }
 
-static bool get_varint(struct cl_cursor *at, uint64_t *out)
+static bool get_varint(struct client_cursor *at, uint64_t *out)
 {
     uint8_t byte;
     *out = 0;
-    for (unsigned shift = 0; shift < 64 && cl_cursor_copy(at, &byte, 1); shift += 7) {
+    for (unsigned shift = 0; shift < 64 && client_cursor_copy(at, &byte, 1); shift += 7) {
         *out |= (uint64_t)(byte & 0x7f) << shift;
         if ((byte & 0x80) == 0) {
             return true;
@@ -146,11 +147,11 @@ static bool get_varint(struct cl_cursor *at, uint64_t *out)
 struct field {
     uint64_t number, value; /* `value` is for wire type 0 */
     unsigned type;
-    struct cl_cursor data; /* for the other wire types */
+    struct client_cursor data; /* for the other wire types */
 };
 
 /* Read one field. Returns false if it is malformed. */
-static bool get_field(struct cl_cursor *at, struct field *f)
+static bool get_field(struct client_cursor *at, struct field *f)
 {
     uint64_t key;
     if (!get_varint(at, &key)) {
@@ -172,22 +173,22 @@ static bool get_field(struct cl_cursor *at, struct field *f)
     }
     f->data = *at;
     f->data.left = (size_t)len;
-    return cl_cursor_skip(at, (size_t)len);
+    return client_cursor_skip(at, (size_t)len);
 }
 
 /* Decode the Error of a row. Returns false if it is malformed or memory runs out. */
-static bool row_error(struct cl_cursor at, struct cl_fetch_row *row)
+static bool row_error(struct client_cursor at, struct client_fetch_row *row)
 {
     size_t len = at.left;
     uint8_t *copy = len > (1u << 20) ? NULL : malloc(len + 1);
-    bool read = copy != NULL && cl_cursor_copy(&at, copy, len);
+    bool read = copy != NULL && client_cursor_copy(&at, copy, len);
     Streamit__V1__Error *error = read ? streamit__v1__error__unpack(NULL, len, copy) : NULL;
     free(copy);
     if (error == NULL) {
         return false;
     }
     row->has_error = error->code != STREAMIT__V1__ERROR_CODE__OK;
-    cl_failure_from_error(&row->failure, error);
+    client_failure_from_error(&row->failure, error);
     streamit__v1__error__free_unpacked(error, NULL);
     return true;
 }
@@ -198,7 +199,7 @@ static bool is_aborted(const struct field *f)
 }
 
 /* Decode an AbortedTransaction. Returns false if it is malformed. */
-static bool decode_aborted(struct cl_cursor at, struct sti_aborted *out)
+static bool decode_aborted(struct client_cursor at, struct sti_aborted *out)
 {
     int64_t *const values[] = {NULL, &out->producer_id, &out->first_offset, &out->last_offset};
     struct field f;
@@ -214,9 +215,9 @@ static bool decode_aborted(struct cl_cursor at, struct sti_aborted *out)
     return true;
 }
 
-void cl_decode_aborted(const struct cl_fetch_row *row, struct sti_aborted *to)
+void client_decode_aborted(const struct client_fetch_row *row, struct sti_aborted *to)
 {
-    struct cl_cursor at = row->fields;
+    struct client_cursor at = row->fields;
     struct field f;
     for (size_t i = 0; i < row->aborted_count && get_field(&at, &f);) {
         if (is_aborted(&f)) {
@@ -225,7 +226,7 @@ void cl_decode_aborted(const struct cl_fetch_row *row, struct sti_aborted *to)
     }
 }
 
-static bool decode_row(struct cl_cursor at, struct cl_fetch_row *row)
+static bool decode_row(struct client_cursor at, struct client_fetch_row *row)
 {
     struct field f;
     struct sti_aborted aborted;
@@ -237,7 +238,7 @@ static bool decode_row(struct cl_cursor at, struct cl_fetch_row *row)
         }
         if (f.number == 1 && f.type == 2) {
             size_t len = f.data.left;
-            if (len >= sizeof row->topic || !cl_cursor_copy(&f.data, row->topic, len)) {
+            if (len >= sizeof row->topic || !client_cursor_copy(&f.data, row->topic, len)) {
                 return false;
             }
             row->topic[len] = '\0';
@@ -271,10 +272,10 @@ static bool decode_row(struct cl_cursor at, struct cl_fetch_row *row)
     return true;
 }
 
-bool cl_decode_fetch(struct cl_cursor message, void (*row)(void *arg, struct cl_fetch_row *row),
-                     void *arg)
+bool client_decode_fetch(struct client_cursor message,
+                         void (*row)(void *arg, struct client_fetch_row *row), void *arg)
 {
-    struct cl_fetch_row out;
+    struct client_fetch_row out;
     struct field f;
     while (message.left > 0) {
         if (!get_field(&message, &f)) {

@@ -31,8 +31,8 @@ enum { MEMORY_BYTES_MIN = 32 << 20 };
 
 static const char *const variables_words[] = {"ignore", "report", "apply", NULL};
 
-#define CONF struct krn_node_conf
-const struct sti_option *const krn_node_options[] = {
+#define CONF struct kernel_node_conf
+const struct sti_option *const kernel_node_options[] = {
     OPTION_ROW(CONF, "cluster", cluster, STRINGS,
                "Peer addresses (\"HOST:PORT\") of the nodes that form the cluster, the same list "
                "on each of them. Nodes that join later use the list to find the cluster. Empty: a "
@@ -70,7 +70,7 @@ const struct sti_option *const krn_node_options[] = {
     OPTION_INT(CONF, "metrics_max", metrics_max, "16384", 64, 1048576, NULL,
                "Limit on the values in the metrics registry. Further metrics are not counted. "
                "This bounds the memory that a faulty plugin can take."),
-    OPTION_ENUM(CONF, "log_level", log_level, "info", krn_level_words,
+    OPTION_ENUM(CONF, "log_level", log_level, "info", kernel_level_words,
                 "Lowest level of the log lines that are written.", .flags = STI_OPT_RELOADABLE),
     OPTION_ROW(CONF, "log_levels", log_levels, STRINGS,
                "Log levels of single components, each \"COMPONENT=LEVEL\". A component is kernel, "
@@ -99,53 +99,53 @@ const struct sti_option *const krn_node_options[] = {
                "bounds its memory without losing an event."),
     NULL};
 
-const char *krn_version(void)
+const char *kernel_version(void)
 {
     return STREAMIT_VERSION;
 }
 
-const char *krn_commit(void)
+const char *kernel_commit(void)
 {
     return STREAMIT_COMMIT;
 }
 
 /* ---- what a start takes -------------------------------------------------------------------- */
 
-static struct krn_stage_time stage_now(void)
+static struct kernel_stage_time stage_now(void)
 {
     struct timespec cpu = {0};
     (void)clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &cpu);
-    return (struct krn_stage_time){.us = krn_clock_us(STI_CLOCK_MONOTONIC),
-                                   .cpu_us = (uint64_t)cpu.tv_sec * 1000000u +
-                                             (uint64_t)cpu.tv_nsec / 1000u};
+    return (struct kernel_stage_time){.us = kernel_clock_us(STI_CLOCK_MONOTONIC),
+                                      .cpu_us = (uint64_t)cpu.tv_sec * 1000000u +
+                                                (uint64_t)cpu.tv_nsec / 1000u};
 }
 
 /* Record the duration of a stage of the start, and begin the next one. */
-static void stage_end(struct krn_node *node, enum krn_stage stage)
+static void stage_end(struct kernel_node *node, enum kernel_stage stage)
 {
-    struct krn_stage_time now = stage_now();
+    struct kernel_stage_time now = stage_now();
     node->stages[stage].us = now.us - node->stage_began.us;
     node->stages[stage].cpu_us = now.cpu_us - node->stage_began.cpu_us;
     node->stage_began = now;
 }
 
-static void log_stages(const struct krn_node *node)
+static void log_stages(const struct kernel_node *node)
 {
-    const struct krn_stage_time *s = node->stages;
-    krn_log_event(node->args.log, STI_LOG_DEBUG, "start_stages",
-                  "duration of each stage of the start",
-                  STI_F_UINT("config_us", s[KRN_STAGE_CONFIG].us),
-                  STI_F_UINT("load_us", s[KRN_STAGE_LOAD].us),
-                  STI_F_UINT("create_us", s[KRN_STAGE_CREATE].us),
-                  STI_F_UINT("data_dir_us", s[KRN_STAGE_DATA_DIR].us),
-                  STI_F_UINT("start_us", s[KRN_STAGE_START].us),
-                  STI_F_UINT("settle_us", s[KRN_STAGE_SYNC].us),
-                  STI_F_UINT("process_cpu_us", s[KRN_STAGE_PROCESS].cpu_us),
-                  STI_F_UINT("config_cpu_us", s[KRN_STAGE_CONFIG].cpu_us),
-                  STI_F_UINT("load_cpu_us", s[KRN_STAGE_LOAD].cpu_us),
-                  STI_F_UINT("create_cpu_us", s[KRN_STAGE_CREATE].cpu_us),
-                  STI_F_UINT("data_dir_cpu_us", s[KRN_STAGE_DATA_DIR].cpu_us),
-                  STI_F_UINT("start_cpu_us", s[KRN_STAGE_START].cpu_us));
+    const struct kernel_stage_time *s = node->stages;
+    kernel_log_event(node->args.log, STI_LOG_DEBUG, "start_stages",
+                     "duration of each stage of the start",
+                     STI_F_UINT("config_us", s[KERNEL_STAGE_CONFIG].us),
+                     STI_F_UINT("load_us", s[KERNEL_STAGE_LOAD].us),
+                     STI_F_UINT("create_us", s[KERNEL_STAGE_CREATE].us),
+                     STI_F_UINT("data_dir_us", s[KERNEL_STAGE_DATA_DIR].us),
+                     STI_F_UINT("start_us", s[KERNEL_STAGE_START].us),
+                     STI_F_UINT("settle_us", s[KERNEL_STAGE_SYNC].us),
+                     STI_F_UINT("process_cpu_us", s[KERNEL_STAGE_PROCESS].cpu_us),
+                     STI_F_UINT("config_cpu_us", s[KERNEL_STAGE_CONFIG].cpu_us),
+                     STI_F_UINT("load_cpu_us", s[KERNEL_STAGE_LOAD].cpu_us),
+                     STI_F_UINT("create_cpu_us", s[KERNEL_STAGE_CREATE].cpu_us),
+                     STI_F_UINT("data_dir_cpu_us", s[KERNEL_STAGE_DATA_DIR].cpu_us),
+                     STI_F_UINT("start_cpu_us", s[KERNEL_STAGE_START].cpu_us));
 }
 
 /* ---- open ---------------------------------------------------------------------------------- */
@@ -172,35 +172,37 @@ static int absolute(apr_pool_t *pool, const char *path, const char **out, struct
     return STI_OK;
 }
 
-static int read_node_group(struct krn_node *node, struct krn_config *config, struct sti_err *err)
+static int read_node_group(struct kernel_node *node, struct kernel_config *config,
+                           struct sti_err *err)
 {
     void *conf;
-    int status = krn_config_section(config, node->pool, "node", "node", krn_node_options,
-                                    sizeof(struct krn_node_conf), &conf, err);
+    int status = kernel_config_section(config, node->pool, "node", "node", kernel_node_options,
+                                       sizeof(struct kernel_node_conf), &conf, err);
     if (status != STI_OK) {
         return status;
     }
-    node->conf = *(struct krn_node_conf *)conf;
+    node->conf = *(struct kernel_node_conf *)conf;
     if (node->conf.memory_bytes_max != 0 && node->conf.memory_bytes_max < MEMORY_BYTES_MIN) {
         return sti_err_set(err, STI_E_CONFIG,
                            "node.memory_bytes_max: %" PRId64
                            " bytes are too few: set at least 32M, or 0 for the default",
                            node->conf.memory_bytes_max);
     }
-    krn_log_level_set(node->args.log, node->conf.log_level);
+    kernel_log_level_set(node->args.log, node->conf.log_level);
     status = absolute(node->pool, node->conf.data_dir, &node->data_dir, err);
     if (status == STI_OK && node->conf.plugin_dir == NULL) {
-        status = krn_loader_default_dir(node->pool, &node->plugin_dir, err);
+        status = kernel_loader_default_dir(node->pool, &node->plugin_dir, err);
     } else if (status == STI_OK) {
         status = absolute(node->pool, node->conf.plugin_dir, &node->plugin_dir, err);
     }
     return status;
 }
 
-int krn_node_folder(const char *config_path, char **data_dir, int32_t *node_id, struct sti_err *err)
+int kernel_node_folder(const char *config_path, char **data_dir, int32_t *node_id,
+                       struct sti_err *err)
 {
     static const char *const groups[] = {"broker", NULL}, *const roots[] = {"topics", NULL};
-    struct krn_config *config;
+    struct kernel_config *config;
     apr_pool_t *pool;
     void *conf = NULL;
     const char *path;
@@ -209,16 +211,16 @@ int krn_node_folder(const char *config_path, char **data_dir, int32_t *node_id, 
         apr_pool_create_ex(&pool, NULL, out_of_memory, NULL) != APR_SUCCESS) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    int status = krn_config_read(pool, config_path, NULL, 0, groups, roots, &config, err);
+    int status = kernel_config_read(pool, config_path, NULL, 0, groups, roots, &config, err);
     if (status == STI_OK) {
-        status = krn_config_section(config, pool, "node", "node", krn_node_options,
-                                    sizeof(struct krn_node_conf), &conf, err);
+        status = kernel_config_section(config, pool, "node", "node", kernel_node_options,
+                                       sizeof(struct kernel_node_conf), &conf, err);
     }
     if (status == STI_OK) {
-        status = absolute(pool, ((struct krn_node_conf *)conf)->data_dir, &path, err);
+        status = absolute(pool, ((struct kernel_node_conf *)conf)->data_dir, &path, err);
     }
     if (status == STI_OK) {
-        *node_id = (int32_t)((struct krn_node_conf *)conf)->node_id;
+        *node_id = (int32_t)((struct kernel_node_conf *)conf)->node_id;
         *data_dir = strdup(path);
         status = *data_dir != NULL ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -227,39 +229,41 @@ int krn_node_folder(const char *config_path, char **data_dir, int32_t *node_id, 
     return status;
 }
 
-struct krn_instance *krn_instance_new(struct krn_node *node, apr_pool_t *pool, const char *name,
-                                      const char *section)
+struct kernel_instance *kernel_instance_new(struct kernel_node *node, apr_pool_t *pool,
+                                            const char *name, const char *section)
 {
-    struct krn_instance *item = apr_pcalloc(pool, sizeof *item);
+    struct kernel_instance *item = apr_pcalloc(pool, sizeof *item);
     apr_pool_create(&item->pool, node->pool);
     item->name = apr_pstrdup(pool, name);
     item->section = apr_pstrdup(pool, section);
     item->generation = 1;
-    atomic_init(&item->state, KRN_LOADED);
-    krn_host_fill(&node->services, item);
+    atomic_init(&item->state, KERNEL_LOADED);
+    kernel_host_fill(&node->services, item);
     return item;
 }
 
-static struct krn_instance *add_instance(struct krn_node *node, const char *name,
-                                         const char *section)
+static struct kernel_instance *add_instance(struct kernel_node *node, const char *name,
+                                            const char *section)
 {
     return node->registry->items[node->registry->count++] =
-               krn_instance_new(node, node->pool, name, section);
+               kernel_instance_new(node, node->pool, name, section);
 }
 
-static int fill_section(struct krn_config *config, struct krn_instance *item, struct sti_err *err)
+static int fill_section(struct kernel_config *config, struct kernel_instance *item,
+                        struct sti_err *err)
 {
     const struct sti_plugin *desc = item->plugin.desc;
-    return krn_config_section(config, item->pool, item->section, desc->name, desc->options,
-                              desc->conf_size, &item->conf, err);
+    return kernel_config_section(config, item->pool, item->section, desc->name, desc->options,
+                                 desc->conf_size, &item->conf, err);
 }
 
-static int load_builtins(struct krn_node *node, struct krn_config *config, struct sti_err *err)
+static int load_builtins(struct kernel_node *node, struct kernel_config *config,
+                         struct sti_err *err)
 {
     for (size_t i = 0; node->builtin_names[i] != NULL; i++) {
         const char *name = node->builtin_names[i];
-        struct krn_instance *item = add_instance(node, name, name);
-        int status = krn_loader_builtin(item->pool, node->args.builtins[i], &item->plugin, err);
+        struct kernel_instance *item = add_instance(node, name, name);
+        int status = kernel_loader_builtin(item->pool, node->args.builtins[i], &item->plugin, err);
         if (status == STI_OK) {
             status = fill_section(config, item, err);
         }
@@ -270,27 +274,27 @@ static int load_builtins(struct krn_node *node, struct krn_config *config, struc
     return STI_OK;
 }
 
-static int load_one(struct krn_node *node, struct krn_config *config, const char *name,
+static int load_one(struct kernel_node *node, struct kernel_config *config, const char *name,
                     struct sti_err *err)
 {
     const char *section = apr_pstrcat(node->pool, "plugins.", name, NULL);
     const char *file, *where;
-    int status = krn_config_instance_file(config, node->pool, name, &file, &where, err);
+    int status = kernel_config_instance_file(config, node->pool, name, &file, &where, err);
     if (status != STI_OK) {
         return status;
     }
-    struct krn_instance *item = add_instance(node, name, section);
+    struct kernel_instance *item = add_instance(node, name, section);
     struct sti_err cause = {0};
-    status = krn_loader_open(node->pool, node->plugin_dir, file, &item->plugin, &cause);
-    krn_loader_note(node->mapped, &item->plugin);
+    status = kernel_loader_open(node->pool, node->plugin_dir, file, &item->plugin, &cause);
+    kernel_loader_note(node->mapped, &item->plugin);
     if (status == STI_OK) {
         return fill_section(config, item, err);
     }
     if (item->plugin.optional) {
-        krn_log_event(node->args.log, STI_LOG_WARN, "plugin_left_out",
-                      "an optional plugin was refused and is not loaded",
-                      STI_F_STR("instance", name), STI_F_STR("error", cause.msg));
-        krn_config_skip(config, section);
+        kernel_log_event(node->args.log, STI_LOG_WARN, "plugin_left_out",
+                         "an optional plugin was refused and is not loaded",
+                         STI_F_STR("instance", name), STI_F_STR("error", cause.msg));
+        kernel_config_skip(config, section);
         node->registry->count--;
         apr_pool_destroy(item->pool);
         return STI_OK;
@@ -298,67 +302,67 @@ static int load_one(struct krn_node *node, struct krn_config *config, const char
     return sti_err_set(err, status, "%s  [%s]", cause.msg, where);
 }
 
-static int load_all(struct krn_node *node, struct krn_config *config, struct sti_err *err)
+static int load_all(struct kernel_node *node, struct kernel_config *config, struct sti_err *err)
 {
-    size_t builtins = 0, count = krn_config_instance_count(config);
+    size_t builtins = 0, count = kernel_config_instance_count(config);
     while (node->builtin_names[builtins] != NULL) {
         builtins++;
     }
-    node->services.registry = node->registry = krn_registry_new(node->pool, builtins + count);
+    node->services.registry = node->registry = kernel_registry_new(node->pool, builtins + count);
     int status = load_builtins(node, config, err);
     for (size_t i = 0; i < count && status == STI_OK; i++) {
-        status = load_one(node, config, krn_config_instance(config, i), err);
+        status = load_one(node, config, kernel_config_instance(config, i), err);
     }
     if (status == STI_OK) {
-        status = krn_config_finish(config, err);
+        status = kernel_config_finish(config, err);
     }
-    for (int i = 0; krn_config_warning(config, i) != NULL; i++) {
-        krn_log_event(node->args.log, STI_LOG_WARN | STI_LOG_EVERY, "option_retired",
-                      krn_config_warning(config, i));
+    for (int i = 0; kernel_config_warning(config, i) != NULL; i++) {
+        kernel_log_event(node->args.log, STI_LOG_WARN | STI_LOG_EVERY, "option_retired",
+                         kernel_config_warning(config, i));
     }
     for (size_t i = 0; i < node->registry->count && status == STI_OK; i++) {
-        struct krn_instance *item = node->registry->items[i];
-        status = krn_check_providers(node->registry, config, item->pool, item, item->conf, err);
+        struct kernel_instance *item = node->registry->items[i];
+        status = kernel_check_providers(node->registry, config, item->pool, item, item->conf, err);
     }
-    return status == STI_OK ? krn_check_ports(node->registry, err) : status;
+    return status == STI_OK ? kernel_check_ports(node->registry, err) : status;
 }
 
-int krn_node_variables(const struct krn_node *node, struct krn_config *config, struct krn_log *log,
-                       struct sti_err *err)
+int kernel_node_variables(const struct kernel_node *node, struct kernel_config *config,
+                          struct kernel_log *log, struct sti_err *err)
 {
     int32_t mode = node->conf.kafka_variables;
-    return mode == KRN_VARIABLES_IGNORE || node->args.kafka_variables == NULL
+    return mode == KERNEL_VARIABLES_IGNORE || node->args.kafka_variables == NULL
                ? STI_OK
-               : node->args.kafka_variables(config, mode == KRN_VARIABLES_APPLY, log, err);
+               : node->args.kafka_variables(config, mode == KERNEL_VARIABLES_APPLY, log, err);
 }
 
-static int open_inner(struct krn_node *node, struct sti_err *err)
+static int open_inner(struct kernel_node *node, struct sti_err *err)
 {
-    struct krn_config *config;
-    int status = krn_services_init(&node->services, err);
+    struct kernel_config *config;
+    int status = kernel_services_init(&node->services, err);
     if (status == STI_OK) {
-        status = krn_config_read(node->pool, node->args.config_path, node->args.sets,
-                                 node->args.set_count, node->builtin_names, node->root_keys,
-                                 &config, err);
+        status = kernel_config_read(node->pool, node->args.config_path, node->args.sets,
+                                    node->args.set_count, node->builtin_names, node->root_keys,
+                                    &config, err);
     }
     if (status == STI_OK) {
         status = read_node_group(node, config, err);
     }
     if (status == STI_OK) {
-        status = krn_node_variables(node, config, node->args.log, err);
+        status = kernel_node_variables(node, config, node->args.log, err);
     }
-    stage_end(node, KRN_STAGE_CONFIG);
+    stage_end(node, KERNEL_STAGE_CONFIG);
     if (status == STI_OK) {
         status = load_all(node, config, err);
     }
     if (status == STI_OK) {
-        status = krn_log_levels_check(config, node->builtin_names, &node->conf, err);
+        status = kernel_log_levels_check(config, node->builtin_names, &node->conf, err);
     }
     if (status == STI_OK) {
-        krn_log_levels_apply(node->args.log, &node->conf);
-        status = krn_lifecycle_order(&node->life, node->pool, node->registry, err);
+        kernel_log_levels_apply(node->args.log, &node->conf);
+        status = kernel_lifecycle_order(&node->life, node->pool, node->registry, err);
     }
-    stage_end(node, KRN_STAGE_LOAD);
+    stage_end(node, KERNEL_STAGE_LOAD);
     return status;
 }
 
@@ -378,7 +382,8 @@ static const char **find_roots(apr_pool_t *pool, const struct sti_plugin *const 
     return (const char **)(void *)keys->elts;
 }
 
-int krn_node_open(const struct krn_node_args *args, struct krn_node **out, struct sti_err *err)
+int kernel_node_open(const struct kernel_node_args *args, struct kernel_node **out,
+                     struct sti_err *err)
 {
     apr_pool_t *pool;
     *out = NULL;
@@ -386,7 +391,7 @@ int krn_node_open(const struct krn_node_args *args, struct krn_node **out, struc
         apr_pool_create_ex(&pool, NULL, out_of_memory, NULL) != APR_SUCCESS) {
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: cannot set up memory pools");
     }
-    struct krn_node *node = apr_pcalloc(pool, sizeof *node);
+    struct kernel_node *node = apr_pcalloc(pool, sizeof *node);
     size_t builtins = 0;
     while (args->builtins != NULL && args->builtins[builtins] != NULL) {
         builtins++;
@@ -400,21 +405,22 @@ int krn_node_open(const struct krn_node_args *args, struct krn_node **out, struc
     }
     node->root_keys = find_roots(pool, args->builtins);
     node->services.log = args->log;
-    node->registry = krn_registry_new(pool, 0);
+    node->registry = kernel_registry_new(pool, 0);
     node->mapped = apr_hash_make(pool);
-    node->life = (struct krn_lifecycle){
+    node->life = (struct kernel_lifecycle){
         .log = args->log, .missed = args->missed, .missed_arg = args->missed_arg};
     pthread_mutex_init(&node->reloads.mu, NULL);
     node->services.node = (struct sti_node){.struct_size = sizeof(struct sti_node),
-                                            .version = krn_version(),
+                                            .version = kernel_version(),
                                             .disk_id = node->identity.disk_id,
-                                            .commit = krn_commit(),
-                                            .started_us = krn_clock_us(STI_CLOCK_MONOTONIC)};
-    krn_host_random(NULL, &node->services.node.incarnation, sizeof node->services.node.incarnation);
-    stage_end(node, KRN_STAGE_PROCESS);
+                                            .commit = kernel_commit(),
+                                            .started_us = kernel_clock_us(STI_CLOCK_MONOTONIC)};
+    kernel_host_random(NULL, &node->services.node.incarnation,
+                       sizeof node->services.node.incarnation);
+    stage_end(node, KERNEL_STAGE_PROCESS);
     int status = open_inner(node, err);
     if (status != STI_OK) {
-        krn_node_free(node);
+        kernel_node_free(node);
         return status;
     }
     node->services.node.node_id = (int32_t)node->conf.node_id;
@@ -431,72 +437,72 @@ int krn_node_open(const struct krn_node_args *args, struct krn_node **out, struc
 
 /* ---- check, start -------------------------------------------------------------------------- */
 
-static int prepare(struct krn_node *node, struct sti_err *err)
+static int prepare(struct kernel_node *node, struct sti_err *err)
 {
-    struct krn_services *s = &node->services;
+    struct kernel_services *s = &node->services;
     int64_t threads = node->conf.executor_threads;
     if (threads == 0) {
         int64_t cores = cores_available();
         threads = MIN(MAX(cores * THREADS_PER_CORE, THREADS_MIN), THREADS_MAX);
     }
-    s->metrics = krn_metrics_new((size_t)node->conf.metrics_max);
+    s->metrics = kernel_metrics_new((size_t)node->conf.metrics_max);
     if (s->metrics == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
     }
-    int status = krn_executor_new(&s->executor, (uint32_t)threads, err);
+    int status = kernel_executor_new(&s->executor, (uint32_t)threads, err);
     if (status == STI_OK) {
-        status = krn_executor_new(&s->urgent_executor, 1, err);
+        status = kernel_executor_new(&s->urgent_executor, 1, err);
     }
     if (status != STI_OK) {
         return status;
     }
-    struct krn_audit_conf audit = node->conf.audit;
+    struct kernel_audit_conf audit = node->conf.audit;
     if (audit.path[0] != '/') {
         audit.path = apr_pstrcat(node->pool, node->data_dir, "/", audit.path, NULL);
     }
-    s->audit = krn_audit_new(&audit, s->executor, s->log);
+    s->audit = kernel_audit_new(&audit, s->executor, s->log);
     if (s->audit == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
     }
-    krn_strand_init(s->urgent_executor, &s->urgent);
-    krn_executor_measure(
+    kernel_strand_init(s->urgent_executor, &s->urgent);
+    kernel_executor_measure(
         s->executor,
-        krn_metrics_histogram(s->metrics, "streamit_executor_wait_seconds", NULL,
-                              "Time that a task waits for a thread; one in 32 is measured."),
-        krn_metrics_histogram(s->metrics, "streamit_executor_run_seconds", NULL,
-                              "Time that a task runs; one in 32 is measured."));
-    krn_executor_measure(
+        kernel_metrics_histogram(s->metrics, "streamit_executor_wait_seconds", NULL,
+                                 "Time that a task waits for a thread; one in 32 is measured."),
+        kernel_metrics_histogram(s->metrics, "streamit_executor_run_seconds", NULL,
+                                 "Time that a task runs; one in 32 is measured."));
+    kernel_executor_measure(
         s->urgent_executor,
-        krn_metrics_histogram(s->metrics, "streamit_urgent_wait_seconds", NULL,
-                              "Time that an urgent task waits; one in 32 is measured."),
-        krn_metrics_histogram(s->metrics, "streamit_urgent_run_seconds", NULL,
-                              "Time that urgent tasks run; one in 32 is measured."));
+        kernel_metrics_histogram(s->metrics, "streamit_urgent_wait_seconds", NULL,
+                                 "Time that an urgent task waits; one in 32 is measured."),
+        kernel_metrics_histogram(s->metrics, "streamit_urgent_run_seconds", NULL,
+                                 "Time that urgent tasks run; one in 32 is measured."));
     return STI_OK;
 }
 
-int krn_node_check(struct krn_node *node, struct sti_err *err)
+int kernel_node_check(struct kernel_node *node, struct sti_err *err)
 {
     int status = prepare(node, err);
     if (status == STI_OK) {
-        status = krn_lifecycle_create(&node->life, err);
+        status = kernel_lifecycle_create(&node->life, err);
     }
     if (status == STI_OK) {
-        status = krn_check_start(node, err);
-        krn_lifecycle_destroy(&node->life);
+        status = kernel_check_start(node, err);
+        kernel_lifecycle_destroy(&node->life);
     }
     return status;
 }
 
 /* Log `ready`, with the addresses that the instances have announced. */
-static void log_ready(struct krn_node *node)
+static void log_ready(struct kernel_node *node)
 {
-    struct krn_services *s = &node->services;
+    struct kernel_services *s = &node->services;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
-    struct krn_log_pair pairs[KRN_LISTENERS_MAX];
+    struct kernel_log_pair pairs[KERNEL_LISTENERS_MAX];
     size_t count = 0;
     pthread_mutex_lock(&s->mu);
     for (size_t i = 0; i < s->listener_count; i++) {
-        const struct krn_listener *l = &s->listeners[i];
+        const struct kernel_listener *l = &s->listeners[i];
         size_t k = 0;
         while (k < count && strcmp(pairs[k].key, l->owner->name) != 0) {
             k++;
@@ -504,24 +510,24 @@ static void log_ready(struct krn_node *node)
         if (k < count) {
             pairs[k].value = apr_pstrcat(node->pool, pairs[k].value, ",", l->address, NULL);
         } else {
-            pairs[count++] = (struct krn_log_pair){.key = l->owner->name,
-                                                   .value = apr_pstrdup(node->pool, l->address)};
+            pairs[count++] = (struct kernel_log_pair){.key = l->owner->name,
+                                                      .value = apr_pstrdup(node->pool, l->address)};
         }
     }
     pthread_mutex_unlock(&s->mu);
     pthread_mutex_lock(&node->identity.mu);
     memcpy(cluster_id, node->identity.cluster_id, sizeof cluster_id);
     pthread_mutex_unlock(&node->identity.mu);
-    uint64_t us = krn_clock_us(STI_CLOCK_MONOTONIC) - s->node.started_us;
+    uint64_t us = kernel_clock_us(STI_CLOCK_MONOTONIC) - s->node.started_us;
     const struct sti_field *const fields[] = {
         STI_F_STR("version", s->node.version),        STI_F_INT("node_id", s->node.node_id),
         STI_F_STR("cluster_id", cluster_id),          STI_F_STR("data_dir", s->node.data_dir),
         STI_F_DOUBLE("startup_ms", (double)us / 1e3), NULL};
-    krn_log_write_object(s->log, STI_LOG_INFO, "kernel", "ready", "ready to accept connections",
-                         fields, "listeners", pairs, count);
+    kernel_log_write_object(s->log, STI_LOG_INFO, "kernel", "ready", "ready to accept connections",
+                            fields, "listeners", pairs, count);
 }
 
-static int take_data_dir(struct krn_node *node, struct sti_err *err)
+static int take_data_dir(struct kernel_node *node, struct sti_err *err)
 {
     int status = datadir_identity_open(node->data_dir, (int32_t)node->conf.node_id,
                                        node->conf.cluster.count > 0, &node->identity, err);
@@ -536,7 +542,7 @@ static int take_data_dir(struct krn_node *node, struct sti_err *err)
 
 static void settle_run(struct sti_task *task)
 {
-    struct krn_datadir_sync *s = (struct krn_datadir_sync *)(void *)task;
+    struct kernel_datadir_sync *s = (struct kernel_datadir_sync *)(void *)task;
     s->status = s->identity == NULL ? STI_OK : datadir_identity_sync(s->identity, &s->err);
     (void)sem_post(&s->over);
     clean_shutdown_running(s->data_dir);
@@ -551,7 +557,7 @@ static void await(sem_t *sem)
 
 /* True if `last-end` must stay as it is until the start has succeeded: the plugins first have to
  * store that the power failed, or that the folder is a copy. */
-static bool keeps_last_end(const struct krn_node *node)
+static bool keeps_last_end(const struct kernel_node *node)
 {
     int32_t end = node->services.node.last_end;
     return end == STI_END_POWER_LOST || end == STI_END_COPIED;
@@ -559,31 +565,31 @@ static bool keeps_last_end(const struct krn_node *node)
 
 /* Start two writes on the executor: a new identity, which `ready` waits for, and "running" in
  * `last-end`, which only the stop waits for. */
-static void datadir_sync_begin(struct krn_node *node)
+static void datadir_sync_begin(struct kernel_node *node)
 {
-    struct krn_datadir_sync *s = &node->settling;
+    struct kernel_datadir_sync *s = &node->settling;
     if ((node->identity.created != 0 || !keeps_last_end(node)) && sem_init(&s->over, 0, 0) == 0) {
         s->task.run = settle_run;
         s->identity = node->identity.created != 0 ? &node->identity : NULL;
         s->data_dir = node->data_dir;
         s->posted = true;
-        krn_executor_post(node->services.executor, &s->task);
+        kernel_executor_post(node->services.executor, &s->task);
     }
 }
 
 /* Wait until the identity is durable. @return STI_OK, STI_E_IO */
-static int datadir_sync_wait(struct krn_node *node, struct sti_err *err)
+static int datadir_sync_wait(struct kernel_node *node, struct sti_err *err)
 {
-    struct krn_datadir_sync *s = &node->settling;
+    struct kernel_datadir_sync *s = &node->settling;
     if (!s->posted) {
         return STI_OK;
     }
     await(&s->over);
     if (s->status == STI_OK && s->identity != NULL) {
-        krn_log_event(node->args.log, STI_LOG_INFO, "identity_created",
-                      "created an identity for the data folder",
-                      STI_F_STR("data_dir", node->data_dir),
-                      STI_F_STR("disk_id", node->identity.disk_id));
+        kernel_log_event(node->args.log, STI_LOG_INFO, "identity_created",
+                         "created an identity for the data folder",
+                         STI_F_STR("data_dir", node->data_dir),
+                         STI_F_STR("disk_id", node->identity.disk_id));
     } else if (s->status != STI_OK && err != NULL) {
         *err = s->err;
     }
@@ -591,7 +597,7 @@ static int datadir_sync_wait(struct krn_node *node, struct sti_err *err)
 }
 
 /* Wait until the background task no longer writes to `last-end`. */
-static void datadir_sync_join(struct krn_node *node)
+static void datadir_sync_join(struct kernel_node *node)
 {
     if (node->settling.posted) {
         await(&node->settling.over);
@@ -600,72 +606,72 @@ static void datadir_sync_join(struct krn_node *node)
     }
 }
 
-void krn_node_write_markers(struct krn_node *node, apr_pool_t *scratch)
+void kernel_node_write_markers(struct kernel_node *node, apr_pool_t *scratch)
 {
-    const struct plugin_marker **markers = krn_markers_of(node, scratch);
+    const struct plugin_marker **markers = kernel_markers_of(node, scratch);
     struct sti_err err = {0};
     for (size_t i = 0; i < node->registry->count; i++) {
         if (plugin_marker_write(node->data_dir, markers[i], &err) != STI_OK) {
-            krn_log_event(node->args.log, STI_LOG_WARN, "engine_not_noted", err.msg,
-                          STI_F_STR("instance", markers[i]->instance));
+            kernel_log_event(node->args.log, STI_LOG_WARN, "engine_not_noted", err.msg,
+                             STI_F_STR("instance", markers[i]->instance));
         }
     }
     if (plugin_marker_forget(node->data_dir, markers, node->registry->count, &err) != STI_OK) {
-        krn_log_event(node->args.log, STI_LOG_WARN, "engine_not_noted", err.msg);
+        kernel_log_event(node->args.log, STI_LOG_WARN, "engine_not_noted", err.msg);
     }
 }
 
-static int start(struct krn_node *node, struct sti_err *err)
+static int start(struct kernel_node *node, struct sti_err *err)
 {
     int status = prepare(node, err);
     if (status == STI_OK) {
-        status = krn_lifecycle_create(&node->life, err);
+        status = kernel_lifecycle_create(&node->life, err);
     }
-    stage_end(node, KRN_STAGE_CREATE);
+    stage_end(node, KERNEL_STAGE_CREATE);
     if (status != STI_OK) {
         return status;
     }
     status = take_data_dir(node, err);
     if (status == STI_OK) {
-        status = krn_check_engines(node, err);
+        status = kernel_check_engines(node, err);
     }
     for (size_t i = 0; status == STI_OK && i < node->registry->count; i++) {
-        if (krn_registry_provides(node->registry->items[i], STI_AUTH_ID) != NULL) {
-            status = krn_audit_check(node->services.audit, err);
+        if (kernel_registry_provides(node->registry->items[i], STI_AUTH_ID) != NULL) {
+            status = kernel_audit_check(node->services.audit, err);
         }
     }
     if (status != STI_OK) {
-        krn_lifecycle_destroy(&node->life);
+        kernel_lifecycle_destroy(&node->life);
         return status;
     }
     datadir_sync_begin(node);
-    krn_reloads_start(node);
-    stage_end(node, KRN_STAGE_DATA_DIR);
-    status = krn_lifecycle_start(&node->life, err);
-    stage_end(node, KRN_STAGE_START);
+    kernel_reloads_start(node);
+    stage_end(node, KERNEL_STAGE_DATA_DIR);
+    status = kernel_lifecycle_start(&node->life, err);
+    stage_end(node, KERNEL_STAGE_START);
     if (status != STI_OK) {
-        krn_lifecycle_unwind(&node->life);
+        kernel_lifecycle_unwind(&node->life);
         (void)datadir_sync_wait(node, NULL);
         return status;
     }
     status = datadir_sync_wait(node, err);
-    stage_end(node, KRN_STAGE_SYNC);
+    stage_end(node, KERNEL_STAGE_SYNC);
     if (status != STI_OK) {
-        krn_lifecycle_unwind(&node->life);
+        kernel_lifecycle_unwind(&node->life);
         return status;
     }
     if (keeps_last_end(node)) {
         clean_shutdown_running(node->data_dir);
     }
-    krn_host_warn_open(&node->services);
+    kernel_host_warn_open(&node->services);
     atomic_store(&node->services.state, STI_NODE_READY);
     log_ready(node);
     log_stages(node);
-    krn_node_write_markers(node, node->pool);
+    kernel_node_write_markers(node, node->pool);
     return STI_OK;
 }
 
-int krn_node_start(struct krn_node *node, struct sti_err *err)
+int kernel_node_start(struct kernel_node *node, struct sti_err *err)
 {
     int status = start(node, err);
     if (status != STI_OK && node->settling.posted) {
@@ -677,16 +683,16 @@ int krn_node_start(struct krn_node *node, struct sti_err *err)
 
 /* ---- stop ---------------------------------------------------------------------------------- */
 
-int krn_node_stop(struct krn_node *node, struct sti_err *err)
+int kernel_node_stop(struct kernel_node *node, struct sti_err *err)
 {
-    uint64_t since = krn_clock_us(STI_CLOCK_MONOTONIC);
+    uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
     atomic_store(&node->services.state, STI_NODE_DRAINING);
-    krn_reloads_stop(node);
-    krn_log_event(node->args.log, STI_LOG_INFO, "draining",
-                  "shutting down: new requests are refused",
-                  STI_F_INT("deadline_ms", node->conf.drain_timeout_ms));
-    int status = krn_lifecycle_stop(&node->life, (uint32_t)node->conf.drain_timeout_ms, err);
-    krn_audit_flush(node->services.audit);
+    kernel_reloads_stop(node);
+    kernel_log_event(node->args.log, STI_LOG_INFO, "draining",
+                     "shutting down: new requests are refused",
+                     STI_F_INT("deadline_ms", node->conf.drain_timeout_ms));
+    int status = kernel_lifecycle_stop(&node->life, (uint32_t)node->conf.drain_timeout_ms, err);
+    kernel_audit_flush(node->services.audit);
     if (status != STI_OK) {
         return status;
     }
@@ -695,60 +701,60 @@ int krn_node_stop(struct krn_node *node, struct sti_err *err)
                            "the old instance %s has not stopped since a reload",
                            node->reloads.stuck->name);
     }
-    krn_lifecycle_destroy(&node->life);
+    kernel_lifecycle_destroy(&node->life);
     datadir_sync_join(node);
     clean_shutdown_stopped(node->data_dir);
     datadir_identity_close(&node->identity);
     atomic_store(&node->services.state, STI_NODE_STOPPED);
-    krn_log_event(node->args.log, STI_LOG_INFO, "stopped", "the node has stopped",
-                  STI_F_UINT("us", krn_clock_us(STI_CLOCK_MONOTONIC) - since));
+    kernel_log_event(node->args.log, STI_LOG_INFO, "stopped", "the node has stopped",
+                     STI_F_UINT("us", kernel_clock_us(STI_CLOCK_MONOTONIC) - since));
     return STI_OK;
 }
 
 /* True if no instance is still running. Otherwise nothing may be freed or unmapped. */
-static bool all_stopped(const struct krn_node *node)
+static bool all_stopped(const struct kernel_node *node)
 {
     for (size_t i = 0; i < node->registry->count; i++) {
-        int state = krn_instance_state(node->registry->items[i]);
-        if (state == KRN_STARTED || state == KRN_STOPPED) {
+        int state = kernel_instance_state(node->registry->items[i]);
+        if (state == KERNEL_STARTED || state == KERNEL_STOPPED) {
             return false;
         }
     }
     return true;
 }
 
-void krn_node_free(struct krn_node *node)
+void kernel_node_free(struct kernel_node *node)
 {
     if (node == NULL || !all_stopped(node)) {
         return;
     }
-    krn_executor_free(node->services.executor);
-    krn_executor_free(node->services.urgent_executor);
-    krn_audit_free(node->services.audit);
+    kernel_executor_free(node->services.executor);
+    kernel_executor_free(node->services.urgent_executor);
+    kernel_audit_free(node->services.audit);
     for (size_t i = node->registry->count; i > 0; i--) {
-        krn_loader_close(&node->registry->items[i - 1]->plugin);
+        kernel_loader_close(&node->registry->items[i - 1]->plugin);
     }
     datadir_identity_close(&node->identity);
-    krn_metrics_free(node->services.metrics);
-    krn_services_fini(&node->services);
+    kernel_metrics_free(node->services.metrics);
+    kernel_services_fini(&node->services);
     pthread_mutex_destroy(&node->reloads.mu);
     apr_pool_destroy(node->pool);
     apr_terminate();
 }
 
-size_t krn_node_instance_count(const struct krn_node *node)
+size_t kernel_node_instance_count(const struct kernel_node *node)
 {
     return node->registry->count;
 }
 
-const char *krn_node_address(struct krn_node *node, const char *instance)
+const char *kernel_node_address(struct kernel_node *node, const char *instance)
 {
-    struct krn_services *s = &node->services;
+    struct kernel_services *s = &node->services;
     const char *address = "";
     pthread_mutex_lock(&s->mu);
     for (size_t i = s->listener_count; i-- > 0;) {
-        const struct krn_instance *owner = s->listeners[i].owner;
-        if (krn_instance_is_shown(owner) && strcmp(owner->name, instance) == 0) {
+        const struct kernel_instance *owner = s->listeners[i].owner;
+        if (kernel_instance_is_shown(owner) && strcmp(owner->name, instance) == 0) {
             address = s->listeners[i].address;
         }
     }
@@ -756,33 +762,33 @@ const char *krn_node_address(struct krn_node *node, const char *instance)
     return address;
 }
 
-uint64_t krn_node_memory_bytes(const struct krn_node *node)
+uint64_t kernel_node_memory_bytes(const struct kernel_node *node)
 {
     return node->services.node.memory_bytes_max;
 }
 
-uint64_t krn_node_activity(struct krn_node *node)
+uint64_t kernel_node_activity(struct kernel_node *node)
 {
-    struct krn_executor_stats stats = {0};
+    struct kernel_executor_stats stats = {0};
     if (node->services.executor != NULL) {
-        krn_executor_stats(node->services.executor, &stats);
+        kernel_executor_stats(node->services.executor, &stats);
     }
     return stats.tasks_run;
 }
 
 static void pulse_run(struct sti_task *task)
 {
-    struct krn_pulse *pulse = (struct krn_pulse *)(void *)task;
+    struct kernel_pulse *pulse = (struct kernel_pulse *)(void *)task;
     atomic_store(&pulse->ran, true);
 }
 
-bool krn_node_responds(struct krn_node *node)
+bool kernel_node_responds(struct kernel_node *node)
 {
-    struct krn_pulse *pulse = &node->pulse;
+    struct kernel_pulse *pulse = &node->pulse;
     if (pulse->task.run != NULL && !atomic_exchange(&pulse->ran, false)) {
         return false;
     }
     pulse->task.run = pulse_run;
-    krn_strand_post(&node->services.urgent, &pulse->task);
+    kernel_strand_post(&node->services.urgent, &pulse->task);
     return true;
 }

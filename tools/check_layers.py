@@ -59,7 +59,7 @@ FOLDER_ORDER = {
 # folder or file of its fields; then any fields that are public. Other files may take the member's address, or compare a pointer with NULL.
 FIELD_OWNERS = [
     ("broker", "part", "broker/partition", ("broker", "topic", "topic_id", "index")),
-    ("broker", "brk_cleaner_of(part)", "broker/compaction"),
+    ("broker", "broker_cleaner_of(part)", "broker/compaction"),
     ("broker/partition", "part->appending", "broker/partition/append"),
     ("broker/partition", "part->readers", "broker/partition/readers"),
     ("broker/partition", "part->retention", "broker/partition/retention"),
@@ -109,7 +109,7 @@ C_STANDARD = {
 
 INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
 # FIELD_OWNERS says `part` for every pointer to a partition.
-PARTITION_POINTER = re.compile(r"struct brk_partition \*(?:const |_Atomic )?(\w+)")
+PARTITION_POINTER = re.compile(r"struct broker_partition \*(?:const |_Atomic )?(\w+)")
 # Where compile commands let a quoted include start, besides the including file's own folder.
 SEARCH = ["", "sdk/include", "tests/lib", "client/include", "client"]
 
@@ -251,7 +251,7 @@ def self_test():
         "broker/topics/internal.h": "",
         "broker/requests/private.c": '#include "broker/topics/internal.h"\n',
         "broker/requests/field.c": "int refs = part->log->refs;\n",
-        "broker/requests/alias.c": "struct brk_partition *old;\nint refs = old->log->refs;\n",
+        "broker/requests/alias.c": "struct broker_partition *old;\nint refs = old->log->refs;\n",
         "broker/common/whole.c": '#include "broker/b.h"\n',
     }
     good = {"programs/conformance/host.c": '#include "kernel/k.h"\n',

@@ -460,7 +460,7 @@ static void markdown_group_settings(FILE *out)
         "They stay when the group is deleted. A cluster can have settings for %d groups, and a "
         "client that may not alter the cluster for %d.\n\n"
         "| setting | default | range | meaning |\n| --- | --- | --- | --- |\n",
-        CAT_GROUPS_MAX, CAT_GROUPS_PER_OWNER_MAX);
+        CATALOG_GROUPS_MAX, CATALOG_GROUPS_PER_OWNER_MAX);
     prose(out, text);
 
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
@@ -605,8 +605,8 @@ static void plugin_section(void *arg, const char *file, const struct sti_plugin 
         return;
     }
     struct doc *doc = arg;
-    bool is_replaced =
-        (desc->flags & STI_PLUGIN_LIVE) != 0 && krn_interface_below(desc, KRN_SWAP_ALL) == NULL;
+    bool is_replaced = (desc->flags & STI_PLUGIN_LIVE) != 0 &&
+                       kernel_interface_below(desc, KERNEL_SWAP_ALL) == NULL;
     fixed_word = is_replaced ? "new instance" : "restart";
     if (doc->reference && !is_standalone(name)) {
         reference_group(doc->out, name, text, desc->options, "  # ");
@@ -640,7 +640,7 @@ static int plugin_sections(struct doc *doc, const char *dir)
         char path[PATH_MAX];
         struct sti_err err = {0};
         snprintf(path, sizeof path, "%s/%s", dir, names[i]->d_name);
-        if (rc == 0 && krn_plugin_visit(path, plugin_section, doc, &err) != STI_OK) {
+        if (rc == 0 && kernel_plugin_visit(path, plugin_section, doc, &err) != STI_OK) {
             fprintf(stderr, "config_doc: %s\n", err.msg);
             rc = 1;
         }
@@ -659,7 +659,7 @@ static int markdown_internal(struct doc *doc, const char *dir)
 
     doc->internal = true;
     fixed_word = "restart";
-    section(doc, "node", "", krn_node_options, false);
+    section(doc, "node", "", kernel_node_options, false);
     section(doc, "broker", "", sti_broker_plugin.options, false);
     return plugin_sections(doc, dir);
 }
@@ -675,8 +675,8 @@ static int generate(struct doc *doc, const char *dir)
     } else {
         markdown_head(doc->out);
     }
-    section(doc, "node", "The node itself: identity, data folder, threads, log.", krn_node_options,
-            false);
+    section(doc, "node", "The node itself: identity, data folder, threads, log.",
+            kernel_node_options, false);
     section(doc, "broker", "Topics, partitions, produce and fetch.", sti_broker_plugin.options,
             false);
     if (!doc->reference) {

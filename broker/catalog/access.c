@@ -4,7 +4,7 @@
 
 #include "broker/catalog/internal.h"
 
-static const struct cat_entries none;
+static const struct catalog_entries none;
 
 static int compare_strings(const void *a, const void *b)
 {
@@ -12,7 +12,8 @@ static int compare_strings(const void *a, const void *b)
 }
 
 /* Set the entries that begin with `prefix` to NULL in `copy`, a copy of access->entries. */
-static void remove_prefix(const struct cat_entries *access, const char *prefix, const char **copy)
+static void remove_prefix(const struct catalog_entries *access, const char *prefix,
+                          const char **copy)
 {
     size_t len = strlen(prefix);
     uint32_t at = 0;
@@ -29,10 +30,10 @@ static void remove_prefix(const struct cat_entries *access, const char *prefix, 
     }
 }
 
-bool cat_access_change(struct cat_image *image, uint64_t version,
-                       Streamit__Internal__ChangeAccess *c)
+bool catalog_access_change(struct catalog_image *image, uint64_t version,
+                           Streamit__Internal__ChangeAccess *c)
 {
-    const struct cat_entries *previous = image->access == NULL ? &none : image->access;
+    const struct catalog_entries *previous = image->access == NULL ? &none : image->access;
     const char **all = calloc(c->n_add + previous->count + 1, sizeof *all);
     if (all == NULL) {
         return false;
@@ -54,18 +55,18 @@ bool cat_access_change(struct cat_image *image, uint64_t version,
             all[count++] = entry;
         }
     }
-    bool ok = cat_image_strings(image, &image->access, version, all, count);
+    bool ok = catalog_image_strings(image, &image->access, version, all, count);
     free((void *)all);
     return ok;
 }
 
-int cat_apply_access(struct cat_image *next, Streamit__Internal__ChangeAccess *c,
-                     struct sti_err *err)
+int catalog_apply_access(struct catalog_image *next, Streamit__Internal__ChangeAccess *c,
+                         struct sti_err *err)
 {
     if (c->version != (next->access == NULL ? 0 : next->access->version)) {
         return sti_err_set(err, STI_E_STALE_EPOCH, "users or rules were changed meanwhile");
     }
-    return c->n_add + c->n_remove == 0 || cat_access_change(next, next->index, c)
+    return c->n_add + c->n_remove == 0 || catalog_access_change(next, next->index, c)
                ? STI_OK
-               : cat_no_memory(err);
+               : catalog_no_memory(err);
 }

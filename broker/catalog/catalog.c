@@ -14,30 +14,33 @@
 
 /* Set the ISR and leader of the new partitions, starting at `from`. They have no records, so every
  * node that is up is in sync. Without registered nodes, the node is standalone. */
-static void draft_elect(const struct cat_image *image, struct cat_topic *draft, int32_t from)
+static void draft_elect(const struct catalog_image *image, struct catalog_topic *draft,
+                        int32_t from)
 {
-    struct cat_partition *all = (struct cat_partition *)(uintptr_t)draft->partitions;
+    struct catalog_partition *all = (struct catalog_partition *)(uintptr_t)draft->partitions;
     for (int32_t i = from; i < draft->partition_count; i++) {
-        const struct cat_rules rules = cat_rules_of(draft, &all[i]);
+        const struct catalog_rules rules = catalog_rules_of(draft, &all[i]);
         all[i].min_insync = rules.min_insync;
         for (int r = 0; image->nodes != NULL && r < (int)all[i].replica_count; r++) {
-            if (!cat_node_is_up(image, all[i].replicas[r])) {
-                cat_demote(image, &all[i], &rules, r, STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
+            if (!catalog_node_is_up(image, all[i].replicas[r])) {
+                catalog_demote(image, &all[i], &rules, r,
+                               STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
             }
         }
         if (image->nodes != NULL) {
-            cat_elect_leader(image, &all[i], -1);
-            cat_finish_change(image, draft, &all[i]);
+            catalog_elect_leader(image, &all[i], -1);
+            catalog_finish_change(image, draft, &all[i]);
         }
     }
 }
 
 /* Give a draft its own array of settings, and apply `changes` to it. Returns the array, which the
  * caller frees, or NULL if out of memory. */
-static struct cat_setting *draft_settings(struct cat_topic *draft,
-                                          Streamit__Internal__Setting *const *changes, size_t count)
+static struct catalog_setting *draft_settings(struct catalog_topic *draft,
+                                              Streamit__Internal__Setting *const *changes,
+                                              size_t count)
 {
-    struct cat_setting *all = calloc(draft->setting_count + count + 1, sizeof *all);
+    struct catalog_setting *all = calloc(draft->setting_count + count + 1, sizeof *all);
     uint32_t have = draft->setting_count;
     if (all == NULL) {
         return NULL;
@@ -52,7 +55,7 @@ static struct cat_setting *draft_settings(struct cat_topic *draft,
         }
         if (!changes[c]->reset) {
             have += i == have ? 1 : 0;
-            all[i] = (struct cat_setting){.key = changes[c]->key, .value = changes[c]->value};
+            all[i] = (struct catalog_setting){.key = changes[c]->key, .value = changes[c]->value};
         } else if (i < have) {
             all[i] = all[--have];
         }
@@ -65,9 +68,9 @@ static struct cat_setting *draft_settings(struct cat_topic *draft,
 /* ---- commands: each returns its verdict, or STI_E_NO_MEMORY, which is fatal ----------------- */
 
 /* True if the ID belongs to an existing topic or to a recently deleted one. */
-static bool id_is_used(const struct cat_image *image, const uint8_t id[16])
+static bool id_is_used(const struct catalog_image *image, const uint8_t id[16])
 {
-    bool used = cat_find_id(image, id) != NULL;
+    bool used = catalog_find_id(image, id) != NULL;
     for (uint32_t i = 0; image->deleted != NULL && i < image->deleted->count; i++) {
         used = used || memcmp(image->deleted->slots[i].topic->id, id, 16) == 0;
     }
@@ -75,11 +78,11 @@ static bool id_is_used(const struct cat_image *image, const uint8_t id[16])
 }
 
 /* Check that the chosen nodes are still registered; they may have been removed since. */
-static int replicas_check(const struct cat_image *image, const int32_t *replicas, size_t count,
+static int replicas_check(const struct catalog_image *image, const int32_t *replicas, size_t count,
                           struct sti_err *err)
 {
     for (size_t i = 0; image->nodes != NULL && i < count; i++) {
-        if (cat_node(image, replicas[i]) == NULL) {
+        if (catalog_node(image, replicas[i]) == NULL) {
             return sti_err_set(err, STI_E_PRECONDITION, "node %d was removed meanwhile; try again",
                                replicas[i]);
         }
@@ -88,61 +91,61 @@ static int replicas_check(const struct cat_image *image, const int32_t *replicas
 }
 
 /* Check the limits that a command carries. `m` may be NULL. */
-static int limits_check(const struct cat_image *image, const Streamit__Internal__TopicLimits *m,
+static int limits_check(const struct catalog_image *image, const Streamit__Internal__TopicLimits *m,
                         const char *name, const char *owner, uint32_t topics, int32_t partitions,
                         struct sti_err *err)
 {
     if (m == NULL) {
         return STI_OK;
     }
-    const struct cat_limits limits = {.topics = m->topics,
-                                      .partitions = m->partitions,
-                                      .topics_share = m->topics_share,
-                                      .partitions_share = m->partitions_share};
-    return cat_check_limits(image, &limits, name, owner, topics, (uint32_t)partitions, err);
+    const struct catalog_limits limits = {.topics = m->topics,
+                                          .partitions = m->partitions,
+                                          .topics_share = m->topics_share,
+                                          .partitions_share = m->partitions_share};
+    return catalog_check_limits(image, &limits, name, owner, topics, (uint32_t)partitions, err);
 }
 
 /* Add the topic of a creation whose names and counts were checked. */
-static int topic_add(struct cat_image *next, const Streamit__Internal__CreateTopic *c,
+static int topic_add(struct catalog_image *next, const Streamit__Internal__CreateTopic *c,
                      struct sti_err *err)
 {
-    struct cat_topic draft = {.replication = c->replication,
-                              .altered = next->index,
-                              .defaults = next->defaults,
-                              .name = c->name,
-                              .owner = c->owner,
-                              .taken = c->taken,
-                              .sources = c->sources};
-    struct cat_remote *remotes = NULL;
+    struct catalog_topic draft = {.replication = c->replication,
+                                  .altered = next->index,
+                                  .defaults = next->defaults,
+                                  .name = c->name,
+                                  .owner = c->owner,
+                                  .taken = c->taken,
+                                  .sources = c->sources};
+    struct catalog_remote *remotes = NULL;
     memcpy(draft.id, c->topic_id.data, sizeof draft.id);
-    struct cat_partition *partitions =
-        cat_draft_partitions(&draft, c->partitions, c->replicas, next->index);
-    struct cat_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
+    struct catalog_partition *partitions =
+        catalog_draft_partitions(&draft, c->partitions, c->replicas, next->index);
+    struct catalog_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
     bool ok = partitions != NULL && settings != NULL;
-    int rc = ok ? cat_check_tiering(next, &draft, err) : STI_OK;
+    int rc = ok ? catalog_check_tiering(next, &draft, err) : STI_OK;
     if (ok && rc == STI_OK) {
-        rc = cat_check_restore(next, c->sources, c->taken, err);
+        rc = catalog_check_restore(next, c->sources, c->taken, err);
     }
-    if (ok && rc == STI_OK && (ok = cat_draft_remotes(next, &draft, 0, &remotes))) {
+    if (ok && rc == STI_OK && (ok = catalog_draft_remotes(next, &draft, 0, &remotes))) {
         for (size_t i = 0; remotes != NULL && i < c->n_remotes; i++) {
-            remotes[i] = cat_remote_of(c->remotes[i]);
+            remotes[i] = catalog_remote_of(c->remotes[i]);
             partitions[i].leader_epoch = remotes[i].epoch;
         }
         draft_elect(next, &draft, 0);
-        ok = cat_image_put(next, NULL, &draft);
+        ok = catalog_image_put(next, NULL, &draft);
     }
     free(partitions);
     free(settings);
     free(remotes);
-    return ok ? rc : cat_no_memory(err);
+    return ok ? rc : catalog_no_memory(err);
 }
 
-static int apply_create(struct cat_image *next, const Streamit__Internal__CreateTopic *c,
+static int apply_create(struct catalog_image *next, const Streamit__Internal__CreateTopic *c,
                         struct sti_err *err)
 {
-    const struct cat_topic *other = cat_find(next, c->name);
+    const struct catalog_topic *other = catalog_find(next, c->name);
     if (c->topic_id.len != 16 || c->partitions < 1 || c->replication < 1 ||
-        c->replication > CAT_REPLICATION_MAX || c->n_remotes > (size_t)c->partitions ||
+        c->replication > CATALOG_REPLICATION_MAX || c->n_remotes > (size_t)c->partitions ||
         c->n_replicas != (size_t)c->partitions * (size_t)c->replication) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: malformed creation", c->name);
     }
@@ -170,61 +173,62 @@ static int unknown_topic(struct sti_err *err)
 }
 
 /* Update the partitions of a draft, whose settings may differ from those of `topic`. */
-static void draft_reapply_rules(const struct cat_image *image, const struct cat_topic *topic,
-                                struct cat_topic *draft)
+static void draft_reapply_rules(const struct catalog_image *image,
+                                const struct catalog_topic *topic, struct catalog_topic *draft)
 {
-    struct cat_partition *all = (struct cat_partition *)(uintptr_t)draft->partitions;
-    bool begins_syncs = cat_syncs_commits(draft) && !cat_syncs_commits(topic);
-    bool bans_unclean = cat_allows_unclean(topic) && !cat_allows_unclean(draft);
+    struct catalog_partition *all = (struct catalog_partition *)(uintptr_t)draft->partitions;
+    bool begins_syncs = catalog_syncs_commits(draft) && !catalog_syncs_commits(topic);
+    bool bans_unclean = catalog_allows_unclean(topic) && !catalog_allows_unclean(draft);
     for (int32_t i = 0; i < draft->partition_count; i++) {
-        const struct cat_partition previous = all[i];
+        const struct catalog_partition previous = all[i];
         if (begins_syncs && i < topic->partition_count) {
-            all[i].unsynced = cat_replica_mask(all[i].replica_count);
+            all[i].unsynced = catalog_replica_mask(all[i].replica_count);
         }
         if (image->nodes != NULL) {
-            cat_elect_leader(image, &all[i], -1);
-            cat_finish_change(image, draft, &all[i]);
+            catalog_elect_leader(image, &all[i], -1);
+            catalog_finish_change(image, draft, &all[i]);
         } else {
-            all[i].min_insync = cat_min_insync_of(draft, &all[i]);
+            all[i].min_insync = catalog_min_insync_of(draft, &all[i]);
         }
         /* A new partition epoch rejects an unclean election that was proposed before the ban. */
         bool forbidden = previous.leader < 0 && bans_unclean;
-        all[i].epoch += forbidden || cat_partition_differs(&previous, &all[i]) ? 1 : 0;
+        all[i].epoch += forbidden || catalog_partition_differs(&previous, &all[i]) ? 1 : 0;
     }
 }
 
 /* Alter a topic, and add `more` partitions. An empty command only applies new cluster defaults.
- * @return STI_OK, STI_E_NO_MEMORY, or an error of cat_check_tiering */
-static int topic_alter(struct cat_image *next, const struct cat_topic *topic,
+ * @return STI_OK, STI_E_NO_MEMORY, or an error of catalog_check_tiering */
+static int topic_alter(struct catalog_image *next, const struct catalog_topic *topic,
                        const Streamit__Internal__AlterTopic *c, int32_t more, struct sti_err *err)
 {
-    struct cat_topic draft = *topic;
-    struct cat_remote *remotes = NULL;
+    struct catalog_topic draft = *topic;
+    struct catalog_remote *remotes = NULL;
     draft.altered = next->index;
     draft.defaults = next->defaults;
-    struct cat_partition *partitions = cat_draft_partitions(&draft, more, c->replicas, next->index);
-    struct cat_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
+    struct catalog_partition *partitions =
+        catalog_draft_partitions(&draft, more, c->replicas, next->index);
+    struct catalog_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
     bool ok = partitions != NULL && settings != NULL;
-    int rc = ok ? cat_check_tiering(next, &draft, err) : STI_OK;
+    int rc = ok ? catalog_check_tiering(next, &draft, err) : STI_OK;
     if (ok && rc == STI_OK) {
         draft_elect(next, &draft, topic->partition_count);
         draft_reapply_rules(next, topic, &draft);
-        ok = cat_draft_remotes(next, &draft, topic->partition_count, &remotes) &&
-             cat_image_put(next, topic, &draft);
+        ok = catalog_draft_remotes(next, &draft, topic->partition_count, &remotes) &&
+             catalog_image_put(next, topic, &draft);
     }
     free(partitions);
     free(settings);
     free(remotes);
-    return ok ? rc : cat_no_memory(err);
+    return ok ? rc : catalog_no_memory(err);
 }
 
 /* Check that the settings from which a command was computed have not changed. `topic` may be NULL. */
-static int expected_check(const struct cat_topic *topic, const Streamit__Internal__AlterTopic *c,
-                          struct sti_err *err)
+static int expected_check(const struct catalog_topic *topic,
+                          const Streamit__Internal__AlterTopic *c, struct sti_err *err)
 {
     for (size_t i = 0; i < c->n_expected; i++) {
         const Streamit__Internal__Setting *expected = c->expected[i];
-        const char *value = cat_setting(topic, expected->key, NULL);
+        const char *value = catalog_setting(topic, expected->key, NULL);
         if (expected->reset ? value != NULL
                             : value == NULL || strcmp(value, expected->value) != 0) {
             return sti_err_set(err, STI_E_STALE_EPOCH, "%.80s was changed by another client",
@@ -234,10 +238,10 @@ static int expected_check(const struct cat_topic *topic, const Streamit__Interna
     return STI_OK;
 }
 
-static int apply_alter(struct cat_image *next, const Streamit__Internal__AlterTopic *c,
+static int apply_alter(struct catalog_image *next, const Streamit__Internal__AlterTopic *c,
                        struct sti_err *err)
 {
-    const struct cat_topic *topic = cat_find_id_bytes(next, &c->topic_id);
+    const struct catalog_topic *topic = catalog_find_id_bytes(next, &c->topic_id);
     if (topic == NULL) {
         return unknown_topic(err);
     }
@@ -268,54 +272,54 @@ static int apply_alter(struct cat_image *next, const Streamit__Internal__AlterTo
 }
 
 /* Change the cluster's default settings. Returns false if out of memory. */
-static bool defaults_alter(struct cat_image *next, Streamit__Internal__Setting *const *changes,
+static bool defaults_alter(struct catalog_image *next, Streamit__Internal__Setting *const *changes,
                            size_t count)
 {
-    struct cat_topic draft = {.name = ""};
+    struct catalog_topic draft = {.name = ""};
     if (next->defaults != NULL) {
         draft = *next->defaults;
     }
-    struct cat_setting *settings = draft_settings(&draft, changes, count);
-    bool ok = settings != NULL && cat_image_defaults(next, &draft);
+    struct catalog_setting *settings = draft_settings(&draft, changes, count);
+    bool ok = settings != NULL && catalog_image_defaults(next, &draft);
     free(settings);
     return ok;
 }
 
-static int apply_defaults(const struct cat_image *image, struct cat_image *next,
+static int apply_defaults(const struct catalog_image *image, struct catalog_image *next,
                           const Streamit__Internal__AlterTopic *c, struct sti_err *err)
 {
     const Streamit__Internal__AlterTopic none = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     int rc = expected_check(next->defaults, c, err);
     if (rc != STI_OK) {
         return rc;
     }
     bool ok = defaults_alter(next, c->settings, c->n_settings);
-    while (ok && (topic = cat_next(image, &at)) != NULL) {
+    while (ok && (topic = catalog_next(image, &at)) != NULL) {
         ok = topic_alter(next, topic, &none, 0, err) != STI_E_NO_MEMORY;
     }
-    return ok ? STI_OK : cat_no_memory(err);
+    return ok ? STI_OK : catalog_no_memory(err);
 }
 
-static int apply_delete(struct cat_image *next, const Streamit__Internal__DeleteTopic *c,
+static int apply_delete(struct catalog_image *next, const Streamit__Internal__DeleteTopic *c,
                         struct sti_err *err)
 {
-    const struct cat_topic *topic = cat_find_id_bytes(next, &c->topic_id);
+    const struct catalog_topic *topic = catalog_find_id_bytes(next, &c->topic_id);
     if (topic == NULL) {
         return unknown_topic(err);
     }
-    struct cat_topic draft = *topic;
+    struct catalog_topic draft = *topic;
     draft.deleted = next->index;
     draft.defaults = NULL; /* the defaults may be freed before the deleted topic is */
-    return cat_remote_drop(next, &draft) && cat_image_put(next, topic, NULL) &&
-                   cat_image_add_deleted(next, &draft)
+    return catalog_remote_drop(next, &draft) && catalog_image_put(next, topic, NULL) &&
+                   catalog_image_add_deleted(next, &draft)
                ? STI_OK
-               : cat_no_memory(err);
+               : catalog_no_memory(err);
 }
 
-static bool bump_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
-                        struct cat_partition *p)
+static bool bump_change(void *ctx, const struct catalog_image *image, struct catalog_topic *topic,
+                        struct catalog_partition *p)
 {
     const Streamit__Internal__RaiseEpochs *c = ctx;
     int32_t by = c->recovered_by > 0 ? c->recovered_by : p->leader == c->leader ? 1 : 0;
@@ -325,22 +329,22 @@ static bool bump_change(void *ctx, const struct cat_image *image, struct cat_top
     return false;
 }
 
-static int apply_epoch_bump(const struct cat_image *image, struct cat_image *next,
+static int apply_epoch_bump(const struct catalog_image *image, struct catalog_image *next,
                             Streamit__Internal__RaiseEpochs *c, struct sti_err *err)
 {
-    bool ok = c->n_topic_ids > 0 || cat_change_all(image, next, bump_change, c);
+    bool ok = c->n_topic_ids > 0 || catalog_change_all(image, next, bump_change, c);
     if (c->n_topic_ids == 0 && c->recovered_by > 0) {
-        next->recovered = cat_level_finalized(image, CAT_LEVEL_COMPARE_LOGS);
+        next->recovered = catalog_level_finalized(image, CATALOG_LEVEL_COMPARE_LOGS);
     }
     for (size_t i = 0; ok && i < c->n_topic_ids; i++) {
-        const struct cat_topic *topic = cat_find_id_bytes(next, &c->topic_ids[i]);
-        ok = topic == NULL || cat_change_topic(next, topic, -1, bump_change, c);
+        const struct catalog_topic *topic = catalog_find_id_bytes(next, &c->topic_ids[i]);
+        ok = topic == NULL || catalog_change_topic(next, topic, -1, bump_change, c);
     }
-    return ok ? STI_OK : cat_no_memory(err);
+    return ok ? STI_OK : catalog_no_memory(err);
 }
 
-static int apply_producer_ids(struct cat_image *next, const Streamit__Internal__TakeProducerIds *c,
-                              struct sti_err *err)
+static int apply_producer_ids(struct catalog_image *next,
+                              const Streamit__Internal__TakeProducerIds *c, struct sti_err *err)
 {
     if (c->first < next->next_producer_id) {
         return sti_err_set(err, STI_E_PRECONDITION,
@@ -354,7 +358,7 @@ static int apply_producer_ids(struct cat_image *next, const Streamit__Internal__
     return STI_OK;
 }
 
-static int apply(const struct cat_image *image, struct cat_image *next,
+static int apply(const struct catalog_image *image, struct catalog_image *next,
                  const Streamit__Internal__Command *c, struct sti_err *err)
 {
     switch (c->command_case) {
@@ -371,33 +375,33 @@ static int apply(const struct cat_image *image, struct cat_image *next,
     case STREAMIT__INTERNAL__COMMAND__COMMAND_TAKE_PRODUCER_IDS:
         return apply_producer_ids(next, c->take_producer_ids, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ISR:
-        return cat_apply_isr(image, next, c->change_isr, err);
+        return catalog_apply_isr(image, next, c->change_isr, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_REPORT_REPLICA:
-        return cat_apply_report(image, next, c->report_replica, err);
+        return catalog_apply_report(image, next, c->report_replica, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_REGISTER_NODE:
-        return cat_apply_register(image, next, c->register_node, err);
+        return catalog_apply_register(image, next, c->register_node, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_NODE:
-        return cat_apply_node(image, next, c->change_node, c->term != 0, err);
+        return catalog_apply_node(image, next, c->change_node, c->term != 0, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_ELECT:
-        return cat_apply_elect(image, next, c->elect, err);
+        return catalog_apply_elect(image, next, c->elect, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_REASSIGN:
-        return cat_apply_reassign(image, next, c->reassign, err);
+        return catalog_apply_reassign(image, next, c->reassign, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_FINALIZE_LEVEL:
-        return cat_apply_level(next, c->finalize_level, err);
+        return catalog_apply_level(next, c->finalize_level, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ACCESS:
-        return cat_apply_access(next, c->change_access, err);
+        return catalog_apply_access(next, c->change_access, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_COMMIT_REMOTE:
-        return cat_apply_commit(next, c->commit_remote, err);
+        return catalog_apply_commit(next, c->commit_remote, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_STORE:
-        return cat_apply_store(next, c->change_store, err);
+        return catalog_apply_store(next, c->change_store, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_ALTER_GROUP:
-        return cat_apply_group(next, c->alter_group, true, err);
-    default: /* cat_apply has rejected unknown commands */
+        return catalog_apply_group(next, c->alter_group, true, err);
+    default: /* catalog_apply has rejected unknown commands */
         return STI_OK;
     }
 }
 
-uint32_t cat_level(void)
+uint32_t catalog_level(void)
 {
 #if STREAMIT_FAULTS
     const char *override = getenv("STREAMIT_FEATURE_LEVEL");
@@ -405,16 +409,16 @@ uint32_t cat_level(void)
         return (uint32_t)strtoul(override, NULL, 10);
     }
 #endif
-    return CAT_LEVEL;
+    return CATALOG_LEVEL;
 }
 
-int cat_level_require(const struct cat_image *image, uint32_t level, const char *features,
-                      struct sti_err *err)
+int catalog_level_require(const struct catalog_image *image, uint32_t level, const char *features,
+                          struct sti_err *err)
 {
-    if (cat_level_finalized(image, level)) {
+    if (catalog_level_finalized(image, level)) {
         return STI_OK;
     }
-    if (cat_level_is_pending(image, level)) {
+    if (catalog_level_is_pending(image, level)) {
         return sti_err_set(
             err, STI_E_UNAVAILABLE,
             "%s are not available until all nodes of the new cluster have joined; try again",
@@ -429,16 +433,16 @@ int cat_level_require(const struct cat_image *image, uint32_t level, const char 
 /* Fail if this release does not support the cluster's finalized feature level. */
 static int level_check(uint32_t level, struct sti_err *err)
 {
-    return level <= cat_level()
+    return level <= catalog_level()
                ? STI_OK
                : sti_err_set(err, STI_E_UNSUPPORTED,
                              "the cluster uses feature level %u, but this version supports only "
                              "levels up to %u: upgrade StreamIt",
-                             level, cat_level());
+                             level, catalog_level());
 }
 
-int cat_apply(const struct cat_image *image, uint64_t index, const void *command, size_t len,
-              struct cat_image **out, int *verdict, struct sti_err *err)
+int catalog_apply(const struct catalog_image *image, uint64_t index, const void *command,
+                  size_t len, struct catalog_image **out, int *verdict, struct sti_err *err)
 {
     int rc = STI_OK;
     *out = NULL;
@@ -448,11 +452,11 @@ int cat_apply(const struct cat_image *image, uint64_t index, const void *command
         return sti_err_set(err, STI_E_DATA_LOSS, "a cluster command of %zu bytes cannot be decoded",
                            len);
     }
-    struct cat_image *next = cat_image_copy(image, index);
-    if (c->version < CAT_LEVEL_FIRST) {
+    struct catalog_image *next = catalog_image_copy(image, index);
+    if (c->version < CATALOG_LEVEL_FIRST) {
         rc = sti_err_set(err, STI_E_UNSUPPORTED, OLD_FORMAT);
     } else if (next == NULL) {
-        rc = cat_no_memory(err);
+        rc = catalog_no_memory(err);
     } else if (c->version > next->level) { /* even if this node does not know the command */
         *verdict = sti_err_set(
             err, STI_E_UNSUPPORTED,
@@ -490,16 +494,16 @@ static int piece_write(const Streamit__Internal__Snapshot *piece,
                        const struct sti_metadata_sink *sink, struct sti_err *err)
 {
     size_t len;
-    uint8_t *data = cat_pack(&piece->base, &len);
+    uint8_t *data = catalog_pack(&piece->base, &len);
     if (data == NULL) {
-        return cat_no_memory(err);
+        return catalog_no_memory(err);
     }
     int rc = sink->write(sink->ctx, data, len, err);
     free(data);
     return rc;
 }
 
-static int topic_write(const struct cat_topic *topic, const struct sti_metadata_sink *sink,
+static int topic_write(const struct catalog_topic *topic, const struct sti_metadata_sink *sink,
                        struct sti_err *err)
 {
     Streamit__Internal__Snapshot piece = STREAMIT__INTERNAL__SNAPSHOT__INIT;
@@ -512,23 +516,23 @@ static int topic_write(const struct cat_topic *topic, const struct sti_metadata_
     m.replication = topic->replication;
     m.deleted = topic->deleted;
     m.n_settings = topic->setting_count;
-    m.settings = cat_setting_rows(topic->settings, m.n_settings);
+    m.settings = catalog_setting_rows(topic->settings, m.n_settings);
     m.n_partitions = (size_t)topic->partition_count;
-    m.partitions = cat_alloc_rows(m.n_partitions, sizeof **m.partitions);
+    m.partitions = catalog_alloc_rows(m.n_partitions, sizeof **m.partitions);
     m.n_remotes = topic->remotes == NULL ? 0 : m.n_partitions;
-    m.remotes = cat_remote_rows(topic->remotes, m.n_remotes);
+    m.remotes = catalog_remote_rows(topic->remotes, m.n_remotes);
     m.remote_generation = topic->remote_generation;
     m.taken = (char *)(uintptr_t)topic->taken;
     m.sources = (char *)(uintptr_t)topic->sources;
     bool ok = m.settings != NULL && m.partitions != NULL && m.remotes != NULL;
     for (size_t i = 0; ok && i < m.n_partitions; i++) {
-        const struct cat_partition *from = &topic->partitions[i];
+        const struct catalog_partition *from = &topic->partitions[i];
         streamit__internal__partition__init(m.partitions[i]);
         m.partitions[i]->leader = from->leader;
         m.partitions[i]->leader_epoch = from->leader_epoch;
         m.partitions[i]->epoch = from->epoch;
         m.partitions[i]->added = from->added;
-        m.partitions[i]->out_of_sync = cat_replica_mask(from->replica_count) & ~from->isr;
+        m.partitions[i]->out_of_sync = catalog_replica_mask(from->replica_count) & ~from->isr;
         m.partitions[i]->eligible = from->eligible;
         m.partitions[i]->doubtful = from->doubtful;
         m.partitions[i]->target = from->target;
@@ -539,55 +543,55 @@ static int topic_write(const struct cat_topic *topic, const struct sti_metadata_
         m.partitions[i]->n_replicas = from->replica_count;
         m.partitions[i]->replicas = (int32_t *)(uintptr_t)from->replicas;
     }
-    int rc = ok ? piece_write(&piece, sink, err) : cat_no_memory(err);
+    int rc = ok ? piece_write(&piece, sink, err) : catalog_no_memory(err);
     free(m.settings);
     free(m.partitions);
     free(m.remotes);
     return rc;
 }
 
-static int node_write(const struct cat_node *node, const struct sti_metadata_sink *sink,
+static int node_write(const struct catalog_node *node, const struct sti_metadata_sink *sink,
                       struct sti_err *err)
 {
     Streamit__Internal__Snapshot piece = STREAMIT__INTERNAL__SNAPSHOT__INIT;
     Streamit__Internal__Node m, *row = &m;
-    Streamit__Internal__Listener **listeners = cat_node_message(node, &m);
+    Streamit__Internal__Listener **listeners = catalog_node_message(node, &m);
     piece.n_nodes = 1;
     piece.nodes = &row;
-    int rc = listeners != NULL ? piece_write(&piece, sink, err) : cat_no_memory(err);
+    int rc = listeners != NULL ? piece_write(&piece, sink, err) : catalog_no_memory(err);
     free(listeners);
     return rc;
 }
 
-static int group_write(const struct cat_group *group, const struct sti_metadata_sink *sink,
+static int group_write(const struct catalog_group *group, const struct sti_metadata_sink *sink,
                        struct sti_err *err)
 {
     Streamit__Internal__Snapshot piece = STREAMIT__INTERNAL__SNAPSHOT__INIT;
     Streamit__Internal__GroupSettings m, *row = &m;
-    struct cat_group_change all = {.name = group->name,
-                                   .owner = group->owner,
-                                   .principal = group->config.dead_letter_principal};
+    struct catalog_group_change all = {.name = group->name,
+                                       .owner = group->owner,
+                                       .principal = group->config.dead_letter_principal};
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
         if (group->values[i] != NULL) {
             all.settings[all.setting_count++] =
-                (struct cat_setting){.key = group_settings[i].key, .value = group->values[i]};
+                (struct catalog_setting){.key = group_settings[i].key, .value = group->values[i]};
         }
     }
-    cat_group_message(&all, &m);
+    catalog_group_message(&all, &m);
     piece.n_groups = 1;
     piece.groups = &row;
-    int rc = m.settings != NULL ? piece_write(&piece, sink, err) : cat_no_memory(err);
+    int rc = m.settings != NULL ? piece_write(&piece, sink, err) : catalog_no_memory(err);
     free(m.settings);
     return rc;
 }
 
-int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *sink,
-                 struct sti_err *err)
+int catalog_snapshot(const struct catalog_image *image, const struct sti_metadata_sink *sink,
+                     struct sti_err *err)
 {
     Streamit__Internal__Snapshot head = STREAMIT__INTERNAL__SNAPSHOT__INIT;
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    head.version = CAT_LEVEL_FIRST;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    head.version = CATALOG_LEVEL_FIRST;
     head.level = image->level;
     head.next_producer_id = image->next_producer_id;
     head.producer_key_0 = image->producer_key[0];
@@ -607,94 +611,94 @@ int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *
         head.access = &access;
     }
     head.n_defaults = image->defaults == NULL ? 0 : image->defaults->setting_count;
-    head.defaults =
-        cat_setting_rows(head.n_defaults == 0 ? NULL : image->defaults->settings, head.n_defaults);
-    int rc = head.defaults != NULL ? piece_write(&head, sink, err) : cat_no_memory(err);
+    head.defaults = catalog_setting_rows(head.n_defaults == 0 ? NULL : image->defaults->settings,
+                                         head.n_defaults);
+    int rc = head.defaults != NULL ? piece_write(&head, sink, err) : catalog_no_memory(err);
     free(head.defaults);
     for (uint32_t i = 0; rc == STI_OK && image->nodes != NULL && i < image->nodes->count; i++) {
         rc = node_write(image->nodes->rows[i], sink, err);
     }
-    while (rc == STI_OK && (topic = cat_next(image, &at)) != NULL) {
+    while (rc == STI_OK && (topic = catalog_next(image, &at)) != NULL) {
         rc = topic_write(topic, sink, err);
     }
     for (uint32_t i = 0; rc == STI_OK && image->deleted != NULL && i < image->deleted->count; i++) {
         rc = topic_write(image->deleted->slots[i].topic, sink, err);
     }
-    at = (struct cat_cursor){0};
-    for (const struct cat_group *group;
-         rc == STI_OK && (group = cat_group_next(image, &at)) != NULL;) {
+    at = (struct catalog_cursor){0};
+    for (const struct catalog_group *group;
+         rc == STI_OK && (group = catalog_group_next(image, &at)) != NULL;) {
         rc = group_write(group, sink, err);
     }
     return rc;
 }
 
 /* Add a topic from a snapshot to an image. @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY */
-static int topic_restore(struct cat_image *image, const Streamit__Internal__Topic *m)
+static int topic_restore(struct catalog_image *image, const Streamit__Internal__Topic *m)
 {
     bool ok = m->topic_id.len == 16 && m->replication >= 1 &&
-              m->replication <= CAT_REPLICATION_MAX && m->n_partitions > 0 &&
+              m->replication <= CATALOG_REPLICATION_MAX && m->n_partitions > 0 &&
               (m->n_remotes == 0 || m->n_remotes == m->n_partitions) &&
-              (m->deleted != 0 ||
-               (cat_find(image, m->name) == NULL && cat_find_id(image, m->topic_id.data) == NULL));
+              (m->deleted != 0 || (catalog_find(image, m->name) == NULL &&
+                                   catalog_find_id(image, m->topic_id.data) == NULL));
     for (size_t i = 0; ok && i < m->n_partitions; i++) {
         const Streamit__Internal__Partition *p = m->partitions[i];
-        ok = p->n_replicas >= 1 && p->n_replicas <= CAT_REPLICATION_MAX &&
+        ok = p->n_replicas >= 1 && p->n_replicas <= CATALOG_REPLICATION_MAX &&
              p->target <= p->n_replicas;
     }
     if (!ok) {
         return STI_E_DATA_LOSS;
     }
-    struct cat_topic draft = {.replication = m->replication,
-                              .partition_count = (int32_t)m->n_partitions,
-                              .altered = image->index, /* it may have changed in any way */
-                              .deleted = m->deleted,
-                              .defaults = m->deleted != 0 ? NULL : image->defaults,
-                              .name = m->name,
-                              .owner = m->owner,
-                              .remote_generation = m->remote_generation,
-                              .taken = m->taken,
-                              .sources = m->sources};
-    struct cat_remote *remotes = calloc(m->n_remotes + 1, sizeof *remotes);
+    struct catalog_topic draft = {.replication = m->replication,
+                                  .partition_count = (int32_t)m->n_partitions,
+                                  .altered = image->index, /* it may have changed in any way */
+                                  .deleted = m->deleted,
+                                  .defaults = m->deleted != 0 ? NULL : image->defaults,
+                                  .name = m->name,
+                                  .owner = m->owner,
+                                  .remote_generation = m->remote_generation,
+                                  .taken = m->taken,
+                                  .sources = m->sources};
+    struct catalog_remote *remotes = calloc(m->n_remotes + 1, sizeof *remotes);
     for (size_t i = 0; remotes != NULL && i < m->n_remotes; i++) {
-        remotes[i] = cat_remote_of(m->remotes[i]);
+        remotes[i] = catalog_remote_of(m->remotes[i]);
         draft.remotes = remotes;
     }
     memcpy(draft.id, m->topic_id.data, sizeof draft.id);
-    struct cat_partition *partitions = calloc(m->n_partitions, sizeof *partitions);
-    struct cat_setting *settings = draft_settings(&draft, m->settings, m->n_settings);
+    struct catalog_partition *partitions = calloc(m->n_partitions, sizeof *partitions);
+    struct catalog_setting *settings = draft_settings(&draft, m->settings, m->n_settings);
     for (size_t i = 0; partitions != NULL && i < m->n_partitions; i++) {
         const Streamit__Internal__Partition *p = m->partitions[i];
-        uint32_t all = cat_replica_mask((uint32_t)p->n_replicas);
-        partitions[i] = (struct cat_partition){.leader = p->leader,
-                                               .leader_epoch = p->leader_epoch,
-                                               .epoch = p->epoch,
-                                               .added = p->added,
-                                               .loss_epoch = p->loss_epoch - 1,
-                                               .isr = all & ~p->out_of_sync,
-                                               .eligible = p->eligible & all,
-                                               .doubtful = p->doubtful & all,
-                                               .target = p->target,
-                                               .joining = p->joining & all,
-                                               .unsynced = p->unsynced & all,
-                                               .restarted = p->restarted & all,
-                                               .replica_count = (uint32_t)p->n_replicas,
-                                               .replicas = p->replicas};
+        uint32_t all = catalog_replica_mask((uint32_t)p->n_replicas);
+        partitions[i] = (struct catalog_partition){.leader = p->leader,
+                                                   .leader_epoch = p->leader_epoch,
+                                                   .epoch = p->epoch,
+                                                   .added = p->added,
+                                                   .loss_epoch = p->loss_epoch - 1,
+                                                   .isr = all & ~p->out_of_sync,
+                                                   .eligible = p->eligible & all,
+                                                   .doubtful = p->doubtful & all,
+                                                   .target = p->target,
+                                                   .joining = p->joining & all,
+                                                   .unsynced = p->unsynced & all,
+                                                   .restarted = p->restarted & all,
+                                                   .replica_count = (uint32_t)p->n_replicas,
+                                                   .replicas = p->replicas};
     }
     draft.partitions = partitions;
     for (size_t i = 0; partitions != NULL && settings != NULL && i < m->n_partitions; i++) {
-        partitions[i].min_insync = cat_min_insync_of(&draft, &partitions[i]);
+        partitions[i].min_insync = catalog_min_insync_of(&draft, &partitions[i]);
     }
     ok = partitions != NULL && settings != NULL && remotes != NULL &&
-         (m->deleted != 0 ? cat_image_add_deleted(image, &draft)
-                          : cat_image_put(image, NULL, &draft));
+         (m->deleted != 0 ? catalog_image_add_deleted(image, &draft)
+                          : catalog_image_put(image, NULL, &draft));
     free(partitions);
     free(settings);
     free(remotes);
     return ok ? STI_OK : STI_E_NO_MEMORY;
 }
 
-int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image **out,
-                struct sti_err *err)
+int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog_image **out,
+                    struct sti_err *err)
 {
     int rc = STI_OK;
     *out = NULL;
@@ -703,10 +707,10 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "a cluster snapshot of %zu bytes cannot be decoded", len);
     }
-    struct cat_image *image = cat_image_copy(NULL, index);
-    if (m->version < CAT_LEVEL_FIRST) {
+    struct catalog_image *image = catalog_image_copy(NULL, index);
+    if (m->version < CATALOG_LEVEL_FIRST) {
         rc = sti_err_set(err, STI_E_UNSUPPORTED, OLD_FORMAT);
-    } else if (m->version != CAT_LEVEL_FIRST) {
+    } else if (m->version != CATALOG_LEVEL_FIRST) {
         rc = sti_err_set(err, STI_E_UNSUPPORTED,
                          "this version does not support cluster snapshots of version %u: upgrade "
                          "StreamIt",
@@ -714,10 +718,10 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
     } else if (level_check(m->level, err) != STI_OK) {
         rc = STI_E_UNSUPPORTED;
     } else if (image == NULL) {
-        (void)cat_no_memory(err);
+        (void)catalog_no_memory(err);
         rc = STI_E_NO_MEMORY;
     } else {
-        image->level = MAX(CAT_LEVEL_FIRST, m->level);
+        image->level = MAX(CATALOG_LEVEL_FIRST, m->level);
         image->next_producer_id = m->next_producer_id;
         image->producer_key[0] = m->producer_key_0;
         image->producer_key[1] = m->producer_key_1;
@@ -725,15 +729,16 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
         image->recovered = m->recovered;
         image->store_id = m->store_id;
         bool ok = m->n_defaults == 0 || defaults_alter(image, m->defaults, m->n_defaults);
-        ok = ok && (m->n_removals == 0 ||
-                    cat_image_strings(image, &image->removals, index,
-                                      (const char *const *)m->removals, (uint32_t)m->n_removals));
-        rc = ok && (m->access == NULL || cat_access_change(image, m->access->version, m->access))
-                 ? STI_OK
-                 : cat_no_memory(err);
+        ok = ok && (m->n_removals == 0 || catalog_image_strings(image, &image->removals, index,
+                                                                (const char *const *)m->removals,
+                                                                (uint32_t)m->n_removals));
+        rc =
+            ok && (m->access == NULL || catalog_access_change(image, m->access->version, m->access))
+                ? STI_OK
+                : catalog_no_memory(err);
     }
     for (size_t i = 0; rc == STI_OK && i < m->n_nodes; i++) {
-        rc = cat_node_restore(image, m->nodes[i]);
+        rc = catalog_node_restore(image, m->nodes[i]);
         if (rc != STI_OK) {
             (void)sti_err_set(err, rc, "node %d of a cluster snapshot is malformed",
                               m->nodes[i]->node_id);
@@ -747,7 +752,7 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
         }
     }
     for (size_t i = 0; rc == STI_OK && i < m->n_groups; i++) {
-        rc = cat_apply_group(image, m->groups[i], false, err);
+        rc = catalog_apply_group(image, m->groups[i], false, err);
         if (rc != STI_OK && rc != STI_E_NO_MEMORY) {
             rc = sti_err_set(err, STI_E_DATA_LOSS, "group %s of a cluster snapshot is malformed",
                              m->groups[i]->name);
@@ -757,7 +762,7 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
     if (rc == STI_OK) {
         *out = image;
     } else {
-        cat_unref(image);
+        catalog_unref(image);
     }
     return rc;
 }

@@ -16,63 +16,63 @@
 struct ProtobufCMessage;
 struct Streamit__Internal__RemoteRow;
 
-/* Feature levels (decisions/metadata.md#feature-levels). A release raises CAT_LEVEL when it writes a command, a file or a
+/* Feature levels (decisions/metadata.md#feature-levels). A release raises CATALOG_LEVEL when it writes a command, a file or a
  * peer call that the previous release cannot read. It uses the new format only after the cluster
- * has finalized that level (cat_level_finalized). The `version` of a command is the level that it
+ * has finalized that level (catalog_level_finalized). The `version` of a command is the level that it
  * needs; every node refuses the command until that level is finalized. */
 enum {
-    CAT_LEVEL_COMPARE_LOGS = 3,    /* rules for data folders that may be copies */
-    CAT_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic */
-    CAT_LEVEL_TOPIC_OWNERS = 3,    /* a topic stores the client that created it */
-    CAT_LEVEL_TOPIC_LIMITS = 3,    /* commands that add partitions carry their limits */
-    CAT_LEVEL_SPLIT_GROUPS = 3,    /* members of KIP-848, and zero bytes in offset metadata */
-    CAT_LEVEL_CLASSIC_GROUPS = 3,  /* groups whose members compute the assignment */
-    CAT_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners */
-    CAT_LEVEL_KAFKA_SETTINGS = 3,  /* the topic settings that only Kafka's tools need */
-    CAT_LEVEL_KAFKA_ACCESS = 3,    /* SCRAM verifiers, more operations, quotas */
-    CAT_LEVEL_TRANSACTIONS = 3,    /* markers, and the topic of their coordinators */
-    CAT_LEVEL_FENCED_JOINS = 3,    /* new partitions do not keep a fenced node from registering */
-    CAT_LEVEL_TIERING = 4,         /* remote logs in an object store */
-    CAT_LEVEL_STORAGE_MOVES = 4,   /* the storage of a topic can be altered */
-    CAT_LEVEL_VOLATILE_MOVES = 5,  /* coordinators store that a partition has moved to memory */
-    CAT_LEVEL_KAFKA_RULES = 5,     /* rules with Kafka's meaning, or a subject */
-    CAT_LEVEL_CONDITIONS = 5,      /* conditional appends, and append.mode */
-    CAT_LEVEL_VALIDATORS = 5,      /* the topic setting validator */
-    CAT_LEVEL_FOLLOWER_READS = 5,  /* followers serve consumers */
-    CAT_LEVEL_KEPT_OBJECTS = 5,    /* manifests are set aside, and uploads can be stopped */
-    CAT_LEVEL_FOUR_QUOTAS = 5,     /* stored quotas of time and of topic changes */
-    CAT_LEVEL_SHARED_JOURNAL = 5,  /* partitions share the sync of a journal */
-    CAT_LEVEL_QUEUES = 5,          /* queue groups, and the settings of groups */
-    CAT_LEVEL = 5                  /* the highest level that this release supports */
+    CATALOG_LEVEL_COMPARE_LOGS = 3,    /* rules for data folders that may be copies */
+    CATALOG_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic */
+    CATALOG_LEVEL_TOPIC_OWNERS = 3,    /* a topic stores the client that created it */
+    CATALOG_LEVEL_TOPIC_LIMITS = 3,    /* commands that add partitions carry their limits */
+    CATALOG_LEVEL_SPLIT_GROUPS = 3,    /* members of KIP-848, and zero bytes in offset metadata */
+    CATALOG_LEVEL_CLASSIC_GROUPS = 3,  /* groups whose members compute the assignment */
+    CATALOG_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners */
+    CATALOG_LEVEL_KAFKA_SETTINGS = 3,  /* the topic settings that only Kafka's tools need */
+    CATALOG_LEVEL_KAFKA_ACCESS = 3,    /* SCRAM verifiers, more operations, quotas */
+    CATALOG_LEVEL_TRANSACTIONS = 3,    /* markers, and the topic of their coordinators */
+    CATALOG_LEVEL_FENCED_JOINS = 3,  /* new partitions do not keep a fenced node from registering */
+    CATALOG_LEVEL_TIERING = 4,       /* remote logs in an object store */
+    CATALOG_LEVEL_STORAGE_MOVES = 4, /* the storage of a topic can be altered */
+    CATALOG_LEVEL_VOLATILE_MOVES = 5, /* coordinators store that a partition has moved to memory */
+    CATALOG_LEVEL_KAFKA_RULES = 5,    /* rules with Kafka's meaning, or a subject */
+    CATALOG_LEVEL_CONDITIONS = 5,     /* conditional appends, and append.mode */
+    CATALOG_LEVEL_VALIDATORS = 5,     /* the topic setting validator */
+    CATALOG_LEVEL_FOLLOWER_READS = 5, /* followers serve consumers */
+    CATALOG_LEVEL_KEPT_OBJECTS = 5,   /* manifests are set aside, and uploads can be stopped */
+    CATALOG_LEVEL_FOUR_QUOTAS = 5,    /* stored quotas of time and of topic changes */
+    CATALOG_LEVEL_SHARED_JOURNAL = 5, /* partitions share the sync of a journal */
+    CATALOG_LEVEL_QUEUES = 5,         /* queue groups, and the settings of groups */
+    CATALOG_LEVEL = 5                 /* the highest level that this release supports */
 };
 
 /* True if the cluster has finalized `level`, so that its formats and rules may be used. */
-static inline bool cat_level_finalized(const struct cat_image *image, uint32_t level)
+static inline bool catalog_level_finalized(const struct catalog_image *image, uint32_t level)
 {
     return image->level >= level;
 }
 
 /* True if the cluster is new, and will finalize `level` by itself once all its nodes have joined. */
-static inline bool cat_level_is_pending(const struct cat_image *image, uint32_t level)
+static inline bool catalog_level_is_pending(const struct catalog_image *image, uint32_t level)
 {
-    return !cat_level_finalized(image, level) && image->lowest_level >= level;
+    return !catalog_level_finalized(image, level) && image->lowest_level >= level;
 }
 
 /* Check that a request may use a feature of `level`.
  * @param features  their name in the plural, for the message
  * @return STI_OK; STI_E_UNAVAILABLE while the level is pending; STI_E_UNSUPPORTED */
-int cat_level_require(const struct cat_image *image, uint32_t level, const char *features,
-                      struct sti_err *err);
+int catalog_level_require(const struct catalog_image *image, uint32_t level, const char *features,
+                          struct sti_err *err);
 
 /* True if the cluster has a key for producer IDs. It never changes afterwards. */
-static inline bool cat_has_producer_key(const struct cat_image *image)
+static inline bool catalog_has_producer_key(const struct catalog_image *image)
 {
     return (image->producer_key[0] | image->producer_key[1]) != 0;
 }
 
-/* Returns CAT_LEVEL. In a build with fault points, the environment variable STREAMIT_FEATURE_LEVEL
+/* Returns CATALOG_LEVEL. In a build with fault points, the environment variable STREAMIT_FEATURE_LEVEL
  * overrides it, so that tests can simulate a newer release. */
-uint32_t cat_level(void);
+uint32_t catalog_level(void);
 
 /* Apply one encoded command.
  * @param out      the next image, with a reference; NULL after an error
@@ -89,75 +89,75 @@ uint32_t cat_level(void);
  *     STI_E_NOT_FOUND         the node is not registered
  * @return STI_OK, or a fatal error: STI_E_UNSUPPORTED (unknown command or feature level),
  * STI_E_DATA_LOSS (cannot be decoded), STI_E_NO_MEMORY */
-int cat_apply(const struct cat_image *image, uint64_t index, const void *command, size_t len,
-              struct cat_image **out, int *verdict, struct sti_err *err);
+int catalog_apply(const struct catalog_image *image, uint64_t index, const void *command,
+                  size_t len, struct catalog_image **out, int *verdict, struct sti_err *err);
 /* Write an image to `sink`. @return STI_OK, STI_E_NO_MEMORY, or an error of the sink */
-int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *sink,
-                 struct sti_err *err);
+int catalog_snapshot(const struct catalog_image *image, const struct sti_metadata_sink *sink,
+                     struct sti_err *err);
 /* Build an image from a snapshot.
  * @param out  the image, with a reference; NULL after an error
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_UNSUPPORTED, STI_E_NO_MEMORY */
-int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image **out,
-                struct sti_err *err);
+int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog_image **out,
+                    struct sti_err *err);
 
 /* ---- command.c: each encoder returns bytes that the caller frees, or NULL if out of memory -- */
 
 /* The limits that apply to a command which adds partitions. 0: no limit. Options can differ between
- * nodes, so the command carries them. Any other value than 0 needs CAT_LEVEL_TOPIC_LIMITS. */
-struct cat_limits {
+ * nodes, so the command carries them. Any other value than 0 needs CATALOG_LEVEL_TOPIC_LIMITS. */
+struct catalog_limits {
     uint32_t topics, partitions;             /* of the cluster */
     uint32_t topics_share, partitions_share; /* of the topic's owner */
 };
 
-struct cat_create {
+struct catalog_create {
     const char *name;
     const uint8_t *id;
     int32_t partitions, replication;
-    const int32_t *replicas; /* node IDs from cat_place, one partition after another */
-    const struct cat_setting *settings;
+    const int32_t *replicas; /* node IDs from catalog_place, one partition after another */
+    const struct catalog_setting *settings;
     uint32_t setting_count;
-    const char *owner; /* NULL or "": none. It needs CAT_LEVEL_TOPIC_OWNERS */
-    struct cat_limits limits;
-    const struct cat_remote *remotes; /* NULL, or those of a restored topic */
-    const char *taken, *sources;      /* with `remotes`: see struct cat_topic */
+    const char *owner; /* NULL or "": none. It needs CATALOG_LEVEL_TOPIC_OWNERS */
+    struct catalog_limits limits;
+    const struct catalog_remote *remotes; /* NULL, or those of a restored topic */
+    const char *taken, *sources;          /* with `remotes`: see struct catalog_topic */
 };
 
 /* Create a topic. */
-uint8_t *cat_encode_create(const struct cat_create *create, size_t *len);
+uint8_t *catalog_encode_create(const struct catalog_create *create, size_t *len);
 
-struct cat_alter {
+struct catalog_alter {
     const uint8_t *id;       /* NULL: change the defaults for all topics */
     int32_t partitions;      /* new total; 0: unchanged */
     const int32_t *replicas; /* node IDs of the new partitions */
     uint32_t replica_count;
-    const struct cat_setting *settings; /* a NULL value resets a setting to its default */
+    const struct catalog_setting *settings; /* a NULL value resets a setting to its default */
     uint32_t setting_count;
-    /* The verdict is STI_E_STALE_EPOCH unless cat_setting still gives these values. */
-    const struct cat_setting *expected;
+    /* The verdict is STI_E_STALE_EPOCH unless catalog_setting still gives these values. */
+    const struct catalog_setting *expected;
     uint32_t expected_count;
     /* The verdict is also STI_E_STALE_EPOCH if the topic has more partitions. 0: no limit. */
     int32_t paid_partitions;
-    struct cat_limits limits;
+    struct catalog_limits limits;
 };
 
 /* Add partitions to a topic, or change settings. */
-uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len);
+uint8_t *catalog_encode_alter(const struct catalog_alter *alter, size_t *len);
 /* Delete a topic. */
-uint8_t *cat_encode_delete(const uint8_t id[16], size_t *len);
+uint8_t *catalog_encode_delete(const uint8_t id[16], size_t *len);
 /* Increment the leader epoch of each partition that `leader` leads in these topics. With `count` 0,
  * the command applies to all topics. */
-uint8_t *cat_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_t leader,
-                               size_t *len);
+uint8_t *catalog_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_t leader,
+                                   size_t *len);
 /* Raise all leader epochs of a topic by `by`. This skips epochs that lost nodes may have used, or
  * that were used after a backup of the metadata.
  * @param id  the topic; NULL for all topics */
-uint8_t *cat_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len);
+uint8_t *catalog_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len);
 /* Allocate `count` producer IDs, starting at `first`. Lower IDs are never allocated afterwards. The
  * verdict is STI_E_PRECONDITION if `first` was already allocated or skipped. */
-uint8_t *cat_encode_producer_ids(int64_t first, int32_t count, size_t *len);
+uint8_t *catalog_encode_producer_ids(int64_t first, int32_t count, size_t *len);
 
 /* A change of the in-sync replicas of one partition. */
-struct cat_isr {
+struct catalog_isr {
     const uint8_t *id; /* the topic ID */
     int32_t partition;
     int32_t partition_epoch, leader_epoch; /* the row is refused if either has changed */
@@ -170,54 +170,63 @@ struct cat_isr {
 
 /* Change the ISR of partitions. The verdict comes from the first row that is refused; the other
  * rows are still applied. */
-uint8_t *cat_encode_isr(const struct cat_isr *rows, uint32_t count, size_t *len);
+uint8_t *catalog_encode_isr(const struct catalog_isr *rows, uint32_t count, size_t *len);
 
-/* This enum, cat_node_end and cat_node_action mirror the enums in cluster.proto. */
-enum cat_replica_state { CAT_BEHIND = 0, CAT_DOUBTFUL = 1, CAT_FAULTY = 2, CAT_LOST = 3 };
+/* This enum, catalog_node_end and catalog_node_action mirror the enums in cluster.proto. */
+enum catalog_replica_state {
+    CATALOG_BEHIND = 0,
+    CATALOG_DOUBTFUL = 1,
+    CATALOG_FAULTY = 2,
+    CATALOG_LOST = 3
+};
 
 /* A node's report on the state of its own replica. */
-struct cat_report {
+struct catalog_report {
     const uint8_t *id;
     int32_t partition, partition_epoch;
     int32_t node;
     uint64_t incarnation;
-    enum cat_replica_state state;
+    enum catalog_replica_state state;
 };
 
 /* Report that a replica is behind, doubtful, faulty or lost. */
-uint8_t *cat_encode_report(const struct cat_report *report, size_t *len);
+uint8_t *catalog_encode_report(const struct catalog_report *report, size_t *len);
 
-enum cat_node_end { CAT_END_KILLED = 0, CAT_END_STOPPED = 1, CAT_END_POWER_LOST = 2 };
+enum catalog_node_end {
+    CATALOG_END_KILLED = 0,
+    CATALOG_END_STOPPED = 1,
+    CATALOG_END_POWER_LOST = 2
+};
 
 /* The registration of a node that has started, or whose listeners or security have changed. */
-struct cat_register {
-    const struct cat_node *node;
+struct catalog_register {
+    const struct catalog_node *node;
     const uint64_t *known; /* earlier incarnations that the data folder has recorded */
     uint32_t known_count;
     uint32_t empty_count;
     const uint8_t *const *empty; /* IDs of topics whose storage is not durable */
-    enum cat_node_end end;       /* how the previous process ended */
+    enum catalog_node_end end;   /* how the previous process ended */
     uint64_t seen;               /* index of the image on which the registration is based */
 };
 
 /* Register a node. */
-uint8_t *cat_encode_register(const struct cat_register *reg, size_t *len);
+uint8_t *catalog_encode_register(const struct catalog_register *reg, size_t *len);
 
-enum cat_node_action {
-    CAT_FENCE = 0,
-    CAT_UNFENCE = 1,
-    CAT_DRAIN = 2,
-    CAT_UNDRAIN = 3,
-    CAT_REMOVE = 4
+enum catalog_node_action {
+    CATALOG_FENCE = 0,
+    CATALOG_UNFENCE = 1,
+    CATALOG_DRAIN = 2,
+    CATALOG_UNDRAIN = 3,
+    CATALOG_REMOVE = 4
 };
 
 /* Fence, unfence, drain, undrain or remove a node.
  * @param incarnation  the command is refused for another incarnation; 0: not checked
  * @param term         the term of the proposing controller; 0 if no controller proposes it */
-uint8_t *cat_encode_node(int32_t node, uint64_t incarnation, enum cat_node_action action,
-                         uint64_t term, size_t *len);
+uint8_t *catalog_encode_node(int32_t node, uint64_t incarnation, enum catalog_node_action action,
+                             uint64_t term, size_t *len);
 
-struct cat_elect {
+struct catalog_elect {
     const uint8_t *id;
     int32_t partition, partition_epoch;
     int32_t leader;   /* -1: the first replica that can lead */
@@ -227,9 +236,10 @@ struct cat_elect {
 };
 
 /* Elect leaders. `term` is the term of the proposing controller, or 0 for an operator. */
-uint8_t *cat_encode_elect(const struct cat_elect *rows, uint32_t count, uint64_t term, size_t *len);
+uint8_t *catalog_encode_elect(const struct catalog_elect *rows, uint32_t count, uint64_t term,
+                              size_t *len);
 
-struct cat_move {
+struct catalog_move {
     const uint8_t *id;
     int32_t partition, partition_epoch;
     const int32_t *replicas;
@@ -237,112 +247,115 @@ struct cat_move {
 };
 
 /* Start moving partitions to the given replicas. */
-uint8_t *cat_encode_reassign(const struct cat_move *rows, uint32_t count, size_t *len);
+uint8_t *catalog_encode_reassign(const struct catalog_move *rows, uint32_t count, size_t *len);
 /* Finalize a feature level. `key` has random bits, which become the key of producer IDs if the
  * level needs one and the cluster has none. */
-uint8_t *cat_encode_level_and_key(uint32_t level, const uint64_t key[2], size_t *len);
+uint8_t *catalog_encode_level_and_key(uint32_t level, const uint64_t key[2], size_t *len);
 /* Finalize a feature level without a key. */
-static inline uint8_t *cat_encode_level(uint32_t level, size_t *len)
+static inline uint8_t *catalog_encode_level(uint32_t level, size_t *len)
 {
     const uint64_t none[2] = {0, 0};
-    return cat_encode_level_and_key(level, none, len);
+    return catalog_encode_level_and_key(level, none, len);
 }
 
-struct cat_strings {
+struct catalog_strings {
     char **items;
     size_t count;
 };
 
 /* Change the entries of the auth plugin. The verdict is STI_E_STALE_EPOCH if their version is not
  * `version`. */
-uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
-                           const struct cat_strings *add, size_t *len);
+uint8_t *catalog_encode_access(uint64_t version, const struct catalog_strings *remove,
+                               const struct catalog_strings *add, size_t *len);
 
 /* The next version of the remote log of one partition. */
-struct cat_commit {
+struct catalog_commit {
     uint8_t id[16]; /* the topic ID */
     int32_t partition;
     uint32_t generation; /* the row is refused unless this, `replaces` and row.epoch are current */
     uint64_t replaces;   /* a version */
-    struct cat_remote row;
+    struct catalog_remote row;
 };
 
 /* Commit remote logs. Each row is applied or refused by itself. */
-uint8_t *cat_encode_commit(const struct cat_commit *const *rows, uint32_t count, size_t *len);
+uint8_t *catalog_encode_commit(const struct catalog_commit *const *rows, uint32_t count,
+                               size_t *len);
 /* Name the marker of the cluster's store, unless it has one. With a folder in `emptied` instead of
  * "", remove that from image->removals. */
-uint8_t *cat_encode_store(uint64_t store_id, const char *emptied, size_t *len);
+uint8_t *catalog_encode_store(uint64_t store_id, const char *emptied, size_t *len);
 /* Convert a row from and to its message. */
-struct cat_remote cat_remote_of(const struct Streamit__Internal__RemoteRow *m);
-void cat_remote_message(const struct cat_remote *row, struct Streamit__Internal__RemoteRow *m);
+struct catalog_remote catalog_remote_of(const struct Streamit__Internal__RemoteRow *m);
+void catalog_remote_message(const struct catalog_remote *row,
+                            struct Streamit__Internal__RemoteRow *m);
 
 /* ---- remote_logs.c -------------------------------------------------------------------------- */
 
-#define CAT_TIERED            "remote.storage.enable"
-#define CAT_COPY_DISABLE      "remote.log.copy.disable"
-#define CAT_DELETE_ON_DISABLE "remote.log.delete.on.disable"
-#define CAT_TIERED_COMPACTED                                                                       \
-    "a topic with " CAT_TIERED "=true cannot be compacted: use cleanup.policy=delete"
+#define CATALOG_TIERED            "remote.storage.enable"
+#define CATALOG_COPY_DISABLE      "remote.log.copy.disable"
+#define CATALOG_DELETE_ON_DISABLE "remote.log.delete.on.disable"
+#define CATALOG_TIERED_COMPACTED                                                                   \
+    "a topic with " CATALOG_TIERED "=true cannot be compacted: use cleanup.policy=delete"
 
-enum { CAT_FOLDER_NAME_MAX = 200, CAT_FOLDER_SIZE = CAT_FOLDER_NAME_MAX + 34 };
+enum { CATALOG_FOLDER_NAME_MAX = 200, CATALOG_FOLDER_SIZE = CATALOG_FOLDER_NAME_MAX + 34 };
 
 /* Write the name of a topic's remote log in the store, "TOPIC.ID". A long topic name is cut. */
-void cat_remote_folder(const struct cat_topic *topic, char folder[CAT_FOLDER_SIZE]);
+void catalog_remote_folder(const struct catalog_topic *topic, char folder[CATALOG_FOLDER_SIZE]);
 /* A checksum of the own settings and the partition count of a topic. */
-uint32_t cat_settings_crc(const struct cat_topic *topic);
-/* Copy the next folder of a list such as cat_topic.taken. Returns false at its end. */
-bool cat_folders_next(const char **list, char folder[CAT_FOLDER_SIZE]);
+uint32_t catalog_settings_crc(const struct catalog_topic *topic);
+/* Copy the next folder of a list such as catalog_topic.taken. Returns false at its end. */
+bool catalog_folders_next(const char **list, char folder[CATALOG_FOLDER_SIZE]);
 /* True if such a list has the folder. */
-bool cat_folders_have(const char *list, const char *folder);
+bool catalog_folders_have(const char *list, const char *folder);
 /* True if the folder is in image->removals. */
-bool cat_is_being_removed(const struct cat_image *image, const char *folder);
+bool catalog_is_being_removed(const struct catalog_image *image, const char *folder);
 /* True if a topic writes to the folder, has taken it over, or reads from it. */
-bool cat_is_in_use(const struct cat_image *image, const char *folder);
-/* Check that a new topic may have these lists: see struct cat_topic.
+bool catalog_is_in_use(const struct catalog_image *image, const char *folder);
+/* Check that a new topic may have these lists: see struct catalog_topic.
  * @return STI_OK, STI_E_PRECONDITION */
-int cat_check_restore(const struct cat_image *image, const char *sources, const char *taken,
-                      struct sti_err *err);
+int catalog_check_restore(const struct catalog_image *image, const char *sources, const char *taken,
+                          struct sti_err *err);
 /* Check the settings of a draft against the rules of tiering. Its `remotes` are the old ones.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED */
-int cat_check_tiering(const struct cat_image *image, const struct cat_topic *draft,
-                      struct sti_err *err);
+int catalog_check_tiering(const struct catalog_image *image, const struct catalog_topic *draft,
+                          struct sti_err *err);
 
 /* ---- preparing commands --------------------------------------------------------------------- */
 
 /* The effective min.insync.replicas of a topic, for a partition with `replicas` replicas. */
-uint32_t cat_min_insync(const struct cat_topic *topic, uint32_t replicas);
+uint32_t catalog_min_insync(const struct catalog_topic *topic, uint32_t replicas);
 /* True if the topic has flush.policy=commit, or a setting of Kafka that requires it. */
-bool cat_syncs_commits(const struct cat_topic *topic);
+bool catalog_syncs_commits(const struct catalog_topic *topic);
 /* True if the topic has unclean.leader.election.enable. */
-bool cat_allows_unclean(const struct cat_topic *topic);
+bool catalog_allows_unclean(const struct catalog_topic *topic);
 
 /* The internal topic for the offsets of consumer groups. */
-#define CAT_OFFSETS_TOPIC      "__consumer_offsets"
-#define CAT_TRANSACTIONS_TOPIC "__transaction_state"
+#define CATALOG_OFFSETS_TOPIC      "__consumer_offsets"
+#define CATALOG_TRANSACTIONS_TOPIC "__transaction_state"
 
 /* True for the name of a topic in which coordinators store their state. */
-static inline bool cat_is_journal(const char *name)
+static inline bool catalog_is_journal(const char *name)
 {
-    return strcmp(name, CAT_OFFSETS_TOPIC) == 0 || strcmp(name, CAT_TRANSACTIONS_TOPIC) == 0;
+    return strcmp(name, CATALOG_OFFSETS_TOPIC) == 0 ||
+           strcmp(name, CATALOG_TRANSACTIONS_TOPIC) == 0;
 }
 
-enum { CAT_REPLICATION_DEFAULT = 3 };
+enum { CATALOG_REPLICATION_DEFAULT = 3 };
 
-/* CAT_REPLICATION_DEFAULT, or the number of brokers if there are fewer, counting those that are down.
+/* CATALOG_REPLICATION_DEFAULT, or the number of brokers if there are fewer, counting those that are down.
  * @param expected  the number of configured nodes; those that have not registered count as brokers */
-int32_t cat_default_replication(const struct cat_image *image, uint32_t expected);
+int32_t catalog_default_replication(const struct catalog_image *image, uint32_t expected);
 /* Check that the cluster has enough nodes for a replication factor, counting nodes that are down.
  * @param expected  the number of configured nodes; some may not have registered yet
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int cat_check_replication(const struct cat_image *image, uint32_t expected, int32_t replication,
-                          struct sti_err *err);
+int catalog_check_replication(const struct catalog_image *image, uint32_t expected,
+                              int32_t replication, struct sti_err *err);
 /* Check that there is room for more topics and partitions. With a share, the last eighth of a total
  * is only for owners that would then have at most a sixteenth of that share.
  * @param name, owner  of the topic. The owner "" has no share, and is never that small
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
-int cat_check_limits(const struct cat_image *image, const struct cat_limits *limits,
-                     const char *name, const char *owner, uint32_t topics, uint32_t partitions,
-                     struct sti_err *err);
+int catalog_check_limits(const struct catalog_image *image, const struct catalog_limits *limits,
+                         const char *name, const char *owner, uint32_t topics, uint32_t partitions,
+                         struct sti_err *err);
 /* Choose nodes for new partitions.
  * @param name  their topic; it need not exist yet
  * @param self  the node to use if none has registered, as on a standalone node
@@ -350,23 +363,25 @@ int cat_check_limits(const struct cat_image *image, const struct cat_limits *lim
  *                 yet. Each list follows its length, and the length 0 ends them
  * @param out   receives partitions x replication node IDs
  * @return STI_OK, STI_E_UNAVAILABLE (too few nodes, or none is up), STI_E_NO_MEMORY */
-int cat_place(const struct cat_image *image, const char *name, int32_t self, int32_t partitions,
-              int32_t replication, const int32_t *pending, int32_t *out, struct sti_err *err);
+int catalog_place(const struct catalog_image *image, const char *name, int32_t self,
+                  int32_t partitions, int32_t replication, const int32_t *pending, int32_t *out,
+                  struct sti_err *err);
 
 /* Check that an existing partition may move to these nodes.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int cat_check_move(const struct cat_image *image, const struct cat_topic *topic, int32_t partition,
-                   const int32_t *replicas, size_t count, struct sti_err *err);
+int catalog_check_move(const struct catalog_image *image, const struct catalog_topic *topic,
+                       int32_t partition, const int32_t *replicas, size_t count,
+                       struct sti_err *err);
 
 /* Allocate a repeated field for protobuf-c: an array of `count` pointers, each to a zeroed message
  * of `size` bytes. Returns one block that the caller frees, or NULL if out of memory. */
-void *cat_alloc_rows(size_t count, size_t size);
+void *catalog_alloc_rows(size_t count, size_t size);
 
 /* Encode a protobuf message. Returns bytes that the caller frees, or NULL if out of memory. */
-uint8_t *cat_pack(const struct ProtobufCMessage *message, size_t *len);
+uint8_t *catalog_pack(const struct ProtobufCMessage *message, size_t *len);
 
 /* The existing partitions to reassign, and the goal of the reassignment. */
-struct cat_selection {
+struct catalog_selection {
     const char *topic;       /* NULL: all topics */
     int32_t partition;       /* -1: all partitions */
     int32_t replication;     /* replicas of each partition; 0: unchanged */
@@ -379,8 +394,8 @@ struct cat_selection {
 
 /* The moves of a reassignment. `rows` is one block that the caller frees, or NULL if it is
  * empty. */
-struct cat_plan {
-    struct cat_move *rows;
+struct catalog_plan {
+    struct catalog_move *rows;
     uint32_t count;
 };
 
@@ -388,7 +403,7 @@ struct cat_plan {
  * into the image.
  * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_INVALID_ARGUMENT (too many
  * replicas), STI_E_PRECONDITION (too few nodes are up), STI_E_NO_MEMORY */
-int cat_plan(const struct cat_image *image, const struct cat_selection *selection,
-             struct cat_plan *out, struct sti_err *err);
+int catalog_plan(const struct catalog_image *image, const struct catalog_selection *selection,
+                 struct catalog_plan *out, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_CATALOG_CATALOG_H */

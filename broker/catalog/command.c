@@ -4,7 +4,7 @@
 
 #include "broker/catalog/internal.h"
 
-uint8_t *cat_pack(const ProtobufCMessage *message, size_t *len)
+uint8_t *catalog_pack(const ProtobufCMessage *message, size_t *len)
 {
     *len = protobuf_c_message_get_packed_size(message);
     uint8_t *data = malloc(*len + 1); /* not NULL for an empty message */
@@ -22,13 +22,13 @@ static uint8_t *pack(Streamit__Internal__Command__CommandCase kind, void *messag
 {
     Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     bool tiers = kind == KIND(COMMIT_REMOTE) || kind == KIND(CHANGE_STORE);
-    command.version = kind == KIND(ALTER_GROUP) ? CAT_LEVEL_QUEUES
-                      : tiers                   ? CAT_LEVEL_TIERING
-                                                : CAT_LEVEL_FIRST;
+    command.version = kind == KIND(ALTER_GROUP) ? CATALOG_LEVEL_QUEUES
+                      : tiers                   ? CATALOG_LEVEL_TIERING
+                                                : CATALOG_LEVEL_FIRST;
     command.term = term;
     command.command_case = kind;
     command.create_topic = message; /* all members of this union are pointers to messages */
-    return cat_pack(&command.base, len);
+    return catalog_pack(&command.base, len);
 }
 
 static ProtobufCBinaryData id_bytes(const uint8_t id[16])
@@ -36,7 +36,7 @@ static ProtobufCBinaryData id_bytes(const uint8_t id[16])
     return (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)id};
 }
 
-void *cat_alloc_rows(size_t count, size_t size)
+void *catalog_alloc_rows(size_t count, size_t size)
 {
     char *block = calloc(count + 1, sizeof(void *) + size);
     void **rows = (void **)(void *)block;
@@ -46,10 +46,11 @@ void *cat_alloc_rows(size_t count, size_t size)
     return rows;
 }
 
-Streamit__Internal__Setting **cat_setting_rows(const struct cat_setting *settings, size_t count)
+Streamit__Internal__Setting **catalog_setting_rows(const struct catalog_setting *settings,
+                                                   size_t count)
 {
     static char empty[] = "";
-    Streamit__Internal__Setting **rows = cat_alloc_rows(count, sizeof **rows);
+    Streamit__Internal__Setting **rows = catalog_alloc_rows(count, sizeof **rows);
     for (size_t i = 0; rows != NULL && i < count; i++) {
         streamit__internal__setting__init(rows[i]);
         rows[i]->key = (char *)(uintptr_t)settings[i].key;
@@ -59,10 +60,10 @@ Streamit__Internal__Setting **cat_setting_rows(const struct cat_setting *setting
     return rows;
 }
 
-Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
-                                                Streamit__Internal__Node *m)
+Streamit__Internal__Listener **catalog_node_message(const struct catalog_node *node,
+                                                    Streamit__Internal__Node *m)
 {
-    Streamit__Internal__Listener **rows = cat_alloc_rows(node->listener_count, sizeof **rows);
+    Streamit__Internal__Listener **rows = catalog_alloc_rows(node->listener_count, sizeof **rows);
     streamit__internal__node__init(m);
     m->node_id = node->id;
     m->disk_id = (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)node->disk_id};
@@ -89,22 +90,22 @@ Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
     return rows;
 }
 
-struct cat_remote cat_remote_of(const Streamit__Internal__RemoteRow *m)
+struct catalog_remote catalog_remote_of(const Streamit__Internal__RemoteRow *m)
 {
-    return (struct cat_remote){.version = m->version,
-                               .nonce = m->nonce,
-                               .epoch = m->epoch,
-                               .last_epoch = m->last_epoch,
-                               .start = m->start,
-                               .end = m->end,
-                               .bytes = m->bytes,
-                               .time_ms = m->time_ms,
-                               .max_timestamp = m->max_timestamp,
-                               .first_timestamp = m->first_timestamp,
-                               .first_bytes = m->first_bytes};
+    return (struct catalog_remote){.version = m->version,
+                                   .nonce = m->nonce,
+                                   .epoch = m->epoch,
+                                   .last_epoch = m->last_epoch,
+                                   .start = m->start,
+                                   .end = m->end,
+                                   .bytes = m->bytes,
+                                   .time_ms = m->time_ms,
+                                   .max_timestamp = m->max_timestamp,
+                                   .first_timestamp = m->first_timestamp,
+                                   .first_bytes = m->first_bytes};
 }
 
-void cat_remote_message(const struct cat_remote *row, Streamit__Internal__RemoteRow *m)
+void catalog_remote_message(const struct catalog_remote *row, Streamit__Internal__RemoteRow *m)
 {
     streamit__internal__remote_row__init(m);
     m->version = row->version;
@@ -120,11 +121,11 @@ void cat_remote_message(const struct cat_remote *row, Streamit__Internal__Remote
     m->first_bytes = row->first_bytes;
 }
 
-Streamit__Internal__RemoteRow **cat_remote_rows(const struct cat_remote *rows, size_t count)
+Streamit__Internal__RemoteRow **catalog_remote_rows(const struct catalog_remote *rows, size_t count)
 {
-    Streamit__Internal__RemoteRow **messages = cat_alloc_rows(count, sizeof **messages);
+    Streamit__Internal__RemoteRow **messages = catalog_alloc_rows(count, sizeof **messages);
     for (size_t i = 0; messages != NULL && i < count; i++) {
-        cat_remote_message(&rows[i], messages[i]);
+        catalog_remote_message(&rows[i], messages[i]);
     }
     return messages;
 }
@@ -136,7 +137,7 @@ static int32_t *numbers(const int32_t *from)
 }
 
 /* Fill `m` and return it. Returns NULL if there are no limits. */
-static Streamit__Internal__TopicLimits *limits_message(const struct cat_limits *limits,
+static Streamit__Internal__TopicLimits *limits_message(const struct catalog_limits *limits,
                                                        Streamit__Internal__TopicLimits *m)
 {
     streamit__internal__topic_limits__init(m);
@@ -147,11 +148,12 @@ static Streamit__Internal__TopicLimits *limits_message(const struct cat_limits *
     return (m->topics | m->partitions | m->topics_share | m->partitions_share) != 0 ? m : NULL;
 }
 
-uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
+uint8_t *catalog_encode_create(const struct catalog_create *create, size_t *len)
 {
     Streamit__Internal__CreateTopic topic = STREAMIT__INTERNAL__CREATE_TOPIC__INIT;
     Streamit__Internal__TopicLimits limits;
-    Streamit__Internal__Setting **rows = cat_setting_rows(create->settings, create->setting_count);
+    Streamit__Internal__Setting **rows =
+        catalog_setting_rows(create->settings, create->setting_count);
     topic.name = (char *)(uintptr_t)create->name;
     topic.owner = (char *)(uintptr_t)(create->owner == NULL ? "" : create->owner);
     topic.topic_id = id_bytes(create->id);
@@ -165,7 +167,7 @@ uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
     topic.taken = (char *)(uintptr_t)(create->taken == NULL ? "" : create->taken);
     topic.sources = (char *)(uintptr_t)(create->sources == NULL ? "" : create->sources);
     topic.n_remotes = create->remotes == NULL ? 0 : (size_t)create->partitions;
-    topic.remotes = cat_remote_rows(create->remotes, topic.n_remotes);
+    topic.remotes = catalog_remote_rows(create->remotes, topic.n_remotes);
     uint8_t *data =
         rows == NULL || topic.remotes == NULL ? NULL : pack(KIND(CREATE_TOPIC), &topic, 0, len);
     free(topic.remotes);
@@ -173,11 +175,12 @@ uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
     return data;
 }
 
-uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
+uint8_t *catalog_encode_alter(const struct catalog_alter *alter, size_t *len)
 {
     Streamit__Internal__AlterTopic m = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
     Streamit__Internal__TopicLimits limits;
-    Streamit__Internal__Setting **rows = cat_setting_rows(alter->settings, alter->setting_count);
+    Streamit__Internal__Setting **rows =
+        catalog_setting_rows(alter->settings, alter->setting_count);
     if (alter->id != NULL) {
         m.topic_id = id_bytes(alter->id);
     }
@@ -189,7 +192,7 @@ uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
     m.limits = limits_message(&alter->limits, &limits);
     m.paid_partitions = alter->paid_partitions;
     m.n_expected = alter->expected_count;
-    m.expected = cat_setting_rows(alter->expected, alter->expected_count);
+    m.expected = catalog_setting_rows(alter->expected, alter->expected_count);
     uint8_t *data =
         rows == NULL || m.expected == NULL
             ? NULL
@@ -199,15 +202,15 @@ uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
     return data;
 }
 
-uint8_t *cat_encode_delete(const uint8_t id[16], size_t *len)
+uint8_t *catalog_encode_delete(const uint8_t id[16], size_t *len)
 {
     Streamit__Internal__DeleteTopic deletion = STREAMIT__INTERNAL__DELETE_TOPIC__INIT;
     deletion.topic_id = id_bytes(id);
     return pack(KIND(DELETE_TOPIC), &deletion, 0, len);
 }
 
-uint8_t *cat_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_t leader,
-                               size_t *len)
+uint8_t *catalog_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_t leader,
+                                   size_t *len)
 {
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
     ProtobufCBinaryData *rows = calloc(count + 1u, sizeof *rows);
@@ -222,7 +225,7 @@ uint8_t *cat_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_
     return data;
 }
 
-uint8_t *cat_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len)
+uint8_t *catalog_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len)
 {
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
     ProtobufCBinaryData row = id_bytes(id);
@@ -232,11 +235,11 @@ uint8_t *cat_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len)
     return pack(KIND(RAISE_EPOCHS), &raise, 0, len);
 }
 
-uint8_t *cat_encode_isr(const struct cat_isr *rows, uint32_t count, size_t *len)
+uint8_t *catalog_encode_isr(const struct catalog_isr *rows, uint32_t count, size_t *len)
 {
     Streamit__Internal__ChangeIsr change = STREAMIT__INTERNAL__CHANGE_ISR__INIT;
     change.n_rows = count;
-    change.rows = cat_alloc_rows(count, sizeof **change.rows);
+    change.rows = catalog_alloc_rows(count, sizeof **change.rows);
     for (uint32_t i = 0; change.rows != NULL && i < count; i++) {
         Streamit__Internal__IsrRow *row = change.rows[i];
         streamit__internal__isr_row__init(row);
@@ -256,7 +259,7 @@ uint8_t *cat_encode_isr(const struct cat_isr *rows, uint32_t count, size_t *len)
     return data;
 }
 
-uint8_t *cat_encode_report(const struct cat_report *report, size_t *len)
+uint8_t *catalog_encode_report(const struct catalog_report *report, size_t *len)
 {
     Streamit__Internal__ReportReplica m = STREAMIT__INTERNAL__REPORT_REPLICA__INIT;
     m.topic_id = id_bytes(report->id);
@@ -268,12 +271,12 @@ uint8_t *cat_encode_report(const struct cat_report *report, size_t *len)
     return pack(KIND(REPORT_REPLICA), &m, 0, len);
 }
 
-uint8_t *cat_encode_register(const struct cat_register *reg, size_t *len)
+uint8_t *catalog_encode_register(const struct catalog_register *reg, size_t *len)
 {
     Streamit__Internal__RegisterNode m = STREAMIT__INTERNAL__REGISTER_NODE__INIT;
     Streamit__Internal__Node node;
     uint8_t *data = NULL;
-    Streamit__Internal__Listener **listeners = cat_node_message(reg->node, &node);
+    Streamit__Internal__Listener **listeners = catalog_node_message(reg->node, &node);
     ProtobufCBinaryData *empty = calloc(reg->empty_count + 1u, sizeof *empty);
     if (listeners != NULL && empty != NULL) {
         for (uint32_t i = 0; i < reg->empty_count; i++) {
@@ -293,8 +296,8 @@ uint8_t *cat_encode_register(const struct cat_register *reg, size_t *len)
     return data;
 }
 
-uint8_t *cat_encode_node(int32_t node, uint64_t incarnation, enum cat_node_action action,
-                         uint64_t term, size_t *len)
+uint8_t *catalog_encode_node(int32_t node, uint64_t incarnation, enum catalog_node_action action,
+                             uint64_t term, size_t *len)
 {
     Streamit__Internal__ChangeNode m = STREAMIT__INTERNAL__CHANGE_NODE__INIT;
     m.node_id = node;
@@ -303,11 +306,12 @@ uint8_t *cat_encode_node(int32_t node, uint64_t incarnation, enum cat_node_actio
     return pack(KIND(CHANGE_NODE), &m, term, len);
 }
 
-uint8_t *cat_encode_elect(const struct cat_elect *rows, uint32_t count, uint64_t term, size_t *len)
+uint8_t *catalog_encode_elect(const struct catalog_elect *rows, uint32_t count, uint64_t term,
+                              size_t *len)
 {
     Streamit__Internal__Elect elect = STREAMIT__INTERNAL__ELECT__INIT;
     elect.n_rows = count;
-    elect.rows = cat_alloc_rows(count, sizeof **elect.rows);
+    elect.rows = catalog_alloc_rows(count, sizeof **elect.rows);
     for (uint32_t i = 0; elect.rows != NULL && i < count; i++) {
         streamit__internal__elect_row__init(elect.rows[i]);
         elect.rows[i]->topic_id = id_bytes(rows[i].id);
@@ -323,11 +327,11 @@ uint8_t *cat_encode_elect(const struct cat_elect *rows, uint32_t count, uint64_t
     return data;
 }
 
-uint8_t *cat_encode_reassign(const struct cat_move *rows, uint32_t count, size_t *len)
+uint8_t *catalog_encode_reassign(const struct catalog_move *rows, uint32_t count, size_t *len)
 {
     Streamit__Internal__Reassign move = STREAMIT__INTERNAL__REASSIGN__INIT;
     move.n_rows = count;
-    move.rows = cat_alloc_rows(count, sizeof **move.rows);
+    move.rows = catalog_alloc_rows(count, sizeof **move.rows);
     for (uint32_t i = 0; move.rows != NULL && i < count; i++) {
         streamit__internal__reassign_row__init(move.rows[i]);
         move.rows[i]->topic_id = id_bytes(rows[i].id);
@@ -341,7 +345,7 @@ uint8_t *cat_encode_reassign(const struct cat_move *rows, uint32_t count, size_t
     return data;
 }
 
-uint8_t *cat_encode_level_and_key(uint32_t level, const uint64_t key[2], size_t *len)
+uint8_t *catalog_encode_level_and_key(uint32_t level, const uint64_t key[2], size_t *len)
 {
     Streamit__Internal__FinalizeLevel m = STREAMIT__INTERNAL__FINALIZE_LEVEL__INIT;
     m.level = level;
@@ -350,8 +354,8 @@ uint8_t *cat_encode_level_and_key(uint32_t level, const uint64_t key[2], size_t 
     return pack(KIND(FINALIZE_LEVEL), &m, 0, len);
 }
 
-uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
-                           const struct cat_strings *add, size_t *len)
+uint8_t *catalog_encode_access(uint64_t version, const struct catalog_strings *remove,
+                               const struct catalog_strings *add, size_t *len)
 {
     Streamit__Internal__ChangeAccess m = STREAMIT__INTERNAL__CHANGE_ACCESS__INIT;
     m.version = version;
@@ -362,26 +366,27 @@ uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
     return pack(KIND(CHANGE_ACCESS), &m, 0, len);
 }
 
-void cat_group_message(const struct cat_group_change *change, Streamit__Internal__GroupSettings *m)
+void catalog_group_message(const struct catalog_group_change *change,
+                           Streamit__Internal__GroupSettings *m)
 {
     streamit__internal__group_settings__init(m);
     m->name = (char *)(uintptr_t)change->name;
     m->owner = (char *)(uintptr_t)change->owner;
     m->principal = (char *)(uintptr_t)change->principal;
     m->n_settings = change->setting_count;
-    m->settings = cat_setting_rows(change->settings, change->setting_count);
+    m->settings = catalog_setting_rows(change->settings, change->setting_count);
 }
 
-uint8_t *cat_encode_group(const struct cat_group_change *change, size_t *len)
+uint8_t *catalog_encode_group(const struct catalog_group_change *change, size_t *len)
 {
     Streamit__Internal__GroupSettings m;
-    cat_group_message(change, &m);
+    catalog_group_message(change, &m);
     uint8_t *data = m.settings == NULL ? NULL : pack(KIND(ALTER_GROUP), &m, 0, len);
     free(m.settings);
     return data;
 }
 
-uint8_t *cat_encode_producer_ids(int64_t first, int32_t count, size_t *len)
+uint8_t *catalog_encode_producer_ids(int64_t first, int32_t count, size_t *len)
 {
     Streamit__Internal__TakeProducerIds take = STREAMIT__INTERNAL__TAKE_PRODUCER_IDS__INIT;
     take.first = first;
@@ -389,7 +394,8 @@ uint8_t *cat_encode_producer_ids(int64_t first, int32_t count, size_t *len)
     return pack(KIND(TAKE_PRODUCER_IDS), &take, 0, len);
 }
 
-uint8_t *cat_encode_commit(const struct cat_commit *const *rows, uint32_t count, size_t *len)
+uint8_t *catalog_encode_commit(const struct catalog_commit *const *rows, uint32_t count,
+                               size_t *len)
 {
     struct both {
         Streamit__Internal__CommitRow commit; /* must be first */
@@ -397,11 +403,11 @@ uint8_t *cat_encode_commit(const struct cat_commit *const *rows, uint32_t count,
     };
     Streamit__Internal__CommitRemote m = STREAMIT__INTERNAL__COMMIT_REMOTE__INIT;
     m.n_rows = count;
-    m.rows = cat_alloc_rows(count, sizeof(struct both));
+    m.rows = catalog_alloc_rows(count, sizeof(struct both));
     for (uint32_t i = 0; m.rows != NULL && i < count; i++) {
         struct both *to = (struct both *)(void *)m.rows[i];
         streamit__internal__commit_row__init(&to->commit);
-        cat_remote_message(&rows[i]->row, &to->row);
+        catalog_remote_message(&rows[i]->row, &to->row);
         to->commit.topic_id = id_bytes(rows[i]->id);
         to->commit.partition = rows[i]->partition;
         to->commit.generation = rows[i]->generation;
@@ -413,7 +419,7 @@ uint8_t *cat_encode_commit(const struct cat_commit *const *rows, uint32_t count,
     return data;
 }
 
-uint8_t *cat_encode_store(uint64_t store_id, const char *emptied, size_t *len)
+uint8_t *catalog_encode_store(uint64_t store_id, const char *emptied, size_t *len)
 {
     Streamit__Internal__ChangeStore m = STREAMIT__INTERNAL__CHANGE_STORE__INIT;
     m.store_id = store_id;

@@ -5,22 +5,22 @@
 
 #include "broker/catalog/internal.h"
 
-int cat_no_memory(struct sti_err *err)
+int catalog_no_memory(struct sti_err *err)
 {
     return sti_err_set(err, STI_E_NO_MEMORY, "cluster state: out of memory");
 }
 
-const struct cat_topic *cat_find_id_bytes(const struct cat_image *image,
-                                          const ProtobufCBinaryData *id)
+const struct catalog_topic *catalog_find_id_bytes(const struct catalog_image *image,
+                                                  const ProtobufCBinaryData *id)
 {
-    return id->len == 16 ? cat_find_id(image, id->data) : NULL;
+    return id->len == 16 ? catalog_find_id(image, id->data) : NULL;
 }
 
-struct cat_partition *cat_draft_partitions(struct cat_topic *draft, int32_t more,
-                                           const int32_t *replicas, uint64_t index)
+struct catalog_partition *catalog_draft_partitions(struct catalog_topic *draft, int32_t more,
+                                                   const int32_t *replicas, uint64_t index)
 {
     size_t old_count = (size_t)draft->partition_count, replication = (size_t)draft->replication;
-    struct cat_partition *all = calloc(old_count + (size_t)more + 1, sizeof *all);
+    struct catalog_partition *all = calloc(old_count + (size_t)more + 1, sizeof *all);
     if (all == NULL) {
         return NULL;
     }
@@ -28,19 +28,20 @@ struct cat_partition *cat_draft_partitions(struct cat_topic *draft, int32_t more
         memcpy(all, draft->partitions, old_count * sizeof *all);
     }
     for (size_t i = 0; i < (size_t)more; i++, replicas += replication) {
-        all[old_count + i] = (struct cat_partition){.leader = replicas[0],
-                                                    .loss_epoch = -1,
-                                                    .isr = cat_replica_mask((uint32_t)replication),
-                                                    .replica_count = (uint32_t)replication,
-                                                    .added = index,
-                                                    .replicas = replicas};
+        all[old_count + i] =
+            (struct catalog_partition){.leader = replicas[0],
+                                       .loss_epoch = -1,
+                                       .isr = catalog_replica_mask((uint32_t)replication),
+                                       .replica_count = (uint32_t)replication,
+                                       .added = index,
+                                       .replicas = replicas};
     }
     draft->partitions = all;
     draft->partition_count += more;
     return all;
 }
 
-bool cat_partition_differs(const struct cat_partition *a, const struct cat_partition *b)
+bool catalog_partition_differs(const struct catalog_partition *a, const struct catalog_partition *b)
 {
     return a->leader != b->leader || a->leader_epoch != b->leader_epoch || a->isr != b->isr ||
            a->eligible != b->eligible || a->doubtful != b->doubtful || a->target != b->target ||
@@ -49,50 +50,50 @@ bool cat_partition_differs(const struct cat_partition *a, const struct cat_parti
            a->replicas != b->replicas;
 }
 
-bool cat_change_topic(struct cat_image *next, const struct cat_topic *topic, int32_t index,
-                      cat_change_fn *change, void *ctx)
+bool catalog_change_topic(struct catalog_image *next, const struct catalog_topic *topic,
+                          int32_t index, catalog_change_fn *change, void *ctx)
 {
-    struct cat_topic draft = *topic;
-    struct cat_partition *partitions = cat_draft_partitions(&draft, 0, NULL, 0);
+    struct catalog_topic draft = *topic;
+    struct catalog_partition *partitions = catalog_draft_partitions(&draft, 0, NULL, 0);
     int32_t end = index < 0 ? draft.partition_count : index + 1;
     bool changed = false;
     for (int32_t i = index < 0 ? 0 : index; partitions != NULL && i < end; i++) {
-        const struct cat_partition previous = partitions[i];
+        const struct catalog_partition previous = partitions[i];
         if (change(ctx, next, &draft, &partitions[i]) ||
-            cat_partition_differs(&previous, &partitions[i])) {
+            catalog_partition_differs(&previous, &partitions[i])) {
             partitions[i].epoch++;
             changed = true;
         }
     }
-    bool ok = partitions != NULL && (!changed || cat_image_put(next, topic, &draft));
+    bool ok = partitions != NULL && (!changed || catalog_image_put(next, topic, &draft));
     free(partitions);
     return ok;
 }
 
-bool cat_change_partition(struct cat_image *next, const struct cat_topic *topic, int32_t index,
-                          cat_change_fn *change, void *ctx)
+bool catalog_change_partition(struct catalog_image *next, const struct catalog_topic *topic,
+                              int32_t index, catalog_change_fn *change, void *ctx)
 {
     if (topic->image_index != next->index) {
-        return cat_change_topic(next, topic, index, change, ctx);
+        return catalog_change_topic(next, topic, index, change, ctx);
     }
-    struct cat_topic draft = *topic;
-    struct cat_partition current = topic->partitions[index];
+    struct catalog_topic draft = *topic;
+    struct catalog_partition current = topic->partitions[index];
     if (change(ctx, next, &draft, &current) ||
-        cat_partition_differs(&topic->partitions[index], &current)) {
+        catalog_partition_differs(&topic->partitions[index], &current)) {
         current.epoch++;
-        cat_image_set(next, topic, index, &current);
+        catalog_image_set(next, topic, index, &current);
     }
     return true;
 }
 
-bool cat_change_all(const struct cat_image *image, struct cat_image *next, cat_change_fn *change,
-                    void *ctx)
+bool catalog_change_all(const struct catalog_image *image, struct catalog_image *next,
+                        catalog_change_fn *change, void *ctx)
 {
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     bool ok = true;
-    while (ok && (topic = cat_next(image, &at)) != NULL) {
-        ok = cat_change_topic(next, topic, -1, change, ctx);
+    while (ok && (topic = catalog_next(image, &at)) != NULL) {
+        ok = catalog_change_topic(next, topic, -1, change, ctx);
     }
     return ok;
 }

@@ -61,34 +61,36 @@ int group_config_parse(const char *const values[GROUP_SETTING_COUNT], struct gro
 
 /* ---- group_entries.c, and the encoder in command.c ------------------------------------------ */
 
-enum { CAT_GROUPS_MAX = 20000, CAT_GROUPS_PER_OWNER_MAX = 1000 };
+enum { CATALOG_GROUPS_MAX = 20000, CATALOG_GROUPS_PER_OWNER_MAX = 1000 };
 
 /* A group for which at least one value is set. It is allocated in one block with its strings. */
-struct cat_group {
-    struct cat_block block; /* must be first */
+struct catalog_group {
+    struct catalog_block block; /* must be first */
     const char *name;
     const char *owner; /* the client that set the first value; "": it is not limited */
     const char *values[GROUP_SETTING_COUNT]; /* NULL: not set */
     struct group_config config;
 };
 
-struct cat_group_change {
+struct catalog_group_change {
     const char *name;
-    const char *owner, *principal;                    /* of the client that makes the change */
-    struct cat_setting settings[GROUP_SETTING_COUNT]; /* a NULL value restores the default */
+    const char *owner, *principal;                        /* of the client that makes the change */
+    struct catalog_setting settings[GROUP_SETTING_COUNT]; /* a NULL value restores the default */
     uint32_t setting_count;
 };
 
 /* Returns the entry of a group, which lives as long as the image, or NULL. */
-const struct cat_group *cat_group_find(const struct cat_image *image, const char *name);
-/* Iterate over the entries, as cat_next does over topics. */
-const struct cat_group *cat_group_next(const struct cat_image *image, struct cat_cursor *at);
+const struct catalog_group *catalog_group_find(const struct catalog_image *image, const char *name);
+/* Iterate over the entries, as catalog_next does over topics. */
+const struct catalog_group *catalog_group_next(const struct catalog_image *image,
+                                               struct catalog_cursor *at);
 /* Returns the verdict that a change would get: STI_OK, STI_E_CONFIG, STI_E_RESOURCE_EXHAUSTED. */
-int cat_check_group(const struct cat_image *image, const struct cat_group_change *change,
-                    struct sti_err *err);
+int catalog_check_group(const struct catalog_image *image,
+                        const struct catalog_group_change *change, struct sti_err *err);
 /* Encode a change. Returns bytes that the caller frees, or NULL if out of memory. */
-uint8_t *cat_encode_group(const struct cat_group_change *change, size_t *len);
+uint8_t *catalog_encode_group(const struct catalog_group_change *change, size_t *len);
 /* Get the settings of a group, or the defaults. It allocates nothing. Any thread. */
-void group_config_get(const struct cat_image *image, const char *group, struct group_config *out);
+void group_config_get(const struct catalog_image *image, const char *group,
+                      struct group_config *out);
 
 #endif /* STREAMIT_BROKER_CATALOG_GROUP_CONFIG_H */

@@ -9,17 +9,20 @@
 #include "broker/catalog/internal.h"
 
 /* The last eighth of the total is for clients that have few entries, or may alter the cluster. */
-enum { RESERVE_FROM = CAT_GROUPS_MAX - CAT_GROUPS_MAX / 8, FEW = CAT_GROUPS_PER_OWNER_MAX / 16 };
+enum {
+    RESERVE_FROM = CATALOG_GROUPS_MAX - CATALOG_GROUPS_MAX / 8,
+    FEW = CATALOG_GROUPS_PER_OWNER_MAX / 16
+};
 
 /* Returns the entry of a group, or NULL. `at` gets the place that it has, or would have. */
-static const struct cat_group *search(const struct cat_image *image, const char *name,
-                                      struct cat_cursor *at)
+static const struct catalog_group *search(const struct catalog_image *image, const char *name,
+                                          struct catalog_cursor *at)
 {
-    *at = (struct cat_cursor){0};
+    *at = (struct catalog_cursor){0};
     for (const char *c = name; *c != '\0'; c++) {
-        at->page = (at->page * 37 + (uint8_t)*c) % CAT_GROUP_PAGES;
+        at->page = (at->page * 37 + (uint8_t)*c) % CATALOG_GROUP_PAGES;
     }
-    const struct cat_group_page *page = image->groups[at->page];
+    const struct catalog_group_page *page = image->groups[at->page];
     for (uint32_t end = page == NULL ? 0 : page->count; at->slot < end;) {
         uint32_t middle = at->slot + (end - at->slot) / 2;
         int order = strcmp(page->rows[middle]->name, name);
@@ -36,22 +39,24 @@ static const struct cat_group *search(const struct cat_image *image, const char 
     return NULL;
 }
 
-const struct cat_group *cat_group_find(const struct cat_image *image, const char *name)
+const struct catalog_group *catalog_group_find(const struct catalog_image *image, const char *name)
 {
-    struct cat_cursor at;
+    struct catalog_cursor at;
     return search(image, name, &at);
 }
 
-void group_config_get(const struct cat_image *image, const char *group, struct group_config *out)
+void group_config_get(const struct catalog_image *image, const char *group,
+                      struct group_config *out)
 {
-    const struct cat_group *entry = cat_group_find(image, group);
+    const struct catalog_group *entry = catalog_group_find(image, group);
     *out = entry == NULL ? group_config_defaults : entry->config;
 }
 
-const struct cat_group *cat_group_next(const struct cat_image *image, struct cat_cursor *at)
+const struct catalog_group *catalog_group_next(const struct catalog_image *image,
+                                               struct catalog_cursor *at)
 {
-    for (; at->page < CAT_GROUP_PAGES; at->page++, at->slot = 0) {
-        const struct cat_group_page *page = image->groups[at->page];
+    for (; at->page < CATALOG_GROUP_PAGES; at->page++, at->slot = 0) {
+        const struct catalog_group_page *page = image->groups[at->page];
         if (page != NULL && at->slot < page->count) {
             return page->rows[at->slot++];
         }
@@ -59,7 +64,7 @@ const struct cat_group *cat_group_next(const struct cat_image *image, struct cat
     return NULL;
 }
 
-static bool has_values(const struct cat_group *group)
+static bool has_values(const struct catalog_group *group)
 {
     bool any = false;
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
@@ -69,21 +74,23 @@ static bool has_values(const struct cat_group *group)
 }
 
 /* Check that an owner can have one more entry. */
-static int room_check(const struct cat_image *image, const char *owner, struct sti_err *err)
+static int room_check(const struct catalog_image *image, const char *owner, struct sti_err *err)
 {
-    struct cat_cursor at = {0};
+    struct catalog_cursor at = {0};
     uint32_t held = 0;
-    bool counts = owner[0] != '\0' && image->group_count >= CAT_GROUPS_PER_OWNER_MAX;
-    for (const struct cat_group *group; counts && (group = cat_group_next(image, &at)) != NULL;) {
+    bool counts = owner[0] != '\0' && image->group_count >= CATALOG_GROUPS_PER_OWNER_MAX;
+    for (const struct catalog_group *group;
+         counts && (group = catalog_group_next(image, &at)) != NULL;) {
         held += strcmp(group->owner, owner) == 0;
     }
-    if (held >= CAT_GROUPS_PER_OWNER_MAX) {
+    if (held >= CATALOG_GROUPS_PER_OWNER_MAX) {
         return sti_err_set(
             err, STI_E_RESOURCE_EXHAUSTED,
             "%.80s has settings for %u groups, which is the limit: reset those of unused groups",
             owner, held);
     }
-    if (image->group_count >= (held < FEW ? (uint32_t)CAT_GROUPS_MAX : (uint32_t)RESERVE_FROM)) {
+    if (image->group_count >=
+        (held < FEW ? (uint32_t)CATALOG_GROUPS_MAX : (uint32_t)RESERVE_FROM)) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "the cluster has settings for %u groups, which is the limit: reset "
                            "those of unused groups",
@@ -93,17 +100,17 @@ static int room_check(const struct cat_image *image, const char *owner, struct s
 }
 
 /* Compute the entry that results from a change of `old`, which may be NULL. It borrows from both. */
-static int draft_make(const struct cat_group *old, const struct cat_group_change *change,
-                      struct cat_group *draft, struct sti_err *err)
+static int draft_make(const struct catalog_group *old, const struct catalog_group_change *change,
+                      struct catalog_group *draft, struct sti_err *err)
 {
     const char *principal = old == NULL ? "" : old->config.dead_letter_principal;
-    *draft =
-        (struct cat_group){.name = change->name, .owner = old == NULL ? change->owner : old->owner};
+    *draft = (struct catalog_group){.name = change->name,
+                                    .owner = old == NULL ? change->owner : old->owner};
     if (old != NULL) {
         memcpy((void *)draft->values, (const void *)old->values, sizeof draft->values);
     }
     for (uint32_t i = 0; i < change->setting_count; i++) {
-        const struct cat_setting *setting = &change->settings[i];
+        const struct catalog_setting *setting = &change->settings[i];
         int index = group_setting_find(setting->key, err);
         if (index < 0) {
             return STI_E_CONFIG;
@@ -121,18 +128,18 @@ static int draft_make(const struct cat_group *old, const struct cat_group_change
     return rc;
 }
 
-int cat_check_group(const struct cat_image *image, const struct cat_group_change *change,
-                    struct sti_err *err)
+int catalog_check_group(const struct catalog_image *image,
+                        const struct catalog_group_change *change, struct sti_err *err)
 {
-    const struct cat_group *old = cat_group_find(image, change->name);
-    struct cat_group draft;
+    const struct catalog_group *old = catalog_group_find(image, change->name);
+    struct catalog_group draft;
     int rc = draft_make(old, change, &draft, err);
     return rc == STI_OK && old == NULL && has_values(&draft) ? room_check(image, change->owner, err)
                                                              : rc;
 }
 
 /* Returns a deep copy in one block, or NULL if out of memory. */
-static struct cat_group *group_copy(struct cat_group draft)
+static struct catalog_group *group_copy(struct catalog_group draft)
 {
     const char **texts[GROUP_SETTING_COUNT + 4] = {&draft.name, &draft.owner,
                                                    &draft.config.dead_letter_topic,
@@ -146,7 +153,7 @@ static struct cat_group *group_copy(struct cat_group draft)
     for (size_t i = 0; i < count; i++) {
         size += strlen(*texts[i]) + 1;
     }
-    struct cat_group *group = malloc(size);
+    struct catalog_group *group = malloc(size);
     if (group == NULL) {
         return NULL;
     }
@@ -160,22 +167,22 @@ static struct cat_group *group_copy(struct cat_group draft)
     return group;
 }
 
-int cat_apply_group(struct cat_image *next, const Streamit__Internal__GroupSettings *c,
-                    bool limited, struct sti_err *err)
+int catalog_apply_group(struct catalog_image *next, const Streamit__Internal__GroupSettings *c,
+                        bool limited, struct sti_err *err)
 {
-    struct cat_group_change change = {
+    struct catalog_group_change change = {
         .name = c->name, .owner = c->owner, .principal = c->principal};
-    struct cat_group draft;
-    struct cat_cursor at;
+    struct catalog_group draft;
+    struct catalog_cursor at;
     if (c->name[0] == '\0' || c->n_settings > GROUP_SETTING_COUNT) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "malformed settings of a group");
     }
     for (size_t i = 0; i < c->n_settings; i++) {
         const Streamit__Internal__Setting *row = c->settings[i];
         change.settings[change.setting_count++] =
-            (struct cat_setting){.key = row->key, .value = row->reset ? NULL : row->value};
+            (struct catalog_setting){.key = row->key, .value = row->reset ? NULL : row->value};
     }
-    const struct cat_group *old = search(next, c->name, &at);
+    const struct catalog_group *old = search(next, c->name, &at);
     int rc = draft_make(old, &change, &draft, err);
     bool stays = has_values(&draft);
     if (rc == STI_OK && limited && old == NULL && stays) {
@@ -184,10 +191,10 @@ int cat_apply_group(struct cat_image *next, const Streamit__Internal__GroupSetti
     if (rc != STI_OK || (old == NULL && !stays)) {
         return rc;
     }
-    struct cat_group *group = stays ? group_copy(draft) : NULL;
-    if ((stays && group == NULL) || !cat_image_put_group(next, at, old, group)) {
+    struct catalog_group *group = stays ? group_copy(draft) : NULL;
+    if ((stays && group == NULL) || !catalog_image_put_group(next, at, old, group)) {
         free(group);
-        return cat_no_memory(err);
+        return catalog_no_memory(err);
     }
     return STI_OK;
 }

@@ -18,7 +18,7 @@ static const char *text_copy(char **at, const char *text)
 }
 
 /* Returns a deep copy in one block, or NULL if out of memory. */
-static struct cat_topic *topic_copy(const struct cat_topic *from)
+static struct catalog_topic *topic_copy(const struct catalog_topic *from)
 {
     size_t count = (size_t)from->partition_count, replica_count = 0;
     const char *owner = from->owner == NULL ? "" : from->owner;
@@ -35,13 +35,13 @@ static struct cat_topic *topic_copy(const struct cat_topic *from)
     for (uint32_t i = 0; i < from->setting_count; i++) {
         size += strlen(from->settings[i].key) + strlen(from->settings[i].value) + 2;
     }
-    struct cat_topic *topic = malloc(size);
+    struct catalog_topic *topic = malloc(size);
     if (topic == NULL) {
         return NULL;
     }
-    struct cat_partition *partitions = (struct cat_partition *)(void *)(topic + 1);
-    struct cat_remote *remotes = (struct cat_remote *)(void *)(partitions + count);
-    struct cat_setting *settings = (struct cat_setting *)(void *)(remotes + remote_count);
+    struct catalog_partition *partitions = (struct catalog_partition *)(void *)(topic + 1);
+    struct catalog_remote *remotes = (struct catalog_remote *)(void *)(partitions + count);
+    struct catalog_setting *settings = (struct catalog_setting *)(void *)(remotes + remote_count);
     int32_t *replicas = (int32_t *)(void *)(settings + from->setting_count);
     char *text = (char *)(replicas + replica_count);
     *topic = *from;
@@ -66,9 +66,9 @@ static struct cat_topic *topic_copy(const struct cat_topic *from)
     return topic;
 }
 
-const char *cat_setting(const struct cat_topic *topic, const char *key, bool *own)
+const char *catalog_setting(const struct catalog_topic *topic, const char *key, bool *own)
 {
-    for (const struct cat_topic *from = topic; from != NULL; from = from->defaults) {
+    for (const struct catalog_topic *from = topic; from != NULL; from = from->defaults) {
         for (uint32_t i = 0; i < from->setting_count; i++) {
             if (strcmp(from->settings[i].key, key) == 0) {
                 if (own != NULL) {
@@ -85,18 +85,18 @@ const char *cat_setting(const struct cat_topic *topic, const char *key, bool *ow
  */
 
 /* Returns a deep copy in one block, or NULL if out of memory. */
-static struct cat_node *node_copy(const struct cat_node *from)
+static struct catalog_node *node_copy(const struct catalog_node *from)
 {
     size_t size = sizeof *from + from->listener_count * sizeof *from->listeners +
                   strlen(from->address) + strlen(from->rack) + strlen(from->version) + 3;
     for (uint32_t i = 0; i < from->listener_count; i++) {
         size += strlen(from->listeners[i].name) + strlen(from->listeners[i].host) + 2;
     }
-    struct cat_node *node = malloc(size);
+    struct catalog_node *node = malloc(size);
     if (node == NULL) {
         return NULL;
     }
-    struct cat_listener *listeners = (struct cat_listener *)(void *)(node + 1);
+    struct catalog_listener *listeners = (struct catalog_listener *)(void *)(node + 1);
     char *text = (char *)(listeners + from->listener_count);
     *node = *from;
     node->listeners = listeners;
@@ -104,14 +104,15 @@ static struct cat_node *node_copy(const struct cat_node *from)
     node->rack = text_copy(&text, from->rack);
     node->version = text_copy(&text, from->version);
     for (uint32_t i = 0; i < from->listener_count; i++) {
-        listeners[i] = (struct cat_listener){.name = text_copy(&text, from->listeners[i].name),
-                                             .host = text_copy(&text, from->listeners[i].host),
-                                             .port = from->listeners[i].port};
+        listeners[i] = (struct catalog_listener){.name = text_copy(&text, from->listeners[i].name),
+                                                 .host = text_copy(&text, from->listeners[i].host),
+                                                 .port = from->listeners[i].port};
     }
     return node;
 }
 
-const struct cat_listener *cat_node_listener(const struct cat_node *node, const char *name)
+const struct catalog_listener *catalog_node_listener(const struct catalog_node *node,
+                                                     const char *name)
 {
     for (uint32_t i = 0; i < node->listener_count; i++) {
         if (strcmp(node->listeners[i].name, name) == 0) {
@@ -121,7 +122,7 @@ const struct cat_listener *cat_node_listener(const struct cat_node *node, const 
     return NULL;
 }
 
-const struct cat_node *cat_node(const struct cat_image *image, int32_t id)
+const struct catalog_node *catalog_node(const struct catalog_image *image, int32_t id)
 {
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         if (image->nodes->rows[i]->id == id) {
@@ -131,13 +132,13 @@ const struct cat_node *cat_node(const struct cat_image *image, int32_t id)
     return NULL;
 }
 
-bool cat_node_is_up(const struct cat_image *image, int32_t id)
+bool catalog_node_is_up(const struct catalog_image *image, int32_t id)
 {
-    const struct cat_node *node = cat_node(image, id);
+    const struct catalog_node *node = catalog_node(image, id);
     return node != NULL && !node->fenced;
 }
 
-int cat_replica_index(const struct cat_partition *partition, int32_t node)
+int catalog_replica_index(const struct catalog_partition *partition, int32_t node)
 {
     for (uint32_t i = 0; i < partition->replica_count; i++) {
         if (partition->replicas[i] == node) {
@@ -161,9 +162,9 @@ static uint32_t hash_id(const uint8_t id[16])
 }
 
 /* Schedule a block to be freed with the last older image, whose readers may still use it. */
-static void retire(struct cat_image *image, const void *block)
+static void retire(struct catalog_image *image, const void *block)
 {
-    struct cat_block *old = (struct cat_block *)(uintptr_t)block;
+    struct catalog_block *old = (struct catalog_block *)(uintptr_t)block;
     if (old != NULL) {
         old->next = image->replaced;
         image->replaced = old;
@@ -171,13 +172,14 @@ static void retire(struct cat_image *image, const void *block)
 }
 
 /* Copy a page unless it belongs to this image already, and make space for one more topic. */
-static struct cat_page *page_make_writable(struct cat_image *image, struct cat_page **at)
+static struct catalog_page *page_make_writable(struct catalog_image *image,
+                                               struct catalog_page **at)
 {
-    struct cat_page *old = *at;
+    struct catalog_page *old = *at;
     bool own = old != NULL && old->index == image->index;
     uint32_t count = old == NULL ? 0 : old->count;
     size_t size = sizeof *old + count * sizeof old->slots[0];
-    struct cat_page *page = realloc(own ? old : NULL, size + sizeof old->slots[0]);
+    struct catalog_page *page = realloc(own ? old : NULL, size + sizeof old->slots[0]);
     if (page == NULL) {
         return NULL;
     }
@@ -191,10 +193,10 @@ static struct cat_page *page_make_writable(struct cat_image *image, struct cat_p
     return page;
 }
 
-static bool page_put(struct cat_image *image, struct cat_page **at, uint32_t hash,
-                     const struct cat_topic *old, const struct cat_topic *topic)
+static bool page_put(struct catalog_image *image, struct catalog_page **at, uint32_t hash,
+                     const struct catalog_topic *old, const struct catalog_topic *topic)
 {
-    struct cat_page *page = page_make_writable(image, at);
+    struct catalog_page *page = page_make_writable(image, at);
     uint32_t i = 0;
     if (page == NULL) {
         return false;
@@ -215,7 +217,7 @@ static bool page_put(struct cat_image *image, struct cat_page **at, uint32_t has
 
 /* ---- images --------------------------------------------------------------------------------- */
 
-static void free_topics(struct cat_page *page)
+static void free_topics(struct catalog_page *page)
 {
     for (uint32_t i = 0; page != NULL && i < page->count; i++) {
         free((void *)(uintptr_t)page->slots[i].topic);
@@ -223,25 +225,25 @@ static void free_topics(struct cat_page *page)
     free(page);
 }
 
-static void free_replaced(struct cat_image *image)
+static void free_replaced(struct catalog_image *image)
 {
     while (image->replaced != NULL) {
-        struct cat_block *block = image->replaced;
+        struct catalog_block *block = image->replaced;
         image->replaced = block->next;
         free(block);
     }
 }
 
 /* Free an image that has no successor, with all its blocks. */
-static void free_all(struct cat_image *image)
+static void free_all(struct catalog_image *image)
 {
-    for (int i = 0; i < CAT_PAGES; i++) {
+    for (int i = 0; i < CATALOG_PAGES; i++) {
         free_topics(image->listed[i]);
         free(image->by_id[i]);
         free(image->by_name[i]);
     }
     free_topics(image->deleted);
-    for (int i = 0; i < CAT_GROUP_PAGES; i++) {
+    for (int i = 0; i < CATALOG_GROUP_PAGES; i++) {
         for (uint32_t k = 0; image->groups[i] != NULL && k < image->groups[i]->count; k++) {
             free((void *)(uintptr_t)image->groups[i]->rows[k]);
         }
@@ -257,11 +259,11 @@ static void free_all(struct cat_image *image)
     free(image);
 }
 
-void cat_unref(const struct cat_image *image)
+void catalog_unref(const struct catalog_image *image)
 {
-    struct cat_image *own = (struct cat_image *)(uintptr_t)image;
+    struct catalog_image *own = (struct catalog_image *)(uintptr_t)image;
     while (own != NULL && atomic_fetch_sub_explicit(&own->refs, 1, memory_order_acq_rel) == 1) {
-        struct cat_image *after = own->after;
+        struct catalog_image *after = own->after;
         free_replaced(own); /* an image from a snapshot has no predecessor that has done this */
         if (after == NULL) {
             free_all(own);
@@ -273,18 +275,18 @@ void cat_unref(const struct cat_image *image)
     }
 }
 
-const struct cat_image *cat_get(struct catalog *catalog)
+const struct catalog_image *catalog_get(struct catalog *catalog)
 {
     pthread_mutex_lock(&catalog->mu);
-    struct cat_image *image = catalog->image;
+    struct catalog_image *image = catalog->image;
     atomic_fetch_add_explicit(&image->refs, 1, memory_order_relaxed);
     pthread_mutex_unlock(&catalog->mu);
     return image;
 }
 
-void cat_publish(struct catalog *catalog, struct cat_image *image)
+void catalog_publish(struct catalog *catalog, struct catalog_image *image)
 {
-    struct cat_image *old = catalog->image;
+    struct catalog_image *old = catalog->image;
     if (old != NULL && image->base == old) {
         old->after = image;
         atomic_fetch_add_explicit(&image->refs, 1, memory_order_relaxed);
@@ -292,13 +294,13 @@ void cat_publish(struct catalog *catalog, struct cat_image *image)
     pthread_mutex_lock(&catalog->mu);
     catalog->image = image;
     pthread_mutex_unlock(&catalog->mu);
-    cat_unref(old);
+    catalog_unref(old);
 }
 
-const struct cat_topic *cat_find(const struct cat_image *image, const char *name)
+const struct catalog_topic *catalog_find(const struct catalog_image *image, const char *name)
 {
     uint32_t hash = hash_name(name);
-    const struct cat_page *page = image->by_name[hash % CAT_PAGES];
+    const struct catalog_page *page = image->by_name[hash % CATALOG_PAGES];
     for (uint32_t i = 0; page != NULL && i < page->count; i++) {
         if (page->slots[i].hash == hash && strcmp(page->slots[i].topic->name, name) == 0) {
             return page->slots[i].topic;
@@ -307,10 +309,10 @@ const struct cat_topic *cat_find(const struct cat_image *image, const char *name
     return NULL;
 }
 
-const struct cat_topic *cat_find_id(const struct cat_image *image, const uint8_t id[16])
+const struct catalog_topic *catalog_find_id(const struct catalog_image *image, const uint8_t id[16])
 {
     uint32_t hash = hash_id(id);
-    const struct cat_page *page = image->by_id[hash % CAT_PAGES];
+    const struct catalog_page *page = image->by_id[hash % CATALOG_PAGES];
     for (uint32_t i = 0; page != NULL && i < page->count; i++) {
         if (page->slots[i].hash == hash && memcmp(page->slots[i].topic->id, id, 16) == 0) {
             return page->slots[i].topic;
@@ -319,10 +321,11 @@ const struct cat_topic *cat_find_id(const struct cat_image *image, const uint8_t
     return NULL;
 }
 
-const struct cat_topic *cat_next(const struct cat_image *image, struct cat_cursor *at)
+const struct catalog_topic *catalog_next(const struct catalog_image *image,
+                                         struct catalog_cursor *at)
 {
-    for (; at->page < CAT_PAGES; at->page++, at->slot = 0) {
-        const struct cat_page *page = image->listed[at->page];
+    for (; at->page < CATALOG_PAGES; at->page++, at->slot = 0) {
+        const struct catalog_page *page = image->listed[at->page];
         if (page != NULL && at->slot < page->count) {
             return page->slots[at->slot++].topic;
         }
@@ -331,11 +334,11 @@ const struct cat_topic *cat_next(const struct cat_image *image, struct cat_curso
 }
 
 /* A page is read from its end, because a deletion moves topics towards its start. */
-const struct cat_topic *cat_next_since(const struct cat_image *image, uint64_t since,
-                                       struct cat_cursor *at)
+const struct catalog_topic *catalog_next_since(const struct catalog_image *image, uint64_t since,
+                                               struct catalog_cursor *at)
 {
-    for (; at->page < CAT_PAGES; at->page++, at->slot = 0) {
-        const struct cat_page *page = image->listed[at->page];
+    for (; at->page < CATALOG_PAGES; at->page++, at->slot = 0) {
+        const struct catalog_page *page = image->listed[at->page];
         uint32_t left = page == NULL || page->index <= since ? 0 : page->count;
         left = at->slot > 0 && at->slot - 1 < left ? at->slot - 1 : left;
         if (left > 0) {
@@ -346,21 +349,21 @@ const struct cat_topic *cat_next_since(const struct cat_image *image, uint64_t s
     return NULL;
 }
 
-uint32_t cat_replicas_on(const struct cat_image *image, int32_t node)
+uint32_t catalog_replicas_on(const struct catalog_image *image, int32_t node)
 {
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     uint32_t count = 0;
-    while ((topic = cat_next(image, &at)) != NULL) {
+    while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            count += cat_replica_index(&topic->partitions[i], node) >= 0 ? 1u : 0u;
+            count += catalog_replica_index(&topic->partitions[i], node) >= 0 ? 1u : 0u;
         }
     }
     return count;
 }
 
-uint32_t cat_isr_bits(const int32_t *replicas, uint32_t replica_count, int32_t leader,
-                      const int32_t *nodes, size_t count)
+uint32_t catalog_isr_bits(const int32_t *replicas, uint32_t replica_count, int32_t leader,
+                          const int32_t *nodes, size_t count)
 {
     uint32_t bits = 0;
     bool leads = false;
@@ -381,7 +384,7 @@ uint32_t cat_isr_bits(const int32_t *replicas, uint32_t replica_count, int32_t l
 /* True if a page has this topic in slot `k` or next to it. A command moves the other topics of a
  * page by at most one slot. So they need no search, even if a client has chosen IDs that all fall
  * into one page. */
-static bool is_near(const struct cat_page *page, uint32_t k, const struct cat_topic *topic)
+static bool is_near(const struct catalog_page *page, uint32_t k, const struct catalog_topic *topic)
 {
     for (uint32_t i = k == 0 ? 0 : k - 1; page != NULL && i <= k + 1 && i < page->count; i++) {
         if (page->slots[i].topic == topic) {
@@ -393,20 +396,21 @@ static bool is_near(const struct cat_page *page, uint32_t k, const struct cat_to
 
 /* Returns the version of a topic in another image, which may be NULL. The ID does not prove that it
  * is the same topic: earlier versions let a client choose an ID that had left image->deleted. */
-static const struct cat_topic *find_same(const struct cat_image *image,
-                                         const struct cat_topic *topic)
+static const struct catalog_topic *find_same(const struct catalog_image *image,
+                                             const struct catalog_topic *topic)
 {
-    const struct cat_topic *found = image == NULL ? NULL : cat_find_id(image, topic->id);
-    return found != NULL && cat_created_index(found) == cat_created_index(topic) ? found : NULL;
+    const struct catalog_topic *found = image == NULL ? NULL : catalog_find_id(image, topic->id);
+    return found != NULL && catalog_created_index(found) == catalog_created_index(topic) ? found
+                                                                                         : NULL;
 }
 
-void cat_diff(const struct cat_image *before, const struct cat_image *after,
-              void (*changed)(void *ctx, const struct cat_topic *before,
-                              const struct cat_topic *after),
-              void *ctx)
+void catalog_diff(const struct catalog_image *before, const struct catalog_image *after,
+                  void (*changed)(void *ctx, const struct catalog_topic *before,
+                                  const struct catalog_topic *after),
+                  void *ctx)
 {
-    for (int i = 0; before != NULL && i < CAT_PAGES; i++) {
-        const struct cat_page *page = before->listed[i];
+    for (int i = 0; before != NULL && i < CATALOG_PAGES; i++) {
+        const struct catalog_page *page = before->listed[i];
         for (uint32_t k = 0; page != after->listed[i] && page != NULL && k < page->count; k++) {
             if (!is_near(after->listed[i], k, page->slots[k].topic) &&
                 find_same(after, page->slots[k].topic) == NULL) {
@@ -414,15 +418,15 @@ void cat_diff(const struct cat_image *before, const struct cat_image *after,
             }
         }
     }
-    for (int i = 0; i < CAT_PAGES; i++) {
-        const struct cat_page *page = after->listed[i];
+    for (int i = 0; i < CATALOG_PAGES; i++) {
+        const struct catalog_page *page = after->listed[i];
         bool same = before != NULL && page == before->listed[i];
         for (uint32_t k = 0; !same && page != NULL && k < page->count; k++) {
-            const struct cat_topic *topic = page->slots[k].topic;
+            const struct catalog_topic *topic = page->slots[k].topic;
             if (before != NULL && is_near(before->listed[i], k, topic)) {
                 continue;
             }
-            const struct cat_topic *old = find_same(before, topic);
+            const struct catalog_topic *old = find_same(before, topic);
             if (old != topic) {
                 changed(ctx, old, topic);
             }
@@ -430,15 +434,15 @@ void cat_diff(const struct cat_image *before, const struct cat_image *after,
     }
 }
 
-struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index)
+struct catalog_image *catalog_image_copy(const struct catalog_image *from, uint64_t index)
 {
-    struct cat_image *image = calloc(1, sizeof *image);
+    struct catalog_image *image = calloc(1, sizeof *image);
     if (image == NULL) {
         return NULL;
     }
     atomic_init(&image->refs, 1);
     image->index = index;
-    image->level = CAT_LEVEL_FIRST;
+    image->level = CATALOG_LEVEL_FIRST;
     if (from != NULL) {
         image->level = from->level;
         image->lowest_level = from->lowest_level;
@@ -467,18 +471,18 @@ struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index)
     return image;
 }
 
-bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
-                        const struct cat_node *value)
+bool catalog_image_put_node(struct catalog_image *image, const struct catalog_node *old,
+                            const struct catalog_node *value)
 {
     uint32_t count = image->nodes == NULL ? 0 : image->nodes->count, at = 0;
-    struct cat_nodes *nodes = malloc(sizeof *nodes + (count + 1u) * sizeof nodes->rows[0]);
-    const struct cat_node *node = value == NULL ? NULL : node_copy(value);
+    struct catalog_nodes *nodes = malloc(sizeof *nodes + (count + 1u) * sizeof nodes->rows[0]);
+    const struct catalog_node *node = value == NULL ? NULL : node_copy(value);
     if (nodes == NULL || (value != NULL && node == NULL)) {
         free(nodes);
         return false;
     }
     for (uint32_t i = 0; i < count; i++) {
-        const struct cat_node *row = image->nodes->rows[i];
+        const struct catalog_node *row = image->nodes->rows[i];
         if (node != NULL && row->id >= node->id) {
             nodes->rows[at++] = node;
             node = NULL;
@@ -497,7 +501,7 @@ bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
     return true;
 }
 
-static uint32_t leaderless(const struct cat_topic *topic)
+static uint32_t leaderless(const struct catalog_topic *topic)
 {
     uint32_t count = 0;
     for (int32_t i = 0; i < topic->partition_count; i++) {
@@ -506,30 +510,32 @@ static uint32_t leaderless(const struct cat_topic *topic)
     return count;
 }
 
-static void count_election(struct cat_image *image, const struct cat_partition *previous,
-                           const struct cat_partition *current)
+static void count_election(struct catalog_image *image, const struct catalog_partition *previous,
+                           const struct catalog_partition *current)
 {
     image->elections += current->leader >= 0 && current->leader != previous->leader;
     image->losses += current->loss_epoch != previous->loss_epoch;
 }
 
-void cat_image_set(struct cat_image *image, const struct cat_topic *topic, int32_t partition,
-                   const struct cat_partition *value)
+void catalog_image_set(struct catalog_image *image, const struct catalog_topic *topic,
+                       int32_t partition, const struct catalog_partition *value)
 {
     STI_ASSERT(topic->image_index == image->index);
-    struct cat_partition *own = (struct cat_partition *)(uintptr_t)&topic->partitions[partition];
+    struct catalog_partition *own =
+        (struct catalog_partition *)(uintptr_t)&topic->partitions[partition];
     image->leaderless -= own->leader < 0;
     image->leaderless += value->leader < 0;
     count_election(image, own, value);
     *own = *value;
 }
 
-bool cat_image_put(struct cat_image *image, const struct cat_topic *old,
-                   const struct cat_topic *value)
+bool catalog_image_put(struct catalog_image *image, const struct catalog_topic *old,
+                       const struct catalog_topic *value)
 {
-    const struct cat_topic *any = value == NULL ? old : value; /* both have the same name and id */
+    const struct catalog_topic *any =
+        value == NULL ? old : value; /* both have the same name and id */
     uint32_t name = hash_name(any->name), id = hash_id(any->id);
-    struct cat_topic *topic = value == NULL ? NULL : topic_copy(value);
+    struct catalog_topic *topic = value == NULL ? NULL : topic_copy(value);
     if (value != NULL && topic == NULL) {
         return false;
     }
@@ -549,17 +555,17 @@ bool cat_image_put(struct cat_image *image, const struct cat_topic *old,
         count_election(image, &old->partitions[i], &topic->partitions[i]);
     }
     retire(image, old);
-    return page_put(image, &image->by_name[name % CAT_PAGES], name, old, topic) &&
-           page_put(image, &image->by_id[id % CAT_PAGES], id, old, topic) &&
-           page_put(image, &image->listed[any->id[0] % CAT_PAGES], 0, old, topic);
+    return page_put(image, &image->by_name[name % CATALOG_PAGES], name, old, topic) &&
+           page_put(image, &image->by_id[id % CATALOG_PAGES], id, old, topic) &&
+           page_put(image, &image->listed[any->id[0] % CATALOG_PAGES], 0, old, topic);
 }
 
-bool cat_image_put_group(struct cat_image *image, struct cat_cursor at, const struct cat_group *old,
-                         struct cat_group *group)
+bool catalog_image_put_group(struct catalog_image *image, struct catalog_cursor at,
+                             const struct catalog_group *old, struct catalog_group *group)
 {
-    struct cat_group_page *from = image->groups[at.page];
+    struct catalog_group_page *from = image->groups[at.page];
     uint32_t count = from == NULL ? 0 : from->count, removed = old != NULL, added = group != NULL;
-    struct cat_group_page *page = malloc(sizeof *page + (count + added) * sizeof page->rows[0]);
+    struct catalog_group_page *page = malloc(sizeof *page + (count + added) * sizeof page->rows[0]);
     if (page == NULL) {
         return false;
     }
@@ -584,9 +590,9 @@ bool cat_image_put_group(struct cat_image *image, struct cat_cursor at, const st
     return true;
 }
 
-bool cat_image_defaults(struct cat_image *image, const struct cat_topic *value)
+bool catalog_image_defaults(struct catalog_image *image, const struct catalog_topic *value)
 {
-    const struct cat_topic *defaults = topic_copy(value);
+    const struct catalog_topic *defaults = topic_copy(value);
     if (defaults != NULL) {
         retire(image, image->defaults);
         image->defaults = defaults;
@@ -594,14 +600,14 @@ bool cat_image_defaults(struct cat_image *image, const struct cat_topic *value)
     return defaults != NULL;
 }
 
-bool cat_image_strings(struct cat_image *image, const struct cat_entries **list, uint64_t version,
-                       const char *const *entries, uint32_t count)
+bool catalog_image_strings(struct catalog_image *image, const struct catalog_entries **list,
+                           uint64_t version, const char *const *entries, uint32_t count)
 {
     size_t size = sizeof **list + count * sizeof *entries;
     for (uint32_t i = 0; i < count; i++) {
         size += strlen(entries[i]) + 1;
     }
-    struct cat_entries *copy = malloc(size);
+    struct catalog_entries *copy = malloc(size);
     if (copy == NULL) {
         return false;
     }
@@ -618,19 +624,19 @@ bool cat_image_strings(struct cat_image *image, const struct cat_entries **list,
 
 /* Cut the older deleted topics down to one partition, so that snapshots stay small. Their IDs stay,
  * because verdicts depend on them. image->deleted must have been copied for this image. */
-static bool deleted_shrink(struct cat_image *image)
+static bool deleted_shrink(struct catalog_image *image)
 {
-    struct cat_page *page = image->deleted;
+    struct catalog_page *page = image->deleted;
     int64_t partitions = page->slots[page->count - 1].topic->partition_count;
     for (uint32_t i = page->count - 1; i-- > 0;) {
-        const struct cat_topic *old = page->slots[i].topic;
+        const struct catalog_topic *old = page->slots[i].topic;
         partitions += old->partition_count;
-        if (partitions <= CAT_DELETED_PARTITIONS_MAX || old->partition_count == 1) {
+        if (partitions <= CATALOG_DELETED_PARTITIONS_MAX || old->partition_count == 1) {
             continue;
         }
-        struct cat_topic draft = *old;
+        struct catalog_topic draft = *old;
         draft.partition_count = 1;
-        const struct cat_topic *topic = topic_copy(&draft);
+        const struct catalog_topic *topic = topic_copy(&draft);
         if (topic == NULL) {
             return false;
         }
@@ -640,12 +646,12 @@ static bool deleted_shrink(struct cat_image *image)
     return true;
 }
 
-bool cat_image_add_deleted(struct cat_image *image, const struct cat_topic *value)
+bool catalog_image_add_deleted(struct catalog_image *image, const struct catalog_topic *value)
 {
-    const struct cat_page *page = image->deleted;
-    const struct cat_topic *oldest =
-        page != NULL && page->count >= CAT_DELETED_MAX ? page->slots[0].topic : NULL;
-    const struct cat_topic *topic = topic_copy(value);
+    const struct catalog_page *page = image->deleted;
+    const struct catalog_topic *oldest =
+        page != NULL && page->count >= CATALOG_DELETED_MAX ? page->slots[0].topic : NULL;
+    const struct catalog_topic *topic = topic_copy(value);
     retire(image, oldest);
     return topic != NULL && (oldest == NULL || page_put(image, &image->deleted, 0, oldest, NULL)) &&
            page_put(image, &image->deleted, 0, NULL, topic) && deleted_shrink(image);

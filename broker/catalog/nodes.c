@@ -15,30 +15,30 @@
 
 /* Fill `out` from a message. Returns out->listeners, which the caller frees, or NULL if out of
  * memory. */
-static struct cat_listener *node_from_message(const Streamit__Internal__Node *m,
-                                              struct cat_node *out)
+static struct catalog_listener *node_from_message(const Streamit__Internal__Node *m,
+                                                  struct catalog_node *out)
 {
-    struct cat_listener *listeners = calloc(m->n_listeners + 1u, sizeof *listeners);
-    *out = (struct cat_node){.id = m->node_id,
-                             .fenced = m->fenced,
-                             .draining = m->draining,
-                             .leaving = m->leaving,
-                             .controller_only = m->controller_only,
-                             .secured = m->secured,
-                             .refuses = m->refuses,
-                             .incarnation = m->incarnation,
-                             .changed = m->changed,
-                             .level = m->level,
-                             .listener_count = (uint32_t)m->n_listeners,
-                             .listeners = listeners,
-                             .address = m->address,
-                             .rack = m->rack,
-                             .version = m->version};
+    struct catalog_listener *listeners = calloc(m->n_listeners + 1u, sizeof *listeners);
+    *out = (struct catalog_node){.id = m->node_id,
+                                 .fenced = m->fenced,
+                                 .draining = m->draining,
+                                 .leaving = m->leaving,
+                                 .controller_only = m->controller_only,
+                                 .secured = m->secured,
+                                 .refuses = m->refuses,
+                                 .incarnation = m->incarnation,
+                                 .changed = m->changed,
+                                 .level = m->level,
+                                 .listener_count = (uint32_t)m->n_listeners,
+                                 .listeners = listeners,
+                                 .address = m->address,
+                                 .rack = m->rack,
+                                 .version = m->version};
     memcpy(out->disk_id, m->disk_id.data, sizeof out->disk_id);
     for (size_t i = 0; listeners != NULL && i < m->n_listeners; i++) {
-        listeners[i] = (struct cat_listener){.name = m->listeners[i]->name,
-                                             .host = m->listeners[i]->host,
-                                             .port = m->listeners[i]->port};
+        listeners[i] = (struct catalog_listener){.name = m->listeners[i]->name,
+                                                 .host = m->listeners[i]->host,
+                                                 .port = m->listeners[i]->port};
     }
     return listeners;
 }
@@ -48,14 +48,14 @@ static bool node_is_valid(const Streamit__Internal__Node *m)
     return m->node_id >= 0 && m->disk_id.len == 16;
 }
 
-int cat_node_restore(struct cat_image *image, const Streamit__Internal__Node *m)
+int catalog_node_restore(struct catalog_image *image, const Streamit__Internal__Node *m)
 {
-    struct cat_node node;
-    if (!node_is_valid(m) || cat_node(image, m->node_id) != NULL) {
+    struct catalog_node node;
+    if (!node_is_valid(m) || catalog_node(image, m->node_id) != NULL) {
         return STI_E_DATA_LOSS;
     }
-    struct cat_listener *listeners = node_from_message(m, &node);
-    bool ok = listeners != NULL && cat_image_put_node(image, NULL, &node);
+    struct catalog_listener *listeners = node_from_message(m, &node);
+    bool ok = listeners != NULL && catalog_image_put_node(image, NULL, &node);
     free(listeners);
     return ok ? STI_OK : STI_E_NO_MEMORY;
 }
@@ -66,7 +66,7 @@ struct start {
     const Streamit__Internal__RegisterNode *c; /* its list `empty` is sorted */
     bool unknown; /* a new disk or an old copy of the data folder: all its replicas are lost */
     bool same_disk;
-    bool compare_logs; /* the cluster has finalized CAT_LEVEL_COMPARE_LOGS */
+    bool compare_logs; /* the cluster has finalized CATALOG_LEVEL_COMPARE_LOGS */
     bool recovered;    /* this is the first registration after `streamit cluster recover` */
 };
 
@@ -78,8 +78,8 @@ static int compare_ids(const void *a, const void *b)
 }
 
 static Streamit__Internal__ReplicaState start_state(const struct start *start,
-                                                    const struct cat_topic *topic,
-                                                    const struct cat_partition *p, int replica)
+                                                    const struct catalog_topic *topic,
+                                                    const struct catalog_partition *p, int replica)
 {
     if (start->unknown) {
         /* An election that waits for this replica must still see its log. */
@@ -93,7 +93,7 @@ static Streamit__Internal__ReplicaState start_state(const struct start *start,
         bsearch(&id, start->c->empty, start->c->n_empty, sizeof id, compare_ids) != NULL) {
         return STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL;
     }
-    bool synced = cat_rules_of(topic, p).commit && (p->unsynced >> replica & 1u) == 0;
+    bool synced = catalog_rules_of(topic, p).commit && (p->unsynced >> replica & 1u) == 0;
     return start->c->end == STREAMIT__INTERNAL__NODE_END__POWER_LOST && !synced
                ? STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL
                : STREAMIT__INTERNAL__REPLICA_STATE__BEHIND;
@@ -106,41 +106,41 @@ static bool may_be_snapshot(const Streamit__Internal__RegisterNode *c)
     return c->end != STREAMIT__INTERNAL__NODE_END__STOPPED || c->n_known > 2;
 }
 
-static bool start_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
-                         struct cat_partition *p)
+static bool start_change(void *ctx, const struct catalog_image *image, struct catalog_topic *topic,
+                         struct catalog_partition *p)
 {
     const struct start *start = ctx;
-    const struct cat_rules rules = cat_rules_of(topic, p);
+    const struct catalog_rules rules = catalog_rules_of(topic, p);
     int32_t node = start->c->node->node_id;
-    int replica = cat_replica_index(p, node);
+    int replica = catalog_replica_index(p, node);
     if (start->recovered && p->replica_count > 1) {
         /* The metadata may be old, so any replica may have the newest records. */
         p->isr = p->eligible = p->restarted = 0;
-        p->doubtful = cat_replica_mask(p->replica_count);
+        p->doubtful = catalog_replica_mask(p->replica_count);
         p->leader = -1;
     }
     if (replica >= 0) {
-        cat_demote(image, p, &rules, replica, start_state(start, topic, p, replica));
+        catalog_demote(image, p, &rules, replica, start_state(start, topic, p, replica));
         if (start->compare_logs && may_be_snapshot(start->c) && p->replica_count > 1) {
             p->restarted |= 1u << replica;
         }
         if (p->leader == node) { /* a new process must lead in a new leader epoch */
             p->leader = -1;
         }
-        cat_elect_leader(image, p, -1);
-        cat_finish_change(image, topic, p);
+        catalog_elect_leader(image, p, -1);
+        catalog_finish_change(image, topic, p);
     }
     /* A new partition epoch rejects an election that has compared the log of the last process. */
     return replica >= 0 && start->compare_logs && p->leader < 0;
 }
 
-static bool handover_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
-                            struct cat_partition *p)
+static bool handover_change(void *ctx, const struct catalog_image *image,
+                            struct catalog_topic *topic, struct catalog_partition *p)
 {
     const struct start *start = ctx;
     if (p->leader == start->c->node->node_id) {
-        cat_elect_leader(image, p, p->leader);
-        cat_finish_change(image, topic, p);
+        catalog_elect_leader(image, p, p->leader);
+        catalog_finish_change(image, topic, p);
     }
     return false;
 }
@@ -150,24 +150,25 @@ static bool handover_change(void *ctx, const struct cat_image *image, struct cat
  *
  * No acknowledgement has relied on a fenced node. So it need not know the newest partitions, and a
  * client that keeps creating some cannot keep it out of the cluster. */
-static bool has_newer(const struct cat_image *image, const struct cat_node *node, uint64_t seen)
+static bool has_newer(const struct catalog_image *image, const struct catalog_node *node,
+                      uint64_t seen)
 {
-    if (node->fenced && cat_level_finalized(image, CAT_LEVEL_FENCED_JOINS)) {
+    if (node->fenced && catalog_level_finalized(image, CATALOG_LEVEL_FENCED_JOINS)) {
         return false;
     }
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     bool newer = false;
-    while (!newer && (topic = cat_next(image, &at)) != NULL) {
+    while (!newer && (topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; !newer && i < topic->partition_count; i++) {
             newer = topic->partitions[i].added > seen &&
-                    cat_replica_index(&topic->partitions[i], node->id) >= 0;
+                    catalog_replica_index(&topic->partitions[i], node->id) >= 0;
         }
     }
     return newer;
 }
 
-static int register_check(const struct cat_image *image, const struct cat_node *old,
+static int register_check(const struct catalog_image *image, const struct catalog_node *old,
                           const Streamit__Internal__RegisterNode *c, struct sti_err *err)
 {
     const Streamit__Internal__Node *m = c->node;
@@ -198,20 +199,20 @@ static int register_check(const struct cat_image *image, const struct cat_node *
     return STI_OK;
 }
 
-int cat_apply_register(const struct cat_image *image, struct cat_image *next,
-                       const Streamit__Internal__RegisterNode *c, struct sti_err *err)
+int catalog_apply_register(const struct catalog_image *image, struct catalog_image *next,
+                           const Streamit__Internal__RegisterNode *c, struct sti_err *err)
 {
     struct start start = {.c = c};
-    struct cat_node node;
+    struct catalog_node node;
     if (c->node == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a registration without a node");
     }
-    const struct cat_node *old = cat_node(image, c->node->node_id);
+    const struct catalog_node *old = catalog_node(image, c->node->node_id);
     int rc = register_check(image, old, c, err);
     if (rc != STI_OK) {
         return rc;
     }
-    struct cat_listener *listeners = node_from_message(c->node, &node);
+    struct catalog_listener *listeners = node_from_message(c->node, &node);
     bool same = old != NULL && memcmp(old->disk_id, node.disk_id, sizeof node.disk_id) == 0;
     bool same_process = same && old->incarnation == node.incarnation;
     /* A formerly standalone node has partitions but no registration; its replicas are valid. */
@@ -223,7 +224,7 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
         qsort(c->empty, c->n_empty, sizeof *c->empty, compare_ids);
     }
     start.same_disk = same;
-    start.compare_logs = cat_level_finalized(image, CAT_LEVEL_COMPARE_LOGS);
+    start.compare_logs = catalog_level_finalized(image, CATALOG_LEVEL_COMPARE_LOGS);
     start.recovered = image->recovered;
     /* Topics that are older than the first registration come from a standalone node. */
     bool first = image->nodes == NULL && image->topic_count == 0;
@@ -233,40 +234,41 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
     node.draining = old != NULL && old->draining;
     node.leaving = old != NULL && old->leaving;
     node.changed = same_process ? old->changed : next->index;
-    bool ok =
-        listeners != NULL && cat_image_put_node(next, old, &node) &&
-        (same_process || cat_change_all(image, next, start_change, &start)) &&
-        (!same_process || !node.refuses || cat_change_all(image, next, handover_change, &start)) &&
-        cat_spread_failover(image, next, node.id);
+    bool ok = listeners != NULL && catalog_image_put_node(next, old, &node) &&
+              (same_process || catalog_change_all(image, next, start_change, &start)) &&
+              (!same_process || !node.refuses ||
+               catalog_change_all(image, next, handover_change, &start)) &&
+              catalog_spread_failover(image, next, node.id);
     free(listeners);
-    return ok ? STI_OK : cat_no_memory(err);
+    return ok ? STI_OK : catalog_no_memory(err);
 }
 
 /* ---- fencing, draining and removing nodes --------------------------------------------------- */
 
-static bool node_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
-                        struct cat_partition *p)
+static bool node_change(void *ctx, const struct catalog_image *image, struct catalog_topic *topic,
+                        struct catalog_partition *p)
 {
     const Streamit__Internal__ChangeNode *c = ctx;
-    const struct cat_rules rules = cat_rules_of(topic, p);
-    int replica = cat_replica_index(p, c->node_id);
+    const struct catalog_rules rules = catalog_rules_of(topic, p);
+    int replica = catalog_replica_index(p, c->node_id);
     if (replica < 0) {
         return false;
     }
     if (c->action == STREAMIT__INTERNAL__NODE_ACTION__FENCE) {
-        cat_demote(image, p, &rules, replica, STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
+        catalog_demote(image, p, &rules, replica, STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
     }
     bool draining = c->action == STREAMIT__INTERNAL__NODE_ACTION__DRAIN ||
                     c->action == STREAMIT__INTERNAL__NODE_ACTION__REMOVE;
-    cat_elect_leader(image, p, draining ? c->node_id : -1);
-    cat_finish_change(image, topic, p);
+    catalog_elect_leader(image, p, draining ? c->node_id : -1);
+    catalog_finish_change(image, topic, p);
     return false;
 }
 
-int cat_apply_node(const struct cat_image *image, struct cat_image *next,
-                   const Streamit__Internal__ChangeNode *c, bool by_controller, struct sti_err *err)
+int catalog_apply_node(const struct catalog_image *image, struct catalog_image *next,
+                       const Streamit__Internal__ChangeNode *c, bool by_controller,
+                       struct sti_err *err)
 {
-    const struct cat_node *old = cat_node(image, c->node_id);
+    const struct catalog_node *old = catalog_node(image, c->node_id);
     if (old == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "node %d is not registered", c->node_id);
     }
@@ -274,7 +276,7 @@ int cat_apply_node(const struct cat_image *image, struct cat_image *next,
         return sti_err_set(err, STI_E_STALE_EPOCH, "node %d has been restarted meanwhile",
                            c->node_id);
     }
-    struct cat_node node = *old;
+    struct catalog_node node = *old;
     switch (c->action) {
     case STREAMIT__INTERNAL__NODE_ACTION__FENCE:
     case STREAMIT__INTERNAL__NODE_ACTION__UNFENCE:
@@ -288,8 +290,8 @@ int cat_apply_node(const struct cat_image *image, struct cat_image *next,
         break;
     case STREAMIT__INTERNAL__NODE_ACTION__REMOVE:
         /* The controller sends this command after it has removed the node from the quorum. */
-        if (by_controller && cat_replicas_on(image, old->id) == 0) {
-            return cat_image_put_node(next, old, NULL) ? STI_OK : cat_no_memory(err);
+        if (by_controller && catalog_replicas_on(image, old->id) == 0) {
+            return catalog_image_put_node(next, old, NULL) ? STI_OK : catalog_no_memory(err);
         }
         node.draining = node.leaving = true;
         break;
@@ -301,20 +303,20 @@ int cat_apply_node(const struct cat_image *image, struct cat_image *next,
         node.leaving == old->leaving) {
         return STI_OK; /* nothing changes */
     }
-    return cat_image_put_node(next, old, &node) &&
-                   cat_change_all(image, next, node_change, (void *)(uintptr_t)c) &&
-                   cat_spread_failover(image, next, node.id)
+    return catalog_image_put_node(next, old, &node) &&
+                   catalog_change_all(image, next, node_change, (void *)(uintptr_t)c) &&
+                   catalog_spread_failover(image, next, node.id)
                ? STI_OK
-               : cat_no_memory(err);
+               : catalog_no_memory(err);
 }
 
-int cat_apply_level(struct cat_image *next, const Streamit__Internal__FinalizeLevel *c,
-                    struct sti_err *err)
+int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__FinalizeLevel *c,
+                        struct sti_err *err)
 {
     char old[128] = "";
     size_t len = 0;
     for (uint32_t i = 0; next->nodes != NULL && i < next->nodes->count; i++) {
-        const struct cat_node *node = next->nodes->rows[i];
+        const struct catalog_node *node = next->nodes->rows[i];
         if (node->level < c->level && len < sizeof old) {
             len += (size_t)snprintf(old + len, sizeof old - len, "%snode %d", len == 0 ? "" : ", ",
                                     node->id);
@@ -329,8 +331,9 @@ int cat_apply_level(struct cat_image *next, const Streamit__Internal__FinalizeLe
         return sti_err_set(err, STI_E_PRECONDITION, "feature level %u cannot follow %u", c->level,
                            next->level);
     }
-    next->level = c->level; /* cat_apply fails if this node does not support the level */
-    if (cat_level_finalized(next, CAT_LEVEL_PRODUCER_KEY) && !cat_has_producer_key(next)) {
+    next->level = c->level; /* catalog_apply fails if this node does not support the level */
+    if (catalog_level_finalized(next, CATALOG_LEVEL_PRODUCER_KEY) &&
+        !catalog_has_producer_key(next)) {
         next->producer_key[0] = c->producer_key_0;
         next->producer_key[1] = c->producer_key_1;
     }

@@ -27,15 +27,15 @@ enum scope { TOPIC, TOTAL, SCOPES };
 
 /* A partition and its planned replicas. */
 struct planned {
-    const struct cat_topic *topic;   /* NULL for a new partition */
-    const struct cat_partition *now; /* NULL for a new partition */
+    const struct catalog_topic *topic;   /* NULL for a new partition */
+    const struct catalog_partition *now; /* NULL for a new partition */
     uint32_t count;
-    int32_t replicas[CAT_REPLICATION_MAX];
+    int32_t replicas[CATALOG_REPLICATION_MAX];
 };
 
 /* A node that can take partitions. */
 struct candidate {
-    const struct cat_node *node;
+    const struct catalog_node *node;
     uint32_t replicas[SCOPES], leads[SCOPES];
     /* For each candidate, the number of its partitions that this node leads if it fails. */
     uint32_t (*inherits)[SCOPES];
@@ -45,7 +45,7 @@ struct candidate {
 };
 
 struct placer {
-    const struct cat_image *image;
+    const struct catalog_image *image;
     struct candidate *all;
     size_t count;
     uint32_t (*inherits)[SCOPES]; /* the memory of all candidate.inherits */
@@ -90,11 +90,11 @@ static void count_planned(struct placer *placer, const struct planned *p, int32_
     count_list(placer, TOTAL, p->replicas, p->count, sign);
 }
 
-static void count_topic(struct placer *placer, enum scope scope, const struct cat_topic *topic)
+static void count_topic(struct placer *placer, enum scope scope, const struct catalog_topic *topic)
 {
     for (int32_t i = 0; i < topic->partition_count; i++) {
-        const struct cat_partition *p = &topic->partitions[i];
-        count_list(placer, scope, p->replicas, cat_final_replica_count(p), 1);
+        const struct catalog_partition *p = &topic->partitions[i];
+        count_list(placer, scope, p->replicas, catalog_final_replica_count(p), 1);
     }
 }
 
@@ -107,12 +107,12 @@ static void focus(struct placer *placer, const struct planned *list, uint32_t co
 }
 
 /* True if the node may get replicas while it is up. */
-static bool is_broker(const struct cat_node *node)
+static bool is_broker(const struct catalog_node *node)
 {
     return !node->controller_only && !node->leaving;
 }
 
-static int32_t brokers(const struct cat_image *image)
+static int32_t brokers(const struct catalog_image *image)
 {
     int32_t count = 0;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
@@ -124,8 +124,8 @@ static int32_t brokers(const struct cat_image *image)
 /* Find the candidates and count their totals. Returns false if out of memory. The caller calls
  * placer_free in either case.
  * @param wanted  add brokers that are down until there are this many, if one is up to lead */
-static bool placer_init(struct placer *placer, const struct cat_image *image, int32_t excluded_node,
-                        size_t wanted)
+static bool placer_init(struct placer *placer, const struct catalog_image *image,
+                        int32_t excluded_node, size_t wanted)
 {
     size_t nodes = image->nodes == NULL ? 0 : image->nodes->count, count = 0;
     struct candidate *all = calloc(nodes + 1u, sizeof *all);
@@ -136,23 +136,23 @@ static bool placer_init(struct placer *placer, const struct cat_image *image, in
         return false;
     }
     for (size_t i = 0; i < nodes; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->rows[i];
         if (!node->fenced && is_broker(node) && node->id != excluded_node) {
             all[count++] =
                 (struct candidate){.node = node, .inherits = placer->inherits + i * nodes};
         }
     }
     for (size_t i = 0; count > 0 && count < wanted && i < nodes; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->rows[i];
         if (node->fenced && is_broker(node)) {
             all[count++] =
                 (struct candidate){.node = node, .inherits = placer->inherits + i * nodes};
         }
     }
     placer->count = count;
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    while (count > 0 && (topic = cat_next(image, &at)) != NULL) {
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    while (count > 0 && (topic = catalog_next(image, &at)) != NULL) {
         count_topic(placer, TOTAL, topic);
     }
     return true;
@@ -198,7 +198,8 @@ static void mark_used(struct placer *placer, const struct planned *p, uint32_t a
         placer->all[i].in_rack = 0;
     }
     for (uint32_t r = 0; r < p->count; r++) {
-        const struct cat_node *node = r == at ? NULL : cat_node(placer->image, p->replicas[r]);
+        const struct catalog_node *node =
+            r == at ? NULL : catalog_node(placer->image, p->replicas[r]);
         for (size_t i = 0; node != NULL && i < placer->count; i++) {
             struct candidate *c = &placer->all[i];
             c->used = c->used || c->node == node;
@@ -220,7 +221,7 @@ static struct candidate *choose(struct placer *placer, const struct planned *p, 
     for (size_t i = 0; i < placer->count; i++) {
         struct candidate *c = &placer->all[i];
         const uint32_t cost[COSTS] = {/* in order of weight */
-                                      at == 0 && cat_node_avoids_leading(c->node),
+                                      at == 0 && catalog_node_avoids_leading(c->node),
                                       c->in_rack,
                                       first ? c->leads[TOPIC] : c->replicas[TOPIC],
                                       successor ? leads_without(placer, c, leader, TOPIC) : 0,
@@ -366,7 +367,8 @@ static struct candidate *find_chain(struct placer *placer, struct planned *list,
             bool reached = leader != NULL && (leader == from || leader->via != NULL);
             for (uint32_t i = at + 1; reached && i < p->count; i++) {
                 struct candidate *c = candidate_of(placer, p->replicas[i]);
-                if (c == NULL || c == from || c->via != NULL || cat_node_avoids_leading(c->node)) {
+                if (c == NULL || c == from || c->via != NULL ||
+                    catalog_node_avoids_leading(c->node)) {
                     continue;
                 }
                 c->via = p;
@@ -408,7 +410,7 @@ static bool spread_leaders(struct placer *placer, struct planned *list, uint32_t
         for (uint32_t i = 1; may_change_leader(placer, p) && i < p->count; i++) {
             const struct candidate *from = candidate_of(placer, p->replicas[0]);
             const struct candidate *to = candidate_of(placer, p->replicas[i]);
-            if (from != NULL && to != NULL && !cat_node_avoids_leading(to->node) &&
+            if (from != NULL && to != NULL && !catalog_node_avoids_leading(to->node) &&
                 improves(placer, from->leads, to->leads)) {
                 set_replica(placer, p, 0, to->node->id);
                 changed = true;
@@ -465,8 +467,8 @@ static int more_copies(const struct planned *p, const struct candidate *from,
                        const struct candidate *to)
 {
     return p->now == NULL ? 0
-                          : (cat_replica_index(p->now, to->node->id) < 0) -
-                                (cat_replica_index(p->now, from->node->id) < 0);
+                          : (catalog_replica_index(p->now, to->node->id) < 0) -
+                                (catalog_replica_index(p->now, from->node->id) < 0);
 }
 
 /* Give `to` a replica that `from` has as a follower, without making any failover less even.
@@ -570,7 +572,7 @@ static bool reverse_pairs(struct placer *placer, struct planned *list, uint32_t 
     for (struct planned *p = list; p < list + count; p++) {
         const struct candidate *a = p->count == 2 ? candidate_of(placer, p->replicas[0]) : NULL;
         const struct candidate *b = a == NULL ? NULL : candidate_of(placer, p->replicas[1]);
-        if (b == NULL || cat_node_avoids_leading(b->node) ||
+        if (b == NULL || catalog_node_avoids_leading(b->node) ||
             find_pair(list, count, a->node->id, b->node->id) != p) {
             continue; /* of equal lists, only the first is tried */
         }
@@ -580,7 +582,7 @@ static bool reverse_pairs(struct placer *placer, struct planned *list, uint32_t 
         for (size_t i = 0; !done && i < placer->count; i++) {
             const struct candidate *c = nodes[2] = &placer->all[i];
             if (c == a || c->inherits[b - placer->all][TOPIC] == 0 ||
-                cat_node_avoids_leading(c->node)) {
+                catalog_node_avoids_leading(c->node)) {
                 continue;
             }
             chain[1] = find_pair(list, count, b->node->id, c->node->id);
@@ -629,15 +631,15 @@ static void balance(struct placer *placer, struct planned *list, uint32_t count)
 
 /* ---- new partitions ------------------------------------------------------------------------- */
 
-int32_t cat_default_replication(const struct cat_image *image, uint32_t expected)
+int32_t catalog_default_replication(const struct catalog_image *image, uint32_t expected)
 {
     uint32_t registered = image->nodes == NULL ? 0 : image->nodes->count;
     int32_t count = brokers(image) + (int32_t)(expected > registered ? expected - registered : 0);
-    return count == 0 ? 1 : MIN(count, CAT_REPLICATION_DEFAULT);
+    return count == 0 ? 1 : MIN(count, CATALOG_REPLICATION_DEFAULT);
 }
 
-int cat_check_replication(const struct cat_image *image, uint32_t expected, int32_t replication,
-                          struct sti_err *err)
+int catalog_check_replication(const struct catalog_image *image, uint32_t expected,
+                              int32_t replication, struct sti_err *err)
 {
     uint32_t nodes = 0;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
@@ -649,9 +651,9 @@ int cat_check_replication(const struct cat_image *image, uint32_t expected, int3
                            "replication %d exceeds the number of nodes in the cluster, %u",
                            replication, nodes);
     }
-    if (replication > CAT_REPLICATION_MAX) {
+    if (replication > CATALOG_REPLICATION_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a partition has at most %d replicas",
-                           CAT_REPLICATION_MAX);
+                           CATALOG_REPLICATION_MAX);
     }
     return STI_OK;
 }
@@ -676,8 +678,9 @@ static void place_new(struct placer *placer, struct planned *list, uint32_t coun
     repeat(placer, list, count, spread_successors);
 }
 
-int cat_place(const struct cat_image *image, const char *name, int32_t self, int32_t partitions,
-              int32_t replication, const int32_t *pending, int32_t *out, struct sti_err *err)
+int catalog_place(const struct catalog_image *image, const char *name, int32_t self,
+                  int32_t partitions, int32_t replication, const int32_t *pending, int32_t *out,
+                  struct sti_err *err)
 {
     if (image->nodes == NULL || image->nodes->count == 0 || partitions <= 0) {
         for (int32_t i = 0; i < partitions * replication; i++) {
@@ -685,13 +688,13 @@ int cat_place(const struct cat_image *image, const char *name, int32_t self, int
         }
         return STI_OK;
     }
-    const struct cat_topic *topic = cat_find(image, name);
+    const struct catalog_topic *topic = catalog_find(image, name);
     struct planned *list = calloc((size_t)partitions, sizeof *list);
     struct placer placer;
     int rc = STI_OK;
     if (!placer_init(&placer, image, -1, (size_t)replication) || list == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    } else if ((size_t)replication > MIN(placer.count, (size_t)CAT_REPLICATION_MAX)) {
+    } else if ((size_t)replication > MIN(placer.count, (size_t)CATALOG_REPLICATION_MAX)) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE,
                          "replication %d needs as many nodes, but only %zu can take partitions now",
                          replication, placer.count);
@@ -727,7 +730,7 @@ static uint32_t least_needed(struct placer *placer, const struct planned *p)
     enum { COSTS = 4 };
     uint32_t best = 0, best_cost[COSTS] = {0};
     for (uint32_t i = 0; i < p->count; i++) {
-        int replica = cat_replica_index(p->now, p->replicas[i]);
+        int replica = catalog_replica_index(p->now, p->replicas[i]);
         const struct candidate *c = candidate_of(placer, p->replicas[i]);
 
         mark_used(placer, p, i);
@@ -750,7 +753,7 @@ static bool resize_replicas(struct placer *placer, struct planned *p, uint32_t w
 {
     count_planned(placer, p, -1);
     for (uint32_t i = p->count; i-- > 0;) {
-        const struct cat_node *node = cat_node(placer->image, p->replicas[i]);
+        const struct catalog_node *node = catalog_node(placer->image, p->replicas[i]);
         if (node == NULL || !is_broker(node) || node->id == excluded_node) {
             replica_remove(p, i);
         }
@@ -763,17 +766,17 @@ static bool resize_replicas(struct placer *placer, struct planned *p, uint32_t w
 }
 
 /* Plan the replicas of one selected partition. Returns false if too few nodes are up. */
-static bool plan_one(struct placer *placer, const struct cat_selection *selection,
+static bool plan_one(struct placer *placer, const struct catalog_selection *selection,
                      struct planned *p)
 {
-    const struct cat_partition *now = p->now;
+    const struct catalog_partition *now = p->now;
     if (selection->replicas == NULL && !selection->cancel) {
         int32_t wanted = selection->replication > 0 ? selection->replication : (int32_t)p->count;
         /* An internal topic follows the number of brokers, so it does not prevent a removal. */
         if (selection->excluded_node >= 0 && sti_topic_is_internal(p->topic->name)) {
-            const struct cat_node *node = cat_node(placer->image, selection->excluded_node);
+            const struct catalog_node *node = catalog_node(placer->image, selection->excluded_node);
             int32_t left = brokers(placer->image) - (node != NULL && is_broker(node));
-            wanted = MIN(wanted, MAX(left, (int32_t)cat_min_insync(p->topic, p->count)));
+            wanted = MIN(wanted, MAX(left, (int32_t)catalog_min_insync(p->topic, p->count)));
         }
         return resize_replicas(placer, p, (uint32_t)wanted, selection->excluded_node);
     }
@@ -795,23 +798,23 @@ static bool plan_one(struct placer *placer, const struct cat_selection *selectio
 
 static bool needs_move(const struct planned *p)
 {
-    return p->count != cat_final_replica_count(p->now) ||
+    return p->count != catalog_final_replica_count(p->now) ||
            memcmp(p->replicas, p->now->replicas, p->count * sizeof p->replicas[0]) != 0;
 }
 
 /* Plan the selected partitions of one topic, and append them to the `*planned` rows of `list`. */
-static int plan_topic(struct placer *placer, const struct cat_selection *selection,
-                      const struct cat_topic *topic, struct planned *list, uint32_t *planned,
+static int plan_topic(struct placer *placer, const struct catalog_selection *selection,
+                      const struct catalog_topic *topic, struct planned *list, uint32_t *planned,
                       struct sti_err *err)
 {
     uint32_t count = 0;
     list += *planned;
     for (int32_t i = 0; i < topic->partition_count; i++) {
         if (selection->partition < 0 || selection->partition == i) {
-            const struct cat_partition *now = &topic->partitions[i];
+            const struct catalog_partition *now = &topic->partitions[i];
             struct planned *p = &list[count++];
-            *p =
-                (struct planned){.topic = topic, .now = now, .count = cat_final_replica_count(now)};
+            *p = (struct planned){
+                .topic = topic, .now = now, .count = catalog_final_replica_count(now)};
             memcpy(p->replicas, now->replicas, p->count * sizeof p->replicas[0]);
         }
     }
@@ -836,7 +839,7 @@ static int plan_topic(struct placer *placer, const struct cat_selection *selecti
 }
 
 /* Fill `out` with a move for each partition whose planned replicas differ from the current ones. */
-static int plan_end(const struct planned *list, uint32_t planned, struct cat_plan *out,
+static int plan_end(const struct planned *list, uint32_t planned, struct catalog_plan *out,
                     struct sti_err *err)
 {
     uint32_t count = 0, at = 0;
@@ -852,22 +855,23 @@ static int plan_end(const struct planned *list, uint32_t planned, struct cat_pla
         if (needs_move(p)) {
             memcpy(replicas, p->replicas, sizeof p->replicas);
             out->rows[at++] =
-                (struct cat_move){.id = p->topic->id,
-                                  .partition = (int32_t)(p->now - p->topic->partitions),
-                                  .partition_epoch = p->now->epoch,
-                                  .replicas = replicas,
-                                  .replica_count = p->count};
-            replicas += CAT_REPLICATION_MAX;
+                (struct catalog_move){.id = p->topic->id,
+                                      .partition = (int32_t)(p->now - p->topic->partitions),
+                                      .partition_epoch = p->now->epoch,
+                                      .replicas = replicas,
+                                      .replica_count = p->count};
+            replicas += CATALOG_REPLICATION_MAX;
         }
     }
     return count > 0 && out->rows == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
                                           : STI_OK;
 }
 
-static int selection_check(const struct cat_image *image, const struct cat_selection *selection,
-                           const struct cat_topic **topic, struct sti_err *err)
+static int selection_check(const struct catalog_image *image,
+                           const struct catalog_selection *selection,
+                           const struct catalog_topic **topic, struct sti_err *err)
 {
-    *topic = selection->topic == NULL ? NULL : cat_find(image, selection->topic);
+    *topic = selection->topic == NULL ? NULL : catalog_find(image, selection->topic);
     if (selection->topic != NULL && *topic == NULL) {
         return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist",
                            selection->topic);
@@ -876,22 +880,22 @@ static int selection_check(const struct cat_image *image, const struct cat_selec
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "topic %s has %d partitions",
                            (*topic)->name, (*topic)->partition_count);
     }
-    if (selection->replica_count > CAT_REPLICATION_MAX ||
-        selection->replication > CAT_REPLICATION_MAX) {
+    if (selection->replica_count > CATALOG_REPLICATION_MAX ||
+        selection->replication > CATALOG_REPLICATION_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a partition has at most %d replicas",
-                           CAT_REPLICATION_MAX);
+                           CATALOG_REPLICATION_MAX);
     }
     return STI_OK;
 }
 
-int cat_plan(const struct cat_image *image, const struct cat_selection *selection,
-             struct cat_plan *out, struct sti_err *err)
+int catalog_plan(const struct catalog_image *image, const struct catalog_selection *selection,
+                 struct catalog_plan *out, struct sti_err *err)
 {
-    const struct cat_topic *only, *topic;
-    struct cat_cursor at = {0};
+    const struct catalog_topic *only, *topic;
+    struct catalog_cursor at = {0};
     struct placer placer;
     uint32_t planned = 0;
-    *out = (struct cat_plan){.count = 0};
+    *out = (struct catalog_plan){.count = 0};
     int rc = selection_check(image, selection, &only, err);
     if (rc != STI_OK) {
         return rc;
@@ -900,7 +904,7 @@ int cat_plan(const struct cat_image *image, const struct cat_selection *selectio
     if (!placer_init(&placer, image, selection->excluded_node, 0) || list == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    while (list != NULL && rc == STI_OK && (topic = cat_next(image, &at)) != NULL) {
+    while (list != NULL && rc == STI_OK && (topic = catalog_next(image, &at)) != NULL) {
         if (only == NULL || only == topic) {
             rc = plan_topic(&placer, selection, topic, list, &planned, err);
         }

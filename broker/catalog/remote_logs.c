@@ -14,7 +14,7 @@
 enum { REMOVALS_MAX = 1000 /* beyond it, only an administrator can turn tiering on */ };
 
 /* Write the ID of a topic's remote log. It is the topic's ID until tiering is first turned off. */
-static void remote_id(const struct cat_topic *topic, uint8_t id[16])
+static void remote_id(const struct catalog_topic *topic, uint8_t id[16])
 {
     memcpy(id, topic->id, 16);
     for (int i = 0; i < 4; i++) {
@@ -22,17 +22,17 @@ static void remote_id(const struct cat_topic *topic, uint8_t id[16])
     }
 }
 
-void cat_remote_folder(const struct cat_topic *topic, char folder[CAT_FOLDER_SIZE])
+void catalog_remote_folder(const struct catalog_topic *topic, char folder[CATALOG_FOLDER_SIZE])
 {
     uint8_t id[16];
-    int len = snprintf(folder, CAT_FOLDER_SIZE, "%.*s.", CAT_FOLDER_NAME_MAX, topic->name);
+    int len = snprintf(folder, CATALOG_FOLDER_SIZE, "%.*s.", CATALOG_FOLDER_NAME_MAX, topic->name);
     remote_id(topic, id);
     for (int i = 0; i < 16; i++) {
         len += snprintf(folder + len, 3, "%02x", id[i]);
     }
 }
 
-uint32_t cat_settings_crc(const struct cat_topic *topic)
+uint32_t catalog_settings_crc(const struct catalog_topic *topic)
 {
     uint32_t crc = (uint32_t)topic->partition_count;
     for (uint32_t i = 0; i < topic->setting_count; i++) {
@@ -42,16 +42,16 @@ uint32_t cat_settings_crc(const struct cat_topic *topic)
     return crc;
 }
 
-bool cat_folders_next(const char **list, char folder[CAT_FOLDER_SIZE])
+bool catalog_folders_next(const char **list, char folder[CATALOG_FOLDER_SIZE])
 {
     const char *at = *list + strspn(*list, " ");
     size_t len = strcspn(at, " ");
-    (void)snprintf(folder, CAT_FOLDER_SIZE, "%.*s", (int)len, at);
+    (void)snprintf(folder, CATALOG_FOLDER_SIZE, "%.*s", (int)len, at);
     *list = at + len;
     return len > 0;
 }
 
-bool cat_is_being_removed(const struct cat_image *image, const char *folder)
+bool catalog_is_being_removed(const struct catalog_image *image, const char *folder)
 {
     for (uint32_t i = 0; image->removals != NULL && i < image->removals->count; i++) {
         if (strcmp(image->removals->entries[i], folder) == 0) {
@@ -61,10 +61,10 @@ bool cat_is_being_removed(const struct cat_image *image, const char *folder)
     return false;
 }
 
-bool cat_folders_have(const char *list, const char *folder)
+bool catalog_folders_have(const char *list, const char *folder)
 {
-    char each[CAT_FOLDER_SIZE];
-    while (cat_folders_next(&list, each)) {
+    char each[CATALOG_FOLDER_SIZE];
+    while (catalog_folders_next(&list, each)) {
         if (strcmp(each, folder) == 0) {
             return true;
         }
@@ -72,34 +72,34 @@ bool cat_folders_have(const char *list, const char *folder)
     return false;
 }
 
-bool cat_is_in_use(const struct cat_image *image, const char *folder)
+bool catalog_is_in_use(const struct catalog_image *image, const char *folder)
 {
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    while ((topic = cat_next(image, &at)) != NULL) {
-        char own[CAT_FOLDER_SIZE] = "";
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    while ((topic = catalog_next(image, &at)) != NULL) {
+        char own[CATALOG_FOLDER_SIZE] = "";
         if (topic->remotes != NULL &&
-            strncmp(topic->name, folder, strnlen(topic->name, CAT_FOLDER_NAME_MAX)) == 0) {
-            cat_remote_folder(topic, own);
+            strncmp(topic->name, folder, strnlen(topic->name, CATALOG_FOLDER_NAME_MAX)) == 0) {
+            catalog_remote_folder(topic, own);
         }
-        if (strcmp(own, folder) == 0 || cat_folders_have(topic->taken, folder) ||
-            cat_folders_have(topic->sources, folder)) {
+        if (strcmp(own, folder) == 0 || catalog_folders_have(topic->taken, folder) ||
+            catalog_folders_have(topic->sources, folder)) {
             return true;
         }
     }
     return false;
 }
 
-int cat_check_restore(const struct cat_image *image, const char *sources, const char *taken,
-                      struct sti_err *err)
+int catalog_check_restore(const struct catalog_image *image, const char *sources, const char *taken,
+                          struct sti_err *err)
 {
-    char folder[CAT_FOLDER_SIZE];
-    if (cat_folders_next(&sources, folder) && cat_is_being_removed(image, folder)) {
+    char folder[CATALOG_FOLDER_SIZE];
+    if (catalog_folders_next(&sources, folder) && catalog_is_being_removed(image, folder)) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "%.150s was deleted, and its objects are being removed", folder);
     }
-    while (cat_folders_next(&taken, folder)) {
-        if (cat_is_in_use(image, folder)) {
+    while (catalog_folders_next(&taken, folder)) {
+        if (catalog_is_in_use(image, folder)) {
             return sti_err_set(err, STI_E_PRECONDITION,
                                "a topic of this cluster uses %.150s, so it cannot be taken over",
                                folder);
@@ -110,27 +110,27 @@ int cat_check_restore(const struct cat_image *image, const char *sources, const 
 
 /* ---- turning tiering on and off ------------------------------------------------------------- */
 
-static bool is_true(const struct cat_topic *topic, const char *key)
+static bool is_true(const struct catalog_topic *topic, const char *key)
 {
     bool own = false;
-    const char *value = cat_setting(topic, key, &own);
+    const char *value = catalog_setting(topic, key, &own);
     return own && strcmp(value, "true") == 0;
 }
 
-int cat_check_tiering(const struct cat_image *image, const struct cat_topic *draft,
-                      struct sti_err *err)
+int catalog_check_tiering(const struct catalog_image *image, const struct catalog_topic *draft,
+                          struct sti_err *err)
 {
-    bool was_tiered = draft->remotes != NULL, tiered = is_true(draft, CAT_TIERED), own = false;
-    const char *policy = cat_setting(draft, "cleanup.policy", &own);
+    bool was_tiered = draft->remotes != NULL, tiered = is_true(draft, CATALOG_TIERED), own = false;
+    const char *policy = catalog_setting(draft, "cleanup.policy", &own);
     if (tiered && policy != NULL && strcmp(policy, "delete") != 0 && (own || !was_tiered)) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, CAT_TIERED_COMPACTED);
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, CATALOG_TIERED_COMPACTED);
     }
-    if (was_tiered && !tiered && !is_true(draft, CAT_DELETE_ON_DISABLE)) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                           "turning off " CAT_TIERED " deletes the records in the object store: "
-                           "to confirm that, also set " CAT_DELETE_ON_DISABLE
-                           "=true; to stop only the uploads, set " CAT_COPY_DISABLE
-                           "=true instead");
+    if (was_tiered && !tiered && !is_true(draft, CATALOG_DELETE_ON_DISABLE)) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "turning off " CATALOG_TIERED " deletes the records in the object store: "
+            "to confirm that, also set " CATALOG_DELETE_ON_DISABLE
+            "=true; to stop only the uploads, set " CATALOG_COPY_DISABLE "=true instead");
     }
     if (tiered && !was_tiered && draft->owner != NULL && draft->owner[0] != '\0' &&
         image->removals != NULL && image->removals->count >= REMOVALS_MAX) {
@@ -143,7 +143,7 @@ int cat_check_tiering(const struct cat_image *image, const struct cat_topic *dra
 }
 
 /* Add a folder to the removals. Returns false if out of memory. */
-static bool removal_add(struct cat_image *next, const char *folder)
+static bool removal_add(struct catalog_image *next, const char *folder)
 {
     uint32_t count = next->removals == NULL ? 0 : next->removals->count;
     const char **all = calloc(count + 1u, sizeof *all);
@@ -154,21 +154,21 @@ static bool removal_add(struct cat_image *next, const char *folder)
         all[i] = next->removals->entries[i];
     }
     all[count] = folder;
-    bool ok = cat_image_strings(next, &next->removals, next->index, all, count + 1);
+    bool ok = catalog_image_strings(next, &next->removals, next->index, all, count + 1);
     free((void *)all);
     return ok;
 }
 
-bool cat_remote_drop(struct cat_image *next, struct cat_topic *draft)
+bool catalog_remote_drop(struct catalog_image *next, struct catalog_topic *draft)
 {
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     if (draft->remotes == NULL) {
         return true;
     }
-    cat_remote_folder(draft, folder);
+    catalog_remote_folder(draft, folder);
     bool ok = removal_add(next, folder);
-    for (const char *list = draft->taken; ok && cat_folders_next(&list, folder);) {
-        ok = cat_is_being_removed(next, folder) || removal_add(next, folder);
+    for (const char *list = draft->taken; ok && catalog_folders_next(&list, folder);) {
+        ok = catalog_is_being_removed(next, folder) || removal_add(next, folder);
     }
     draft->remotes = NULL;
     draft->taken = draft->sources = "";
@@ -176,12 +176,12 @@ bool cat_remote_drop(struct cat_image *next, struct cat_topic *draft)
     return ok;
 }
 
-bool cat_draft_remotes(struct cat_image *next, struct cat_topic *draft, int32_t old_count,
-                       struct cat_remote **out)
+bool catalog_draft_remotes(struct catalog_image *next, struct catalog_topic *draft,
+                           int32_t old_count, struct catalog_remote **out)
 {
     *out = NULL;
-    if (!is_true(draft, CAT_TIERED)) {
-        return cat_remote_drop(next, draft);
+    if (!is_true(draft, CATALOG_TIERED)) {
+        return catalog_remote_drop(next, draft);
     }
     *out = calloc((size_t)draft->partition_count, sizeof **out);
     if (*out != NULL && draft->remotes != NULL) {
@@ -193,14 +193,14 @@ bool cat_draft_remotes(struct cat_image *next, struct cat_topic *draft, int32_t 
 
 /* ---- commands ------------------------------------------------------------------------------- */
 
-static int commit_check(const struct cat_topic *topic, const Streamit__Internal__CommitRow *c,
+static int commit_check(const struct catalog_topic *topic, const Streamit__Internal__CommitRow *c,
                         struct sti_err *err)
 {
     if (topic == NULL || topic->remotes == NULL || topic->remote_generation != c->generation ||
         c->partition < 0 || c->partition >= topic->partition_count) {
         return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "the remote log was deleted in the meantime");
     }
-    const struct cat_remote *now = &topic->remotes[c->partition];
+    const struct catalog_remote *now = &topic->remotes[c->partition];
     const Streamit__Internal__RemoteRow *row = c->row;
     if (row == NULL || row->version <= c->replaces || row->start < 0 || row->start > row->end) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "malformed commit of a remote log");
@@ -213,45 +213,46 @@ static int commit_check(const struct cat_topic *topic, const Streamit__Internal_
     return STI_OK;
 }
 
-int cat_apply_commit(struct cat_image *next, const Streamit__Internal__CommitRemote *c,
-                     struct sti_err *err)
+int catalog_apply_commit(struct catalog_image *next, const Streamit__Internal__CommitRemote *c,
+                         struct sti_err *err)
 {
     int verdict = STI_OK;
     for (size_t i = 0; i < c->n_rows; i++) {
         const Streamit__Internal__CommitRow *row = c->rows[i];
-        const struct cat_topic *topic = cat_find_id_bytes(next, &row->topic_id);
+        const struct catalog_topic *topic = catalog_find_id_bytes(next, &row->topic_id);
         int rc = commit_check(topic, row, verdict == STI_OK ? err : NULL);
         if (rc != STI_OK) {
             verdict = verdict == STI_OK ? rc : verdict;
             continue;
         }
-        if (topic->image_index != next->index && !cat_image_put(next, topic, topic)) {
-            return cat_no_memory(err);
+        if (topic->image_index != next->index && !catalog_image_put(next, topic, topic)) {
+            return catalog_no_memory(err);
         }
         /* No reader has seen this copy of the topic. */
-        topic = cat_find_id_bytes(next, &row->topic_id);
-        *(struct cat_remote *)(uintptr_t)&topic->remotes[row->partition] = cat_remote_of(row->row);
+        topic = catalog_find_id_bytes(next, &row->topic_id);
+        *(struct catalog_remote *)(uintptr_t)&topic->remotes[row->partition] =
+            catalog_remote_of(row->row);
     }
     return verdict;
 }
 
-static bool has_tiered_topic(const struct cat_image *image)
+static bool has_tiered_topic(const struct catalog_image *image)
 {
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    while ((topic = cat_next(image, &at)) != NULL && topic->remotes == NULL) {
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    while ((topic = catalog_next(image, &at)) != NULL && topic->remotes == NULL) {
     }
     return topic != NULL;
 }
 
-int cat_apply_store(struct cat_image *next, const Streamit__Internal__ChangeStore *c,
-                    struct sti_err *err)
+int catalog_apply_store(struct catalog_image *next, const Streamit__Internal__ChangeStore *c,
+                        struct sti_err *err)
 {
     if (c->emptied[0] == '\0') {
         next->store_id = next->store_id == 0 ? c->store_id : next->store_id;
         return STI_OK;
     }
-    if (!cat_is_being_removed(next, c->emptied)) {
+    if (!catalog_is_being_removed(next, c->emptied)) {
         return STI_OK; /* this command is a repeat */
     }
     const char **rest = calloc(next->removals->count, sizeof *rest);
@@ -261,10 +262,11 @@ int cat_apply_store(struct cat_image *next, const Streamit__Internal__ChangeStor
             rest[count++] = next->removals->entries[i];
         }
     }
-    bool ok = rest != NULL && cat_image_strings(next, &next->removals, next->index, rest, count);
+    bool ok =
+        rest != NULL && catalog_image_strings(next, &next->removals, next->index, rest, count);
     free((void *)rest);
     if (count == 0 && !has_tiered_topic(next)) {
         next->store_id = 0; /* the cluster may use another store from now on */
     }
-    return ok ? STI_OK : cat_no_memory(err);
+    return ok ? STI_OK : catalog_no_memory(err);
 }

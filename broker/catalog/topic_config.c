@@ -186,7 +186,7 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
     }
 }
 
-static bool is_given(const struct cat_setting *given, uint32_t count, const char *key)
+static bool is_given(const struct catalog_setting *given, uint32_t count, const char *key)
 {
     for (uint32_t i = 0; i < count; i++) {
         if (strcmp(given[i].key, key) == 0 && given[i].value != NULL) {
@@ -196,7 +196,7 @@ static bool is_given(const struct cat_setting *given, uint32_t count, const char
     return false;
 }
 
-int topic_config_check_combination(const struct cat_setting *given, uint32_t count,
+int topic_config_check_combination(const struct catalog_setting *given, uint32_t count,
                                    int32_t replication, const struct topic_config *values,
                                    struct sti_err *err)
 {
@@ -215,7 +215,7 @@ int topic_config_check_combination(const struct cat_setting *given, uint32_t cou
                            (long long)values->max_compaction_lag_ms);
     }
     if (values->tiered != 0 && topic_config_compacts(values)) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, CAT_TIERED_COMPACTED);
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, CATALOG_TIERED_COMPACTED);
     }
     return STI_OK;
 }
@@ -263,11 +263,11 @@ static void copy_node_default(const struct topic_setting *setting,
 }
 
 /* Make the flush policy at least as strict as Kafka's flush.messages and flush.ms require. */
-static void apply_flush_limits(const struct cat_topic *topic, struct topic_config *values)
+static void apply_flush_limits(const struct catalog_topic *topic, struct topic_config *values)
 {
-    const char *text = cat_setting(topic, "flush.ms", NULL);
+    const char *text = catalog_setting(topic, "flush.ms", NULL);
     int64_t ms = text == NULL ? INT64_MAX : strtoll(text, NULL, 10);
-    if (cat_syncs_commits(topic)) {
+    if (catalog_syncs_commits(topic)) {
         values->flush_policy = STI_FLUSH_COMMIT;
     } else if (ms < INT64_MAX && values->flush_policy != STI_FLUSH_COMMIT) {
         bool has_interval = values->flush_policy == STI_FLUSH_INTERVAL;
@@ -279,7 +279,7 @@ static void apply_flush_limits(const struct cat_topic *topic, struct topic_confi
 }
 
 /* Read the values as they were set, before one setting limits another. */
-static void values_as_set(const struct topic_config_defaults *d, const struct cat_topic *topic,
+static void values_as_set(const struct topic_config_defaults *d, const struct catalog_topic *topic,
                           struct topic_config *out)
 {
     memset(out, 0, sizeof *out);
@@ -287,7 +287,7 @@ static void values_as_set(const struct topic_config_defaults *d, const struct ca
         if (!topic_settings[i].has_field) {
             continue;
         }
-        const char *value = cat_setting(topic, topic_settings[i].key, NULL);
+        const char *value = catalog_setting(topic, topic_settings[i].key, NULL);
         void *at = (char *)out + topic_settings[i].offset;
         if (value == NULL) {
             copy_node_default(&topic_settings[i], d, out);
@@ -303,13 +303,13 @@ static void values_as_set(const struct topic_config_defaults *d, const struct ca
     }
 }
 
-void topic_config_of(const struct topic_config_defaults *d, const struct cat_topic *topic,
+void topic_config_of(const struct topic_config_defaults *d, const struct catalog_topic *topic,
                      struct topic_config *out)
 {
-    const char *validator = cat_setting(topic, TOPIC_CONFIG_VALIDATOR, NULL);
+    const char *validator = catalog_setting(topic, TOPIC_CONFIG_VALIDATOR, NULL);
     values_as_set(d, topic, out);
     out->validated = validator != NULL && validator[0] != '\0';
-    out->min_insync_replicas = cat_min_insync(topic, (uint32_t)topic->replication);
+    out->min_insync_replicas = catalog_min_insync(topic, (uint32_t)topic->replication);
     apply_flush_limits(topic, out);
     if (topic->remotes != NULL && out->tiered != 0) { /* a default may have changed since */
         out->cleanup_policy = TOPIC_DELETE;
@@ -341,12 +341,12 @@ void topic_config_for_storage(const struct topic_config *values, struct sti_stor
 
 /* Write the effective value of a setting as text. */
 static void value_text(const struct topic_setting *setting,
-                       const struct topic_config_defaults *defaults, const struct cat_topic *topic,
-                       char *text, size_t max)
+                       const struct topic_config_defaults *defaults,
+                       const struct catalog_topic *topic, char *text, size_t max)
 {
     struct topic_config values;
     if (!setting->has_field) {
-        const char *stored = cat_setting(topic, setting->key, NULL);
+        const char *stored = catalog_setting(topic, setting->key, NULL);
         snprintf(text, max, "%s", stored != NULL ? stored : setting->def);
         return;
     }
@@ -364,17 +364,17 @@ static void value_text(const struct topic_setting *setting,
 }
 
 void topic_config_text(const char *key, const struct topic_config_defaults *defaults,
-                       const struct cat_topic *topic, char *text, size_t max)
+                       const struct catalog_topic *topic, char *text, size_t max)
 {
     value_text(topic_setting_find(key), defaults, topic, text, max);
 }
 
 void topic_config_fallbacks(int i, const struct topic_config_defaults *defaults,
-                            const struct cat_topic *topic, char *of_table, char *of_node,
+                            const struct catalog_topic *topic, char *of_table, char *of_node,
                             size_t max)
 {
     const struct topic_setting *setting = &topic_settings[i];
-    const struct cat_topic plain = {.replication = topic->replication};
+    const struct catalog_topic plain = {.replication = topic->replication};
     char number[UNITS_TEXT_MAX];
     value_text(setting, defaults, &plain, of_node, max);
     snprintf(of_table, max, "%s",
@@ -408,12 +408,12 @@ static bool node_differs(const struct topic_setting *setting,
 /* The help for a setting that has been set. It says so if the value has no effect on this topic. */
 static const char *help_as_set(const struct topic_setting *setting,
                                const struct topic_config_defaults *defaults,
-                               const struct cat_topic *topic)
+                               const struct catalog_topic *topic)
 {
     struct topic_config set, now;
     values_as_set(defaults, topic, &set);
     topic_config_of(defaults, topic, &now);
-    const char *codec = cat_setting(topic, "compression.type", NULL);
+    const char *codec = catalog_setting(topic, "compression.type", NULL);
     const struct {
         const char *key;
         bool overridden;
@@ -440,10 +440,10 @@ static const char *help_as_set(const struct topic_setting *setting,
 }
 
 void topic_config_describe(int i, const struct topic_config_defaults *defaults,
-                           const struct cat_topic *topic, char *value, size_t value_max,
+                           const struct catalog_topic *topic, char *value, size_t value_max,
                            struct sti_topic_config *out)
 {
-    bool own = false, shared = cat_setting(topic, topic_settings[i].key, &own) != NULL && !own;
+    bool own = false, shared = catalog_setting(topic, topic_settings[i].key, &own) != NULL && !own;
     value_text(&topic_settings[i], defaults, topic, value, value_max);
     *out = (struct sti_topic_config){.struct_size = sizeof *out,
                                      .source = own      ? STI_CONFIG_TOPIC
@@ -458,6 +458,6 @@ void topic_config_describe(int i, const struct topic_config_defaults *defaults,
         out->help = help_as_set(&topic_settings[i], defaults, topic);
     }
     if (!topic_settings[i].has_field && (own || shared)) { /* it may be longer than `value` */
-        out->value = cat_setting(topic, topic_settings[i].key, NULL);
+        out->value = catalog_setting(topic, topic_settings[i].key, NULL);
     }
 }

@@ -21,7 +21,7 @@ enum {
 };
 
 #define TOPIC_CONFIG_APPEND_MODE      "append.mode"
-#define TOPIC_CONFIG_DEAD_LETTERS     "errors.deadletterqueue.group.enable" /* CAT_LEVEL_QUEUES */
+#define TOPIC_CONFIG_DEAD_LETTERS     "errors.deadletterqueue.group.enable" /* CATALOG_LEVEL_QUEUES */
 #define TOPIC_CONFIG_VALIDATOR        "validator"
 #define TOPIC_CONFIG_VALIDATOR_CONFIG "validator.config"
 
@@ -74,7 +74,7 @@ struct topic_setting {
      * set, so that they work before the cluster has the level of `needs`. */
     bool skips_default;
 
-    bool has_field;     /* without one, read the text with cat_setting */
+    bool has_field;     /* without one, read the text with catalog_setting */
     size_t offset;      /* of the field in struct topic_config */
     const char *option; /* the node's option for the default; NULL: all nodes must agree */
     size_t node_offset; /* of that option in struct topic_config_defaults */
@@ -177,11 +177,11 @@ enum topic_timestamp_type { TOPIC_CREATE_TIME = 0, TOPIC_LOG_APPEND_TIME = 1 };
  * the node only if the node's option differs from the table's default. `out` points into
  * `value` and `topic`. Its `values` are left empty. */
 void topic_config_describe(int i, const struct topic_config_defaults *defaults,
-                           const struct cat_topic *topic, char *value, size_t value_max,
+                           const struct catalog_topic *topic, char *value, size_t value_max,
                            struct sti_topic_config *out);
 /* Write the value of setting number `i` that the table, and that the node would give a topic. */
 void topic_config_fallbacks(int i, const struct topic_config_defaults *defaults,
-                            const struct cat_topic *topic, char *of_table, char *of_node,
+                            const struct catalog_topic *topic, char *of_table, char *of_node,
                             size_t max);
 /* Rewrite Kafka's spellings of a ratio, a boolean or no limit in place. Other values stay.
  * @param value  has room for TOPIC_CONFIG_VALUE_MAX characters */
@@ -195,7 +195,7 @@ const char *topic_config_stored(const char *key, const char *value, char number[
 /* Check that the effective values of a topic are consistent with each other. Only conflicts that
  * involve a setting in `given` count, so that a topic with an older conflict can be altered.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int topic_config_check_combination(const struct cat_setting *given, uint32_t count,
+int topic_config_check_combination(const struct catalog_setting *given, uint32_t count,
                                    int32_t replication, const struct topic_config *values,
                                    struct sti_err *err);
 /* Check that a key exists. The error suggests a similar key.
@@ -203,11 +203,11 @@ int topic_config_check_combination(const struct cat_setting *given, uint32_t cou
 int topic_config_check_key(const char *key, struct sti_err *err);
 /* Write the effective value of a setting of a topic or draft as text. `key` must exist. */
 void topic_config_text(const char *key, const struct topic_config_defaults *defaults,
-                       const struct cat_topic *topic, char *text, size_t max);
+                       const struct catalog_topic *topic, char *text, size_t max);
 /* Compute the effective values of a topic or draft, whose settings must have been checked. Only its
  * replication, settings and defaults are read. */
-void topic_config_of(const struct topic_config_defaults *defaults, const struct cat_topic *topic,
-                     struct topic_config *out);
+void topic_config_of(const struct topic_config_defaults *defaults,
+                     const struct catalog_topic *topic, struct topic_config *out);
 /* Derive the settings for the storage plugin from the effective values. */
 void topic_config_for_storage(const struct topic_config *values, struct sti_storage_settings *out);
 

@@ -53,9 +53,9 @@ static int room_check(const struct room *room, const char *name, const char *own
     return STI_OK;
 }
 
-int cat_check_limits(const struct cat_image *image, const struct cat_limits *limits,
-                     const char *name, const char *owner, uint32_t topics, uint32_t partitions,
-                     struct sti_err *err)
+int catalog_check_limits(const struct catalog_image *image, const struct catalog_limits *limits,
+                         const char *name, const char *owner, uint32_t topics, uint32_t partitions,
+                         struct sti_err *err)
 {
     struct room of_topics = {.what = "topics",
                              .total = limits->topics,
@@ -67,11 +67,11 @@ int cat_check_limits(const struct cat_image *image, const struct cat_limits *lim
                                  .per_client = limits->partitions_share,
                                  .used = (uint64_t)image->partition_count + partitions,
                                  .held = partitions};
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     bool counts =
         owner[0] != '\0' && (depends_on_owner(&of_topics) || depends_on_owner(&of_partitions));
-    while (counts && (topic = cat_next(image, &at)) != NULL) {
+    while (counts && (topic = catalog_next(image, &at)) != NULL) {
         if (strcmp(topic->owner, owner) == 0) {
             of_topics.held++;
             of_partitions.held += (uint64_t)topic->partition_count;

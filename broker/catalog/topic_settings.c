@@ -16,13 +16,13 @@ const char *const topic_config_bools[] = {"false", "true", NULL};
 const char *const topic_config_codecs[] = {"producer", "uncompressed", "gzip", "snappy",
                                            "lz4",      "zstd",         NULL};
 
-static const struct topic_feature conditions = {CAT_LEVEL_CONDITIONS, "conditional appends"};
-static const struct topic_feature dead_letters = {CAT_LEVEL_QUEUES, "dead letters"};
-static const struct topic_feature kafka_settings = {CAT_LEVEL_KAFKA_SETTINGS,
+static const struct topic_feature conditions = {CATALOG_LEVEL_CONDITIONS, "conditional appends"};
+static const struct topic_feature dead_letters = {CATALOG_LEVEL_QUEUES, "dead letters"};
+static const struct topic_feature kafka_settings = {CATALOG_LEVEL_KAFKA_SETTINGS,
                                                     "Kafka-only settings"};
-static const struct topic_feature stopped_uploads = {CAT_LEVEL_KEPT_OBJECTS, "stopped uploads"};
-static const struct topic_feature tiering = {CAT_LEVEL_TIERING, "tiered topics"};
-static const struct topic_feature validators = {CAT_LEVEL_VALIDATORS, "validators"};
+static const struct topic_feature stopped_uploads = {CATALOG_LEVEL_KEPT_OBJECTS, "stopped uploads"};
+static const struct topic_feature tiering = {CATALOG_LEVEL_TIERING, "tiered topics"};
+static const struct topic_feature validators = {CATALOG_LEVEL_VALIDATORS, "validators"};
 
 #define NO_EFFECT "No effect. It is stored for Kafka's tools."
 
@@ -227,7 +227,7 @@ const struct topic_setting topic_settings[] = {
      .help = "Limit on the idempotent producers that each partition remembers for each principal. "
              "Beyond it, the one that has not written for the longest time is forgotten."},
 
-    {.key = CAT_DELETE_ON_DISABLE,
+    {.key = CATALOG_DELETE_ON_DISABLE,
      .type = SETTING_WORD,
      FIELD(delete_on_disable),
      .def = "false",
@@ -239,7 +239,7 @@ const struct topic_setting topic_settings[] = {
      .help = "Must be true to turn off remote.storage.enable, which deletes the records in the "
              "object store."},
 
-    {.key = CAT_TIERED,
+    {.key = CATALOG_TIERED,
      .type = SETTING_WORD,
      FIELD(tiered),
      .def = "false",
@@ -454,7 +454,7 @@ const struct topic_setting topic_settings[] = {
      .needs = &kafka_settings,
      .help = NO_EFFECT},
 
-    {.key = CAT_COPY_DISABLE,
+    {.key = CATALOG_COPY_DISABLE,
      .type = SETTING_WORD,
      .def = "false",
      .words = topic_config_bools,

@@ -21,9 +21,9 @@ struct barrier {
     void *ctx;
 };
 
-void brk_barrier(struct broker *broker, void (*done)(void *ctx, bool confirmed), void *ctx)
+void broker_barrier(struct broker *broker, void (*done)(void *ctx, bool confirmed), void *ctx)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     if (!broker->clustered || c->barrier_timeout_us == 0) {
         done(ctx, true);
         return;
@@ -38,15 +38,15 @@ void brk_barrier(struct broker *broker, void (*done)(void *ctx, bool confirmed),
     /* The index is read under the lock, so that the list is sorted by it. */
     pthread_mutex_lock(&c->mu);
     uint64_t now = sti_now_us(broker->host);
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     *barrier = (struct barrier){.index = image->index, .started_us = now, .done = done, .ctx = ctx};
     bool stopped = c->barriers_stopped;
     if (!stopped) {
         list_push_back(&c->barriers, &barrier->node);
-        brk_ticker_schedule(&c->monitor, now);
+        broker_ticker_schedule(&c->monitor, now);
     }
     pthread_mutex_unlock(&c->mu);
-    cat_unref(image);
+    catalog_unref(image);
 
     if (stopped) {
         free(barrier);
@@ -55,7 +55,8 @@ void brk_barrier(struct broker *broker, void (*done)(void *ctx, bool confirmed),
 }
 
 /* True if another node may serve clients, and is not known to have applied `index`. */
-static bool is_behind(const struct brk_member *member, const struct cat_node *node, uint64_t index)
+static bool is_behind(const struct broker_member *member, const struct catalog_node *node,
+                      uint64_t index)
 {
     bool is_self = member->id == member->broker->host->node->node_id;
     bool is_alive = node != NULL && !node->fenced && member->dead != node->incarnation;
@@ -63,22 +64,22 @@ static bool is_behind(const struct brk_member *member, const struct cat_node *no
 }
 
 /* True if a node has missed a timeout, and has not caught up or rejoined since. */
-static bool is_late(const struct brk_member *member, const struct cat_node *node)
+static bool is_late(const struct broker_member *member, const struct catalog_node *node)
 {
     return is_behind(member, node, member->missed_index) && node->changed <= member->missed_index;
 }
 
 /* True if a barrier has ended. This sets its result, and marks the nodes that have missed it. */
 static bool barrier_check(struct broker *broker, struct barrier *barrier,
-                          const struct cat_image *image, uint64_t now)
+                          const struct catalog_image *image, uint64_t now)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     bool expired = now >= barrier->started_us + c->barrier_timeout_us;
 
     barrier->confirmed = true;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
-        struct brk_member *member = brk_member_find(c, node->id); /* NULL: not dialed yet */
+        const struct catalog_node *node = image->nodes->rows[i];
+        struct broker_member *member = broker_member_find(c, node->id); /* NULL: not dialed yet */
         if (member != NULL && !is_behind(member, node, barrier->index)) {
             continue;
         }
@@ -101,10 +102,10 @@ static bool barrier_check(struct broker *broker, struct barrier *barrier,
     return true;
 }
 
-uint64_t brk_barriers_check(struct broker *broker, const struct cat_image *image, uint64_t now,
-                            struct list *ended)
+uint64_t broker_barriers_check(struct broker *broker, const struct catalog_image *image,
+                               uint64_t now, struct list *ended)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     STI_ASSERT_LOCKED(&c->mu);
 
     LIST_FOR_EACH_SAFE (barrier, &c->barriers, struct barrier, node) {
@@ -114,16 +115,16 @@ uint64_t brk_barriers_check(struct broker *broker, const struct cat_image *image
         list_remove(&barrier->node);
         list_push_back(ended, &barrier->node);
     }
-    return BRK_NEVER;
+    return BROKER_NEVER;
 }
 
-uint64_t brk_barriers_ping_interval(const struct brk_member *member, const struct cat_image *image,
-                                    uint64_t now)
+uint64_t broker_barriers_ping_interval(const struct broker_member *member,
+                                       const struct catalog_image *image, uint64_t now)
 {
-    struct brk_controller *c = &member->broker->cluster->controller;
+    struct broker_controller *c = &member->broker->cluster->controller;
     STI_ASSERT_LOCKED(&c->mu);
 
-    const struct cat_node *node = cat_node(image, member->id);
+    const struct catalog_node *node = catalog_node(image, member->id);
     if (is_late(member, node)) {
         return LATE_PING_INTERVAL_US;
     }
@@ -138,49 +139,49 @@ uint64_t brk_barriers_ping_interval(const struct brk_member *member, const struc
 }
 
 /* True if a node has applied `index`, or will do so before it serves again. @locks c->mu held */
-static bool has_confirmed(struct broker *broker, const struct cat_node *node, uint64_t index)
+static bool has_confirmed(struct broker *broker, const struct catalog_node *node, uint64_t index)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     STI_ASSERT_LOCKED(&c->mu);
 
     if (node == NULL || node->id == broker->host->node->node_id) {
         return true;
     }
 
-    const struct brk_member *member = brk_member_find(c, node->id);
+    const struct broker_member *member = broker_member_find(c, node->id);
     return member != NULL && (member->applied >= index || member->dead == node->incarnation);
 }
 
-int32_t brk_unconfirmed_leader(struct broker *broker, const char *topic_name, uint64_t index)
+int32_t broker_unconfirmed_leader(struct broker *broker, const char *topic_name, uint64_t index)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     if (!broker->clustered || c->barrier_timeout_us == 0) {
         return -1;
     }
 
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = cat_find(image, topic_name);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, topic_name);
     int32_t unconfirmed = -1;
 
     pthread_mutex_lock(&c->mu);
     for (int32_t p = 0; topic != NULL && p < topic->partition_count && unconfirmed < 0; p++) {
-        const struct cat_partition *partition = &topic->partitions[p];
+        const struct catalog_partition *partition = &topic->partitions[p];
         for (uint32_t i = 0; i < partition->replica_count; i++) {
             /* A fenced leader keeps serving a partition that no other node can take over. */
             int32_t id = partition->replicas[i];
             bool may_lead = partition->leader == id || partition->leader < 0;
-            if (may_lead && !has_confirmed(broker, cat_node(image, id), index)) {
+            if (may_lead && !has_confirmed(broker, catalog_node(image, id), index)) {
                 unconfirmed = id;
             }
         }
     }
     pthread_mutex_unlock(&c->mu);
 
-    cat_unref(image);
+    catalog_unref(image);
     return unconfirmed;
 }
 
-void brk_barriers_complete(struct list *ended)
+void broker_barriers_complete(struct list *ended)
 {
     LIST_FOR_EACH_SAFE (barrier, ended, struct barrier, node) {
         list_remove(&barrier->node);
@@ -189,9 +190,9 @@ void brk_barriers_complete(struct list *ended)
     }
 }
 
-void brk_barriers_stop(struct broker *broker)
+void broker_barriers_stop(struct broker *broker)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     struct list ended = {0};
 
     pthread_mutex_lock(&c->mu);
@@ -199,5 +200,5 @@ void brk_barriers_stop(struct broker *broker)
     list_move_all(&ended, &c->barriers);
     pthread_mutex_unlock(&c->mu);
 
-    brk_barriers_complete(&ended);
+    broker_barriers_complete(&ended);
 }

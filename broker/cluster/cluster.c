@@ -7,26 +7,27 @@
 
 enum { RECOVERY_DELAY_US = 20000 /* lets a burst of images pass first */ };
 
-bool brk_cluster_init(struct broker *broker, const void *conf)
+bool broker_cluster_init(struct broker *broker, const void *conf)
 {
     broker->cluster->conf = conf;
-    brk_producer_ids_init(broker);
-    brk_controller_init(broker);
-    brk_ticker_init(&broker->cluster->watchdog.ticker, broker->host, brk_watchdog_run, broker);
-    brk_ticker_init(&broker->cluster->recovery.ticker, broker->host, brk_unclean_recovery_run,
-                    broker);
-    brk_ticker_init(&broker->cluster->maintenance.ticker, broker->host, brk_maintenance_run,
-                    broker);
-    return brk_membership_init(broker);
+    broker_producer_ids_init(broker);
+    broker_controller_init(broker);
+    broker_ticker_init(&broker->cluster->watchdog.ticker, broker->host, broker_watchdog_run,
+                       broker);
+    broker_ticker_init(&broker->cluster->recovery.ticker, broker->host, broker_unclean_recovery_run,
+                       broker);
+    broker_ticker_init(&broker->cluster->maintenance.ticker, broker->host, broker_maintenance_run,
+                       broker);
+    return broker_membership_init(broker);
 }
 
-void brk_cluster_fini(struct broker *broker)
+void broker_cluster_fini(struct broker *broker)
 {
-    brk_ticker_fini(&broker->cluster->maintenance.ticker);
-    brk_ticker_fini(&broker->cluster->recovery.ticker);
-    brk_ticker_fini(&broker->cluster->watchdog.ticker);
-    brk_controller_fini(broker);
-    brk_membership_fini(broker);
+    broker_ticker_fini(&broker->cluster->maintenance.ticker);
+    broker_ticker_fini(&broker->cluster->recovery.ticker);
+    broker_ticker_fini(&broker->cluster->watchdog.ticker);
+    broker_controller_fini(broker);
+    broker_membership_fini(broker);
     pthread_mutex_destroy(&broker->cluster->producer_ids.mu);
 }
 
@@ -39,7 +40,7 @@ static void report_catching_up(struct broker *broker, bool catching_up)
     broker->cluster->catching_up = catching_up;
 }
 
-int brk_cluster_bind(struct broker *broker, struct sti_err *err)
+int broker_cluster_bind(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     if (!broker->clustered) {
@@ -52,46 +53,46 @@ int brk_cluster_bind(struct broker *broker, struct sti_err *err)
                       &broker->cluster->peer, err);
 }
 
-int brk_cluster_start(struct broker *broker, struct sti_err *err)
+int broker_cluster_start(struct broker *broker, struct sti_err *err)
 {
-    int rc = broker->clustered ? brk_peer_service_start(broker, err) : STI_OK;
+    int rc = broker->clustered ? broker_peer_service_start(broker, err) : STI_OK;
     if (rc == STI_OK) {
-        brk_cluster_stats_start(broker);
+        broker_cluster_stats_start(broker);
     }
     if (!broker->clustered) {
-        brk_finalize_new_standalone(broker);
+        broker_finalize_new_standalone(broker);
     }
     if (broker->clustered && rc == STI_OK) {
         atomic_store(&broker->cluster->started, true);
-        brk_ticker_schedule(&broker->cluster->controller.connections, sti_now_us(broker->host));
-        brk_membership_start(broker);
-        brk_ticker_schedule(&broker->cluster->watchdog.ticker, sti_now_us(broker->host));
-        brk_ticker_schedule(&broker->cluster->recovery.ticker, sti_now_us(broker->host));
+        broker_ticker_schedule(&broker->cluster->controller.connections, sti_now_us(broker->host));
+        broker_membership_start(broker);
+        broker_ticker_schedule(&broker->cluster->watchdog.ticker, sti_now_us(broker->host));
+        broker_ticker_schedule(&broker->cluster->recovery.ticker, sti_now_us(broker->host));
     }
     return rc;
 }
 
-void brk_cluster_stop(struct broker *broker)
+void broker_cluster_stop(struct broker *broker)
 {
-    brk_cluster_stats_stop(broker);
+    broker_cluster_stats_stop(broker);
     if (broker->clustered) {
-        brk_ticker_stop(&broker->cluster->membership.ticker);
-        brk_ticker_stop(&broker->cluster->recovery.ticker);
-        brk_ticker_stop(&broker->cluster->maintenance.ticker);
-        brk_ticker_stop(&broker->cluster->watchdog.ticker);
-        brk_controller_stop(broker);
-        brk_peer_service_stop(broker);
+        broker_ticker_stop(&broker->cluster->membership.ticker);
+        broker_ticker_stop(&broker->cluster->recovery.ticker);
+        broker_ticker_stop(&broker->cluster->maintenance.ticker);
+        broker_ticker_stop(&broker->cluster->watchdog.ticker);
+        broker_controller_stop(broker);
+        broker_peer_service_stop(broker);
     }
 }
 
 /* ---- new images ----------------------------------------------------------------------------- */
 
 /* The cluster's limit on the rate of moves, or 0 if it sets none. */
-static int64_t follower_rate(const struct cat_image *image)
+static int64_t follower_rate(const struct catalog_image *image)
 {
     const char *rate = image->defaults == NULL
                            ? NULL
-                           : cat_setting(image->defaults, TOPIC_CONFIG_FOLLOWER_RATE, NULL);
+                           : catalog_setting(image->defaults, TOPIC_CONFIG_FOLLOWER_RATE, NULL);
     return rate == NULL ? 0 : strtoll(rate, NULL, 10);
 }
 
@@ -100,15 +101,15 @@ struct behind {
     uint32_t moved, others; /* moved: added by a reassignment that has not ended */
 };
 
-static struct behind count_behind(const struct cat_image *image, int32_t node_id)
+static struct behind count_behind(const struct catalog_image *image, int32_t node_id)
 {
     struct behind behind = {0};
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    while ((topic = cat_next(image, &at)) != NULL) {
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            const struct cat_partition *p = &topic->partitions[i];
-            int index = cat_replica_index(p, node_id);
+            const struct catalog_partition *p = &topic->partitions[i];
+            int index = catalog_replica_index(p, node_id);
             uint32_t own = index < 0 || p->leader < 0 ? 0 : (1u << index) & ~p->isr;
             behind.moved += (own & p->joining) != 0;
             behind.others += (own & ~p->joining) != 0;
@@ -119,7 +120,7 @@ static struct behind count_behind(const struct cat_image *image, int32_t node_id
 
 /* Apply the rate of moves only while replicas move to this node. It stays set after a move, and
  * must not keep a restarted node from catching up. */
-static void update_throttle(struct broker *broker, const struct cat_image *image)
+static void update_throttle(struct broker *broker, const struct catalog_image *image)
 {
     const struct sti_binding *replication = &broker->partitions->replication;
     int64_t rate = follower_rate(image);
@@ -135,29 +136,30 @@ static void update_throttle(struct broker *broker, const struct cat_image *image
 
 /* End the condition when this process has joined, and its replicas are in sync for the first time.
  * It never returns, so that a probe does not flap when a replica lags. */
-static void check_caught_up(struct broker *broker, const struct cat_image *image)
+static void check_caught_up(struct broker *broker, const struct catalog_image *image)
 {
     const struct sti_node *self = broker->host->node;
-    const struct cat_node *node = cat_node(image, self->node_id);
+    const struct catalog_node *node = catalog_node(image, self->node_id);
     if (broker->cluster->catching_up && node != NULL && node->incarnation == self->incarnation &&
         !node->fenced && count_behind(image, self->node_id).others == 0) {
         report_catching_up(broker, false);
     }
 }
 
-void brk_cluster_before_publish(struct broker *broker, const struct cat_image *before,
-                                const struct cat_image *after)
+void broker_cluster_before_publish(struct broker *broker, const struct catalog_image *before,
+                                   const struct catalog_image *after)
 {
     const struct sti_binding *replication = &broker->partitions->replication;
     const struct sti_node *self = broker->host->node;
-    const struct cat_node *previous = cat_node(before, self->node_id);
-    const struct cat_node *current = cat_node(after, self->node_id);
+    const struct catalog_node *previous = catalog_node(before, self->node_id);
+    const struct catalog_node *current = catalog_node(after, self->node_id);
     uint32_t count = after->nodes == NULL ? 0 : after->nodes->count;
     if (broker->clustered && previous != NULL && previous->incarnation == self->incarnation &&
         current != NULL && current->incarnation != self->incarnation) {
         /* Two processes would take the same roles. */
-        brk_fatal(broker, "another process registered with the node_id of this node, so this node "
-                          "stops: give each node its own node_id and data folder");
+        broker_fatal(broker,
+                     "another process registered with the node_id of this node, so this node "
+                     "stops: give each node its own node_id and data folder");
     }
     update_throttle(broker, after);
     check_caught_up(broker, after);
@@ -168,10 +170,10 @@ void brk_cluster_before_publish(struct broker *broker, const struct cat_image *b
     struct sti_replication_node *nodes = calloc(count + 1u, sizeof *nodes);
     const struct sti_replication_node **rows = calloc(count + 1u, sizeof(void *));
     if (nodes == NULL || rows == NULL) {
-        brk_fatal(broker, "out of memory while applying a committed change of the nodes");
+        broker_fatal(broker, "out of memory while applying a committed change of the nodes");
     }
     for (uint32_t i = 0; i < count; i++) {
-        const struct cat_node *node = after->nodes->rows[i];
+        const struct catalog_node *node = after->nodes->rows[i];
         nodes[i] = (struct sti_replication_node){.struct_size = sizeof nodes[i],
                                                  .node_id = node->id,
                                                  .address = node->address,
@@ -184,19 +186,19 @@ void brk_cluster_before_publish(struct broker *broker, const struct cat_image *b
     free(nodes);
 }
 
-void brk_cluster_after_publish(struct broker *broker)
+void broker_cluster_after_publish(struct broker *broker)
 {
-    brk_cluster_stats_update(broker);
+    broker_cluster_stats_update(broker);
     if (!atomic_load(&broker->cluster->started)) {
         return; /* the metadata is still being opened, and accepts no notes or proposals */
     }
     uint64_t now = sti_now_us(broker->host);
     if (broker->clustered && broker->cluster->stats.leaderless > 0) {
-        brk_ticker_schedule(&broker->cluster->recovery.ticker, now + RECOVERY_DELAY_US);
+        broker_ticker_schedule(&broker->cluster->recovery.ticker, now + RECOVERY_DELAY_US);
     }
     if (broker->cluster->nodes_changed) {
-        brk_ticker_schedule(&broker->cluster->membership.ticker, now);
-        brk_ticker_schedule(&broker->cluster->controller.connections, now);
-        brk_ticker_schedule(&broker->cluster->controller.monitor, now);
+        broker_ticker_schedule(&broker->cluster->membership.ticker, now);
+        broker_ticker_schedule(&broker->cluster->controller.connections, now);
+        broker_ticker_schedule(&broker->cluster->controller.monitor, now);
     }
 }

@@ -15,9 +15,9 @@
 #include "streamit/metadata.h"
 #include "streamit/peer.h"
 
-#define BRK_CLUSTER_SERVICE "cluster"
+#define BROKER_CLUSTER_SERVICE "cluster"
 
-struct brk_cluster_conf {
+struct broker_cluster_conf {
     const char *peer; /* the name of the peer instance; NULL: the only one */
     const char *rack;
     bool controller_only;
@@ -26,37 +26,37 @@ struct brk_cluster_conf {
 };
 
 /* Callbacks into later folders. They run without a lock. */
-struct brk_cluster_callbacks {
+struct broker_cluster_callbacks {
     /* The node has registered, and may take roles. Runs once, on an executor thread. */
     void (*joined)(struct broker *broker);
     /* Answer a peer call of another folder, on the peer plugin's thread. False: unknown method. */
     bool (*serve)(struct broker *broker, struct sti_peer_incoming *incoming);
 };
 
-struct brk_id_range {
+struct broker_id_range {
     int64_t next, end;
 };
 
 /* The producer IDs that this node can hand out (producer_ids.c). */
-struct brk_producer_ids {
+struct broker_producer_ids {
     struct sti_proposal proposal; /* the request for a block, while `in_progress` */
     struct broker *broker;
-    int64_t requested_id;               /* the first ID of the requested block */
-    int32_t count;                      /* the size of the block that is requested now or next */
-    pthread_mutex_t mu;                 /* a leaf lock for the fields below */
-    struct brk_id_range current, spare; /* the block in use, and the next block */
-    bool in_progress;                   /* a block has been requested */
-    struct sti_init_producer *waiting;  /* calls that wait for an ID, newest first */
+    int64_t requested_id;                  /* the first ID of the requested block */
+    int32_t count;                         /* the size of the block that is requested now or next */
+    pthread_mutex_t mu;                    /* a leaf lock for the fields below */
+    struct broker_id_range current, spare; /* the block in use, and the next block */
+    bool in_progress;                      /* a block has been requested */
+    struct sti_init_producer *waiting;     /* calls that wait for an ID, newest first */
 };
 
-struct brk_listeners {
-    struct cat_listener *rows; /* owned, with their strings */
+struct broker_listeners {
+    struct catalog_listener *rows; /* owned, with their strings */
     uint32_t count;
 };
 
 /* The registration of this node (membership.c). */
-struct brk_membership {
-    struct brk_ticker ticker;
+struct broker_membership {
+    struct broker_ticker ticker;
     /* Only the ticker uses the fields from here to known_count, once the node has started. */
     bool note_written, joined, handed_over, cut_off, listeners_differ;
     bool was_open;      /* this node has served anonymous clients, and has not refused them since */
@@ -66,32 +66,32 @@ struct brk_membership {
     uint32_t known_count;
     struct sti_work *handover; /* 1 until a leaving node has handed over its partitions */
     _Atomic bool leaving;      /* the node is stopping, and should lead nothing */
-    bool handover_awaited;     /* brk_cluster_leave has run. @thread main */
+    bool handover_awaited;     /* broker_cluster_leave has run. @thread main */
 
-    struct brk_proposal proposal; /* the command in flight, while `proposing` */
-    pthread_mutex_t mu;           /* a leaf lock for the fields below */
+    struct broker_proposal proposal; /* the command in flight, while `proposing` */
+    pthread_mutex_t mu;              /* a leaf lock for the fields below */
     bool proposing;
     uint32_t outdated;         /* consecutive commands that were refused as outdated */
     uint64_t retry_us;         /* the earliest time for the next command */
     struct sti_err last_error; /* the result of the last command */
-    struct brk_listeners listeners;
+    struct broker_listeners listeners;
     /* Versions of `listeners`: the current one, the last proposed one, and the last registered
      * one. */
     uint32_t listeners_version, proposed_version, registered_version;
 };
 
 /* The connection to a registered node, and what this node has observed of it. */
-struct brk_member {
-    struct brk_member *next;
+struct broker_member {
+    struct broker_member *next;
     _Atomic uint32_t refs; /* one for the list, and one for a command in flight */
     struct broker *broker;
     struct sti_peer_connection *connection; /* NULL for this node itself, or if dialing failed */
-    struct sti_peer_connection *queries;    /* see brk_query_call. @locks the controller's mu */
+    struct sti_peer_connection *queries;    /* see broker_query_call. @locks the controller's mu */
     struct sti_peer_call ping;              /* in flight while `pinging` */
-    struct brk_proposal decision;           /* a command in flight while `deciding` */
-    enum cat_node_action action;            /* the action of that command */
-    const struct cat_image *before;         /* a reference to the state before that command */
-    struct brk_member *decided;  /* links the members that need a command, in monitor_run */
+    struct broker_proposal decision;        /* a command in flight while `deciding` */
+    enum catalog_node_action action;        /* the action of that command */
+    const struct catalog_image *before;     /* a reference to the state before that command */
+    struct broker_member *decided; /* links the members that need a command, in monitor_run */
     uint64_t dialed_incarnation; /* the process that the ticker `connections` last saw registered */
     /* The controller's mu protects the fields from here to timed_out. */
     /* Send times of the last ping, and of the last answered ping. */
@@ -125,11 +125,11 @@ struct brk_member {
 };
 
 /* The monitoring of the other nodes (controller.c). */
-struct brk_controller {
-    struct brk_ticker monitor;     /* pings, fences and unfences nodes, as an urgent task */
-    struct brk_ticker connections; /* dials and hangs up, on the executor */
+struct broker_controller {
+    struct broker_ticker monitor;     /* pings, fences and unfences nodes, as an urgent task */
+    struct broker_ticker connections; /* dials and hangs up, on the executor */
     pthread_mutex_t mu;            /* protects the fields below; held while a peer call is sent */
-    struct brk_member *members;    /* only the ticker `connections` changes the list */
+    struct broker_member *members; /* only the ticker `connections` changes the list */
     bool leads;                    /* this node is the controller */
     uint64_t term;                 /* the term of the last change of metadata leadership */
     uint64_t due_us;               /* the next run of `monitor`; 0 if none is planned */
@@ -139,21 +139,21 @@ struct brk_controller {
 };
 
 /* A waiting time that doubles when its cause returns soon. */
-struct brk_backoff {
+struct broker_backoff {
     uint64_t until_us, delay_us;
 };
 
 /* What keeps this node from its work (watchdog.c). */
-struct brk_watchdog {
-    struct brk_ticker ticker;
+struct broker_watchdog {
+    struct broker_ticker ticker;
     _Atomic bool disk_hangs, followers_lost;
-    _Atomic bool stalled;                /* the disk of a replicated partition hangs */
-    struct brk_backoff resign, handover; /* @thread ticker */
+    _Atomic bool stalled;                   /* the disk of a replicated partition hangs */
+    struct broker_backoff resign, handover; /* @thread ticker */
 };
 
-struct brk_cluster {
-    const struct brk_cluster_conf *conf;
-    const struct brk_cluster_callbacks *callbacks;
+struct broker_cluster {
+    const struct broker_cluster_conf *conf;
+    const struct broker_cluster_callbacks *callbacks;
     struct sti_binding peer; /* bound on a clustered node only */
     _Atomic bool started;    /* the metadata is open */
     bool nodes_changed; /* the image being published changes the nodes. @thread state machine */
@@ -167,18 +167,18 @@ struct brk_cluster {
         _Atomic uint64_t since_us;
         uint32_t leaderless; /* partitions without a leader since `since_us` */
     } stats;                 /* describe.c */
-    struct brk_producer_ids producer_ids;
-    struct brk_membership membership;
-    struct brk_controller controller;
-    struct brk_watchdog watchdog;
+    struct broker_producer_ids producer_ids;
+    struct broker_membership membership;
+    struct broker_controller controller;
+    struct broker_watchdog watchdog;
     struct {
-        struct brk_ticker ticker;
+        struct broker_ticker ticker;
         _Atomic bool in_progress; /* a search or its election is in progress */
         uint32_t skip;            /* undecided partitions to skip, so that later ones get a turn */
     } recovery;                   /* unclean_recovery.c */
     struct {
-        struct brk_ticker ticker;
-        struct brk_proposal proposal; /* the command in flight while `busy` */
+        struct broker_ticker ticker;
+        struct broker_proposal proposal; /* the command in flight while `busy` */
         _Atomic bool busy;
         uint64_t balance_us;   /* when to elect preferred leaders again. @thread ticker */
         uint32_t balance_rows; /* the elections left in this round. @thread ticker */
@@ -187,295 +187,296 @@ struct brk_cluster {
 
 /* ---- cluster.c ------------------------------------------------------------------------------ */
 
-/* The lifecycle of this folder: see struct brk_module in plugin.c. */
-bool brk_cluster_init(struct broker *broker, const void *conf);
-void brk_cluster_fini(struct broker *broker);
+/* The lifecycle of this folder: see struct broker_module in plugin.c. */
+bool broker_cluster_init(struct broker *broker, const void *conf);
+void broker_cluster_fini(struct broker *broker);
 /* Bind the peer plugin of a clustered node. Call this before the metadata is opened.
  * @return STI_OK, or an error of sti_host.bind */
-int brk_cluster_bind(struct broker *broker, struct sti_err *err);
+int broker_cluster_bind(struct broker *broker, struct sti_err *err);
 /* Start the metrics, and on a clustered node the peer service, the registration and the controller.
  * Call this after the metadata is opened.
  * @return STI_OK, or an error of sti_peer.serve */
-int brk_cluster_start(struct broker *broker, struct sti_err *err);
+int broker_cluster_start(struct broker *broker, struct sti_err *err);
 /* Hand over the partitions and the metadata that this node leads, and wait for that until the
  * deadline. Has no effect on a standalone node, or when it is repeated. */
-void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms);
-/* Implements shutdown_provider.hand_over: brk_cluster_leave, and then send the consumers of this
+void broker_cluster_leave(struct broker *broker, uint32_t deadline_ms);
+/* Implements shutdown_provider.hand_over: broker_cluster_leave, and then send the consumers of this
  * node's followers back to their leaders. @thread main */
-void brk_cluster_hand_over(void *self, uint32_t deadline_ms);
+void broker_cluster_hand_over(void *self, uint32_t deadline_ms);
 /* Stop all tickers and peer calls. Afterwards only proposals complete, until the metadata
  * closes. */
-void brk_cluster_stop(struct broker *broker);
+void broker_cluster_stop(struct broker *broker);
 
 /* The state machine calls the next three functions, which never block. This one passes changed
  * nodes and the follower rate to the replication plugin before `after` is published. The process
  * ends if another process has registered with this node's ID. */
-void brk_cluster_before_publish(struct broker *broker, const struct cat_image *before,
-                                const struct cat_image *after);
+void broker_cluster_before_publish(struct broker *broker, const struct catalog_image *before,
+                                   const struct catalog_image *after);
 /* Schedule the work that a newly published image requires. */
-void brk_cluster_after_publish(struct broker *broker);
+void broker_cluster_after_publish(struct broker *broker);
 /* Record that this node has become the controller, or is no longer the controller. */
-void brk_cluster_on_leadership(struct broker *broker, bool leads, uint64_t term);
+void broker_cluster_on_leadership(struct broker *broker, bool leads, uint64_t term);
 
 /* ---- state.c -------------------------------------------------------------------------------- */
 
 /* The session timeout, in microseconds. */
-uint64_t brk_session_us(const struct broker *broker);
+uint64_t broker_session_us(const struct broker *broker);
 /* Convert the ID of this node's data folder to the binary form that the cluster state uses. */
-void brk_disk_id(const struct broker *broker, uint8_t id[16]);
+void broker_disk_id(const struct broker *broker, uint8_t id[16]);
 /* True if this node is stopping, and should lead nothing. */
-bool brk_is_leaving(struct broker *broker);
+bool broker_is_leaving(struct broker *broker);
 /* Record that the controller heard from this node at `when_us`. No other node takes over this
  * node's partitions until a session timeout later. */
-void brk_record_contact(struct broker *broker, uint64_t when_us);
+void broker_record_contact(struct broker *broker, uint64_t when_us);
 
 /* Returns NULL if the node is not in the list. The caller holds c->mu, or is the ticker
  * `connections`. */
-struct brk_member *brk_member_find(const struct brk_controller *c, int32_t id);
+struct broker_member *broker_member_find(const struct broker_controller *c, int32_t id);
 
 /* The state and the log end of a replica. */
-struct brk_replica_end {
+struct broker_replica_end {
     bool known;    /* the replica is online */
     bool failed;   /* the replica is offline: it is damaged, or its disk has failed or is full */
     bool damaged;  /* the replica is offline because its log is corrupted or missing */
     int32_t epoch; /* the leader epoch of the last record; -1: none */
     int64_t start, end, high_watermark;
-    int64_t compacted_end, purged_end; /* see struct brk_compacted */
+    int64_t compacted_end, purged_end; /* see struct broker_compacted */
     int32_t partition_epoch;           /* the partition epoch of the replica's current role */
 };
 /* Describe the replica on this node. `known` is false if there is none. A replica that is still
  * waiting to be opened moves to the front of the queue. */
-struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
-                                           int32_t partition);
+struct broker_replica_end broker_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
+                                                 int32_t partition);
 
 /* ---- impairment.c --------------------------------------------------------------------------- */
 
-enum { BRK_IMPAIRED_MAX = 32 /* the most rows in a ping */ };
+enum { BROKER_IMPAIRED_MAX = 32 /* the most rows in a ping */ };
 
 /* On the controller, set `impairment` and `spared` of all members. @locks c->mu held */
-void brk_impairments_judge(struct brk_controller *c, const struct cat_image *image, uint64_t now);
+void broker_impairments_judge(struct broker_controller *c, const struct catalog_image *image,
+                              uint64_t now);
 /* Storage for Ping.impaired. */
-struct brk_impaired_rows {
-    Streamit__Internal__ImpairedNode rows[BRK_IMPAIRED_MAX], *pointers[BRK_IMPAIRED_MAX];
+struct broker_impaired_rows {
+    Streamit__Internal__ImpairedNode rows[BROKER_IMPAIRED_MAX], *pointers[BROKER_IMPAIRED_MAX];
 };
 /* List the impaired members in a ping, which then points into `rows`. @locks c->mu held */
-void brk_impairments_put(const struct brk_controller *c, struct brk_impaired_rows *rows,
-                         Streamit__Internal__Ping *ping);
+void broker_impairments_put(const struct broker_controller *c, struct broker_impaired_rows *rows,
+                            Streamit__Internal__Ping *ping);
 /* Record that a node has reached this one.
  * @param ping  the ping if it is from the current controller, whose verdicts are then adopted;
  *              else NULL */
-void brk_impairments_receive(struct broker *broker, int32_t from,
-                             const Streamit__Internal__Ping *ping);
+void broker_impairments_receive(struct broker *broker, int32_t from,
+                                const Streamit__Internal__Ping *ping);
 /* Returns the name of a node's impairment, or NULL if none is known. */
-const char *brk_impairment_of(struct broker *broker, int32_t node_id);
+const char *broker_impairment_of(struct broker *broker, int32_t node_id);
 
 /* The impairments of this node and of the others, as the watchdog needs them. */
-struct brk_surroundings {
+struct broker_surroundings {
     bool spared;         /* this node stays leader although it hangs */
     bool broker_hangs;   /* a broker that is not fenced hangs */
     bool other_healthy;  /* another node is up and not impaired */
     bool reached_by_all; /* every other broker that is up has pinged this node lately */
 };
-struct brk_surroundings brk_surroundings_get(struct broker *broker, uint64_t now);
+struct broker_surroundings broker_surroundings_get(struct broker *broker, uint64_t now);
 
 /* ---- membership.c --------------------------------------------------------------------------- */
 
-/* The lifecycle of struct brk_membership. */
-bool brk_membership_init(struct broker *broker); /* false: out of memory */
-void brk_membership_fini(struct broker *broker);
-void brk_membership_start(struct broker *broker);
+/* The lifecycle of struct broker_membership. */
+bool broker_membership_init(struct broker *broker); /* false: out of memory */
+void broker_membership_fini(struct broker *broker);
+void broker_membership_start(struct broker *broker);
 /* Encode the command that finalizes a level, with a random key for producer IDs. Returns bytes that
  * the caller frees, or NULL if out of memory. */
-uint8_t *brk_level_command(struct broker *broker, uint32_t level, size_t *len);
+uint8_t *broker_level_command(struct broker *broker, uint32_t level, size_t *len);
 /* Finalize this version's feature level if the data folder is new, and wait for that. */
-void brk_finalize_new_standalone(struct broker *broker);
+void broker_finalize_new_standalone(struct broker *broker);
 /* Take the addresses of the present transports, after a reload. If they have changed, wait up to two
  * seconds for their registration. @return STI_OK, STI_E_NO_MEMORY @thread main */
-int brk_listeners_publish(struct broker *broker, struct sti_err *err);
+int broker_listeners_publish(struct broker *broker, struct sti_err *err);
 /* Implements sti_broker.listener. @return STI_OK, STI_E_NO_MEMORY */
-int brk_listener(void *self, const char *instance, const char *host, int32_t port,
-                 struct sti_err *err);
+int broker_listener(void *self, const char *instance, const char *host, int32_t port,
+                    struct sti_err *err);
 
 /* ---- barrier.c ------------------------------------------------------------------------------ */
 
 /* Longer than the default session timeout, so a frozen node is usually fenced first. */
-enum { BRK_BARRIER_TIMEOUT_US = 3000000 };
+enum { BROKER_BARRIER_TIMEOUT_US = 3000000 };
 
 /* Call `done` when every live node has applied all commands that this node has applied now. It runs
  * once, inside this call or on another thread, and must not block. `confirmed` is false if a node
  * is late, this node stops, or memory has run out. @thread any @locks none */
-void brk_barrier(struct broker *broker, void (*done)(void *ctx, bool confirmed), void *ctx);
+void broker_barrier(struct broker *broker, void (*done)(void *ctx, bool confirmed), void *ctx);
 /* After a barrier: find a node that may accept records for a topic, and is not known to have applied
  * the command `index`. @return its ID, or -1  @thread any @locks takes c->mu */
-int32_t brk_unconfirmed_leader(struct broker *broker, const char *topic_name, uint64_t index);
+int32_t broker_unconfirmed_leader(struct broker *broker, const char *topic_name, uint64_t index);
 /* Move the barriers that have ended to `ended`.
- * @return the time of the next timeout, or BRK_NEVER  @locks c->mu held */
-uint64_t brk_barriers_check(struct broker *broker, const struct cat_image *image, uint64_t now,
-                            struct list *ended);
+ * @return the time of the next timeout, or BROKER_NEVER  @locks c->mu held */
+uint64_t broker_barriers_check(struct broker *broker, const struct catalog_image *image,
+                               uint64_t now, struct list *ended);
 /* The interval in microseconds at which barriers need pings of a node; 0: none. @locks c->mu held */
-uint64_t brk_barriers_ping_interval(const struct brk_member *member, const struct cat_image *image,
-                                    uint64_t now);
+uint64_t broker_barriers_ping_interval(const struct broker_member *member,
+                                       const struct catalog_image *image, uint64_t now);
 /* Run the callbacks of ended barriers, and free them. @locks none */
-void brk_barriers_complete(struct list *ended);
+void broker_barriers_complete(struct list *ended);
 /* End all barriers, and every later one at once. @locks none */
-void brk_barriers_stop(struct broker *broker);
+void broker_barriers_stop(struct broker *broker);
 
 /* ---- controller.c --------------------------------------------------------------------------- */
 
-/* The lifecycle of struct brk_controller. */
-void brk_controller_init(struct broker *broker);
-void brk_controller_stop(struct broker *broker);
-void brk_controller_fini(struct broker *broker);
+/* The lifecycle of struct broker_controller. */
+void broker_controller_init(struct broker *broker);
+void broker_controller_stop(struct broker *broker);
+void broker_controller_fini(struct broker *broker);
 /* Send a peer call to a node, on the connection of the pings. The node must answer it at once, and
  * clients must not be able to multiply it. call->done runs later, and only after STI_OK.
  * @return STI_OK, STI_E_UNAVAILABLE (no connection), or an error of sti_peer.call */
-int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
+int broker_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
 /* The same for a call that may take long, or that clients cause. It uses a second connection, which
  * the first such call dials, so it cannot delay a ping. */
-int brk_query_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
-/* brk_query_call with a message as its request. The caller sets method, timeout_ms and done.
- * @return as brk_query_call, or STI_E_NO_MEMORY */
-int brk_query_send(struct broker *broker, int32_t node_id, struct sti_peer_call *call,
-                   const struct ProtobufCMessage *message);
+int broker_query_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
+/* broker_query_call with a message as its request. The caller sets method, timeout_ms and done.
+ * @return as broker_query_call, or STI_E_NO_MEMORY */
+int broker_query_send(struct broker *broker, int32_t node_id, struct sti_peer_call *call,
+                      const struct ProtobufCMessage *message);
 /* Ping the other nodes if the controller has not been in contact for half a session timeout. */
-void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us);
+void broker_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us);
 /* True if none of these nodes can have taken over a partition that this node leads. This is a
- * callback of struct brk_partitions_callbacks. */
-bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count);
+ * callback of struct broker_partitions_callbacks. */
+bool broker_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count);
 /* Fail if this node is stalled, or if it is cut off and other nodes may have a newer cluster state.
  * Clients must then not be given its view of the leaders.
  * @return STI_OK, STI_E_UNAVAILABLE */
-int brk_check_metadata_current(struct broker *broker, struct sti_err *err);
+int broker_check_metadata_current(struct broker *broker, struct sti_err *err);
 /* The same check for a description of the cluster, which directs no client to a leader. It also
  * passes if the other nodes refuse connections: operators need the last known state when most nodes
  * are down. */
-int brk_check_last_known(struct broker *broker, struct sti_err *err);
+int broker_check_last_known(struct broker *broker, struct sti_err *err);
 /* Returns how long this node, as the controller, has known the current process of a node. */
-uint64_t brk_registered_for_us(struct broker *broker, const struct cat_node *node);
+uint64_t broker_registered_for_us(struct broker *broker, const struct catalog_node *node);
 /* True if this node, as the controller, has not yet seen a node fenced for a whole session. */
-bool brk_is_newly_down(struct broker *broker, int32_t id);
+bool broker_is_newly_down(struct broker *broker, int32_t id);
 /* True if at least one other node is connected. */
-bool brk_any_peer_connected(struct broker *broker);
+bool broker_any_peer_connected(struct broker *broker);
 /* True if this node is the controller. `term` receives the term. */
-bool brk_is_controller(struct broker *broker, uint64_t *term);
+bool broker_is_controller(struct broker *broker, uint64_t *term);
 
 /* ---- replica_ends.c ------------------------------------------------------------------------- */
 
-struct brk_replica_id {
+struct broker_replica_id {
     const uint8_t *topic_id;
     int32_t partition;
 };
 
 /* The peer call "ends". The caller sets all fields but `call`. */
-struct brk_ends_query {
+struct broker_ends_query {
     struct sti_peer_call call;
     int32_t node;
     uint32_t timeout_ms;
     uint32_t count; /* of replicas; at least 1 */
-    bool urgent;    /* use the connection of the pings: see brk_controller_call */
-    /* Runs once, on any thread, possibly inside brk_replica_ends_query, and may free the query.
+    bool urgent;    /* use the connection of the pings: see broker_controller_call */
+    /* Runs once, on any thread, possibly inside broker_replica_ends_query, and may free the query.
      * `ends` is borrowed and has `count` rows. It is NULL after any failure. */
-    void (*done)(struct brk_ends_query *query, const struct brk_replica_end *ends);
+    void (*done)(struct broker_ends_query *query, const struct broker_replica_end *ends);
 };
 /* Ask another node for the state of some of its replicas. `ids` is borrowed. */
-void brk_replica_ends_query(struct broker *broker, struct brk_ends_query *query,
-                            const struct brk_replica_id *ids);
+void broker_replica_ends_query(struct broker *broker, struct broker_ends_query *query,
+                               const struct broker_replica_id *ids);
 
 /* ---- watchdog.c ----------------------------------------------------------------------------- */
 
 /* Ticker function: check the partitions of this node for stalls. @thread urgent */
-uint64_t brk_watchdog_run(void *ctx);
+uint64_t broker_watchdog_run(void *ctx);
 
 /* ---- restart_election.c --------------------------------------------------------------------- */
 
 /* Returns a positive number if log `a` is the better one, a negative one if `b` is, else 0. Of two
  * logs that end with the same records, the one that has deleted more is better. */
-int brk_candidate_compare(const struct cat_partition *p, const struct brk_replica_end *a,
-                          const struct brk_replica_end *b);
+int broker_candidate_compare(const struct catalog_partition *p, const struct broker_replica_end *a,
+                             const struct broker_replica_end *b);
 
 /* What the controller knows about a partition whose complete replicas have all restarted. */
-struct brk_restart {
-    const struct cat_partition *partition;
-    const struct brk_replica_end *ends; /* one for each replica; all zero without an answer */
-    uint32_t up;                        /* the set of replicas whose nodes are up */
-    uint64_t sessions;                  /* session timeouts since the last restart */
-    bool newly_down;                    /* a replica has been down for less than a session */
-    bool unclean;                       /* the topic has unclean.leader.election.enable */
+struct broker_restart {
+    const struct catalog_partition *partition;
+    const struct broker_replica_end *ends; /* one for each replica; all zero without an answer */
+    uint32_t up;                           /* the set of replicas whose nodes are up */
+    uint64_t sessions;                     /* session timeouts since the last restart */
+    bool newly_down;                       /* a replica has been down for less than a session */
+    bool unclean;                          /* the topic has unclean.leader.election.enable */
 };
 /* Set `leader`, `compared` and `shorter` of a row, or nothing if the election must wait. */
-void brk_restart_elect(const struct brk_restart *restart, struct cat_elect *row);
+void broker_restart_elect(const struct broker_restart *restart, struct catalog_elect *row);
 
 /* ---- unclean_recovery.c --------------------------------------------------------------------- */
 
 /* Ticker function: on the controller, start unclean elections where they are allowed. */
-uint64_t brk_unclean_recovery_run(void *ctx);
+uint64_t broker_unclean_recovery_run(void *ctx);
 /* Returns the set of a partition's replicas whose nodes are up. */
-uint32_t brk_replicas_up(const struct cat_image *image, const struct cat_partition *p);
+uint32_t broker_replicas_up(const struct catalog_image *image, const struct catalog_partition *p);
 
 /* A search for the replicas with the longest logs. All fields are borrowed until `done` runs. */
-struct brk_log_search {
-    const struct cat_image *image; /* must have nodes, and contain the partitions of `rows` */
-    struct cat_elect *rows;        /* the caller sets `leader` to -1 */
+struct broker_log_search {
+    const struct catalog_image *image; /* must have nodes, and contain the partitions of `rows` */
+    struct catalog_elect *rows;        /* the caller sets `leader` to -1 */
     uint32_t count;
     bool forced; /* an operator has accepted the loss of records */
-    /* Runs once, on any thread, possibly inside brk_find_longest_logs. The status is STI_OK,
+    /* Runs once, on any thread, possibly inside broker_find_longest_logs. The status is STI_OK,
      * STI_E_UNAVAILABLE (a replica did not answer) or STI_E_NO_MEMORY. Undecided rows keep `leader`
      * -1. */
-    void (*done)(struct brk_log_search *search, int status, const struct sti_err *err);
+    void (*done)(struct broker_log_search *search, int status, const struct sti_err *err);
 };
 /* Query the replicas, and set `leader` and `accept_loss` in each row whose partition has no
  * leader. */
-void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search);
+void broker_find_longest_logs(struct broker *broker, struct broker_log_search *search);
 
 /* ---- maintenance.c -------------------------------------------------------------------------- */
 
 /* Ticker function: on the controller, continue the removal of nodes and elect preferred leaders. */
-uint64_t brk_maintenance_run(void *ctx);
+uint64_t broker_maintenance_run(void *ctx);
 /* Implements sti_broker.change_cluster. After STI_OK, the result arrives through call->done.
- * @return STI_OK, STI_E_NO_MEMORY, or an error of brk_request_enter */
-int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err);
+ * @return STI_OK, STI_E_NO_MEMORY, or an error of broker_request_enter */
+int broker_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err);
 
 /* ---- describe.c ----------------------------------------------------------------------------- */
 
 /* Register and unregister the collector of the cluster's metrics. */
-void brk_cluster_stats_start(struct broker *broker);
-void brk_cluster_stats_stop(struct broker *broker);
+void broker_cluster_stats_start(struct broker *broker);
+void broker_cluster_stats_stop(struct broker *broker);
 /* Account for the time without leaders after an image was published. @thread state machine */
-void brk_cluster_stats_update(struct broker *broker);
+void broker_cluster_stats_update(struct broker *broker);
 /* Returns the node's listener that has the same name as the request's listener, or NULL. */
-const struct cat_listener *brk_listener_of(const struct cat_node *node,
-                                           const struct sti_request *request);
+const struct catalog_listener *broker_listener_of(const struct catalog_node *node,
+                                                  const struct sti_request *request);
 /* Implements sti_broker.find_node. @return STI_OK, STI_E_NOT_FOUND */
-int brk_find_node(void *self, const struct sti_request *request, int32_t node_id, char *host,
-                  struct sti_node_info *out);
+int broker_find_node(void *self, const struct sti_request *request, int32_t node_id, char *host,
+                     struct sti_node_info *out);
 /* Implements sti_broker.describe_cluster.
- * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_NO_MEMORY, or an error of brk_request_enter */
-int brk_describe_cluster(void *self, const struct sti_request *request,
-                         void (*visit)(void *arg, const struct sti_cluster_info *info), void *arg,
-                         struct sti_err *err);
+ * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_NO_MEMORY, or an error of broker_request_enter */
+int broker_describe_cluster(void *self, const struct sti_request *request,
+                            void (*visit)(void *arg, const struct sti_cluster_info *info),
+                            void *arg, struct sti_err *err);
 
 /* ---- peer_service.c ------------------------------------------------------------------------- */
 
 /* Decode the request or response of a peer call.
  * @return the message, which the caller frees; NULL if it is malformed or memory ran out */
-void *brk_peer_unpack(const struct ProtobufCMessageDescriptor *type, const struct sti_slice *slices,
-                      uint32_t count);
+void *broker_peer_unpack(const struct ProtobufCMessageDescriptor *type,
+                         const struct sti_slice *slices, uint32_t count);
 /* Answer a peer call with a message, or with STI_E_NO_MEMORY if it cannot be encoded. */
-void brk_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
-                    const struct ProtobufCMessage *message);
+void broker_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
+                       const struct ProtobufCMessage *message);
 /* Start and stop answering peer calls. @return STI_OK, or an error of sti_peer.serve */
-int brk_peer_service_start(struct broker *broker, struct sti_err *err);
-void brk_peer_service_stop(struct broker *broker);
+int broker_peer_service_start(struct broker *broker, struct sti_err *err);
+void broker_peer_service_stop(struct broker *broker);
 /* Record that this node's wall clock is `ahead_ms` ahead of the cluster's median. Retention by time
  * pauses while the difference exceeds a minute. */
-void brk_clock_compare(struct broker *broker, int64_t ahead_ms);
+void broker_clock_compare(struct broker *broker, int64_t ahead_ms);
 
 /* ---- producer_ids.c ------------------------------------------------------------------------- */
 
-/* Initialize struct brk_producer_ids. */
-void brk_producer_ids_init(struct broker *broker);
+/* Initialize struct broker_producer_ids. */
+void broker_producer_ids_init(struct broker *broker);
 /* Implements sti_broker.init_producer. After STI_OK, the result arrives through call->done.
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_THROTTLED */
-int brk_init_producer(void *self, struct sti_init_producer *call, struct sti_err *err);
+int broker_init_producer(void *self, struct sti_init_producer *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_CLUSTER_CLUSTER_H */

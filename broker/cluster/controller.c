@@ -17,7 +17,7 @@
  * this.
  *
  * A node without contact to a controller pings the other nodes itself. It keeps serving the
- * partitions that none of them can lead: see brk_confirm_leadership.
+ * partitions that none of them can lead: see broker_confirm_leadership.
  *
  * Threads. `monitor` runs as an urgent task and never blocks. Callbacks of the peer plugin record
  * their results and schedule it. `connections` runs on the executor, because hanging up waits for
@@ -38,10 +38,10 @@ enum {
 
 static void monitor_schedule(struct broker *broker, uint64_t due_us)
 {
-    brk_ticker_schedule(&broker->cluster->controller.monitor, due_us);
+    broker_ticker_schedule(&broker->cluster->controller.monitor, due_us);
 }
 
-static void member_unref(struct brk_member *member)
+static void member_unref(struct broker_member *member)
 {
     if (atomic_fetch_sub_explicit(&member->refs, 1, memory_order_acq_rel) == 1) {
         free(member);
@@ -53,10 +53,10 @@ static void member_unref(struct brk_member *member)
 /* Returns the incarnation under which a node is registered, or 0 if it is not registered. */
 static uint64_t registered_incarnation(struct broker *broker, int32_t id)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_node *node = cat_node(image, id);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_node *node = catalog_node(image, id);
     uint64_t incarnation = node == NULL ? 0 : node->incarnation;
-    cat_unref(image);
+    catalog_unref(image);
     return incarnation;
 }
 
@@ -64,9 +64,9 @@ static uint64_t registered_incarnation(struct broker *broker, int32_t id)
 static void on_connection_state(void *ctx, struct sti_peer_connection *connection,
                                 const struct sti_peer_event *event)
 {
-    struct brk_member *member = ctx;
+    struct broker_member *member = ctx;
     struct broker *broker = member->broker;
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     uint64_t known = registered_incarnation(broker, member->id);
     uint64_t now = sti_now_us(broker->host);
     bool up = event->state == STI_PEER_UP;
@@ -91,13 +91,13 @@ static void on_connection_state(void *ctx, struct sti_peer_connection *connectio
 /* Record the answer to a ping. @thread the peer plugin's */
 static void ping_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct brk_member *member = STI_CONTAINER_OF(call, struct brk_member, ping);
+    struct broker_member *member = STI_CONTAINER_OF(call, struct broker_member, ping);
     struct broker *broker = member->broker;
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     Streamit__Internal__PingAnswer *answer =
         status != STI_OK ? NULL
-                         : brk_peer_unpack(&streamit__internal__ping_answer__descriptor,
-                                           call->response, call->response_count);
+                         : broker_peer_unpack(&streamit__internal__ping_answer__descriptor,
+                                              call->response, call->response_count);
     uint64_t now = sti_now_us(broker->host);
     (void)err;
     pthread_mutex_lock(&c->mu);
@@ -130,16 +130,16 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
 /* Compute the median wall clock of the nodes that have answered, relative to the local clock.
  * @return false if fewer than three nodes have answered
  * @locks c->mu held */
-static bool clock_median(const struct brk_controller *c, int64_t *median_ms)
+static bool clock_median(const struct broker_controller *c, int64_t *median_ms)
 {
     STI_ASSERT_LOCKED(&c->mu);
     uint32_t count = 0;
-    for (const struct brk_member *m = c->members; m != NULL; m = m->next) {
+    for (const struct broker_member *m = c->members; m != NULL; m = m->next) {
         count += m->applied > 0;
     }
-    for (const struct brk_member *m = c->members; m != NULL; m = m->next) {
+    for (const struct broker_member *m = c->members; m != NULL; m = m->next) {
         uint32_t below = 0, same = 0;
-        for (const struct brk_member *other = c->members; other != NULL; other = other->next) {
+        for (const struct broker_member *other = c->members; other != NULL; other = other->next) {
             below += other->applied > 0 && other->clock_ms < m->clock_ms;
             same += other->applied > 0 && other->clock_ms == m->clock_ms;
         }
@@ -152,31 +152,31 @@ static bool clock_median(const struct brk_controller *c, int64_t *median_ms)
 
 /* Send a ping. Only the controller's pings extend a session; others just query the node.
  * @locks c->mu held */
-static void ping(struct brk_controller *c, struct brk_member *member, uint64_t now)
+static void ping(struct broker_controller *c, struct broker_member *member, uint64_t now)
 {
     STI_ASSERT_LOCKED(&c->mu);
     struct broker *broker = member->broker;
     Streamit__Internal__Ping m = STREAMIT__INTERNAL__PING__INIT;
-    struct brk_impaired_rows rows;
-    uint8_t data[96 + BRK_IMPAIRED_MAX * 24]; /* a row takes at most 17 bytes */
+    struct broker_impaired_rows rows;
+    uint8_t data[96 + BROKER_IMPAIRED_MAX * 24]; /* a row takes at most 17 bytes */
     int64_t median_ms = 0;
     m.term = c->leads ? c->term : 0;
     m.controller = c->leads ? broker->host->node->node_id : -1;
     m.heard = c->leads ? member->incarnation : 0;
     m.heard_us = member->remote_now_us;
     m.clock_ms = clock_median(c, &median_ms) ? sti_now_ms(broker->host) + median_ms : 0;
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_node *node = cat_node(image, member->id);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_node *node = catalog_node(image, member->id);
     m.changed = node == NULL ? 0 : node->changed;
-    cat_unref(image);
+    catalog_unref(image);
     if (c->leads) {
-        brk_impairments_put(c, &rows, &m);
+        broker_impairments_put(c, &rows, &m);
     }
     struct sti_slice request = sti_slice_borrow(data, streamit__internal__ping__pack(&m, data));
     member->ping =
         (struct sti_peer_call){.struct_size = sizeof member->ping,
                                .timeout_ms = (uint32_t)broker->cluster->conf->session_timeout_ms,
-                               .service = BRK_CLUSTER_SERVICE,
+                               .service = BROKER_CLUSTER_SERVICE,
                                .method = "ping",
                                .request = &request,
                                .request_count = 1,
@@ -187,7 +187,7 @@ static void ping(struct brk_controller *c, struct brk_member *member, uint64_t n
         STI_OK;
 }
 
-static bool is_ping_due(const struct brk_member *member, uint64_t now, uint64_t interval)
+static bool is_ping_due(const struct broker_member *member, uint64_t now, uint64_t interval)
 {
     return member->connection != NULL && !member->pinging &&
            (member->pinged_us == 0 || now >= member->pinged_us + interval);
@@ -196,17 +196,17 @@ static bool is_ping_due(const struct brk_member *member, uint64_t now, uint64_t 
 /* ---- fencing and unfencing ------------------------------------------------------------------ */
 
 /* Log that a node was fenced, and what became of the partitions that it led. */
-static void fence_log(struct broker *broker, int32_t node_id, const struct cat_image *before,
+static void fence_log(struct broker *broker, int32_t node_id, const struct catalog_image *before,
                       const char *reason)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *old;
-    struct cat_cursor at = {0};
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *old;
+    struct catalog_cursor at = {0};
     char leaders[512] = "";
     size_t len = 0;
     int32_t moved = 0, leaderless = 0;
-    while ((old = cat_next(before, &at)) != NULL) {
-        const struct cat_topic *topic = cat_find_id(image, old->id);
+    while ((old = catalog_next(before, &at)) != NULL) {
+        const struct catalog_topic *topic = catalog_find_id(image, old->id);
         for (int32_t i = 0; topic != NULL && i < old->partition_count; i++) {
             int32_t leader = topic->partitions[i].leader;
             if (old->partitions[i].leader != node_id || leader == node_id) {
@@ -222,20 +222,20 @@ static void fence_log(struct broker *broker, int32_t node_id, const struct cat_i
             }
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     sti_log(broker->host, STI_LOG_WARN, "node_fenced", reason, STI_F_INT("node_id", node_id),
             STI_F_INT("moved", moved), STI_F_INT("leaderless", leaderless),
             STI_F_STR("leaders", leaders));
 }
 
-static void decision_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void decision_done(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_member *member = STI_CONTAINER_OF(proposal, struct brk_member, decision);
+    struct broker_member *member = STI_CONTAINER_OF(proposal, struct broker_member, decision);
     struct broker *broker = proposal->broker;
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
-    bool fence = member->action == CAT_FENCE;
-    const struct cat_image *before = member->before;
+    bool fence = member->action == CATALOG_FENCE;
+    const struct catalog_image *before = member->before;
     const char *reason =
         member->timed_out ? "a node does not answer: other nodes take over its partitions"
         : member->hangs ? "a node cannot write to its disk, or gets no metadata: other nodes take "
@@ -257,15 +257,15 @@ static void decision_done(struct brk_proposal *proposal, int status, const struc
         sti_log(broker->host, STI_LOG_INFO, "node_unfenced", "a node is part of the cluster again",
                 STI_F_INT("node_id", member->id));
     }
-    cat_unref(before);
+    catalog_unref(before);
     member_unref(member);
 }
 
 /* Set `hangs`, `ended` and `timed_out` of a member.
  * @param index  the index of this node's cluster state
  * @locks c->mu held */
-static void member_assess(struct brk_member *member, const struct cat_node *node, uint64_t index,
-                          uint64_t now)
+static void member_assess(struct broker_member *member, const struct catalog_node *node,
+                          uint64_t index, uint64_t now)
 {
     STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
     if (member->registered != node->incarnation) { /* a new process starts a new session */
@@ -278,24 +278,24 @@ static void member_assess(struct brk_member *member, const struct cat_node *node
         member->applying_us = now;
     }
     member->hangs = member->stalled ||
-                    now - member->applying_us > APPLY_SESSIONS * brk_session_us(member->broker);
+                    now - member->applying_us > APPLY_SESSIONS * broker_session_us(member->broker);
     /* Another process answers at the node's address. Only pings that were sent after the
      * registration was seen prove that. */
     bool replaced = member->answered_us >= member->registered_us &&
                     member->incarnation != node->incarnation &&
                     strcmp(member->address, node->address) == 0;
     member->ended = member->dead == node->incarnation || replaced;
-    member->timed_out = now - member->heard_us > brk_session_us(member->broker);
+    member->timed_out = now - member->heard_us > broker_session_us(member->broker);
 }
 
 /* True if the node must be fenced or unfenced; member->action says which. @locks c->mu held */
-static bool needs_command(struct brk_member *member, const struct cat_node *node)
+static bool needs_command(struct broker_member *member, const struct catalog_node *node)
 {
     STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
     bool gone = member->ended || member->timed_out;
     bool answers = !gone && !member->hangs && !member->stopping &&
                    member->incarnation == node->incarnation && member->applied >= node->changed;
-    member->action = node->fenced ? CAT_UNFENCE : CAT_FENCE;
+    member->action = node->fenced ? CATALOG_UNFENCE : CATALOG_FENCE;
     return node->fenced ? answers : gone || (member->hangs && !member->spared);
 }
 
@@ -303,14 +303,15 @@ static bool needs_command(struct brk_member *member, const struct cat_node *node
  * registered with another disk at the same address, that process has ended. It must be fenced
  * before this node can register.
  * @locks c->mu held */
-static void update_self(struct brk_member *member, const struct cat_image *image, uint64_t now)
+static void update_self(struct broker_member *member, const struct catalog_image *image,
+                        uint64_t now)
 {
     STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
     struct broker *broker = member->broker;
-    const struct cat_node *node = cat_node(image, member->id);
+    const struct catalog_node *node = catalog_node(image, member->id);
     struct sti_peer_info info = {.struct_size = sizeof info, .address = ""};
     uint8_t disk_id[16];
-    brk_disk_id(broker, disk_id);
+    broker_disk_id(broker, disk_id);
     if (node != NULL && memcmp(node->disk_id, disk_id, sizeof disk_id) != 0) {
         (void)sti_peer_of(&broker->cluster->peer)->info(broker->cluster->peer.self, &info, NULL);
         member->dead = strcmp(node->address, info.address) == 0 ? node->incarnation : 0;
@@ -318,16 +319,16 @@ static void update_self(struct brk_member *member, const struct cat_image *image
     member->heard_us = now;
     member->incarnation = broker->host->node->incarnation;
     member->applied = image->index;
-    member->stopping = brk_is_leaving(broker);
+    member->stopping = broker_is_leaving(broker);
     member->stalled = atomic_load(&broker->cluster->watchdog.stalled);
     member->followers_lost = atomic_load(&broker->cluster->watchdog.followers_lost);
 }
 
 /* Start a new session for every member. @locks c->mu held */
-static void sessions_restart(struct brk_controller *c, uint64_t now)
+static void sessions_restart(struct broker_controller *c, uint64_t now)
 {
     STI_ASSERT_LOCKED(&c->mu);
-    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
+    for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member->heard_us = member->applying_us = member->unfenced_us = now;
         member->pinged_us = 0;
     }
@@ -336,21 +337,21 @@ static void sessions_restart(struct brk_controller *c, uint64_t now)
 /* True if a connection has been up for a session timeout, but the node does not answer. The network
  * may have dropped it without TCP noticing.
  * @locks c->mu held */
-static bool is_stuck(const struct brk_member *member, uint64_t now)
+static bool is_stuck(const struct broker_member *member, uint64_t now)
 {
     STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
     return member->timed_out && member->up_us != 0 &&
-           now - member->up_us > brk_session_us(member->broker);
+           now - member->up_us > broker_session_us(member->broker);
 }
 
 /* Ping a node if that is due, and assess it. @locks c->mu held */
-static void member_check(struct brk_controller *c, struct brk_member *member,
-                         const struct cat_image *image, uint64_t now, uint64_t *next_us)
+static void member_check(struct broker_controller *c, struct broker_member *member,
+                         const struct catalog_image *image, uint64_t now, uint64_t *next_us)
 {
     STI_ASSERT_LOCKED(&c->mu);
     struct broker *broker = member->broker;
-    const struct cat_node *node = cat_node(image, member->id);
-    uint64_t session = brk_session_us(broker), interval = session / PINGS_PER_SESSION;
+    const struct catalog_node *node = catalog_node(image, member->id);
+    uint64_t session = broker_session_us(broker), interval = session / PINGS_PER_SESSION;
     if (node != NULL && !node->fenced) {
         member->unfenced_us = now;
     }
@@ -372,20 +373,20 @@ static void member_check(struct brk_controller *c, struct brk_member *member,
  * @param next_us  in and out: the time of the next check
  * @return the members that need a command, linked by `decided`, each with a reference
  * @locks c->mu held */
-static struct brk_member *members_check(struct broker *broker, const struct cat_image *image,
-                                        uint64_t now, uint64_t *next_us)
+static struct broker_member *members_check(struct broker *broker, const struct catalog_image *image,
+                                           uint64_t now, uint64_t *next_us)
 {
     STI_ASSERT_LOCKED(&broker->cluster->controller.mu);
-    struct brk_controller *c = &broker->cluster->controller;
-    struct brk_member *decided = NULL;
+    struct broker_controller *c = &broker->cluster->controller;
+    struct broker_member *decided = NULL;
     uint64_t answered = 0; /* send time of the latest ping that any other node has answered */
     bool stuck = false, alone = true;
-    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
+    for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member_check(c, member, image, now, next_us);
     }
-    brk_impairments_judge(c, image, now);
-    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
-        const struct cat_node *node = cat_node(image, member->id);
+    broker_impairments_judge(c, image, now);
+    for (struct broker_member *member = c->members; member != NULL; member = member->next) {
+        const struct catalog_node *node = catalog_node(image, member->id);
         if (node != NULL && !member->deciding && needs_command(member, node)) {
             member->deciding = true;
             atomic_fetch_add_explicit(&member->refs, 1, memory_order_relaxed);
@@ -396,12 +397,12 @@ static struct brk_member *members_check(struct broker *broker, const struct cat_
         if (!member->deposed) { /* a deposed controller may have missed its own fencing */
             answered = MAX(answered, member->answered_us);
         }
-        alone = alone &&
-                (member->id == broker->host->node->node_id || !cat_node_is_up(image, member->id));
+        alone = alone && (member->id == broker->host->node->node_id ||
+                          !catalog_node_is_up(image, member->id));
     }
-    brk_record_contact(broker, alone ? now : answered);
+    broker_record_contact(broker, alone ? now : answered);
     if (stuck) {
-        brk_ticker_schedule(&c->connections, now);
+        broker_ticker_schedule(&c->connections, now);
     }
     return decided;
 }
@@ -409,15 +410,15 @@ static struct brk_member *members_check(struct broker *broker, const struct cat_
 /* True if the controller has not been in contact with this node for half a session timeout. */
 static bool controller_is_silent(const struct broker *broker, uint64_t now)
 {
-    return now + brk_session_us(broker) / 2 > atomic_load(&broker->contact_until_us);
+    return now + broker_session_us(broker) / 2 > atomic_load(&broker->contact_until_us);
 }
 
 /* Without a controller, ping every member. Otherwise ping those that have lost their followers,
  * so that they notice when the link works again. @locks c->mu held */
-static void members_probe(struct brk_controller *c, bool all, uint64_t now, uint64_t interval)
+static void members_probe(struct broker_controller *c, bool all, uint64_t now, uint64_t interval)
 {
     STI_ASSERT_LOCKED(&c->mu);
-    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
+    for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         if ((all || member->impairment == STREAMIT__INTERNAL__IMPAIRMENT__FOLLOWERS_LOST) &&
             is_ping_due(member, now, interval)) {
             ping(c, member, now);
@@ -426,14 +427,14 @@ static void members_probe(struct brk_controller *c, bool all, uint64_t now, uint
 }
 
 /* Ping the nodes that barriers wait for. @return the time of the next ping  @locks c->mu held */
-static uint64_t members_ping_for_barriers(struct brk_controller *c, const struct cat_image *image,
-                                          uint64_t now)
+static uint64_t members_ping_for_barriers(struct broker_controller *c,
+                                          const struct catalog_image *image, uint64_t now)
 {
     STI_ASSERT_LOCKED(&c->mu);
-    uint64_t next = BRK_NEVER;
+    uint64_t next = BROKER_NEVER;
 
-    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
-        uint64_t interval = brk_barriers_ping_interval(member, image, now);
+    for (struct broker_member *member = c->members; member != NULL; member = member->next) {
+        uint64_t interval = broker_barriers_ping_interval(member, image, now);
         if (interval == 0) {
             continue;
         }
@@ -455,11 +456,11 @@ static uint64_t members_ping_for_barriers(struct brk_controller *c, const struct
 static uint64_t monitor_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_controller *c = &broker->cluster->controller;
-    uint64_t interval = brk_session_us(broker) / PINGS_PER_SESSION;
-    struct brk_member *decided = NULL;
+    struct broker_controller *c = &broker->cluster->controller;
+    uint64_t interval = broker_session_us(broker) / PINGS_PER_SESSION;
+    struct broker_member *decided = NULL;
     int64_t median_ms = 0;
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
 
     /* The clock is read under the lock. Otherwise a response could be newer than `now`, and its
      * unsigned age would exceed any timeout. */
@@ -477,38 +478,38 @@ static uint64_t monitor_run(void *ctx)
     }
     bool compare = c->leads && clock_median(c, &median_ms);
     if (!c->leads) {
-        next = BRK_NEVER;
+        next = BROKER_NEVER;
     }
     c->due_us = c->leads ? next : 0;
     uint64_t term = c->term;
 
     struct list ended = {0};
-    uint64_t timeout_us = brk_barriers_check(broker, image, now, &ended);
+    uint64_t timeout_us = broker_barriers_check(broker, image, now, &ended);
     uint64_t ping_us = members_ping_for_barriers(c, image, now);
     next = MIN(next, MIN(timeout_us, ping_us));
     pthread_mutex_unlock(&c->mu);
 
-    brk_barriers_complete(&ended);
+    broker_barriers_complete(&ended);
     if (compare) {
-        brk_clock_compare(broker, -median_ms);
+        broker_clock_compare(broker, -median_ms);
     }
     while (decided != NULL) {
-        struct brk_member *member = decided;
+        struct broker_member *member = decided;
         size_t len = 0;
         decided = member->decided;
         member->decision.done = decision_done;
-        member->before = cat_get(broker->catalog);
-        uint8_t *command = cat_encode_node(member->id, cat_node(image, member->id)->incarnation,
-                                           member->action, term, &len);
-        brk_propose(broker, &member->decision, STI_PROPOSAL_FREES_SPACE, command, len);
+        member->before = catalog_get(broker->catalog);
+        uint8_t *command = catalog_encode_node(
+            member->id, catalog_node(image, member->id)->incarnation, member->action, term, &len);
+        broker_propose(broker, &member->decision, STI_PROPOSAL_FREES_SPACE, command, len);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return next;
 }
 
-void brk_cluster_on_leadership(struct broker *broker, bool leads, uint64_t term)
+void broker_cluster_on_leadership(struct broker *broker, bool leads, uint64_t term)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     uint64_t now = sti_now_us(broker->host);
     if (!broker->clustered) {
         return;
@@ -518,26 +519,26 @@ void brk_cluster_on_leadership(struct broker *broker, bool leads, uint64_t term)
     c->term = term;
     c->due_us = 0;
     sessions_restart(c, now);
-    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
+    for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member->applied = 0;
         member->stalled = false;
     }
     pthread_mutex_unlock(&c->mu);
     monitor_schedule(broker, now);
-    brk_ticker_schedule(&broker->cluster->recovery.ticker, now);
-    brk_ticker_schedule(&broker->cluster->maintenance.ticker, now);
+    broker_ticker_schedule(&broker->cluster->recovery.ticker, now);
+    broker_ticker_schedule(&broker->cluster->maintenance.ticker, now);
 }
 
 /* ---- connections ---------------------------------------------------------------------------- */
 
-static void member_add(struct broker *broker, const struct cat_node *node)
+static void member_add(struct broker *broker, const struct catalog_node *node)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     const struct sti_binding *peer = &broker->cluster->peer;
     struct sti_peer_connection *connection = NULL;
     struct sti_err err;
     size_t len = strlen(node->address) + 1;
-    struct brk_member *member = calloc(1, sizeof *member + len);
+    struct broker_member *member = calloc(1, sizeof *member + len);
     if (member == NULL) {
         return; /* the next run of connections_run retries */
     }
@@ -566,10 +567,10 @@ static void member_add(struct broker *broker, const struct cat_node *node)
 }
 
 /* Unlink the member at `at`, hang up its connection, and release it. */
-static void member_remove(struct broker *broker, struct brk_member **at)
+static void member_remove(struct broker *broker, struct broker_member **at)
 {
-    struct brk_controller *c = &broker->cluster->controller;
-    struct brk_member *member = *at;
+    struct broker_controller *c = &broker->cluster->controller;
+    struct broker_member *member = *at;
     pthread_mutex_lock(&c->mu);
     *at = member->next;
     pthread_mutex_unlock(&c->mu);
@@ -587,11 +588,11 @@ static void member_remove(struct broker *broker, struct brk_member **at)
 static uint64_t connections_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_controller *c = &broker->cluster->controller;
-    const struct cat_image *image = cat_get(broker->catalog);
-    for (struct brk_member **at = &c->members; *at != NULL;) {
-        struct brk_member *member = *at;
-        const struct cat_node *node = cat_node(image, member->id);
+    struct broker_controller *c = &broker->cluster->controller;
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    for (struct broker_member **at = &c->members; *at != NULL;) {
+        struct broker_member *member = *at;
+        const struct catalog_node *node = catalog_node(image, member->id);
         if (node == NULL || strcmp(node->address, member->address) != 0) {
             member_remove(broker, at);
             continue;
@@ -616,21 +617,21 @@ static uint64_t connections_run(void *ctx)
         at = &member->next;
     }
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        if (brk_member_find(c, image->nodes->rows[i]->id) == NULL) {
+        if (broker_member_find(c, image->nodes->rows[i]->id) == NULL) {
             member_add(broker, image->nodes->rows[i]);
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     monitor_schedule(broker, sti_now_us(broker->host));
-    return BRK_NEVER;
+    return BROKER_NEVER;
 }
 
-int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call)
+int broker_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     int rc = STI_E_UNAVAILABLE;
     pthread_mutex_lock(&c->mu);
-    const struct brk_member *member = brk_member_find(c, node_id);
+    const struct broker_member *member = broker_member_find(c, node_id);
     if (member != NULL && member->connection != NULL) {
         rc = sti_peer_of(&broker->cluster->peer)->call(member->connection, call, NULL);
     }
@@ -638,12 +639,12 @@ int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_
     return rc;
 }
 
-int brk_query_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call)
+int broker_query_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     const struct sti_binding *peer = &broker->cluster->peer;
     pthread_mutex_lock(&c->mu);
-    struct brk_member *member = brk_member_find(c, node_id);
+    struct broker_member *member = broker_member_find(c, node_id);
     int rc = member != NULL && member->connection != NULL ? STI_OK : STI_E_UNAVAILABLE;
     if (rc == STI_OK && member->queries == NULL) {
         const struct sti_peer_dial dial = {
@@ -657,22 +658,22 @@ int brk_query_call(struct broker *broker, int32_t node_id, struct sti_peer_call 
     return rc;
 }
 
-int brk_query_send(struct broker *broker, int32_t node_id, struct sti_peer_call *call,
-                   const struct ProtobufCMessage *message)
+int broker_query_send(struct broker *broker, int32_t node_id, struct sti_peer_call *call,
+                      const struct ProtobufCMessage *message)
 {
     size_t len = 0;
-    uint8_t *data = cat_pack(message, &len);
+    uint8_t *data = catalog_pack(message, &len);
     struct sti_slice slice = sti_slice_borrow(data, len); /* copied by the call */
     call->struct_size = sizeof *call;
-    call->service = BRK_CLUSTER_SERVICE;
+    call->service = BROKER_CLUSTER_SERVICE;
     call->request = &slice;
     call->request_count = 1;
-    int rc = data == NULL ? STI_E_NO_MEMORY : brk_query_call(broker, node_id, call);
+    int rc = data == NULL ? STI_E_NO_MEMORY : broker_query_call(broker, node_id, call);
     free(data);
     return rc;
 }
 
-void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us)
+void broker_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us)
 {
     if (controller_is_silent(broker, now_us)) {
         monitor_schedule(broker, now_us);
@@ -683,11 +684,11 @@ void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us)
  * so if its cluster state was not newer than this node's. A refused connection proves nothing,
  * because a firewall refuses connections to a node that runs.
  * @locks c->mu held */
-static uint64_t confirmed_us(const struct brk_controller *c, const struct cat_image *image,
-                             const struct cat_node *node)
+static uint64_t confirmed_us(const struct broker_controller *c, const struct catalog_image *image,
+                             const struct catalog_node *node)
 {
     STI_ASSERT_LOCKED(&c->mu);
-    const struct brk_member *member = brk_member_find(c, node->id);
+    const struct broker_member *member = broker_member_find(c, node->id);
     if (member == NULL) {
         return 0;
     }
@@ -696,30 +697,30 @@ static uint64_t confirmed_us(const struct brk_controller *c, const struct cat_im
     return not_ahead ? member->answered_us : 0;
 }
 
-bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count)
+bool broker_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     uint64_t now = sti_now_us(broker->host);
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     bool confirmed = true;
     pthread_mutex_lock(&c->mu);
     for (uint32_t i = 0; i < count; i++) {
-        const struct cat_node *node = cat_node(image, nodes[i]);
+        const struct catalog_node *node = catalog_node(image, nodes[i]);
         uint64_t when_us = node == NULL ? 0 : confirmed_us(c, image, node);
         confirmed = confirmed && node != NULL &&
                     (node->id == broker->host->node->node_id ||
-                     (when_us != 0 && when_us + brk_session_us(broker) > now));
+                     (when_us != 0 && when_us + broker_session_us(broker) > now));
     }
     pthread_mutex_unlock(&c->mu);
-    cat_unref(image);
+    catalog_unref(image);
     return confirmed;
 }
 
 static bool refuses_connections(struct broker *broker, int32_t id)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
-    const struct brk_member *member = brk_member_find(c, id);
+    const struct broker_member *member = broker_member_find(c, id);
     bool refused = member != NULL && member->refused;
     pthread_mutex_unlock(&c->mu);
     return refused;
@@ -732,18 +733,18 @@ static int check_current(struct broker *broker, bool last_known, struct sti_err 
         return sti_err_set(err, STI_E_UNAVAILABLE,
                            "the disk of this node does not respond: connect to another node");
     }
-    bool current = !broker->clustered || !brk_is_cut_off(broker, sti_now_us(broker->host));
+    bool current = !broker->clustered || !broker_is_cut_off(broker, sti_now_us(broker->host));
     if (!current) {
-        const struct cat_image *image = cat_get(broker->catalog);
-        const struct cat_node *self = cat_node(image, broker->host->node->node_id);
+        const struct catalog_image *image = catalog_get(broker->catalog);
+        const struct catalog_node *self = catalog_node(image, broker->host->node->node_id);
         current = self != NULL && self->incarnation == broker->host->node->incarnation;
         for (uint32_t i = 0; current && i < image->nodes->count; i++) {
-            const struct cat_node *node = image->nodes->rows[i];
+            const struct catalog_node *node = image->nodes->rows[i];
             current = node->fenced || node->controller_only ||
-                      brk_confirm_leadership(broker, &node->id, 1) ||
+                      broker_confirm_leadership(broker, &node->id, 1) ||
                       (last_known && refuses_connections(broker, node->id));
         }
-        cat_unref(image);
+        catalog_unref(image);
     }
     return current ? STI_OK
                    : sti_err_set(err, STI_E_UNAVAILABLE,
@@ -751,54 +752,54 @@ static int check_current(struct broker *broker, bool last_known, struct sti_err 
                                  "it: connect to another node");
 }
 
-int brk_check_metadata_current(struct broker *broker, struct sti_err *err)
+int broker_check_metadata_current(struct broker *broker, struct sti_err *err)
 {
     return check_current(broker, false, err);
 }
 
-int brk_check_last_known(struct broker *broker, struct sti_err *err)
+int broker_check_last_known(struct broker *broker, struct sti_err *err)
 {
     return check_current(broker, true, err);
 }
 
-uint64_t brk_registered_for_us(struct broker *broker, const struct cat_node *node)
+uint64_t broker_registered_for_us(struct broker *broker, const struct catalog_node *node)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
-    const struct brk_member *member = brk_member_find(c, node->id);
+    const struct broker_member *member = broker_member_find(c, node->id);
     bool seen = member != NULL && member->registered == node->incarnation;
     uint64_t passed_us = seen ? sti_now_us(broker->host) - member->registered_us : 0;
     pthread_mutex_unlock(&c->mu);
     return passed_us;
 }
 
-bool brk_is_newly_down(struct broker *broker, int32_t id)
+bool broker_is_newly_down(struct broker *broker, int32_t id)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
-    const struct brk_member *member = brk_member_find(c, id);
+    const struct broker_member *member = broker_member_find(c, id);
     /* If the monitor is overdue, this process was paused, and that time does not count. */
     uint64_t watched_us = MIN(sti_now_us(broker->host), c->due_us);
-    bool newly = member != NULL && watched_us < member->unfenced_us + brk_session_us(broker);
+    bool newly = member != NULL && watched_us < member->unfenced_us + broker_session_us(broker);
     pthread_mutex_unlock(&c->mu);
     return newly;
 }
 
-bool brk_any_peer_connected(struct broker *broker)
+bool broker_any_peer_connected(struct broker *broker)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     bool any = false;
     pthread_mutex_lock(&c->mu);
-    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
+    for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         any = any || member->up_us != 0;
     }
     pthread_mutex_unlock(&c->mu);
     return any;
 }
 
-bool brk_is_controller(struct broker *broker, uint64_t *term)
+bool broker_is_controller(struct broker *broker, uint64_t *term)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
     bool leads = c->leads;
     *term = c->term;
@@ -806,30 +807,30 @@ bool brk_is_controller(struct broker *broker, uint64_t *term)
     return leads;
 }
 
-void brk_controller_init(struct broker *broker)
+void broker_controller_init(struct broker *broker)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     pthread_mutex_init(&c->mu, NULL);
-    c->barrier_timeout_us = BRK_BARRIER_TIMEOUT_US;
-    brk_ticker_init(&c->monitor, broker->host, monitor_run, broker);
-    brk_ticker_init(&c->connections, broker->host, connections_run, broker);
+    c->barrier_timeout_us = BROKER_BARRIER_TIMEOUT_US;
+    broker_ticker_init(&c->monitor, broker->host, monitor_run, broker);
+    broker_ticker_init(&c->connections, broker->host, connections_run, broker);
 }
 
-void brk_controller_stop(struct broker *broker)
+void broker_controller_stop(struct broker *broker)
 {
-    struct brk_controller *c = &broker->cluster->controller;
-    brk_ticker_stop(&c->connections);
-    brk_ticker_stop(&c->monitor);
-    brk_barriers_stop(broker);
+    struct broker_controller *c = &broker->cluster->controller;
+    broker_ticker_stop(&c->connections);
+    broker_ticker_stop(&c->monitor);
+    broker_barriers_stop(broker);
     while (c->members != NULL) {
         member_remove(broker, &c->members);
     }
 }
 
-void brk_controller_fini(struct broker *broker)
+void broker_controller_fini(struct broker *broker)
 {
-    struct brk_controller *c = &broker->cluster->controller;
-    brk_ticker_fini(&c->monitor);
-    brk_ticker_fini(&c->connections);
+    struct broker_controller *c = &broker->cluster->controller;
+    broker_ticker_fini(&c->monitor);
+    broker_ticker_fini(&c->connections);
     pthread_mutex_destroy(&c->mu);
 }

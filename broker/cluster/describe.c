@@ -13,19 +13,20 @@ enum { HOST_MAX = 256 /* the size of the buffer in sti_broker.find_node */ };
 
 /* ---- where clients reach a node ------------------------------------------------------------- */
 
-const struct cat_listener *brk_listener_of(const struct cat_node *node,
-                                           const struct sti_request *request)
+const struct catalog_listener *broker_listener_of(const struct catalog_node *node,
+                                                  const struct sti_request *request)
 {
-    return cat_node_listener(node, request == NULL ? "" : request->listener);
+    return catalog_node_listener(node, request == NULL ? "" : request->listener);
 }
 
-int brk_find_node(void *self, const struct sti_request *request, int32_t node_id, char *host,
-                  struct sti_node_info *out)
+int broker_find_node(void *self, const struct sti_request *request, int32_t node_id, char *host,
+                     struct sti_node_info *out)
 {
     struct broker *broker = self;
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_node *node = cat_node(image, node_id);
-    const struct cat_listener *listener = node == NULL ? NULL : brk_listener_of(node, request);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_node *node = catalog_node(image, node_id);
+    const struct catalog_listener *listener =
+        node == NULL ? NULL : broker_listener_of(node, request);
     host[0] = '\0';
     struct sti_node_info info = {
         .struct_size = sizeof info, .node_id = node_id, .host = host, .leader_epoch = -1};
@@ -34,7 +35,7 @@ int brk_find_node(void *self, const struct sti_request *request, int32_t node_id
         info.port = listener->port;
     }
     sti_result_copy(out, &info);
-    cat_unref(image);
+    catalog_unref(image);
     return listener != NULL || node_id == broker->host->node->node_id ? STI_OK : STI_E_NOT_FOUND;
 }
 
@@ -45,21 +46,21 @@ struct counts {
 };
 
 /* Count the partitions by state, and the leaders and replicas on each node. `nodes` may be NULL. */
-static struct counts count_partitions(const struct cat_image *image, struct sti_cluster_node *nodes,
-                                      uint32_t node_count)
+static struct counts count_partitions(const struct catalog_image *image,
+                                      struct sti_cluster_node *nodes, uint32_t node_count)
 {
     struct counts counts = {0};
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    while ((topic = cat_next(image, &at)) != NULL) {
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            const struct cat_partition *p = &topic->partitions[i];
-            counts.under_replicated += cat_under_replicated(p);
+            const struct catalog_partition *p = &topic->partitions[i];
+            counts.under_replicated += catalog_under_replicated(p);
             counts.below_min_insync += (uint32_t)__builtin_popcount(p->isr) < p->min_insync;
             counts.moving += p->target > 0;
             for (uint32_t n = 0; nodes != NULL && n < node_count; n++) {
                 nodes[n].leads += p->leader == nodes[n].node_id;
-                nodes[n].replicas += cat_replica_index(p, nodes[n].node_id) >= 0;
+                nodes[n].replicas += catalog_replica_index(p, nodes[n].node_id) >= 0;
             }
         }
     }
@@ -82,11 +83,11 @@ static void on_member(void *arg, const struct sti_metadata_member *member)
 }
 
 static void nodes_fill(struct broker *broker, const struct sti_request *request,
-                       const struct cat_image *image, struct sti_cluster_node *nodes)
+                       const struct catalog_image *image, struct sti_cluster_node *nodes)
 {
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct cat_node *from = image->nodes->rows[i];
-        const struct cat_listener *listener = brk_listener_of(from, request);
+        const struct catalog_node *from = image->nodes->rows[i];
+        const struct catalog_listener *listener = broker_listener_of(from, request);
         bool self = from->id == broker->host->node->node_id;
         nodes[i] = (struct sti_cluster_node){.struct_size = sizeof nodes[i],
                                              .node_id = from->id,
@@ -99,25 +100,25 @@ static void nodes_fill(struct broker *broker, const struct sti_request *request,
                                              .version = from->version,
                                              .feature_level = (int32_t)from->level,
                                              .peer = from->address,
-                                             .impairment = brk_impairment_of(broker, from->id)};
+                                             .impairment = broker_impairment_of(broker, from->id)};
     }
 }
 
 /* The port of the requesting listener on a standalone node, which is not registered; 0: unknown. */
 static int32_t own_port(struct broker *broker, const struct sti_request *request)
 {
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     pthread_mutex_lock(&m->mu);
-    const struct cat_node self = {.listeners = m->listeners.rows,
-                                  .listener_count = m->listeners.count};
-    const struct cat_listener *listener = brk_listener_of(&self, request);
+    const struct catalog_node self = {.listeners = m->listeners.rows,
+                                      .listener_count = m->listeners.count};
+    const struct catalog_listener *listener = broker_listener_of(&self, request);
     int32_t port = listener == NULL ? 0 : listener->port;
     pthread_mutex_unlock(&m->mu);
     return port;
 }
 
 static int describe(struct broker *broker, const struct sti_request *request,
-                    const struct cat_image *image, struct sti_cluster_info *info,
+                    const struct catalog_image *image, struct sti_cluster_info *info,
                     struct sti_cluster_node *nodes, struct sti_err *err)
 {
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
@@ -133,7 +134,7 @@ static int describe(struct broker *broker, const struct sti_request *request,
                                              .rack = broker->cluster->conf->rack,
                                              .version = broker->host->node->version,
                                              .voter = true,
-                                             .feature_level = (int32_t)cat_level(),
+                                             .feature_level = (int32_t)catalog_level(),
                                              .peer = ""};
     } else {
         nodes_fill(broker, request, image, nodes);
@@ -153,26 +154,26 @@ static int describe(struct broker *broker, const struct sti_request *request,
     return STI_OK;
 }
 
-int brk_describe_cluster(void *self, const struct sti_request *request,
-                         void (*visit)(void *arg, const struct sti_cluster_info *info), void *arg,
-                         struct sti_err *err)
+int broker_describe_cluster(void *self, const struct sti_request *request,
+                            void (*visit)(void *arg, const struct sti_cluster_info *info),
+                            void *arg, struct sti_err *err)
 {
     struct broker *broker = self;
     const struct sti_host *host = broker->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1] = "";
     uint32_t retry_after_ms;
-    int rc = brk_authorize(broker, request, STI_OP_DESCRIBE, "", err);
+    int rc = broker_authorize(broker, request, STI_OP_DESCRIBE, "", err);
     if (rc == STI_OK) {
-        rc = brk_request_enter(broker, request, sti_now_us(host), &retry_after_ms, err);
+        rc = broker_request_enter(broker, request, sti_now_us(host), &retry_after_ms, err);
     }
     if (rc == STI_OK) {
-        rc = brk_check_last_known(broker, err);
+        rc = broker_check_last_known(broker, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
     host->cluster_id(host->ctx, cluster_id);
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     uint32_t count = image->nodes == NULL ? 1 : image->nodes->count;
     struct sti_cluster_node *nodes = calloc(count + 1u, sizeof *nodes);
     const struct sti_cluster_node **rows = calloc(count + 1u, sizeof(void *));
@@ -187,15 +188,15 @@ int brk_describe_cluster(void *self, const struct sti_request *request,
     }
     free((void *)rows);
     free(nodes);
-    cat_unref(image);
+    catalog_unref(image);
     return rc;
 }
 
 /* ---- metrics -------------------------------------------------------------------------------- */
 
-void brk_cluster_stats_update(struct broker *broker)
+void broker_cluster_stats_update(struct broker *broker)
 {
-    struct brk_cluster *cluster = broker->cluster;
+    struct broker_cluster *cluster = broker->cluster;
     uint64_t now = sti_now_us(broker->host), since = cluster->stats.since_us;
     uint32_t leaderless = broker->catalog->image->leaderless; /* this thread is its only writer */
     if (leaderless != cluster->stats.leaderless) {
@@ -208,11 +209,11 @@ void brk_cluster_stats_update(struct broker *broker)
 static void collect_impaired(struct broker *broker, const struct sti_metrics_visitor *visitor,
                              void *arg)
 {
-    struct brk_watchdog *watchdog = &broker->cluster->watchdog;
+    struct broker_watchdog *watchdog = &broker->cluster->watchdog;
     const struct {
         const char *labels;
         bool value;
-    } rows[] = {{"cause=\"cut_off\"", brk_is_cut_off(broker, sti_now_us(broker->host))},
+    } rows[] = {{"cause=\"cut_off\"", broker_is_cut_off(broker, sti_now_us(broker->host))},
                 {"cause=\"disk_hangs\"", atomic_load(&watchdog->disk_hangs)},
                 {"cause=\"followers_lost\"", atomic_load(&watchdog->followers_lost)}};
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
@@ -222,7 +223,7 @@ static void collect_impaired(struct broker *broker, const struct sti_metrics_vis
     }
 }
 
-static void collect_leaders(const struct broker *broker, const struct cat_image *image,
+static void collect_leaders(const struct broker *broker, const struct catalog_image *image,
                             const struct sti_metrics_visitor *visitor, void *arg)
 {
     uint32_t count = image->nodes == NULL ? 1 : image->nodes->count;
@@ -248,16 +249,16 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                     void *arg)
 {
     struct broker *broker =
-        STI_CONTAINER_OF(collector, struct brk_cluster, stats.collector)->stats.broker;
+        STI_CONTAINER_OF(collector, struct broker_cluster, stats.collector)->stats.broker;
     uint32_t up = 0, fenced = 0, draining = 0;
     uint64_t term;
     int32_t controller;
     if (visitor->value == NULL) {
         return;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->rows[i];
         fenced += node->fenced;
         draining += !node->fenced && node->draining;
         up += !node->fenced && !node->draining;
@@ -305,10 +306,10 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     }
     collect_leaders(broker, image, visitor, arg);
     collect_impaired(broker, visitor, arg);
-    cat_unref(image);
+    catalog_unref(image);
 }
 
-void brk_cluster_stats_start(struct broker *broker)
+void broker_cluster_stats_start(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     broker->cluster->stats.broker = broker;
@@ -316,7 +317,7 @@ void brk_cluster_stats_start(struct broker *broker)
     host->collector_add(host->ctx, &broker->cluster->stats.collector);
 }
 
-void brk_cluster_stats_stop(struct broker *broker)
+void broker_cluster_stats_stop(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     host->collector_remove(host->ctx, &broker->cluster->stats.collector);

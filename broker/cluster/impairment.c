@@ -17,16 +17,16 @@ enum {
     REACHED_SESSIONS = 2 /* a node that has not pinged for this long does not reach this one */
 };
 
-static bool is_hanging(const struct brk_member *member)
+static bool is_hanging(const struct broker_member *member)
 {
     return member->impairment == STREAMIT__INTERNAL__IMPAIRMENT__DISK_HANGS ||
            member->impairment == STREAMIT__INTERNAL__IMPAIRMENT__METADATA_BEHIND;
 }
 
 /* True if a node is up, has answered this controller, and does not hang. */
-static bool is_healthy(const struct brk_member *member, const struct cat_image *image)
+static bool is_healthy(const struct broker_member *member, const struct catalog_image *image)
 {
-    return cat_node_is_up(image, member->id) && member->applied > 0 && !is_hanging(member) &&
+    return catalog_node_is_up(image, member->id) && member->applied > 0 && !is_hanging(member) &&
            member->impairment != STREAMIT__INTERNAL__IMPAIRMENT__UNREACHABLE;
 }
 
@@ -35,12 +35,13 @@ static bool is_healthy(const struct brk_member *member, const struct cat_image *
 /* True if a healthy replica can lead a partition that has a hanging one. If several hang, the cause
  * may be shared, and the others may only seem healthy because they get nothing to write. Then there
  * must be enough healthy replicas to acknowledge records. */
-static bool works_without_hanging(const struct brk_controller *c, const struct cat_image *image,
-                                  const struct cat_partition *p)
+static bool works_without_hanging(const struct broker_controller *c,
+                                  const struct catalog_image *image,
+                                  const struct catalog_partition *p)
 {
     uint32_t healthy = 0, hanging = 0;
     for (uint32_t i = 0; i < p->replica_count; i++) {
-        const struct brk_member *member = brk_member_find(c, p->replicas[i]);
+        const struct broker_member *member = broker_member_find(c, p->replicas[i]);
         if (member != NULL) {
             healthy |= (uint32_t)is_healthy(member, image) << i;
             /* A new controller must not take a node that has not answered yet for a dead one. */
@@ -53,14 +54,15 @@ static bool works_without_hanging(const struct brk_controller *c, const struct c
            (hanging == 1 || (uint32_t)__builtin_popcount(healthy) >= p->min_insync);
 }
 
-static bool fencing_helps(const struct brk_controller *c, const struct cat_image *image, int32_t id)
+static bool fencing_helps(const struct broker_controller *c, const struct catalog_image *image,
+                          int32_t id)
 {
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    while ((topic = cat_next(image, &at)) != NULL) {
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            const struct cat_partition *p = &topic->partitions[i];
-            if (cat_replica_index(p, id) >= 0 && works_without_hanging(c, image, p)) {
+            const struct catalog_partition *p = &topic->partitions[i];
+            if (catalog_replica_index(p, id) >= 0 && works_without_hanging(c, image, p)) {
                 return true;
             }
         }
@@ -68,12 +70,12 @@ static bool fencing_helps(const struct brk_controller *c, const struct cat_image
     return false;
 }
 
-static void member_judge(struct brk_member *member, uint64_t now)
+static void member_judge(struct broker_member *member, uint64_t now)
 {
     if (member->ended || member->timed_out) {
         member->impairment = STREAMIT__INTERNAL__IMPAIRMENT__UNREACHABLE;
     } else if (member->hangs) {
-        member->hung_until_us = now + HUNG_SESSIONS * brk_session_us(member->broker);
+        member->hung_until_us = now + HUNG_SESSIONS * broker_session_us(member->broker);
         member->impairment = member->stalled ? STREAMIT__INTERNAL__IMPAIRMENT__DISK_HANGS
                                              : STREAMIT__INTERNAL__IMPAIRMENT__METADATA_BEHIND;
     } else if (!is_hanging(member) || now >= member->hung_until_us) {
@@ -82,28 +84,29 @@ static void member_judge(struct brk_member *member, uint64_t now)
     }
 }
 
-void brk_impairments_judge(struct brk_controller *c, const struct cat_image *image, uint64_t now)
+void broker_impairments_judge(struct broker_controller *c, const struct catalog_image *image,
+                              uint64_t now)
 {
     STI_ASSERT_LOCKED(&c->mu);
-    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
+    for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member_judge(member, now);
     }
-    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
-        member->spared = is_hanging(member) && cat_node_is_up(image, member->id) &&
+    for (struct broker_member *member = c->members; member != NULL; member = member->next) {
+        member->spared = is_hanging(member) && catalog_node_is_up(image, member->id) &&
                          !fencing_helps(c, image, member->id);
     }
 }
 
 /* ---- pings ---------------------------------------------------------------------------------- */
 
-void brk_impairments_put(const struct brk_controller *c, struct brk_impaired_rows *rows,
-                         Streamit__Internal__Ping *ping)
+void broker_impairments_put(const struct broker_controller *c, struct broker_impaired_rows *rows,
+                            Streamit__Internal__Ping *ping)
 {
     STI_ASSERT_LOCKED(&c->mu);
     ping->impaired = rows->pointers;
-    for (const struct brk_member *member = c->members; member != NULL; member = member->next) {
+    for (const struct broker_member *member = c->members; member != NULL; member = member->next) {
         if (member->impairment != STREAMIT__INTERNAL__IMPAIRMENT__UNIMPAIRED &&
-            ping->n_impaired < BRK_IMPAIRED_MAX) {
+            ping->n_impaired < BROKER_IMPAIRED_MAX) {
             Streamit__Internal__ImpairedNode *row = &rows->rows[ping->n_impaired];
             streamit__internal__impaired_node__init(row);
             row->node_id = member->id;
@@ -114,14 +117,14 @@ void brk_impairments_put(const struct brk_controller *c, struct brk_impaired_row
     }
 }
 
-void brk_impairments_receive(struct broker *broker, int32_t from,
-                             const Streamit__Internal__Ping *ping)
+void broker_impairments_receive(struct broker *broker, int32_t from,
+                                const Streamit__Internal__Ping *ping)
 {
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     uint64_t now = sti_now_us(broker->host);
     bool probe = false;
     pthread_mutex_lock(&c->mu);
-    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
+    for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member->called_us = member->id == from ? now : member->called_us;
         if (ping == NULL) {
             continue;
@@ -138,38 +141,38 @@ void brk_impairments_receive(struct broker *broker, int32_t from,
     }
     pthread_mutex_unlock(&c->mu);
     if (probe) { /* the monitor pings such a node */
-        brk_ticker_schedule(&c->monitor, now);
+        broker_ticker_schedule(&c->monitor, now);
     }
 }
 
 /* ---- queries -------------------------------------------------------------------------------- */
 
-const char *brk_impairment_of(struct broker *broker, int32_t node_id)
+const char *broker_impairment_of(struct broker *broker, int32_t node_id)
 {
     static const char *const names[] = {
         [STREAMIT__INTERNAL__IMPAIRMENT__UNREACHABLE] = "unreachable",
         [STREAMIT__INTERNAL__IMPAIRMENT__DISK_HANGS] = "disk_hangs",
         [STREAMIT__INTERNAL__IMPAIRMENT__METADATA_BEHIND] = "metadata_behind",
         [STREAMIT__INTERNAL__IMPAIRMENT__FOLLOWERS_LOST] = "followers_lost"};
-    struct brk_controller *c = &broker->cluster->controller;
-    if (brk_is_cut_off(broker, sti_now_us(broker->host))) { /* the verdicts are outdated */
+    struct broker_controller *c = &broker->cluster->controller;
+    if (broker_is_cut_off(broker, sti_now_us(broker->host))) { /* the verdicts are outdated */
         return node_id == broker->host->node->node_id ? "cut_off" : NULL;
     }
     pthread_mutex_lock(&c->mu);
-    const struct brk_member *member = brk_member_find(c, node_id);
+    const struct broker_member *member = broker_member_find(c, node_id);
     size_t cause = member == NULL ? 0 : (size_t)member->impairment;
     pthread_mutex_unlock(&c->mu);
     return cause < sizeof names / sizeof *names ? names[cause] : "unknown";
 }
 
-struct brk_surroundings brk_surroundings_get(struct broker *broker, uint64_t now)
+struct broker_surroundings broker_surroundings_get(struct broker *broker, uint64_t now)
 {
-    struct brk_controller *c = &broker->cluster->controller;
-    struct brk_surroundings around = {.reached_by_all = true};
-    const struct cat_image *image = cat_get(broker->catalog);
+    struct broker_controller *c = &broker->cluster->controller;
+    struct broker_surroundings around = {.reached_by_all = true};
+    const struct catalog_image *image = catalog_get(broker->catalog);
     pthread_mutex_lock(&c->mu);
-    for (const struct brk_member *member = c->members; member != NULL; member = member->next) {
-        const struct cat_node *node = cat_node(image, member->id);
+    for (const struct broker_member *member = c->members; member != NULL; member = member->next) {
+        const struct catalog_node *node = catalog_node(image, member->id);
         bool is_broker = node != NULL && !node->fenced && !node->controller_only;
         around.broker_hangs = around.broker_hangs || (is_broker && is_hanging(member));
         if (member->id == broker->host->node->node_id) {
@@ -177,11 +180,11 @@ struct brk_surroundings brk_surroundings_get(struct broker *broker, uint64_t now
             continue;
         }
         around.other_healthy = around.other_healthy || is_healthy(member, image);
-        if (is_broker && member->called_us + REACHED_SESSIONS * brk_session_us(broker) < now) {
+        if (is_broker && member->called_us + REACHED_SESSIONS * broker_session_us(broker) < now) {
             around.reached_by_all = false;
         }
     }
     pthread_mutex_unlock(&c->mu);
-    cat_unref(image);
+    catalog_unref(image);
     return around;
 }

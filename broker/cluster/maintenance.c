@@ -25,13 +25,13 @@ enum {
 
 /* An operator's call in progress. */
 struct change {
-    struct brk_proposal proposal;
+    struct broker_proposal proposal;
     struct sti_cluster_change *call;
-    const struct cat_image *image; /* the rows point into this image */
-    struct cat_plan moves;
-    struct brk_log_search search;
+    const struct catalog_image *image; /* the rows point into this image */
+    struct catalog_plan moves;
+    struct broker_log_search search;
     struct fair_task planning;
-    struct cat_elect *elects;
+    struct catalog_elect *elects;
     uint32_t elect_count, at; /* `at` is the number of rows proposed so far */
     bool listed;              /* the call lists partitions, and they have been checked */
 };
@@ -39,23 +39,23 @@ struct change {
 /* ---- elections ------------------------------------------------------------------------------ */
 
 /* True if an election would change the leader: to the preferred one, or uncleanly from none. */
-static bool is_electable(const struct cat_image *image, const struct cat_partition *p,
+static bool is_electable(const struct catalog_image *image, const struct catalog_partition *p,
                          bool accept_loss)
 {
-    const struct cat_node *first = cat_node(image, p->replicas[0]);
-    bool preferred_ready =
-        first != NULL && !first->fenced && !cat_node_avoids_leading(first) && (p->isr & 1u) != 0;
-    return p->leader < 0 ? accept_loss && brk_replicas_up(image, p) != 0
+    const struct catalog_node *first = catalog_node(image, p->replicas[0]);
+    bool preferred_ready = first != NULL && !first->fenced && !catalog_node_avoids_leading(first) &&
+                           (p->isr & 1u) != 0;
+    return p->leader < 0 ? accept_loss && broker_replicas_up(image, p) != 0
                          : preferred_ready && p->leader != p->replicas[0];
 }
 
 /* Returns an in-sync replica that can take over from the leader, or -1. */
-static int32_t successor(const struct cat_image *image, const struct cat_partition *p)
+static int32_t successor(const struct catalog_image *image, const struct catalog_partition *p)
 {
     for (uint32_t i = 0; i < p->replica_count; i++) {
-        const struct cat_node *node = cat_node(image, p->replicas[i]);
+        const struct catalog_node *node = catalog_node(image, p->replicas[i]);
         if ((p->isr >> i & 1u) != 0 && node != NULL && node->id != p->leader && !node->fenced &&
-            !cat_node_avoids_leading(node)) {
+            !catalog_node_avoids_leading(node)) {
             return node->id;
         }
     }
@@ -64,7 +64,7 @@ static int32_t successor(const struct cat_image *image, const struct cat_partiti
 
 /* Which partitions get another leader. */
 struct elect_filter {
-    const struct cat_topic *only;   /* NULL: all topics */
+    const struct catalog_topic *only; /* NULL: all topics */
     int32_t drained;                /* -1, or the node whose partitions other replicas take over */
     bool accept_loss;               /* include partitions without a leader */
     struct broker *unless_impaired; /* if set, skip preferred leaders that are impaired */
@@ -72,23 +72,23 @@ struct elect_filter {
 
 /* Build a row for each partition that the filter selects.
  * @return the rows, which the caller frees; NULL if out of memory */
-static struct cat_elect *elect_rows(const struct cat_image *image,
-                                    const struct elect_filter *filter, uint32_t *count)
+static struct catalog_elect *elect_rows(const struct catalog_image *image,
+                                        const struct elect_filter *filter, uint32_t *count)
 {
-    struct cat_elect *rows = calloc(image->partition_count + 1u, sizeof *rows);
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    struct catalog_elect *rows = calloc(image->partition_count + 1u, sizeof *rows);
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     *count = 0;
-    while (rows != NULL && (topic = cat_next(image, &at)) != NULL) {
+    while (rows != NULL && (topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            const struct cat_partition *p = &topic->partitions[i];
+            const struct catalog_partition *p = &topic->partitions[i];
             bool drains = filter->drained >= 0;
             int32_t next = drains && p->leader == filter->drained ? successor(image, p) : -1;
             if ((filter->only == NULL || filter->only == topic) &&
                 (drains ? next >= 0 : is_electable(image, p, filter->accept_loss)) &&
                 (filter->unless_impaired == NULL ||
-                 brk_impairment_of(filter->unless_impaired, p->replicas[0]) == NULL)) {
-                rows[(*count)++] = (struct cat_elect){
+                 broker_impairment_of(filter->unless_impaired, p->replicas[0]) == NULL)) {
+                rows[(*count)++] = (struct catalog_elect){
                     .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = next};
             }
         }
@@ -99,15 +99,15 @@ static struct cat_elect *elect_rows(const struct cat_image *image,
 /* ---- draining and removing nodes ------------------------------------------------------------ */
 
 /* True if a partition keeps a drain or a removal from reaching its goal. */
-static bool is_obstacle(const struct cat_image *image, const struct cat_partition *p,
+static bool is_obstacle(const struct catalog_image *image, const struct catalog_partition *p,
                         const struct sti_cluster_change *call)
 {
     if (call->operation == STI_CLUSTER_DRAIN) {
         bool dry_run = (call->flags & STI_CLUSTER_VALIDATE_ONLY) != 0;
         return p->leader == call->node_id && (!dry_run || successor(image, p) < 0);
     }
-    int replica = cat_replica_index(p, call->node_id);
-    return p->leader < 0 && replica >= 0 && !cat_node_is_up(image, call->node_id) &&
+    int replica = catalog_replica_index(p, call->node_id);
+    return p->leader < 0 && replica >= 0 && !catalog_node_is_up(image, call->node_id) &&
            (p->isr | p->eligible | p->doubtful) == 1u << replica;
 }
 
@@ -116,12 +116,12 @@ static bool is_obstacle(const struct cat_image *image, const struct cat_partitio
 static int check_outcome(struct broker *broker, const struct sti_cluster_change *call,
                          struct sti_err *err)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     const char *name = NULL;
     int count = 0;
-    while ((topic = cat_next(image, &at)) != NULL) {
+    while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             if (is_obstacle(image, &topic->partitions[i], call)) {
                 name = topic->name;
@@ -142,7 +142,7 @@ static int check_outcome(struct broker *broker, const struct sti_cluster_change 
                     "--allow-data-loss`",
                     call->node_id, count, count == 1 ? "" : "s", name);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return name == NULL ? STI_OK : STI_E_PRECONDITION;
 }
 
@@ -155,9 +155,10 @@ static bool has_rows(const struct sti_cluster_change *call)
 }
 
 /* Returns NULL and sets the status if the row's partition does not exist. */
-static const struct cat_topic *row_topic(const struct cat_image *image, struct sti_cluster_row *row)
+static const struct catalog_topic *row_topic(const struct catalog_image *image,
+                                             struct sti_cluster_row *row)
 {
-    const struct cat_topic *topic = cat_find(image, row->topic);
+    const struct catalog_topic *topic = catalog_find(image, row->topic);
     if (topic == NULL) {
         row->status =
             sti_err_set(&row->err, STI_E_UNKNOWN_TOPIC, "topic %.200s does not exist", row->topic);
@@ -171,7 +172,7 @@ static const struct cat_topic *row_topic(const struct cat_image *image, struct s
 
 /* True if a partition is in the state that a row asks for, or is moving there. */
 static bool row_is_reached(const struct sti_cluster_change *call, const struct sti_cluster_row *row,
-                           const struct cat_partition *p)
+                           const struct catalog_partition *p)
 {
     if (call->operation == STI_CLUSTER_ELECT) {
         return (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0 ? p->leader >= 0
@@ -180,14 +181,14 @@ static bool row_is_reached(const struct sti_cluster_change *call, const struct s
     if (call->operation == STI_CLUSTER_CANCEL || row->replicas == NULL) {
         return p->target == 0;
     }
-    return row->replica_count == cat_final_replica_count(p) &&
+    return row->replica_count == catalog_final_replica_count(p) &&
            memcmp(row->replicas, p->replicas, row->replica_count * sizeof *p->replicas) == 0;
 }
 
-static int row_elect(struct change *change, const struct cat_topic *topic,
+static int row_elect(struct change *change, const struct catalog_topic *topic,
                      struct sti_cluster_row *row)
 {
-    const struct cat_partition *p = &topic->partitions[row->partition];
+    const struct catalog_partition *p = &topic->partitions[row->partition];
     bool accept_loss = (change->call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0;
     if (row_is_reached(change->call, row, p)) {
         return sti_err_set(&row->err, STI_E_NOT_FOUND, "no election is needed");
@@ -197,22 +198,22 @@ static int row_elect(struct change *change, const struct cat_topic *topic,
                            accept_loss ? "no replica is up"
                                        : "the preferred leader is down, draining or not in sync");
     }
-    change->elects[change->elect_count++] = (struct cat_elect){
+    change->elects[change->elect_count++] = (struct catalog_elect){
         .id = topic->id, .partition = row->partition, .partition_epoch = p->epoch, .leader = -1};
     return STI_OK;
 }
 
 /* @param spare  room for the replicas of one partition */
-static int row_move(struct change *change, const struct cat_topic *topic,
+static int row_move(struct change *change, const struct catalog_topic *topic,
                     struct sti_cluster_row *row, int32_t *spare)
 {
-    const struct cat_partition *p = &topic->partitions[row->partition];
+    const struct catalog_partition *p = &topic->partitions[row->partition];
     bool cancels = change->call->operation == STI_CLUSTER_CANCEL || row->replicas == NULL;
-    struct cat_move move = {.id = topic->id,
-                            .partition = row->partition,
-                            .partition_epoch = p->epoch,
-                            .replicas = cancels ? spare : row->replicas,
-                            .replica_count = cancels ? 0 : row->replica_count};
+    struct catalog_move move = {.id = topic->id,
+                                .partition = row->partition,
+                                .partition_epoch = p->epoch,
+                                .replicas = cancels ? spare : row->replicas,
+                                .replica_count = cancels ? 0 : row->replica_count};
     if (row_is_reached(change->call, row, p)) {
         return cancels ? sti_err_set(&row->err, STI_E_NOT_FOUND, "no reassignment is in progress")
                        : STI_OK;
@@ -222,14 +223,14 @@ static int row_move(struct change *change, const struct cat_topic *topic,
             spare[move.replica_count++] = p->replicas[i];
         }
     }
-    int rc = cat_check_move(change->image, topic, move.partition, move.replicas, move.replica_count,
-                            &row->err);
+    int rc = catalog_check_move(change->image, topic, move.partition, move.replicas,
+                                move.replica_count, &row->err);
     if (rc == STI_OK && !cancels && (change->call->flags & STI_CLUSTER_KEEP_REPLICATION) != 0 &&
-        move.replica_count != cat_final_replica_count(p)) {
+        move.replica_count != catalog_final_replica_count(p)) {
         rc = sti_err_set(
             &row->err, STI_E_PRECONDITION,
             "the replication factor would change from %u to %u, which the request forbids",
-            cat_final_replica_count(p), row->replica_count);
+            catalog_final_replica_count(p), row->replica_count);
     }
     if (rc == STI_OK) {
         change->moves.rows[change->moves.count++] = move;
@@ -247,7 +248,7 @@ static int rows_plan(struct change *change, struct sti_err *err)
         change->elects = calloc(room, sizeof *change->elects);
     } else {
         change->moves.rows =
-            calloc(room, sizeof(struct cat_move) + CAT_REPLICATION_MAX * sizeof *spare);
+            calloc(room, sizeof(struct catalog_move) + CATALOG_REPLICATION_MAX * sizeof *spare);
         spare = change->moves.rows == NULL ? NULL : (int32_t *)(void *)(change->moves.rows + room);
     }
     if (change->elects == NULL && spare == NULL) {
@@ -256,11 +257,11 @@ static int rows_plan(struct change *change, struct sti_err *err)
     for (size_t i = 0; i < call->row_count; i++) {
         struct sti_cluster_row *row = call->rows[i];
         sti_err_clear(&row->err);
-        const struct cat_topic *topic = row_topic(change->image, row);
+        const struct catalog_topic *topic = row_topic(change->image, row);
         if (topic != NULL) {
             row->status = spare == NULL
                               ? row_elect(change, topic, row)
-                              : row_move(change, topic, row, spare + i * CAT_REPLICATION_MAX);
+                              : row_move(change, topic, row, spare + i * CATALOG_REPLICATION_MAX);
         }
     }
     call->changed = (int32_t)(change->elect_count + change->moves.count);
@@ -273,16 +274,16 @@ static int rows_plan(struct change *change, struct sti_err *err)
 static void rows_fail(struct broker *broker, struct sti_cluster_change *call, int status,
                       const struct sti_err *err)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_cluster_row *row = call->rows[i];
-        const struct cat_topic *topic = row->status == STI_OK ? row_topic(image, row) : NULL;
+        const struct catalog_topic *topic = row->status == STI_OK ? row_topic(image, row) : NULL;
         if (topic != NULL && !row_is_reached(call, row, &topic->partitions[row->partition])) {
             row->status = status;
             row->err = *err;
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
 }
 
 /* ---- calls ---------------------------------------------------------------------------------- */
@@ -320,20 +321,20 @@ static void change_end(struct change *change, int status, const struct sti_err *
                 STI_F_STR("principal", request == NULL ? "" : request->principal),
                 STI_F_STR("peer", request == NULL ? "" : request->peer));
     }
-    cat_unref(change->image);
+    catalog_unref(change->image);
     free(change->moves.rows);
     free(change->elects);
     free(change);
 
     if (call->status == STI_OK && (call->flags & STI_CLUSTER_VALIDATE_ONLY) == 0) {
-        brk_barrier(broker, on_applied_everywhere, call);
+        broker_barrier(broker, on_applied_everywhere, call);
     } else {
         call->done(call);
     }
 }
 
 /* Propose the next rows, or answer the call after the last row or an error. */
-static void change_next(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void change_next(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
     struct change *change = STI_CONTAINER_OF(proposal, struct change, proposal);
     uint32_t all = change->moves.count + change->elect_count;
@@ -345,17 +346,18 @@ static void change_next(struct brk_proposal *proposal, int status, const struct 
         return;
     }
     if (change->elects != NULL) {
-        command = cat_encode_elect(change->elects + change->at, count, 0, &len);
+        command = catalog_encode_elect(change->elects + change->at, count, 0, &len);
     } else {
-        command = cat_encode_reassign(change->moves.rows + change->at, count, &len);
+        command = catalog_encode_reassign(change->moves.rows + change->at, count, &len);
     }
     change->at += count;
-    brk_propose(proposal->broker, proposal, 0, command, len);
+    broker_propose(proposal->broker, proposal, 0, command, len);
 }
 
 /* Continue after the search for the longest logs. Nothing is elected unless it decided every
  * row. */
-static void change_search_done(struct brk_log_search *search, int status, const struct sti_err *err)
+static void change_search_done(struct broker_log_search *search, int status,
+                               const struct sti_err *err)
 {
     struct change *change = STI_CONTAINER_OF(search, struct change, search);
     change_next(&change->proposal, status, err);
@@ -364,18 +366,18 @@ static void change_search_done(struct brk_log_search *search, int status, const 
 /* Check a drain, undrain or remove call, and encode its command. */
 static int change_node(struct change *change, uint8_t **command, size_t *len, struct sti_err *err)
 {
-    static const enum cat_node_action actions[] = {[STI_CLUSTER_DRAIN] = CAT_DRAIN,
-                                                   [STI_CLUSTER_UNDRAIN] = CAT_UNDRAIN,
-                                                   [STI_CLUSTER_REMOVE] = CAT_REMOVE};
+    static const enum catalog_node_action actions[] = {[STI_CLUSTER_DRAIN] = CATALOG_DRAIN,
+                                                       [STI_CLUSTER_UNDRAIN] = CATALOG_UNDRAIN,
+                                                       [STI_CLUSTER_REMOVE] = CATALOG_REMOVE};
     struct sti_cluster_change *call = change->call;
-    const struct cat_image *image = change->image;
-    const struct cat_selection selection = {.partition = -1, .excluded_node = call->node_id};
-    const struct cat_node *node = cat_node(image, call->node_id);
+    const struct catalog_image *image = change->image;
+    const struct catalog_selection selection = {.partition = -1, .excluded_node = call->node_id};
+    const struct catalog_node *node = catalog_node(image, call->node_id);
     if (node == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "the cluster has no node %d", call->node_id);
     }
     if (call->operation == STI_CLUSTER_REMOVE) {
-        int rc = cat_plan(image, &selection, &change->moves, err);
+        int rc = catalog_plan(image, &selection, &change->moves, err);
         call->changed = (int32_t)change->moves.count;
         change->moves.count = 0; /* the plan was only a check; the controller moves the replicas */
         if (rc != STI_OK) {
@@ -393,17 +395,17 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
         change->elect_count =
             node->draining ? count : 0; /* only the first drain elects by itself */
     }
-    *command = cat_encode_node(call->node_id, 0, actions[call->operation], 0, len);
+    *command = catalog_encode_node(call->node_id, 0, actions[call->operation], 0, len);
     return STI_OK;
 }
 
 static int change_partitions(struct change *change, struct sti_err *err)
 {
     struct sti_cluster_change *call = change->call;
-    const struct cat_topic *topic =
-        call->topic == NULL ? NULL : cat_find(change->image, call->topic);
+    const struct catalog_topic *topic =
+        call->topic == NULL ? NULL : catalog_find(change->image, call->topic);
     bool unconstrained = call->replicas == NULL && call->replication == 0;
-    const struct cat_selection selection = {
+    const struct catalog_selection selection = {
         .topic = call->topic,
         .partition = call->replicas == NULL ? -1 : call->partition,
         .replication = call->replication,
@@ -413,7 +415,7 @@ static int change_partitions(struct change *change, struct sti_err *err)
         .balance = call->operation == STI_CLUSTER_MOVE && unconstrained,
         .cancel = call->operation == STI_CLUSTER_CANCEL};
     if (call->operation != STI_CLUSTER_ELECT) {
-        int rc = cat_plan(change->image, &selection, &change->moves, err);
+        int rc = catalog_plan(change->image, &selection, &change->moves, err);
         call->changed = (int32_t)change->moves.count;
         return rc;
     }
@@ -429,9 +431,9 @@ static int change_partitions(struct change *change, struct sti_err *err)
 
 /* The highest feature level that any node supports. With this level, even a node of the old release
  * can report which nodes still need the upgrade. */
-static uint32_t newest_level(const struct cat_image *image)
+static uint32_t newest_level(const struct catalog_image *image)
 {
-    uint32_t level = cat_level();
+    uint32_t level = catalog_level();
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         level = MAX(level, image->nodes->rows[i]->level);
     }
@@ -463,8 +465,8 @@ static int change_authorize(struct broker *broker, const struct sti_cluster_chan
     } else if (call->topic != NULL) {
         (void)snprintf(name, sizeof name, "topic %.249s", call->topic);
     }
-    return brk_authorize_action(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, name,
-                                action, err);
+    return broker_authorize_action(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, name,
+                                   action, err);
 }
 
 /* Plan an authorized change, and begin to carry it out. */
@@ -478,11 +480,11 @@ static void change_start(struct change *change)
     int rc = STI_OK;
 
     sti_err_clear(&cause);
-    change->image = cat_get(broker->catalog);
+    change->image = catalog_get(broker->catalog);
     if (call->operation == STI_CLUSTER_FINALIZE) {
         uint32_t level = newest_level(change->image);
         call->changed = (int32_t)level;
-        command = brk_level_command(broker, level, &len); /* refused if a node is too old */
+        command = broker_level_command(broker, level, &len); /* refused if a node is too old */
     } else if (has_rows(call)) {
         rc = rows_plan(change, &cause);
     } else if (change->image->nodes == NULL) {
@@ -497,14 +499,14 @@ static void change_start(struct change *change)
         free(command);
         change_end(change, rc, &cause);
     } else if (command != NULL) {
-        brk_propose(broker, &change->proposal, 0, command, len);
+        broker_propose(broker, &change->proposal, 0, command, len);
     } else if (change->elect_count > 0) {
-        change->search = (struct brk_log_search){.image = change->image,
-                                                 .rows = change->elects,
-                                                 .count = change->elect_count,
-                                                 .forced = true,
-                                                 .done = change_search_done};
-        brk_find_longest_logs(broker, &change->search);
+        change->search = (struct broker_log_search){.image = change->image,
+                                                    .rows = change->elects,
+                                                    .count = change->elect_count,
+                                                    .forced = true,
+                                                    .done = change_search_done};
+        broker_find_longest_logs(broker, &change->search);
     } else {
         change_next(&change->proposal, STI_OK, &cause);
     }
@@ -522,12 +524,12 @@ static void change_start_on_executor(struct sti_task *task)
     sti_work_end(broker->pending);
 }
 
-int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err)
+int broker_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err)
 {
     struct broker *broker = self;
     uint32_t retry_after_ms;
     int rc =
-        brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+        broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -567,7 +569,8 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
 
 /* ---- background work of the controller ------------------------------------------------------ */
 
-static void maintenance_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void maintenance_done(struct broker_proposal *proposal, int status,
+                             const struct sti_err *err)
 {
     struct broker *broker = proposal->broker;
     if (status != STI_OK) {
@@ -581,7 +584,7 @@ static void maintenance_propose(struct broker *broker, uint8_t *command, size_t 
 {
     atomic_store(&broker->cluster->maintenance.busy, true);
     broker->cluster->maintenance.proposal.done = maintenance_done;
-    brk_propose(broker, &broker->cluster->maintenance.proposal, 0, command, len);
+    broker_propose(broker, &broker->cluster->maintenance.proposal, 0, command, len);
 }
 
 /* Set the node ID at `arg` to -1 if that node is a member of the metadata quorum. */
@@ -595,7 +598,7 @@ static void on_member(void *arg, const struct sti_metadata_member *member)
 
 /* Remove a node that has no replicas: first from the metadata quorum, then from the cluster
  * state. */
-static void remove_node(struct broker *broker, const struct cat_node *node, uint64_t term)
+static void remove_node(struct broker *broker, const struct catalog_node *node, uint64_t term)
 {
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     int32_t id = node->id;
@@ -613,36 +616,36 @@ static void remove_node(struct broker *broker, const struct cat_node *node, uint
                     STI_F_INT("node_id", node->id));
         }
     } else {
-        uint8_t *command = cat_encode_node(node->id, 0, CAT_REMOVE, term, &len);
+        uint8_t *command = catalog_encode_node(node->id, 0, CATALOG_REMOVE, term, &len);
         maintenance_propose(broker, command, len);
     }
 }
 
 /* Take the next step in removing a node: move some of its replicas, or remove it if it has none. */
-static void evacuate_node(struct broker *broker, const struct cat_image *image,
-                          const struct cat_node *node, uint64_t term)
+static void evacuate_node(struct broker *broker, const struct catalog_image *image,
+                          const struct catalog_node *node, uint64_t term)
 {
-    const struct cat_selection selection = {.partition = -1, .excluded_node = node->id};
-    struct cat_plan plan;
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    const struct catalog_selection selection = {.partition = -1, .excluded_node = node->id};
+    struct catalog_plan plan;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     struct sti_err err;
     uint32_t moving = 0;
     size_t len = 0;
-    while ((topic = cat_next(image, &at)) != NULL) {
+    while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             moving += topic->partitions[i].target > 0;
         }
     }
-    if (cat_replicas_on(image, node->id) == 0) {
+    if (catalog_replicas_on(image, node->id) == 0) {
         remove_node(broker, node, term);
     } else if (moving < MOVING_MAX) {
-        if (cat_plan(image, &selection, &plan, &err) != STI_OK) {
+        if (catalog_plan(image, &selection, &plan, &err) != STI_OK) {
             sti_log(broker->host, STI_LOG_WARN, "node_not_removed", err.msg,
                     STI_F_INT("node_id", node->id));
         } else if (plan.count > 0) {
             uint32_t count = MIN(plan.count, MOVING_MAX - moving);
-            uint8_t *command = cat_encode_reassign(plan.rows, count, &len);
+            uint8_t *command = catalog_encode_reassign(plan.rows, count, &len);
             maintenance_propose(broker, command, len);
         }
         free(plan.rows);
@@ -651,38 +654,38 @@ static void evacuate_node(struct broker *broker, const struct cat_image *image,
 
 /* Propose the next command of a round of elections. A round has at most as many rows as were due at
  * its start, so it also ends if the elections fail. @return true if the round has ended */
-static bool balance_leaders(struct broker *broker, const struct cat_image *image, uint64_t term)
+static bool balance_leaders(struct broker *broker, const struct catalog_image *image, uint64_t term)
 {
     uint32_t *left = &broker->cluster->maintenance.balance_rows;
     uint32_t count;
     size_t len = 0;
     const struct elect_filter filter = {.drained = -1, .unless_impaired = broker};
-    struct cat_elect *rows = elect_rows(image, &filter, &count);
+    struct catalog_elect *rows = elect_rows(image, &filter, &count);
     *left = *left == 0 ? count : MIN(*left, count);
     count = MIN(*left, ROWS_MAX);
     *left -= count;
     if (count > 0) {
-        uint8_t *command = cat_encode_elect(rows, count, term, &len);
+        uint8_t *command = catalog_encode_elect(rows, count, term, &len);
         maintenance_propose(broker, command, len);
     }
     free(rows);
     return *left == 0;
 }
 
-uint64_t brk_maintenance_run(void *ctx)
+uint64_t broker_maintenance_run(void *ctx)
 {
     struct broker *broker = ctx;
     uint64_t interval = (uint64_t)broker->cluster->conf->leader_rebalance_interval_ms * 1000u;
     uint64_t now = sti_now_us(broker->host), term;
-    if (!brk_is_controller(broker, &term)) {
+    if (!broker_is_controller(broker, &term)) {
         broker->cluster->maintenance.balance_us = 0;
         broker->cluster->maintenance.balance_rows = 0;
-        return BRK_NEVER;
+        return BROKER_NEVER;
     }
     if (broker->cluster->maintenance.balance_us == 0) {
-        broker->cluster->maintenance.balance_us = interval == 0 ? BRK_NEVER : now + interval;
+        broker->cluster->maintenance.balance_us = interval == 0 ? BROKER_NEVER : now + interval;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         if (image->nodes->rows[i]->leaving && !atomic_load(&broker->cluster->maintenance.busy)) {
             evacuate_node(broker, image, image->nodes->rows[i], term);
@@ -692,6 +695,6 @@ uint64_t brk_maintenance_run(void *ctx)
         !atomic_load(&broker->cluster->maintenance.busy) && balance_leaders(broker, image, term)) {
         broker->cluster->maintenance.balance_us = now + interval;
     }
-    cat_unref(image);
+    catalog_unref(image);
     return now + CHECK_US;
 }

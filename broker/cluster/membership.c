@@ -58,17 +58,17 @@ static int note_write(struct broker *broker, const uint64_t *incarnations, uint3
     note.incarnations = (uint64_t *)(uintptr_t)incarnations;
     note.power_lost = power_lost;
     size_t len;
-    uint8_t *data = cat_pack(&note.base, &len);
-    return brk_note_save(broker, note_name, data, len, err);
+    uint8_t *data = catalog_pack(&note.base, &len);
+    return broker_note_save(broker, note_name, data, len, err);
 }
 
 /* Add this process's incarnation to the note. */
 static int note_add(struct broker *broker, struct sti_err *err)
 {
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     int rc;
-    Streamit__Internal__Registration *old =
-        brk_note_load(broker, note_name, &streamit__internal__registration__descriptor, &rc, err);
+    Streamit__Internal__Registration *old = broker_note_load(
+        broker, note_name, &streamit__internal__registration__descriptor, &rc, err);
     if (old == NULL) {
         return rc;
     }
@@ -96,15 +96,15 @@ static int note_add(struct broker *broker, struct sti_err *err)
 /* ---- the registration ----------------------------------------------------------------------- */
 
 /* Record the result of a command. A failure is logged unless it repeats the previous one. */
-static void command_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void command_done(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_membership *m = STI_CONTAINER_OF(proposal, struct brk_membership, proposal);
+    struct broker_membership *m = STI_CONTAINER_OF(proposal, struct broker_membership, proposal);
     struct broker *broker = proposal->broker;
     uint64_t now = sti_now_us(broker->host);
     pthread_mutex_lock(&m->mu);
     bool stale = status == STI_E_STALE_EPOCH; /* retry with the next image */
     bool quiet = status == STI_OK || stale || strcmp(m->last_error.msg, err->msg) == 0 ||
-                 brk_is_leaving(broker); /* brk_cluster_leave logs the outcome */
+                 broker_is_leaving(broker); /* broker_cluster_leave logs the outcome */
     STI_ASSERT(m->proposing);
     m->proposing = false;
     m->outdated = stale ? m->outdated + 1 : 0;
@@ -122,12 +122,12 @@ static void command_done(struct brk_proposal *proposal, int status, const struct
                 STI_F_INT("node_id", broker->host->node->node_id),
                 STI_F_STR("code", sti_status_name(status)));
     }
-    brk_ticker_schedule(&m->ticker, stale ? now + FAST_CHECK_US : now);
+    broker_ticker_schedule(&m->ticker, stale ? now + FAST_CHECK_US : now);
 }
 
 /* Reserve m->proposal. Returns false if a command is in flight, or if the retry time has not
  * come. */
-static bool command_begin(struct brk_membership *m, uint64_t now)
+static bool command_begin(struct broker_membership *m, uint64_t now)
 {
     pthread_mutex_lock(&m->mu);
     bool begin = !m->proposing && now >= m->retry_us;
@@ -137,70 +137,70 @@ static bool command_begin(struct brk_membership *m, uint64_t now)
 }
 
 /* Encode the registration of this process. Returns NULL if out of memory. */
-static uint8_t *registration_encode(struct broker *broker, const struct cat_image *image,
+static uint8_t *registration_encode(struct broker *broker, const struct catalog_image *image,
                                     size_t *len)
 {
     const struct sti_node *node = broker->host->node;
-    const struct brk_cluster *cluster = broker->cluster;
-    struct brk_membership *m = &broker->cluster->membership;
+    const struct broker_cluster *cluster = broker->cluster;
+    struct broker_membership *m = &broker->cluster->membership;
     struct sti_peer_info info = {.struct_size = sizeof info, .address = ""};
     uint32_t empty_count = 0;
-    const uint8_t **empty = brk_volatile_topics(broker, image, &empty_count);
+    const uint8_t **empty = broker_volatile_topics(broker, image, &empty_count);
     if (empty == NULL) {
         return NULL;
     }
     (void)sti_peer_of(&cluster->peer)->info(cluster->peer.self, &info, NULL);
-    struct cat_node row = {.id = node->node_id,
-                           .controller_only = cluster->conf->controller_only,
-                           .secured = brk_is_secured(broker),
-                           .refuses = brk_check_auth_plugin(broker, NULL) != STI_OK,
-                           .incarnation = node->incarnation,
-                           .level = cat_level(),
-                           .address = info.address,
-                           .rack = cluster->conf->rack,
-                           .version = node->version};
-    brk_disk_id(broker, row.disk_id);
+    struct catalog_node row = {.id = node->node_id,
+                               .controller_only = cluster->conf->controller_only,
+                               .secured = broker_is_secured(broker),
+                               .refuses = broker_check_auth_plugin(broker, NULL) != STI_OK,
+                               .incarnation = node->incarnation,
+                               .level = catalog_level(),
+                               .address = info.address,
+                               .rack = cluster->conf->rack,
+                               .version = node->version};
+    broker_disk_id(broker, row.disk_id);
     /* If the list is too long, report a power failure instead. That also makes these replicas
      * doubtful, because they never sync. If a cluster default has given one flush.policy=commit, its
      * storage refuses to open it, and it is reported as faulty. */
     bool listed = empty_count <= EMPTY_MAX;
-    struct cat_register reg = {.node = &row,
-                               .known = m->known,
-                               .known_count = m->known_count,
-                               .seen = image->index,
-                               .empty = empty,
-                               .empty_count = listed ? empty_count : 0,
-                               .end = m->power_lost || !listed            ? CAT_END_POWER_LOST
-                                      : node->last_end == STI_END_ORDERLY ? CAT_END_STOPPED
-                                                                          : CAT_END_KILLED};
+    struct catalog_register reg = {.node = &row,
+                                   .known = m->known,
+                                   .known_count = m->known_count,
+                                   .seen = image->index,
+                                   .empty = empty,
+                                   .empty_count = listed ? empty_count : 0,
+                                   .end = m->power_lost || !listed ? CATALOG_END_POWER_LOST
+                                          : node->last_end == STI_END_ORDERLY ? CATALOG_END_STOPPED
+                                                                              : CATALOG_END_KILLED};
     pthread_mutex_lock(&m->mu);
     row.listeners = m->listeners.rows;
     row.listener_count = m->listeners.count;
     m->proposed_version = m->listeners_version;
-    uint8_t *command = cat_encode_register(&reg, len);
+    uint8_t *command = catalog_encode_register(&reg, len);
     pthread_mutex_unlock(&m->mu);
     free((void *)empty);
     return command;
 }
 
 /* Propose to fence the process that is registered as `node`. m->proposal must be reserved. */
-static void propose_fence(struct broker *broker, const struct cat_node *node)
+static void propose_fence(struct broker *broker, const struct catalog_node *node)
 {
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     size_t len = 0;
     m->proposal.broker = broker;
     m->proposal.done = command_done;
-    uint8_t *command = cat_encode_node(node->id, node->incarnation, CAT_FENCE, 0, &len);
-    brk_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+    uint8_t *command = catalog_encode_node(node->id, node->incarnation, CATALOG_FENCE, 0, &len);
+    broker_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 /* True if `node` is an unfenced earlier process on this data folder, and registrations keep being
  * refused as outdated. */
-static bool blocks_registration(struct broker *broker, const struct cat_node *node)
+static bool blocks_registration(struct broker *broker, const struct catalog_node *node)
 {
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     uint8_t disk_id[16];
-    brk_disk_id(broker, disk_id);
+    broker_disk_id(broker, disk_id);
     pthread_mutex_lock(&m->mu);
     bool refused = m->outdated >= OUTDATED_MAX;
     pthread_mutex_unlock(&m->mu);
@@ -209,10 +209,10 @@ static bool blocks_registration(struct broker *broker, const struct cat_node *no
            memcmp(node->disk_id, disk_id, sizeof disk_id) == 0;
 }
 
-static void node_register(struct broker *broker, const struct cat_image *image, uint64_t now)
+static void node_register(struct broker *broker, const struct catalog_image *image, uint64_t now)
 {
-    struct brk_membership *m = &broker->cluster->membership;
-    const struct cat_node *node = cat_node(image, broker->host->node->node_id);
+    struct broker_membership *m = &broker->cluster->membership;
+    const struct catalog_node *node = catalog_node(image, broker->host->node->node_id);
     struct sti_err err;
     size_t len = 0;
     if (!command_begin(m, now)) {
@@ -229,13 +229,13 @@ static void node_register(struct broker *broker, const struct cat_image *image, 
         return;
     }
     uint8_t *command = registration_encode(broker, image, &len);
-    brk_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+    broker_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 /* Start serving, now that the image contains the registration of this process. */
 static void join(struct broker *broker)
 {
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     struct sti_err err;
 
     m->joined = true;
@@ -245,7 +245,7 @@ static void join(struct broker *broker)
         sti_log(broker->host, STI_LOG_WARN, "registration_note_failed", err.msg);
     }
 
-    brk_record_contact(broker, sti_now_us(broker->host));
+    broker_record_contact(broker, sti_now_us(broker->host));
     broker->cluster->callbacks->joined(broker);
 
     /* Whoever waits for this line must not be refused because the node is starting. */
@@ -255,7 +255,7 @@ static void join(struct broker *broker)
 
 /* ---- listeners ------------------------------------------------------------------------------ */
 
-static void listeners_clear(struct brk_listeners *list)
+static void listeners_clear(struct broker_listeners *list)
 {
     for (uint32_t i = 0; i < list->count; i++) {
         free((void *)(uintptr_t)list->rows[i].name);
@@ -265,28 +265,28 @@ static void listeners_clear(struct brk_listeners *list)
 }
 
 /* Returns false if out of memory. */
-static bool listeners_add(struct brk_listeners *list, const char *instance, const char *host,
+static bool listeners_add(struct broker_listeners *list, const char *instance, const char *host,
                           int32_t port)
 {
     char *name = strdup(instance), *address = strdup(host);
-    struct cat_listener *grown = realloc(list->rows, (list->count + 1u) * sizeof *list->rows);
+    struct catalog_listener *grown = realloc(list->rows, (list->count + 1u) * sizeof *list->rows);
     list->rows = grown != NULL ? grown : list->rows;
     if (grown == NULL || name == NULL || address == NULL) {
         free(name);
         free(address);
         return false;
     }
-    grown[list->count++] = (struct cat_listener){.name = name, .host = address, .port = port};
+    grown[list->count++] = (struct catalog_listener){.name = name, .host = address, .port = port};
     return true;
 }
 
-int brk_listener(void *self, const char *instance, const char *host, int32_t port,
-                 struct sti_err *err)
+int broker_listener(void *self, const char *instance, const char *host, int32_t port,
+                    struct sti_err *err)
 {
     struct broker *broker = self;
-    struct brk_membership *m = &broker->cluster->membership;
-    if (brk_is_reloading(broker)) {
-        return STI_OK; /* the reload may still fail; brk_listeners_publish follows if it does not */
+    struct broker_membership *m = &broker->cluster->membership;
+    if (broker_is_reloading(broker)) {
+        return STI_OK; /* the reload may still fail; broker_listeners_publish follows if it does not */
     }
     pthread_mutex_lock(&m->mu);
     bool added = listeners_add(&m->listeners, instance, host, port);
@@ -296,8 +296,8 @@ int brk_listener(void *self, const char *instance, const char *host, int32_t por
 }
 
 struct endpoints {
-    struct brk_listeners list;
-    const struct cat_node *known;
+    struct broker_listeners list;
+    const struct catalog_node *known;
     bool differs, no_memory;
 };
 
@@ -305,7 +305,7 @@ static void endpoint_add(void *arg, const struct sti_binding *binding)
 {
     struct endpoints *found = arg;
     const struct sti_transport *transport = (const void *)binding->vtable;
-    const struct cat_listener *known = cat_node_listener(found->known, binding->name);
+    const struct catalog_listener *known = catalog_node_listener(found->known, binding->name);
     struct sti_endpoint at = {.struct_size = sizeof at};
     if (transport->endpoint(binding->self, &at, NULL) == STI_OK) {
         char host[256] = "";
@@ -315,7 +315,7 @@ static void endpoint_add(void *arg, const struct sti_binding *binding)
     }
 }
 
-static bool listeners_are_registered(struct brk_membership *m)
+static bool listeners_are_registered(struct broker_membership *m)
 {
     pthread_mutex_lock(&m->mu);
     bool registered = m->registered_version == m->listeners_version;
@@ -323,16 +323,16 @@ static bool listeners_are_registered(struct brk_membership *m)
     return registered;
 }
 
-int brk_listeners_publish(struct broker *broker, struct sti_err *err)
+int broker_listeners_publish(struct broker *broker, struct sti_err *err)
 {
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     /* Only this thread changes the list. */
-    const struct cat_node known = {.listeners = m->listeners.rows,
-                                   .listener_count = m->listeners.count};
+    const struct catalog_node known = {.listeners = m->listeners.rows,
+                                       .listener_count = m->listeners.count};
     struct endpoints found = {.known = &known};
     broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, endpoint_add, &found);
     bool changes = !found.no_memory && (found.differs || found.list.count != known.listener_count);
-    struct brk_listeners unused = changes ? m->listeners : found.list;
+    struct broker_listeners unused = changes ? m->listeners : found.list;
     if (changes) {
         pthread_mutex_lock(&m->mu);
         m->listeners = found.list;
@@ -342,7 +342,7 @@ int brk_listeners_publish(struct broker *broker, struct sti_err *err)
     listeners_clear(&unused);
     if (changes && broker->clustered) {
         uint64_t now = sti_now_us(broker->host);
-        brk_ticker_schedule(&m->ticker, now);
+        broker_ticker_schedule(&m->ticker, now);
         while (!listeners_are_registered(m) && sti_now_us(broker->host) < now + PUBLISH_US) {
             (void)usleep(FAST_CHECK_US);
         }
@@ -353,28 +353,28 @@ int brk_listeners_publish(struct broker *broker, struct sti_err *err)
 /* ---- the feature level of a new cluster ------------------------------------------------------ */
 
 /* True if all configured nodes have registered, and no node has ever lacked a higher level. */
-static bool should_finalize(const struct cat_image *image, const struct sti_node *self)
+static bool should_finalize(const struct catalog_image *image, const struct sti_node *self)
 {
-    return !cat_level_finalized(image, image->lowest_level) &&
+    return !catalog_level_finalized(image, image->lowest_level) &&
            image->nodes->count >= self->cluster_count;
 }
 
-uint8_t *brk_level_command(struct broker *broker, uint32_t level, size_t *len)
+uint8_t *broker_level_command(struct broker *broker, uint32_t level, size_t *len)
 {
     uint64_t key[2];
     broker->host->random(broker->host->ctx, key, sizeof key);
-    return cat_encode_level_and_key(level, key, len);
+    return catalog_encode_level_and_key(level, key, len);
 }
 
 static void propose_level(struct broker *broker, uint32_t level)
 {
     size_t len = 0;
-    uint8_t *command = brk_level_command(broker, level, &len);
-    brk_propose(broker, &broker->cluster->membership.proposal, STI_PROPOSAL_FREES_SPACE, command,
-                len);
+    uint8_t *command = broker_level_command(broker, level, &len);
+    broker_propose(broker, &broker->cluster->membership.proposal, STI_PROPOSAL_FREES_SPACE, command,
+                   len);
 }
 
-static void standalone_level_done(struct brk_proposal *proposal, int status,
+static void standalone_level_done(struct broker_proposal *proposal, int status,
                                   const struct sti_err *err)
 {
     struct broker *broker = proposal->broker;
@@ -385,23 +385,23 @@ static void standalone_level_done(struct brk_proposal *proposal, int status,
     sti_work_end(broker->pending);
 }
 
-void brk_finalize_new_standalone(struct broker *broker)
+void broker_finalize_new_standalone(struct broker *broker)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     bool is_new = image->index == 0 && broker->host->node->last_end == STI_END_UNCLEAN;
-    cat_unref(image);
+    catalog_unref(image);
     if (is_new) {
         broker->cluster->membership.proposal.done = standalone_level_done;
         sti_work_begin(broker->pending);
-        propose_level(broker, cat_level());
+        propose_level(broker, catalog_level());
         (void)sti_work_wait(broker->pending, FINALIZE_MS, NULL);
     }
 }
 
 /* ---- leaving -------------------------------------------------------------------------------- */
 
-/* End the handover, which wakes brk_cluster_leave. @thread ticker */
-static void leave_end(struct brk_membership *m)
+/* End the handover, which wakes broker_cluster_leave. @thread ticker */
+static void leave_end(struct broker_membership *m)
 {
     if (!m->handed_over) {
         m->handed_over = true;
@@ -411,12 +411,12 @@ static void leave_end(struct brk_membership *m)
 
 /* Take the next step of the handover: get this node fenced, then resign as metadata leader.
  * @thread ticker */
-static void leave_run(struct broker *broker, const struct cat_image *image, uint64_t now)
+static void leave_run(struct broker *broker, const struct catalog_image *image, uint64_t now)
 {
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     const struct sti_node *self = broker->host->node;
-    const struct cat_node *node = cat_node(image, self->node_id);
-    struct brk_membership *m = &broker->cluster->membership;
+    const struct catalog_node *node = catalog_node(image, self->node_id);
+    struct broker_membership *m = &broker->cluster->membership;
     uint32_t others = 0;
     uint64_t term;
     int32_t leader;
@@ -424,7 +424,7 @@ static void leave_run(struct broker *broker, const struct cat_image *image, uint
         others += image->nodes->rows[i]->id != self->node_id && !image->nodes->rows[i]->fenced;
     }
     if (node == NULL || node->incarnation != self->incarnation || others == 0 ||
-        !brk_any_peer_connected(broker) || brk_is_cut_off(broker, now)) {
+        !broker_any_peer_connected(broker) || broker_is_cut_off(broker, now)) {
         leave_end(m); /* no other node can take over */
     } else if (!node->fenced) {
         if (command_begin(m, now)) {
@@ -441,13 +441,13 @@ static void leave_run(struct broker *broker, const struct cat_image *image, uint
     }
 }
 
-void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms)
+void broker_cluster_leave(struct broker *broker, uint32_t deadline_ms)
 {
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     if (broker->clustered && !m->handover_awaited) {
         m->handover_awaited = true;
         atomic_store(&m->leaving, true);
-        brk_ticker_schedule(&m->ticker, sti_now_us(broker->host));
+        broker_ticker_schedule(&m->ticker, sti_now_us(broker->host));
         if (sti_work_wait(m->handover, deadline_ms, NULL) != STI_OK) {
             sti_log(broker->host, STI_LOG_WARN, "handover_incomplete",
                     "this node stops before other nodes lead its partitions: they take over after "
@@ -466,27 +466,27 @@ static bool wake_requests(struct broker *broker)
 {
     uint64_t now = sti_now_us(broker->host);
     bool has_consumers = false;
-    struct brk_topic **topics = NULL;
-    int64_t count = brk_table_all(broker, &topics);
+    struct broker_topic **topics = NULL;
+    int64_t count = broker_table_all(broker, &topics);
     for (int64_t i = 0; i < count; i++) {
-        struct brk_partition *part;
+        struct broker_partition *part;
         int32_t at = 0;
-        while ((part = brk_partition_next(topics[i], &at)) != NULL) {
-            has_consumers |= brk_follower_has_consumers(part, now);
+        while ((part = broker_partition_next(topics[i], &at)) != NULL) {
+            has_consumers |= broker_follower_has_consumers(part, now);
 
-            brk_wake_fetches(part, BRK_WAKE_ALL);
-            if (brk_is_leaving(broker)) {
-                brk_partition_abandon_acks(part);
+            broker_wake_fetches(part, BROKER_WAKE_ALL);
+            if (broker_is_leaving(broker)) {
+                broker_partition_abandon_acks(part);
             }
-            brk_partition_unref(part);
+            broker_partition_unref(part);
         }
-        brk_topic_unref(topics[i]);
+        broker_topic_unref(topics[i]);
     }
     free(topics);
     return has_consumers;
 }
 
-void brk_cluster_hand_over(void *self, uint32_t deadline_ms)
+void broker_cluster_hand_over(void *self, uint32_t deadline_ms)
 {
     struct broker *broker = self;
     if (!broker->clustered) {
@@ -494,7 +494,7 @@ void brk_cluster_hand_over(void *self, uint32_t deadline_ms)
     }
 
     uint64_t due_us = sti_now_us(broker->host) + (uint64_t)deadline_ms * 1000u;
-    brk_cluster_leave(broker, deadline_ms);
+    broker_cluster_leave(broker, deadline_ms);
 
     /* librdkafka waits minutes for a follower that has gone without naming the leader. So stay
      * until the consumers that are between two fetches have had time for the next one. */
@@ -507,7 +507,7 @@ void brk_cluster_hand_over(void *self, uint32_t deadline_ms)
 static void contact_check(struct broker *broker, bool registered)
 {
     const struct sti_host *host = broker->host;
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     char detail[320] = "";
     uint64_t term;
     int32_t leader = -1;
@@ -525,9 +525,9 @@ static void contact_check(struct broker *broker, bool registered)
     }
     uint64_t now = sti_now_us(host);
     if (m->joined) {
-        brk_probe_peers_if_no_controller(broker, now);
+        broker_probe_peers_if_no_controller(broker, now);
     }
-    bool cut_off = m->joined && brk_is_cut_off(broker, now);
+    bool cut_off = m->joined && broker_is_cut_off(broker, now);
     if (cut_off && detail[0] == '\0') {
         snprintf(detail, sizeof detail, "no contact from the controller");
     }
@@ -547,7 +547,7 @@ static void contact_check(struct broker *broker, bool registered)
                  detail);
 }
 
-static bool serves_anonymous(const struct cat_node *node)
+static bool serves_anonymous(const struct catalog_node *node)
 {
     return !node->secured && !node->refuses;
 }
@@ -557,14 +557,14 @@ static bool serves_anonymous(const struct cat_node *node)
  *
  * A minority of secured nodes does not stop an open cluster. But only a node that has served
  * anonymous clients before may go on, so that new nodes cannot outvote a secured cluster. */
-static int32_t secured_node(struct brk_membership *m, const struct cat_image *image,
+static int32_t secured_node(struct broker_membership *m, const struct catalog_image *image,
                             const struct sti_node *self)
 {
-    const struct cat_node *own = cat_node(image, self->node_id);
+    const struct catalog_node *own = catalog_node(image, self->node_id);
     uint32_t count = image->nodes == NULL ? 0 : image->nodes->count, open = 0;
     int32_t secured = -1;
     for (uint32_t i = 0; i < count; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->rows[i];
         open += serves_anonymous(node);
         secured = secured < 0 && node->secured && node != own ? node->id : secured;
     }
@@ -579,17 +579,17 @@ static int32_t secured_node(struct brk_membership *m, const struct cat_image *im
 
 /* Report a working broker that lacks a listener of this node. Clients of that listener are not told
  * its address. */
-static void listeners_compare(struct broker *broker, const struct cat_image *image,
-                              const struct cat_node *own)
+static void listeners_compare(struct broker *broker, const struct catalog_image *image,
+                              const struct catalog_node *own)
 {
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     char detail[192] = "";
     for (uint32_t i = 0; i < image->nodes->count; i++) {
-        const struct cat_node *other = image->nodes->rows[i];
+        const struct catalog_node *other = image->nodes->rows[i];
         for (uint32_t k = 0; !other->fenced && !other->controller_only && k < own->listener_count;
              k++) {
             const char *name = own->listeners[k].name;
-            if (detail[0] == '\0' && cat_node_listener(other, name) == NULL) {
+            if (detail[0] == '\0' && catalog_node_listener(other, name) == NULL) {
                 (void)snprintf(detail, sizeof detail, "node %d has no listener named %s", other->id,
                                name);
             }
@@ -605,7 +605,7 @@ static void listeners_compare(struct broker *broker, const struct cat_image *ima
 static uint64_t membership_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     const struct sti_host *host = broker->host;
     uint64_t now = sti_now_us(host);
     int state = host->node_state(host->ctx);
@@ -616,14 +616,14 @@ static uint64_t membership_run(void *ctx)
     if (state >= STI_NODE_DRAINING) {
         atomic_store(&m->leaving, true);
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_node *node = cat_node(image, host->node->node_id);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_node *node = catalog_node(image, host->node->node_id);
     bool registered = node != NULL && node->incarnation == host->node->incarnation;
     bool listeners_current = listeners_are_registered(m);
     /* This must be known before the node serves clients. */
-    brk_set_secured_node(broker, secured_node(m, image, host->node));
-    bool current = registered && listeners_current && node->secured == brk_is_secured(broker) &&
-                   node->refuses == (brk_check_auth_plugin(broker, NULL) != STI_OK);
+    broker_set_secured_node(broker, secured_node(m, image, host->node));
+    bool current = registered && listeners_current && node->secured == broker_is_secured(broker) &&
+                   node->refuses == (broker_check_auth_plugin(broker, NULL) != STI_OK);
     bool leaving = atomic_load(&m->leaving);
     bool finalize = should_finalize(image, host->node);
     if (leaving && !m->handed_over) {
@@ -637,7 +637,7 @@ static uint64_t membership_run(void *ctx)
     if (current) {
         listeners_compare(broker, image, node);
     }
-    cat_unref(image);
+    catalog_unref(image);
     registered = registered && (m->joined || !finalize);
     contact_check(broker, registered);
     if (registered && !m->joined && !atomic_load(&m->leaving)) {
@@ -648,20 +648,20 @@ static uint64_t membership_run(void *ctx)
 
 /* A power failure is recorded before the node is ready. If the process were killed later, the next
  * start would otherwise see only the kill. A failed write is retried before the registration. */
-void brk_membership_start(struct broker *broker)
+void broker_membership_start(struct broker *broker)
 {
     struct sti_err err;
     if (broker->host->node->last_end == STI_END_POWER_LOST) {
         (void)note_add(broker, &err);
     }
-    brk_ticker_schedule(&broker->cluster->membership.ticker, sti_now_us(broker->host));
+    broker_ticker_schedule(&broker->cluster->membership.ticker, sti_now_us(broker->host));
 }
 
-bool brk_membership_init(struct broker *broker)
+bool broker_membership_init(struct broker *broker)
 {
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     pthread_mutex_init(&m->mu, NULL);
-    brk_ticker_init(&m->ticker, broker->host, membership_run, broker);
+    broker_ticker_init(&m->ticker, broker->host, membership_run, broker);
     m->handover = sti_work_new();
     if (m->handover != NULL) {
         sti_work_begin(m->handover);
@@ -669,12 +669,12 @@ bool brk_membership_init(struct broker *broker)
     return m->handover != NULL;
 }
 
-void brk_membership_fini(struct broker *broker)
+void broker_membership_fini(struct broker *broker)
 {
-    struct brk_membership *m = &broker->cluster->membership;
+    struct broker_membership *m = &broker->cluster->membership;
     listeners_clear(&m->listeners);
     free(m->known);
-    brk_ticker_fini(&m->ticker);
+    broker_ticker_fini(&m->ticker);
     sti_work_free(m->handover);
     pthread_mutex_destroy(&m->mu);
 }

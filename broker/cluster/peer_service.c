@@ -12,8 +12,8 @@
 
 enum { CLOCK_SKEW_MAX_MS = 60000 };
 
-void *brk_peer_unpack(const ProtobufCMessageDescriptor *type, const struct sti_slice *slices,
-                      uint32_t count)
+void *broker_peer_unpack(const ProtobufCMessageDescriptor *type, const struct sti_slice *slices,
+                         uint32_t count)
 {
     size_t len;
     uint8_t *data = slices_join(slices, count, &len);
@@ -22,12 +22,12 @@ void *brk_peer_unpack(const ProtobufCMessageDescriptor *type, const struct sti_s
     return message;
 }
 
-void brk_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
-                    const struct ProtobufCMessage *message)
+void broker_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
+                       const struct ProtobufCMessage *message)
 {
     const struct sti_peer *peer = sti_peer_of(&broker->cluster->peer);
     size_t len;
-    uint8_t *data = cat_pack(message, &len);
+    uint8_t *data = catalog_pack(message, &len);
     if (data == NULL) {
         peer->respond(incoming, STI_E_NO_MEMORY, NULL, NULL, 0);
         return;
@@ -37,7 +37,7 @@ void brk_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
     free(data);
 }
 
-void brk_clock_compare(struct broker *broker, int64_t ahead_ms)
+void broker_clock_compare(struct broker *broker, int64_t ahead_ms)
 {
     const struct sti_host *host = broker->host;
     bool differs = llabs(ahead_ms) > CLOCK_SKEW_MAX_MS;
@@ -56,51 +56,51 @@ void brk_clock_compare(struct broker *broker, int64_t ahead_ms)
 static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     Streamit__Internal__PingAnswer m = STREAMIT__INTERNAL__PING_ANSWER__INIT;
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     uint64_t term;
     int32_t leader;
-    Streamit__Internal__Ping *request = brk_peer_unpack(&streamit__internal__ping__descriptor,
-                                                        incoming->request, incoming->request_count);
+    Streamit__Internal__Ping *request = broker_peer_unpack(
+        &streamit__internal__ping__descriptor, incoming->request, incoming->request_count);
     (void)sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &leader);
     bool current = request != NULL && request->term >= term; /* ignore a deposed controller */
-    brk_impairments_receive(broker, incoming->from_node, current ? request : NULL);
+    broker_impairments_receive(broker, incoming->from_node, current ? request : NULL);
     if (current) {
         /* Until this node has applied its last fencing, it may wrongly believe that it leads. */
         if (image->index >= request->changed && request->heard == broker->host->node->incarnation) {
-            brk_record_contact(broker, request->heard_us);
+            broker_record_contact(broker, request->heard_us);
         }
-        brk_clock_compare(
+        broker_clock_compare(
             broker, request->clock_ms == 0 ? 0 : sti_now_ms(broker->host) - request->clock_ms);
     }
     m.deposed = request != NULL && request->term < term;
     streamit__internal__ping__free_unpacked(request, NULL);
     m.applied = image->index;
-    cat_unref(image);
+    catalog_unref(image);
     m.incarnation = broker->host->node->incarnation;
     m.clock_ms = sti_now_ms(broker->host);
-    m.stopping = brk_is_leaving(broker);
+    m.stopping = broker_is_leaving(broker);
     m.stalled = atomic_load(&broker->cluster->watchdog.stalled);
     m.followers_lost = atomic_load(&broker->cluster->watchdog.followers_lost);
     m.now_us = sti_now_us(broker->host);
-    brk_peer_reply(broker, incoming, &m.base);
+    broker_peer_reply(broker, incoming, &m.base);
 }
 
 static void serve_ends(struct broker *broker, const struct sti_peer *peer,
                        struct sti_peer_incoming *incoming)
 {
     Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
-    Streamit__Internal__EndsRequest *request = brk_peer_unpack(
+    Streamit__Internal__EndsRequest *request = broker_peer_unpack(
         &streamit__internal__ends_request__descriptor, incoming->request, incoming->request_count);
-    m.rows = request == NULL ? NULL : cat_alloc_rows(request->n_rows, sizeof **m.rows);
+    m.rows = request == NULL ? NULL : catalog_alloc_rows(request->n_rows, sizeof **m.rows);
     if (m.rows == NULL) {
         peer->respond(incoming, STI_E_INVALID_ARGUMENT, NULL, NULL, 0);
     } else {
         m.n_rows = request->n_rows;
         for (size_t i = 0; i < m.n_rows; i++) {
             const Streamit__Internal__ReplicaOf *row = request->rows[i];
-            struct brk_replica_end end = {.known = false};
+            struct broker_replica_end end = {.known = false};
             if (row->topic_id.len == 16) {
-                end = brk_replica_end_get(broker, row->topic_id.data, row->partition);
+                end = broker_replica_end_get(broker, row->topic_id.data, row->partition);
             }
             streamit__internal__replica_end__init(m.rows[i]);
             m.rows[i]->known = end.known;
@@ -114,7 +114,7 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
             m.rows[i]->purged_end = end.purged_end;
             m.rows[i]->partition_epoch = end.partition_epoch;
         }
-        brk_peer_reply(broker, incoming, &m.base);
+        broker_peer_reply(broker, incoming, &m.base);
     }
     free(m.rows);
     streamit__internal__ends_request__free_unpacked(request, NULL);
@@ -136,18 +136,18 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
     }
 }
 
-int brk_peer_service_start(struct broker *broker, struct sti_err *err)
+int broker_peer_service_start(struct broker *broker, struct sti_err *err)
 {
     const struct sti_binding *peer = &broker->cluster->peer;
     const struct sti_peer_service service = {.struct_size = sizeof service,
-                                             .name = BRK_CLUSTER_SERVICE,
+                                             .name = BROKER_CLUSTER_SERVICE,
                                              .handle = handle,
                                              .ctx = broker};
     return sti_peer_of(peer)->serve(peer->self, &service, err);
 }
 
-void brk_peer_service_stop(struct broker *broker)
+void broker_peer_service_stop(struct broker *broker)
 {
     const struct sti_binding *peer = &broker->cluster->peer;
-    (void)sti_peer_of(peer)->withdraw(peer->self, BRK_CLUSTER_SERVICE, NULL);
+    (void)sti_peer_of(peer)->withdraw(peer->self, BROKER_CLUSTER_SERVICE, NULL);
 }

@@ -41,12 +41,12 @@ static struct call_state *state_of(struct sti_init_producer *call)
 }
 
 /* Returns the next free ID, or -1 if there is none. @locks ids->mu held */
-static int64_t id_take(struct brk_producer_ids *ids)
+static int64_t id_take(struct broker_producer_ids *ids)
 {
     STI_ASSERT_LOCKED(&ids->mu);
     if (ids->current.next == ids->current.end) {
         ids->current = ids->spare;
-        ids->spare = (struct brk_id_range){0};
+        ids->spare = (struct broker_id_range){0};
     }
     return ids->current.next == ids->current.end ? -1 : ids->current.next++;
 }
@@ -54,7 +54,7 @@ static int64_t id_take(struct brk_producer_ids *ids)
 /* Returns true if the caller must request a block: at most a quarter of the last block is left, and
  * no request is in progress.
  * @locks ids->mu held */
-static bool block_request_begin(struct brk_producer_ids *ids)
+static bool block_request_begin(struct broker_producer_ids *ids)
 {
     STI_ASSERT_LOCKED(&ids->mu);
     int64_t left = ids->current.end - ids->current.next + ids->spare.end - ids->spare.next;
@@ -66,13 +66,13 @@ static bool block_request_begin(struct brk_producer_ids *ids)
 /* Complete a call that has its serial number or its error. @locks none */
 static void answer(struct broker *broker, struct sti_init_producer *call)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    if (call->status == STI_OK && cat_has_producer_key(image)) {
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    if (call->status == STI_OK && catalog_has_producer_key(image)) {
         const char *principal = call->request == NULL ? NULL : call->request->principal;
         uint32_t tag = producer_id_tag_of(image->producer_key, principal);
         call->producer_id = producer_id_make(image->producer_key, tag, call->producer_id);
     }
-    cat_unref(image);
+    catalog_unref(image);
     call->done(call);
 }
 
@@ -87,13 +87,14 @@ static void answer_all(struct broker *broker, struct sti_init_producer *call)
 
 /* End the request for a block: answer the waiting calls with IDs, or with the error. Returns true
  * if the caller must request another block. */
-static bool block_request_end(struct brk_producer_ids *ids, int status, const struct sti_err *err)
+static bool block_request_end(struct broker_producer_ids *ids, int status,
+                              const struct sti_err *err)
 {
     struct sti_init_producer *answered = NULL;
     bool retry = status == STI_E_PRECONDITION; /* another node took these IDs first */
     pthread_mutex_lock(&ids->mu);
     if (status == STI_OK) {
-        ids->spare = (struct brk_id_range){ids->requested_id, ids->requested_id + ids->count};
+        ids->spare = (struct broker_id_range){ids->requested_id, ids->requested_id + ids->count};
         ids->count = ids->count < BLOCK_MAX ? ids->count * 2 : BLOCK_MAX;
     }
     while (!retry && ids->waiting != NULL) {
@@ -118,11 +119,12 @@ static bool block_request_end(struct brk_producer_ids *ids, int status, const st
     return retry;
 }
 
-static void block_request(struct brk_producer_ids *ids);
+static void block_request(struct broker_producer_ids *ids);
 
 static void block_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_producer_ids *ids = STI_CONTAINER_OF(proposal, struct brk_producer_ids, proposal);
+    struct broker_producer_ids *ids =
+        STI_CONTAINER_OF(proposal, struct broker_producer_ids, proposal);
     free((void *)(uintptr_t)proposal->command);
     if (block_request_end(ids, status, err)) {
         block_request(ids);
@@ -130,17 +132,17 @@ static void block_done(struct sti_proposal *proposal, int status, const struct s
 }
 
 /* Propose the command for the next block. @locks none */
-static void block_request(struct brk_producer_ids *ids)
+static void block_request(struct broker_producer_ids *ids)
 {
     struct broker *broker = ids->broker;
     struct sti_err err;
     size_t len = 0;
     sti_err_clear(&err);
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     int64_t now = sti_now_ms(broker->host) * IDS_PER_MS;
     ids->requested_id = MAX(now, image->next_producer_id);
-    cat_unref(image);
-    uint8_t *command = cat_encode_producer_ids(ids->requested_id, ids->count, &len);
+    catalog_unref(image);
+    uint8_t *command = catalog_encode_producer_ids(ids->requested_id, ids->count, &len);
     /* The command may use the reserved space, so that a full disk does not block topics in
      * memory. */
     ids->proposal = (struct sti_proposal){.struct_size = sizeof ids->proposal,
@@ -157,15 +159,15 @@ static void block_request(struct brk_producer_ids *ids)
     }
 }
 
-int brk_init_producer(void *self, struct sti_init_producer *call, struct sti_err *err)
+int broker_init_producer(void *self, struct sti_init_producer *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    struct brk_producer_ids *ids = &broker->cluster->producer_ids;
-    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
-                               &call->retry_after_ms, err);
+    struct broker_producer_ids *ids = &broker->cluster->producer_ids;
+    int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
+                                  &call->retry_after_ms, err);
     if (rc == STI_OK) {
-        rc = brk_audit_unrestricted(broker, call->request, "init producer", STI_RESOURCE_CLUSTER,
-                                    err);
+        rc = broker_audit_unrestricted(broker, call->request, "init producer", STI_RESOURCE_CLUSTER,
+                                       err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -191,7 +193,7 @@ int brk_init_producer(void *self, struct sti_init_producer *call, struct sti_err
     return STI_OK;
 }
 
-void brk_producer_ids_init(struct broker *broker)
+void broker_producer_ids_init(struct broker *broker)
 {
     broker->cluster->producer_ids.broker = broker;
     broker->cluster->producer_ids.count = BLOCK_FIRST;

@@ -5,56 +5,56 @@
 
 static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct brk_ends_query *query = STI_CONTAINER_OF(call, struct brk_ends_query, call);
+    struct broker_ends_query *query = STI_CONTAINER_OF(call, struct broker_ends_query, call);
     Streamit__Internal__EndsAnswer *m = NULL;
     (void)err;
     if (status == STI_OK) {
-        m = brk_peer_unpack(&streamit__internal__ends_answer__descriptor, call->response,
-                            call->response_count);
+        m = broker_peer_unpack(&streamit__internal__ends_answer__descriptor, call->response,
+                               call->response_count);
     }
-    struct brk_replica_end *ends =
+    struct broker_replica_end *ends =
         m != NULL && m->n_rows >= query->count ? calloc(query->count, sizeof *ends) : NULL;
     for (uint32_t i = 0; ends != NULL && i < query->count; i++) {
-        ends[i] = (struct brk_replica_end){.known = m->rows[i]->known,
-                                           .failed = m->rows[i]->failed,
-                                           .damaged = m->rows[i]->damaged,
-                                           .epoch = m->rows[i]->epoch,
-                                           .start = m->rows[i]->start,
-                                           .end = m->rows[i]->end,
-                                           .high_watermark = m->rows[i]->high_watermark,
-                                           .compacted_end = m->rows[i]->compacted_end,
-                                           .purged_end = m->rows[i]->purged_end,
-                                           .partition_epoch = m->rows[i]->partition_epoch};
+        ends[i] = (struct broker_replica_end){.known = m->rows[i]->known,
+                                              .failed = m->rows[i]->failed,
+                                              .damaged = m->rows[i]->damaged,
+                                              .epoch = m->rows[i]->epoch,
+                                              .start = m->rows[i]->start,
+                                              .end = m->rows[i]->end,
+                                              .high_watermark = m->rows[i]->high_watermark,
+                                              .compacted_end = m->rows[i]->compacted_end,
+                                              .purged_end = m->rows[i]->purged_end,
+                                              .partition_epoch = m->rows[i]->partition_epoch};
     }
     streamit__internal__ends_answer__free_unpacked(m, NULL);
     query->done(query, ends);
     free(ends);
 }
 
-void brk_replica_ends_query(struct broker *broker, struct brk_ends_query *query,
-                            const struct brk_replica_id *ids)
+void broker_replica_ends_query(struct broker *broker, struct broker_ends_query *query,
+                               const struct broker_replica_id *ids)
 {
     Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
     size_t len = 0;
     m.n_rows = query->count;
-    m.rows = cat_alloc_rows(m.n_rows, sizeof **m.rows);
+    m.rows = catalog_alloc_rows(m.n_rows, sizeof **m.rows);
     for (size_t i = 0; m.rows != NULL && i < m.n_rows; i++) {
         streamit__internal__replica_of__init(m.rows[i]);
         m.rows[i]->topic_id = (ProtobufCBinaryData){16, (uint8_t *)(uintptr_t)ids[i].topic_id};
         m.rows[i]->partition = ids[i].partition;
     }
-    uint8_t *data = m.rows == NULL ? NULL : cat_pack(&m.base, &len);
+    uint8_t *data = m.rows == NULL ? NULL : catalog_pack(&m.base, &len);
     const struct sti_slice request = sti_slice_borrow(data, len); /* copied by the call */
     query->call = (struct sti_peer_call){.struct_size = sizeof query->call,
                                          .timeout_ms = query->timeout_ms,
-                                         .service = BRK_CLUSTER_SERVICE,
+                                         .service = BROKER_CLUSTER_SERVICE,
                                          .method = "ends",
                                          .request = &request,
                                          .request_count = 1,
                                          .done = on_response};
     int rc = data == NULL    ? STI_E_NO_MEMORY
-             : query->urgent ? brk_controller_call(broker, query->node, &query->call)
-                             : brk_query_call(broker, query->node, &query->call);
+             : query->urgent ? broker_controller_call(broker, query->node, &query->call)
+                             : broker_query_call(broker, query->node, &query->call);
     free(data);
     free(m.rows);
     if (rc != STI_OK) {

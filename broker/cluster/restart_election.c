@@ -19,13 +19,14 @@
 enum { SILENT_SESSIONS_MAX = 15 };
 
 /* An intact log without records has no epoch. Its records may have been deleted. */
-static bool is_empty(const struct brk_replica_end *end)
+static bool is_empty(const struct broker_replica_end *end)
 {
     return end->known && end->epoch < 0;
 }
 
 /* Returns a positive number if log `a` is the better one, a negative one if `b` is, else 0. */
-static int replica_end_compare(const struct brk_replica_end *a, const struct brk_replica_end *b)
+static int replica_end_compare(const struct broker_replica_end *a,
+                               const struct broker_replica_end *b)
 {
     if (a->epoch != b->epoch && (a->end == b->end || !(is_empty(a) || is_empty(b)))) {
         return a->epoch > b->epoch ? 1 : -1;
@@ -38,29 +39,29 @@ static int replica_end_compare(const struct brk_replica_end *a, const struct brk
 
 /* True if both logs end with the same records, and `b` has missed a deletion that `a` has made.
  * After a loss, the offsets of an empty log may have been given to other records. */
-static bool has_deleted_more(const struct cat_partition *p, const struct brk_replica_end *a,
-                             const struct brk_replica_end *b)
+static bool has_deleted_more(const struct catalog_partition *p, const struct broker_replica_end *a,
+                             const struct broker_replica_end *b)
 {
     return a->known && b->known && a->end == b->end && a->start > b->start &&
            (is_empty(a) ? p->loss_epoch < 0 : a->epoch == b->epoch);
 }
 
-int brk_candidate_compare(const struct cat_partition *p, const struct brk_replica_end *a,
-                          const struct brk_replica_end *b)
+int broker_candidate_compare(const struct catalog_partition *p, const struct broker_replica_end *a,
+                             const struct broker_replica_end *b)
 {
     int order = (int)has_deleted_more(p, a, b) - (int)has_deleted_more(p, b, a);
     return order != 0 ? order : replica_end_compare(a, b);
 }
 
 /* Returns the first replica in `set` that has the best log, or -1 if the set is empty. */
-static int longest(const struct brk_restart *restart, uint32_t set)
+static int longest(const struct broker_restart *restart, uint32_t set)
 {
-    const struct cat_partition *p = restart->partition;
-    const struct brk_replica_end *ends = restart->ends;
+    const struct catalog_partition *p = restart->partition;
+    const struct broker_replica_end *ends = restart->ends;
     int best = -1;
     for (; set != 0; set &= set - 1) {
         int i = __builtin_ctz(set);
-        if (best < 0 || brk_candidate_compare(p, &ends[i], &ends[best]) > 0) {
+        if (best < 0 || broker_candidate_compare(p, &ends[i], &ends[best]) > 0) {
             best = i;
         }
     }
@@ -69,7 +70,7 @@ static int longest(const struct brk_restart *restart, uint32_t set)
 
 /* Returns the replicas in `set` whose high watermark proves that replica `best` lacks acknowledged
  * records. */
-static uint32_t acknowledged_beyond(const struct brk_replica_end *ends, uint32_t set, int best)
+static uint32_t acknowledged_beyond(const struct broker_replica_end *ends, uint32_t set, int best)
 {
     uint32_t found = 0;
     for (; set != 0; set &= set - 1) {
@@ -84,10 +85,10 @@ static uint32_t acknowledged_beyond(const struct brk_replica_end *ends, uint32_t
 
 /* Returns the replica that must lead, or -1 if the election must wait.
  * @param online, failed  the sets of replicas that have answered so */
-static int choose(const struct brk_restart *restart, uint32_t online, uint32_t failed)
+static int choose(const struct broker_restart *restart, uint32_t online, uint32_t failed)
 {
-    const struct cat_partition *p = restart->partition;
-    const struct brk_replica_end *ends = restart->ends;
+    const struct catalog_partition *p = restart->partition;
+    const struct broker_replica_end *ends = restart->ends;
     uint32_t complete = p->isr | p->eligible, silent = restart->up & ~(online | failed);
     int best = longest(restart, complete & online), other = longest(restart, online & ~complete);
     if (__builtin_popcount(complete & online) >= 2) {
@@ -95,7 +96,7 @@ static int choose(const struct brk_restart *restart, uint32_t online, uint32_t f
     }
     if (restart->newly_down || (silent & complete) != 0 ||
         (silent != 0 && restart->sessions < SILENT_SESSIONS_MAX) ||
-        (restart->up != cat_replica_mask(p->replica_count) && restart->sessions < 1)) {
+        (restart->up != catalog_replica_mask(p->replica_count) && restart->sessions < 1)) {
         return -1;
     }
     if (best < 0) {
@@ -117,9 +118,9 @@ static int choose(const struct brk_restart *restart, uint32_t online, uint32_t f
     return witness >= 0 ? witness : best;
 }
 
-void brk_restart_elect(const struct brk_restart *restart, struct cat_elect *row)
+void broker_restart_elect(const struct broker_restart *restart, struct catalog_elect *row)
 {
-    const struct brk_replica_end *ends = restart->ends;
+    const struct broker_replica_end *ends = restart->ends;
     uint32_t count = restart->partition->replica_count, online = 0, failed = 0;
     for (uint32_t i = 0; i < count; i++) {
         online |= ends[i].known ? 1u << i : 0;

@@ -5,12 +5,12 @@
 
 #include "broker/cluster/cluster.h"
 
-uint64_t brk_session_us(const struct broker *broker)
+uint64_t broker_session_us(const struct broker *broker)
 {
     return (uint64_t)broker->cluster->conf->session_timeout_ms * 1000u;
 }
 
-void brk_disk_id(const struct broker *broker, uint8_t id[16])
+void broker_disk_id(const struct broker *broker, uint8_t id[16])
 {
     const char *text = broker->host->node->disk_id;
     for (int i = 0; i < 16; i++) {
@@ -19,41 +19,41 @@ void brk_disk_id(const struct broker *broker, uint8_t id[16])
     }
 }
 
-bool brk_is_leaving(struct broker *broker)
+bool broker_is_leaving(struct broker *broker)
 {
     return atomic_load(&broker->cluster->membership.leaving);
 }
 
-void brk_record_contact(struct broker *broker, uint64_t when_us)
+void broker_record_contact(struct broker *broker, uint64_t when_us)
 {
-    uint64_t until = when_us + brk_session_us(broker),
+    uint64_t until = when_us + broker_session_us(broker),
              previous = atomic_load(&broker->contact_until_us);
     while (until > previous &&
            !atomic_compare_exchange_weak(&broker->contact_until_us, &previous, until)) {
     }
 }
 
-struct brk_member *brk_member_find(const struct brk_controller *c, int32_t id)
+struct broker_member *broker_member_find(const struct broker_controller *c, int32_t id)
 {
-    struct brk_member *member = c->members;
+    struct broker_member *member = c->members;
     while (member != NULL && member->id != id) {
         member = member->next;
     }
     return member;
 }
 
-struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
-                                           int32_t partition)
+struct broker_replica_end broker_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
+                                                 int32_t partition)
 {
-    struct brk_replica_end end = {.known = false, .epoch = -1};
-    struct brk_partition *part = NULL;
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = cat_find_id(image, topic_id);
+    struct broker_replica_end end = {.known = false, .epoch = -1};
+    struct broker_partition *part = NULL;
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find_id(image, topic_id);
     if (topic != NULL &&
-        brk_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK) {
-        struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+        broker_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK) {
+        struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
         int code = snapshot.offline_code;
-        end.known = snapshot.state == BRK_PART_ONLINE;
+        end.known = snapshot.state == BROKER_PART_ONLINE;
         end.damaged = code == STI_E_DATA_LOSS;
         end.failed =
             end.damaged || code == STI_E_IO || code == STI_E_POISONED || code == STI_E_DISK_FULL;
@@ -65,10 +65,10 @@ struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t 
         end.purged_end = MIN(snapshot.compacted.purged_end, snapshot.written_end);
         end.partition_epoch = snapshot.partition_epoch;
         if (!end.known) {
-            brk_open_queue_prioritize(part);
+            broker_open_queue_prioritize(part);
         }
-        brk_partition_unref(part);
+        broker_partition_unref(part);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return end;
 }

@@ -26,27 +26,27 @@ enum { ROWS_MAX = 1000, RETRY_US = 200000, REQUEST_TIMEOUT_MS = 2000 };
 
 /* A partition whose longest log is being searched. */
 struct undecided {
-    struct cat_elect *elect; /* `leader` is the best candidate so far */
-    const struct cat_topic *topic;
+    struct catalog_elect *elect; /* `leader` is the best candidate so far */
+    const struct catalog_topic *topic;
     uint32_t awaited; /* the set of replicas whose answer is still required */
     bool unclean;     /* the topic has unclean.leader.election.enable */
-    struct brk_replica_end best;
+    struct broker_replica_end best;
     /* What the winner must reach: the highest epoch and offset of the damaged, doubtful logs. */
     int32_t needed_epoch;
     int64_t needed_end;
-    struct brk_replica_end *ends; /* after a restart: the answer of each replica; else NULL */
+    struct broker_replica_end *ends; /* after a restart: the answer of each replica; else NULL */
 };
 
 struct round;
 
 struct query {
-    struct brk_ends_query ends;
+    struct broker_ends_query ends;
     struct round *round;
 };
 
 struct round {
     struct broker *broker;
-    struct brk_log_search *search;
+    struct broker_log_search *search;
     pthread_mutex_t mu;       /* a leaf lock for `partitions` */
     _Atomic uint32_t pending; /* queries in flight, plus 1 while they are being sent */
     uint32_t count, query_count;
@@ -57,39 +57,39 @@ struct round {
 /* ---- answers -------------------------------------------------------------------------------- */
 
 /* Returns the set of restarted replicas that are up. */
-static uint32_t restarted_up(const struct cat_image *image, const struct cat_partition *p)
+static uint32_t restarted_up(const struct catalog_image *image, const struct catalog_partition *p)
 {
-    return p->restarted & brk_replicas_up(image, p);
+    return p->restarted & broker_replicas_up(image, p);
 }
 
 static void decide_restart(const struct round *round, const struct undecided *undecided)
 {
-    const struct cat_image *image = round->search->image;
-    const struct cat_partition *p = &undecided->topic->partitions[undecided->elect->partition];
+    const struct catalog_image *image = round->search->image;
+    const struct catalog_partition *p = &undecided->topic->partitions[undecided->elect->partition];
     uint64_t waited_us = UINT64_MAX;
     for (uint32_t set = restarted_up(image, p); set != 0; set &= set - 1) {
-        const struct cat_node *node = cat_node(image, p->replicas[__builtin_ctz(set)]);
-        uint64_t passed_us = brk_registered_for_us(round->broker, node);
+        const struct catalog_node *node = catalog_node(image, p->replicas[__builtin_ctz(set)]);
+        uint64_t passed_us = broker_registered_for_us(round->broker, node);
         waited_us = MIN(waited_us, passed_us);
     }
-    uint32_t up = brk_replicas_up(image, p);
+    uint32_t up = broker_replicas_up(image, p);
     bool newly_down = false;
-    for (uint32_t set = cat_replica_mask(p->replica_count) & ~up; set != 0; set &= set - 1) {
-        newly_down |= brk_is_newly_down(round->broker, p->replicas[__builtin_ctz(set)]);
+    for (uint32_t set = catalog_replica_mask(p->replica_count) & ~up; set != 0; set &= set - 1) {
+        newly_down |= broker_is_newly_down(round->broker, p->replicas[__builtin_ctz(set)]);
     }
-    const struct brk_restart restart = {.partition = p,
-                                        .ends = undecided->ends,
-                                        .up = up,
-                                        .newly_down = newly_down,
-                                        .sessions = waited_us / brk_session_us(round->broker),
-                                        .unclean = undecided->unclean};
-    brk_restart_elect(&restart, undecided->elect);
+    const struct broker_restart restart = {.partition = p,
+                                           .ends = undecided->ends,
+                                           .up = up,
+                                           .newly_down = newly_down,
+                                           .sessions = waited_us / broker_session_us(round->broker),
+                                           .unclean = undecided->unclean};
+    broker_restart_elect(&restart, undecided->elect);
 }
 
 /* End one query. After the last one, complete the search and free the round. */
 static void query_end(struct round *round)
 {
-    struct brk_log_search *search = round->search;
+    struct broker_log_search *search = round->search;
     struct sti_err err;
     uint32_t unreadable = 0;
     if (atomic_fetch_sub(&round->pending, 1) != 1) {
@@ -98,7 +98,8 @@ static void query_end(struct round *round)
     sti_err_clear(&err);
     for (uint32_t i = 0; i < round->count; i++) {
         const struct undecided *undecided = &round->partitions[i];
-        const struct cat_partition *p = &undecided->topic->partitions[undecided->elect->partition];
+        const struct catalog_partition *p =
+            &undecided->topic->partitions[undecided->elect->partition];
         if (undecided->ends != NULL) {
             decide_restart(round, undecided);
             free(undecided->ends);
@@ -133,10 +134,10 @@ static void query_end(struct round *round)
 /* Record a node's answer for one partition. Among equal logs, the earlier replica in the list
  * wins. */
 static void record_end(struct round *round, struct undecided *undecided, int32_t node,
-                       const struct brk_replica_end *end)
+                       const struct broker_replica_end *end)
 {
-    const struct cat_partition *p = &undecided->topic->partitions[undecided->elect->partition];
-    int replica = cat_replica_index(p, node);
+    const struct catalog_partition *p = &undecided->topic->partitions[undecided->elect->partition];
+    int replica = catalog_replica_index(p, node);
     /* A log without readable records would only keep a returning replica from leading. */
     bool useful = end->end > end->start || p->replica_count == 1;
     bool candidate = end->known || (end->damaged && round->search->forced && useful);
@@ -156,15 +157,15 @@ static void record_end(struct round *round, struct undecided *undecided, int32_t
     undecided->awaited &= ~(1u << replica);
     int order = !candidate                     ? -1
                 : undecided->elect->leader < 0 ? 1
-                                               : brk_candidate_compare(p, end, &undecided->best);
-    if (order > 0 || (order == 0 && replica < cat_replica_index(p, undecided->elect->leader))) {
+                                               : broker_candidate_compare(p, end, &undecided->best);
+    if (order > 0 || (order == 0 && replica < catalog_replica_index(p, undecided->elect->leader))) {
         undecided->elect->leader = node;
         undecided->best = *end;
     }
     pthread_mutex_unlock(&round->mu);
 }
 
-static void on_ends(struct brk_ends_query *query, const struct brk_replica_end *ends)
+static void on_ends(struct broker_ends_query *query, const struct broker_replica_end *ends)
 {
     struct round *round = STI_CONTAINER_OF(query, struct query, ends)->round;
     for (uint32_t i = 0; ends != NULL && i < round->count; i++) {
@@ -176,48 +177,48 @@ static void on_ends(struct brk_ends_query *query, const struct brk_replica_end *
 /* ---- queries -------------------------------------------------------------------------------- */
 
 /* Query another node, or read the local replicas if `node` is this node. */
-static void query_send(struct round *round, int32_t node, const struct brk_replica_id *ids)
+static void query_send(struct round *round, int32_t node, const struct broker_replica_id *ids)
 {
     struct broker *broker = round->broker;
     struct query *query = &round->queries[round->query_count++];
     if (node == broker->host->node->node_id) {
         for (uint32_t i = 0; i < round->count; i++) {
             struct undecided *undecided = &round->partitions[i];
-            struct brk_replica_end end =
-                brk_replica_end_get(broker, undecided->topic->id, undecided->elect->partition);
+            struct broker_replica_end end =
+                broker_replica_end_get(broker, undecided->topic->id, undecided->elect->partition);
             record_end(round, undecided, node, &end);
         }
         return;
     }
     query->round = round;
-    query->ends = (struct brk_ends_query){.node = node,
-                                          .timeout_ms = REQUEST_TIMEOUT_MS,
-                                          .count = round->count,
-                                          .urgent = true,
-                                          .done = on_ends};
+    query->ends = (struct broker_ends_query){.node = node,
+                                             .timeout_ms = REQUEST_TIMEOUT_MS,
+                                             .count = round->count,
+                                             .urgent = true,
+                                             .done = on_ends};
     atomic_fetch_add(&round->pending, 1);
-    brk_replica_ends_query(broker, &query->ends, ids);
+    broker_replica_ends_query(broker, &query->ends, ids);
 }
 
-uint32_t brk_replicas_up(const struct cat_image *image, const struct cat_partition *p)
+uint32_t broker_replicas_up(const struct catalog_image *image, const struct catalog_partition *p)
 {
     uint32_t up = 0;
     for (uint32_t i = 0; i < p->replica_count; i++) {
-        up |= cat_node_is_up(image, p->replicas[i]) ? 1u << i : 0;
+        up |= catalog_node_is_up(image, p->replicas[i]) ? 1u << i : 0;
     }
     return up;
 }
 
 /* Add a row of the search to the round, unless its partition has a leader. If memory runs out, the
  * row stays undecided. */
-static void round_add(struct round *round, const struct brk_log_search *search,
-                      struct cat_elect *row)
+static void round_add(struct round *round, const struct broker_log_search *search,
+                      struct catalog_elect *row)
 {
-    const struct cat_topic *topic = cat_find_id(search->image, row->id);
-    const struct cat_partition *p = &topic->partitions[row->partition];
-    bool unclean = !search->forced && cat_allows_unclean(topic);
+    const struct catalog_topic *topic = catalog_find_id(search->image, row->id);
+    const struct catalog_partition *p = &topic->partitions[row->partition];
+    bool unclean = !search->forced && catalog_allows_unclean(topic);
     bool restart = p->leader < 0 && !search->forced && restarted_up(search->image, p) != 0;
-    struct brk_replica_end *ends = restart ? calloc(p->replica_count, sizeof *ends) : NULL;
+    struct broker_replica_end *ends = restart ? calloc(p->replica_count, sizeof *ends) : NULL;
     if (p->leader < 0 && (!restart || ends != NULL)) {
         row->accept_loss = !restart;
         round->partitions[round->count++] = (struct undecided){
@@ -225,16 +226,17 @@ static void round_add(struct round *round, const struct brk_log_search *search,
             .topic = topic,
             .unclean = unclean,
             .ends = ends,
-            .awaited = search->forced || unclean ? brk_replicas_up(search->image, p) : p->doubtful};
+            .awaited =
+                search->forced || unclean ? broker_replicas_up(search->image, p) : p->doubtful};
     }
 }
 
-void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search)
+void broker_find_longest_logs(struct broker *broker, struct broker_log_search *search)
 {
-    const struct cat_image *image = search->image;
+    const struct catalog_image *image = search->image;
     struct round *round = calloc(1, sizeof *round + search->count * sizeof round->partitions[0]);
     struct query *queries = calloc(image->nodes->count + 1u, sizeof *queries);
-    struct brk_replica_id *ids = calloc(search->count + 1u, sizeof *ids);
+    struct broker_replica_id *ids = calloc(search->count + 1u, sizeof *ids);
     if (round == NULL || queries == NULL || ids == NULL) {
         struct sti_err err;
         free(ids);
@@ -244,7 +246,8 @@ void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search)
         return;
     }
     for (uint32_t i = 0; i < search->count; i++) {
-        ids[round->count] = (struct brk_replica_id){search->rows[i].id, search->rows[i].partition};
+        ids[round->count] =
+            (struct broker_replica_id){search->rows[i].id, search->rows[i].partition};
         round_add(round, search, &search->rows[i]);
     }
     round->broker = broker;
@@ -264,22 +267,22 @@ void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search)
 /* ---- elections that the controller starts --------------------------------------------------- */
 
 struct election {
-    struct brk_log_search search;
-    struct brk_proposal proposal;
+    struct broker_log_search search;
+    struct broker_proposal proposal;
     uint32_t decided, unclean; /* the rows of the command, and those that accept a loss */
-    struct cat_elect rows[ROWS_MAX];
+    struct catalog_elect rows[ROWS_MAX];
 };
 
 static void election_free(struct election *election)
 {
     struct broker *broker = election->proposal.broker;
-    cat_unref(election->search.image);
+    catalog_unref(election->search.image);
     free(election);
     atomic_store(&broker->cluster->recovery.in_progress, false);
-    brk_ticker_schedule(&broker->cluster->recovery.ticker, sti_now_us(broker->host) + RETRY_US);
+    broker_ticker_schedule(&broker->cluster->recovery.ticker, sti_now_us(broker->host) + RETRY_US);
 }
 
-static void election_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void election_done(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
     struct election *election = STI_CONTAINER_OF(proposal, struct election, proposal);
     const struct sti_host *host = proposal->broker->host;
@@ -301,7 +304,7 @@ static void election_done(struct brk_proposal *proposal, int status, const struc
 }
 
 /* Propose an election for the partitions whose required replicas have all answered. */
-static void search_done(struct brk_log_search *search, int status, const struct sti_err *err)
+static void search_done(struct broker_log_search *search, int status, const struct sti_err *err)
 {
     struct election *election = STI_CONTAINER_OF(search, struct election, search);
     struct broker *broker = election->proposal.broker;
@@ -317,40 +320,40 @@ static void search_done(struct brk_log_search *search, int status, const struct 
     }
     uint32_t *skip = &broker->cluster->recovery.skip;
     *skip = search->count == ROWS_MAX ? *skip + search->count - election->decided : 0;
-    if (election->decided > 0 && brk_is_controller(broker, &term)) {
-        uint8_t *command = cat_encode_elect(election->rows, election->decided, term, &len);
-        brk_propose(broker, &election->proposal, 0, command, len);
+    if (election->decided > 0 && broker_is_controller(broker, &term)) {
+        uint8_t *command = catalog_encode_elect(election->rows, election->decided, term, &len);
+        broker_propose(broker, &election->proposal, 0, command, len);
     } else {
         election_free(election);
     }
 }
 
 /* True if the controller may compare the logs of this leaderless partition. */
-static bool is_decidable(const struct cat_image *image, const struct cat_topic *topic,
-                         const struct cat_partition *p)
+static bool is_decidable(const struct catalog_image *image, const struct catalog_topic *topic,
+                         const struct catalog_partition *p)
 {
-    uint32_t up = brk_replicas_up(image, p);
+    uint32_t up = broker_replicas_up(image, p);
     if ((p->restarted & up) != 0) {
         return true;
     }
-    return cat_allows_unclean(topic)
+    return catalog_allows_unclean(topic)
                ? up != 0
                : (p->isr | p->eligible) == 0 && p->doubtful != 0 && (p->doubtful & ~up) == 0;
 }
 
 /* Fill `rows` with the partitions that is_decidable accepts, omitting the first `skip` of them.
  * Returns the number of rows. */
-static uint32_t find_decidable(const struct cat_image *image, uint32_t skip,
-                               struct cat_elect rows[ROWS_MAX])
+static uint32_t find_decidable(const struct catalog_image *image, uint32_t skip,
+                               struct catalog_elect rows[ROWS_MAX])
 {
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     uint32_t count = 0, seen = 0;
-    while ((topic = cat_next(image, &at)) != NULL) {
+    while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count && count < ROWS_MAX; i++) {
-            const struct cat_partition *p = &topic->partitions[i];
+            const struct catalog_partition *p = &topic->partitions[i];
             if (p->leader < 0 && is_decidable(image, topic, p) && seen++ >= skip) {
-                rows[count++] = (struct cat_elect){
+                rows[count++] = (struct catalog_elect){
                     .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = -1};
             }
         }
@@ -358,29 +361,30 @@ static uint32_t find_decidable(const struct cat_image *image, uint32_t skip,
     return count;
 }
 
-uint64_t brk_unclean_recovery_run(void *ctx)
+uint64_t broker_unclean_recovery_run(void *ctx)
 {
     struct broker *broker = ctx;
     uint64_t term;
-    if (!brk_is_controller(broker, &term) || atomic_load(&broker->cluster->recovery.in_progress)) {
-        return BRK_NEVER;
+    if (!broker_is_controller(broker, &term) ||
+        atomic_load(&broker->cluster->recovery.in_progress)) {
+        return BROKER_NEVER;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     bool any = image->leaderless > 0 && image->nodes != NULL;
     struct election *election = any ? calloc(1, sizeof *election) : NULL;
     uint32_t skip = broker->cluster->recovery.skip;
     uint32_t count = election == NULL ? 0 : find_decidable(image, skip, election->rows);
     if (count == 0) {
         free(election);
-        cat_unref(image);
+        catalog_unref(image);
         broker->cluster->recovery.skip = 0;
-        return skip > 0 ? sti_now_us(broker->host) + RETRY_US : BRK_NEVER;
+        return skip > 0 ? sti_now_us(broker->host) + RETRY_US : BROKER_NEVER;
     }
     election->proposal.broker = broker;
     election->proposal.done = election_done;
-    election->search = (struct brk_log_search){
+    election->search = (struct broker_log_search){
         .image = image, .rows = election->rows, .count = count, .done = search_done};
     atomic_store(&broker->cluster->recovery.in_progress, true);
-    brk_find_longest_logs(broker, &election->search);
-    return BRK_NEVER;
+    broker_find_longest_logs(broker, &election->search);
+    return BROKER_NEVER;
 }

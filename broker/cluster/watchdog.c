@@ -21,7 +21,7 @@ enum {
 };
 
 /* Start the next waiting time, unless one is running. @return false if one is running */
-static bool backoff_start(struct brk_backoff *backoff, uint64_t first_us, uint64_t now)
+static bool backoff_start(struct broker_backoff *backoff, uint64_t first_us, uint64_t now)
 {
     uint64_t longest_us = first_us * BACKOFF_FACTOR_MAX;
     if (now < backoff->until_us) {
@@ -34,10 +34,11 @@ static bool backoff_start(struct brk_backoff *backoff, uint64_t first_us, uint64
 }
 
 /* A spared node stays ready, because clients have no better node to go to. */
-static void report_disk(struct broker *broker, const struct brk_progress_report *found, bool spared)
+static void report_disk(struct broker *broker, const struct broker_progress_report *found,
+                        bool spared)
 {
     const struct sti_host *host = broker->host;
-    struct brk_watchdog *w = &broker->cluster->watchdog;
+    struct broker_watchdog *w = &broker->cluster->watchdog;
     bool hangs = found->hung > 0, refuses = found->replicated && !spared;
     bool changed = atomic_exchange(&w->disk_hangs, hangs) != hangs;
     const char *text = !hangs ? "the disk responds again"
@@ -56,15 +57,15 @@ static void report_disk(struct broker *broker, const struct brk_progress_report 
     }
 }
 
-static void report_followers(struct broker *broker, const struct brk_progress_report *found,
+static void report_followers(struct broker *broker, const struct broker_progress_report *found,
                              bool reached_by_all, uint64_t now)
 {
     static const char text[] = "followers that are up did not fetch from this node, so it gave "
                                "partitions to them: check the network between the nodes";
     const struct sti_host *host = broker->host;
-    struct brk_watchdog *w = &broker->cluster->watchdog;
+    struct broker_watchdog *w = &broker->cluster->watchdog;
     if (found->handed_over > 0) {
-        (void)backoff_start(&w->handover, HANDOVER_SESSIONS * brk_session_us(broker), now);
+        (void)backoff_start(&w->handover, HANDOVER_SESSIONS * broker_session_us(broker), now);
         sti_log(host, STI_LOG_WARN, "followers_lost", text,
                 STI_F_UINT("partitions", found->handed_over));
     }
@@ -74,19 +75,19 @@ static void report_followers(struct broker *broker, const struct brk_progress_re
     }
 }
 
-uint64_t brk_watchdog_run(void *ctx)
+uint64_t broker_watchdog_run(void *ctx)
 {
     struct broker *broker = ctx;
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     uint64_t now = sti_now_us(broker->host), term;
-    struct brk_surroundings around = brk_surroundings_get(broker, now);
-    struct brk_progress_report found = brk_progress_check(broker, !around.broker_hangs);
+    struct broker_surroundings around = broker_surroundings_get(broker, now);
+    struct broker_progress_report found = broker_progress_check(broker, !around.broker_hangs);
     report_disk(broker, &found, around.spared);
     report_followers(broker, &found, around.reached_by_all, now);
-    if (found.replicated && around.other_healthy && brk_is_controller(broker, &term) &&
+    if (found.replicated && around.other_healthy && broker_is_controller(broker, &term) &&
         STI_IFACE_HAS(metadata, resign) &&
-        backoff_start(&broker->cluster->watchdog.resign, brk_session_us(broker), now)) {
+        backoff_start(&broker->cluster->watchdog.resign, broker_session_us(broker), now)) {
         metadata->resign(broker->metadata.self);
     }
-    return now + brk_session_us(broker) / BRK_CHECKS_PER_SESSION;
+    return now + broker_session_us(broker) / BROKER_CHECKS_PER_SESSION;
 }

@@ -9,7 +9,7 @@
 
 enum { CORES_MIN = 8 }; /* the executor has two threads for each core, and for at least this many */
 
-void brk_fair_queues_init(struct brk_fair_queues *queues, const struct sti_host *host)
+void broker_fair_queues_init(struct broker_fair_queues *queues, const struct sti_host *host)
 {
     uint32_t cores = (uint32_t)MAX(cores_available(), CORES_MIN);
     uint32_t reads = MIN(cores * 3 / 2, (uint32_t)FAIR_SLOTS_MAX);
@@ -19,7 +19,7 @@ void brk_fair_queues_init(struct brk_fair_queues *queues, const struct sti_host 
     fair_queue_init(&queues->large, host, 1, 1);
 }
 
-void brk_fair_queues_fini(struct brk_fair_queues *queues)
+void broker_fair_queues_fini(struct broker_fair_queues *queues)
 {
     fair_queue_fini(&queues->cpu);
     fair_queue_fini(&queues->reads);
@@ -27,7 +27,7 @@ void brk_fair_queues_fini(struct brk_fair_queues *queues)
     fair_queue_fini(&queues->large);
 }
 
-void brk_fatal(const struct broker *broker, const char *what)
+void broker_fatal(const struct broker *broker, const char *what)
 {
     sti_log(broker->host, STI_LOG_ERROR, "broker_fatal", what);
     _exit(EXIT_FAILURE); /* skip the exit handlers, because other threads still run */

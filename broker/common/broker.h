@@ -21,12 +21,17 @@
 #include "streamit/engine.h"
 #include "streamit/plugin.h"
 
-enum { BRK_SHARDS = 64, BRK_RETRY_AFTER_MS = 20 };
+enum { BROKER_SHARDS = 64, BROKER_RETRY_AFTER_MS = 20 };
 
-enum brk_state { BRK_CREATED = 0, BRK_SERVING = 1, BRK_DRAINING = 2, BRK_STOPPED = 3 };
+enum broker_state {
+    BROKER_CREATED = 0,
+    BROKER_SERVING = 1,
+    BROKER_DRAINING = 2,
+    BROKER_STOPPED = 3
+};
 
 /* The fair queues in front of the executor. A task in one of them never waits for another slot. */
-struct brk_fair_queues {
+struct broker_fair_queues {
     struct fair_queue cpu;   /* decompression, and requests with many rows */
     struct fair_queue reads; /* fetches, searches and scans that may wait for the disk */
     struct fair_queue syncs; /* deletions of records and snapshots of producers, which sync files */
@@ -35,49 +40,49 @@ struct brk_fair_queues {
 
 struct broker {
     const struct sti_host *host;
-    _Atomic int state; /* enum brk_state */
-    struct brk_metrics metrics;
-    struct brk_timeouts timeouts;
+    _Atomic int state; /* enum broker_state */
+    struct broker_metrics metrics;
+    struct broker_timeouts timeouts;
     struct sti_work *pending; /* partitions that are being opened or closed; turns of fetches */
     struct sti_binding metadata;
     bool clustered; /* metadata is shared with other nodes; constant after start */
-    _Atomic uint64_t contact_until_us; /* see brk_is_cut_off */
+    _Atomic uint64_t contact_until_us; /* see broker_is_cut_off */
     _Atomic bool clock_differs; /* the clock differs from other nodes: retention by time pauses */
     _Atomic bool stalled; /* the disk hangs, and other nodes take over: see cluster/watchdog.c */
 
     struct reload_kernel kernel;
     /* This node's defaults for topic settings. A reload changes only `storage`. */
     const struct topic_config_defaults *_Atomic defaults;
-    struct catalog *catalog; /* the cluster state; read it with cat_get */
+    struct catalog *catalog; /* the cluster state; read it with catalog_get */
     /* Serializes changes of the cluster state and of the topic table. */
     pthread_mutex_t admin_mu;
 
-    struct brk_limits *limits;
-    struct brk_partitions *partitions;
-    struct brk_recovery *recovery;
-    struct brk_moves *moves;
-    struct brk_cluster *cluster;
-    struct brk_users *users;
-    struct brk_compaction *compaction;
-    struct brk_topics *topics;
-    struct brk_tiering *tiering;
-    struct brk_requests *requests;
-    struct brk_groups *groups;
-    struct brk_transactions *transactions;
-    struct brk_queues *queues;
-    struct brk_fair_queues fair_queues;
+    struct broker_limits *limits;
+    struct broker_partitions *partitions;
+    struct broker_recovery *recovery;
+    struct broker_moves *moves;
+    struct broker_cluster *cluster;
+    struct broker_users *users;
+    struct broker_compaction *compaction;
+    struct broker_topics *topics;
+    struct broker_tiering *tiering;
+    struct broker_requests *requests;
+    struct broker_groups *groups;
+    struct broker_transactions *transactions;
+    struct broker_queues *queues;
+    struct broker_fair_queues fair_queues;
 };
 
 /* Size the queues by the cores. At their end, no task may wait or run. */
-void brk_fair_queues_init(struct brk_fair_queues *queues, const struct sti_host *host);
-void brk_fair_queues_fini(struct brk_fair_queues *queues);
+void broker_fair_queues_init(struct broker_fair_queues *queues, const struct sti_host *host);
+void broker_fair_queues_fini(struct broker_fair_queues *queues);
 
 /* Log the reason, and end the process at once with exit status 1. This is for a committed command
  * that this node cannot follow: its state would differ from the rest of the cluster. */
-_Noreturn void brk_fatal(const struct broker *broker, const char *what);
+_Noreturn void broker_fatal(const struct broker *broker, const char *what);
 
 /* For a call from the `start` of a transport: true if a reload starts it, and not the node. */
-static inline bool brk_is_reloading(const struct broker *broker)
+static inline bool broker_is_reloading(const struct broker *broker)
 {
     return broker->kernel.submit != NULL &&
            broker->host->node_state(broker->host->ctx) != STI_NODE_STARTING;
@@ -86,14 +91,14 @@ static inline bool brk_is_reloading(const struct broker *broker)
 /* True if this node has lost contact with the controller for a session timeout, so other nodes may
  * lead its partitions. The check reads the clock, because nothing else reveals that the process was
  * paused. */
-static inline bool brk_is_cut_off(const struct broker *broker, uint64_t now_us)
+static inline bool broker_is_cut_off(const struct broker *broker, uint64_t now_us)
 {
     return broker->clustered &&
            now_us > atomic_load_explicit(&broker->contact_until_us, memory_order_relaxed);
 }
 
 /* True if a topic ID is all zero, which means that no ID was given. */
-static inline bool brk_id_is_zero(const uint8_t id[16])
+static inline bool broker_id_is_zero(const uint8_t id[16])
 {
     uint8_t any = 0;
     for (int i = 0; i < 16; i++) {

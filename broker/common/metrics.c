@@ -6,18 +6,18 @@
 
 static const struct {
     const char *name, *help, *event;
-} call_metrics[BRK_CALLS] = {{"streamit_produce_partitions_total",
-                              "Partitions in produce requests, by result code", "append_failed"},
-                             {"streamit_fetch_partitions_total",
-                              "Partitions in fetch requests, by result code", "read_failed"}};
+} call_metrics[BROKER_CALLS] = {{"streamit_produce_partitions_total",
+                                 "Partitions in produce requests, by result code", "append_failed"},
+                                {"streamit_fetch_partitions_total",
+                                 "Partitions in fetch requests, by result code", "read_failed"}};
 
-struct sti_metric *brk_metric(const struct broker *broker, int type, const char *name,
-                              const char *labels, const char *help)
+struct sti_metric *broker_metric(const struct broker *broker, int type, const char *name,
+                                 const char *labels, const char *help)
 {
     return broker->host->metric(broker->host->ctx, type, name, labels, help);
 }
 
-#define M(member) offsetof(struct brk_metrics, member)
+#define M(member) offsetof(struct broker_metrics, member)
 #define COUNTER   STI_METRIC_COUNTER
 #define GAUGE     STI_METRIC_GAUGE
 #define REFUSED(limit)                                                                             \
@@ -28,7 +28,7 @@ struct sti_metric *brk_metric(const struct broker *broker, int type, const char 
 
 /* The metrics whose labels are constant. */
 static const struct {
-    size_t at; /* offset of the member in struct brk_metrics */
+    size_t at; /* offset of the member in struct broker_metrics */
     int type;
     const char *name, *labels, *help;
 } table[] = {
@@ -122,18 +122,18 @@ static const struct {
     {M(refused_message_bytes), COUNTER, REFUSED("max.message.bytes")},
 };
 
-static void stages_register(struct brk_stages *stages, const struct sti_host *host)
+static void stages_register(struct broker_stages *stages, const struct sti_host *host)
 {
-    static const char *const produce[BRK_PRODUCE_STAGES] = {"receive", "admit", "queue", "append",
-                                                            "sync",    "ack",   "answer"};
-    static const char *const fetch[BRK_FETCH_STAGES] = {"receive", "read", "wait"};
+    static const char *const produce[BROKER_PRODUCE_STAGES] = {
+        "receive", "admit", "queue", "append", "sync", "ack", "answer"};
+    static const char *const fetch[BROKER_FETCH_STAGES] = {"receive", "read", "wait"};
     char labels[64];
-    for (int i = 0; i < BRK_PRODUCE_STAGES; i++) {
+    for (int i = 0; i < BROKER_PRODUCE_STAGES; i++) {
         (void)snprintf(labels, sizeof labels, "stage=\"%s\"", produce[i]);
         stages->produce[i] = host->histogram(host->ctx, "streamit_produce_stage_seconds", labels,
                                              "Time that produced batches spend in each stage");
     }
-    for (int i = 0; i < BRK_FETCH_STAGES; i++) {
+    for (int i = 0; i < BROKER_FETCH_STAGES; i++) {
         (void)snprintf(labels, sizeof labels, "stage=\"%s\"", fetch[i]);
         stages->fetch[i] = host->histogram(host->ctx, "streamit_fetch_stage_seconds", labels,
                                            "Time that fetch requests spend in each stage");
@@ -145,24 +145,24 @@ static void stages_register(struct brk_stages *stages, const struct sti_host *ho
                                       "call=\"fetch\"", help);
 }
 
-void brk_metrics_register(struct broker *broker)
+void broker_metrics_register(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
-    struct brk_metrics *m = &broker->metrics;
+    struct broker_metrics *m = &broker->metrics;
     for (size_t i = 0; i < sizeof table / sizeof table[0]; i++) {
         struct sti_metric *metric =
-            brk_metric(broker, table[i].type, table[i].name, table[i].labels, table[i].help);
+            broker_metric(broker, table[i].type, table[i].name, table[i].labels, table[i].help);
         memcpy((char *)m + table[i].at, &metric, sizeof(void *));
     }
-    m->produce_rows_ok = brk_metric(broker, COUNTER, call_metrics[BRK_CALL_PRODUCE].name,
-                                    "code=\"OK\"", call_metrics[BRK_CALL_PRODUCE].help);
-    m->fetch_rows_ok = brk_metric(broker, COUNTER, call_metrics[BRK_CALL_FETCH].name, "code=\"OK\"",
-                                  call_metrics[BRK_CALL_FETCH].help);
-    broker->timeouts.waiting = brk_metric(broker, GAUGE, "streamit_requests_waiting", NULL,
-                                          "Requests that wait for acknowledgements or records");
+    m->produce_rows_ok = broker_metric(broker, COUNTER, call_metrics[BROKER_CALL_PRODUCE].name,
+                                       "code=\"OK\"", call_metrics[BROKER_CALL_PRODUCE].help);
+    m->fetch_rows_ok = broker_metric(broker, COUNTER, call_metrics[BROKER_CALL_FETCH].name,
+                                     "code=\"OK\"", call_metrics[BROKER_CALL_FETCH].help);
+    broker->timeouts.waiting = broker_metric(broker, GAUGE, "streamit_requests_waiting", NULL,
+                                             "Requests that wait for acknowledgements or records");
     broker->timeouts.expired =
-        brk_metric(broker, COUNTER, "streamit_requests_expired_total", NULL,
-                   "Waiting requests that reached their time limit; normal for idle consumers");
+        broker_metric(broker, COUNTER, "streamit_requests_expired_total", NULL,
+                      "Waiting requests that reached their time limit; normal for idle consumers");
     m->produce_us = host->histogram(host->ctx, "streamit_produce_seconds", NULL,
                                     "Time from a produce request to its response");
     m->fetch_us =
@@ -173,10 +173,10 @@ void brk_metrics_register(struct broker *broker)
     stages_register(&m->stages, host);
 }
 
-void brk_metrics_failed(struct broker *broker, int call, int status)
+void broker_metrics_failed(struct broker *broker, int call, int status)
 {
     unsigned code = status < 0 ? 0u - (unsigned)status : (unsigned)status;
-    if (code >= BRK_CODES) {
+    if (code >= BROKER_CODES) {
         code = (unsigned)-STI_E_INTERNAL;
     }
     _Atomic(struct sti_metric *) *slot = &broker->metrics.failed[call][code];
@@ -184,15 +184,15 @@ void brk_metrics_failed(struct broker *broker, int call, int status)
     if (found == NULL) {
         char labels[64];
         (void)snprintf(labels, sizeof labels, "code=\"%s\"", sti_status_name(-(int)code));
-        found = brk_metric(broker, STI_METRIC_COUNTER, call_metrics[call].name, labels,
-                           call_metrics[call].help);
+        found = broker_metric(broker, STI_METRIC_COUNTER, call_metrics[call].name, labels,
+                              call_metrics[call].help);
         atomic_store_explicit(slot, found, memory_order_release);
     }
     sti_metric_add(found, 1);
 }
 
-void brk_metrics_failed_and_log(struct broker *broker, int call, const char *topic,
-                                int32_t partition, int status, const struct sti_err *err)
+void broker_metrics_failed_and_log(struct broker *broker, int call, const char *topic,
+                                   int32_t partition, int status, const struct sti_err *err)
 {
     if (status == STI_E_IO || status == STI_E_RESOURCE_EXHAUSTED || status == STI_E_NO_MEMORY) {
         sti_log(broker->host, STI_LOG_WARN, call_metrics[call].event,

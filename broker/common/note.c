@@ -14,8 +14,8 @@ _Static_assert(offsetof(Streamit__Internal__Mark, topic_id) == offsetof(row_key,
                    sizeof(Streamit__Internal__Mark) >= sizeof(row_key),
                "a row must begin with its key");
 
-void *brk_note_load(struct broker *broker, const char *name, const ProtobufCMessageDescriptor *type,
-                    int *rc, struct sti_err *err)
+void *broker_note_load(struct broker *broker, const char *name,
+                       const ProtobufCMessageDescriptor *type, int *rc, struct sti_err *err)
 {
     void *data = NULL;
     size_t len = 0;
@@ -32,8 +32,8 @@ void *brk_note_load(struct broker *broker, const char *name, const ProtobufCMess
     return note;
 }
 
-int brk_note_save(struct broker *broker, const char *name, uint8_t *data, size_t len,
-                  struct sti_err *err)
+int broker_note_save(struct broker *broker, const char *name, uint8_t *data, size_t len,
+                     struct sti_err *err)
 {
     int rc = data == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
                           : sti_metadata_of(&broker->metadata)
@@ -55,15 +55,15 @@ static int rows_compare(const void *a, const void *b)
                       : (left.partition > right.partition) - (left.partition < right.partition);
 }
 
-void brk_note_sort(void *rows, size_t count)
+void broker_note_sort(void *rows, size_t count)
 {
     if (count > 0) {
         qsort(rows, count, sizeof(void *), rows_compare);
     }
 }
 
-const void *brk_note_find(const void *rows, size_t count, const uint8_t topic_id[16],
-                          int32_t partition)
+const void *broker_note_find(const void *rows, size_t count, const uint8_t topic_id[16],
+                             int32_t partition)
 {
     row_key row = {.topic_id = {16, (uint8_t *)(uintptr_t)topic_id}, .partition = partition};
     void *key = &row;

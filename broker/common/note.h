@@ -8,16 +8,16 @@
 
 /* Read a note, and return the message, which the caller frees. A missing note is empty. Blocks.
  * @return NULL after STI_E_DATA_LOSS or an error of sti_metadata.note_get; *rc has the status */
-void *brk_note_load(struct broker *broker, const char *name, const ProtobufCMessageDescriptor *type,
-                    int *rc, struct sti_err *err);
+void *broker_note_load(struct broker *broker, const char *name,
+                       const ProtobufCMessageDescriptor *type, int *rc, struct sti_err *err);
 /* Replace a note durably. Blocks. Make one call at a time for each name.
  * @param data  given; NULL means that the caller ran out of memory while encoding it
  * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_metadata.note_put */
-int brk_note_save(struct broker *broker, const char *name, uint8_t *data, size_t len,
-                  struct sti_err *err);
+int broker_note_save(struct broker *broker, const char *name, uint8_t *data, size_t len,
+                     struct sti_err *err);
 /* Sort and search the rows of a note: pointers to Mark or Undone messages. NULL: not found. */
-void brk_note_sort(void *rows, size_t count);
-const void *brk_note_find(const void *rows, size_t count, const uint8_t topic_id[16],
-                          int32_t partition);
+void broker_note_sort(void *rows, size_t count);
+const void *broker_note_find(const void *rows, size_t count, const uint8_t topic_id[16],
+                             int32_t partition);
 
 #endif /* STREAMIT_BROKER_COMMON_NOTE_H */

@@ -5,7 +5,7 @@
 
 static void proposal_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_proposal *op = STI_CONTAINER_OF(proposal, struct brk_proposal, proposal);
+    struct broker_proposal *op = STI_CONTAINER_OF(proposal, struct broker_proposal, proposal);
     struct sti_err own;
     sti_err_set(&own, status, "%.200s",
                 err == NULL || err->msg[0] == '\0' ? sti_status_text(status) : err->msg);
@@ -13,8 +13,8 @@ static void proposal_done(struct sti_proposal *proposal, int status, const struc
     op->done(op, status, &own);
 }
 
-void brk_propose(struct broker *broker, struct brk_proposal *op, uint32_t flags, uint8_t *command,
-                 size_t len)
+void broker_propose(struct broker *broker, struct broker_proposal *op, uint32_t flags,
+                    uint8_t *command, size_t len)
 {
     struct sti_err err;
     op->broker = broker;
@@ -34,21 +34,21 @@ void brk_propose(struct broker *broker, struct brk_proposal *op, uint32_t flags,
 
 /* Propose the waiting rows that fit. A proposal can end at once, so `sending` avoids recursion.
  * @locks queue->mu held; it is released for each command */
-static void queue_send(struct brk_proposal_queue *queue, bool is_tick)
+static void queue_send(struct broker_proposal_queue *queue, bool is_tick)
 {
-    const struct brk_proposal_kind *kind = queue->kind;
+    const struct broker_proposal_kind *kind = queue->kind;
     STI_ASSERT_LOCKED(&queue->mu);
     while (!queue->sending && !list_is_empty(&queue->idle) && !list_is_empty(&queue->waiting)) {
         if (kind->interval_us > 0) {
             uint64_t now_us = sti_now_us(queue->broker->host);
             if (!is_tick || now_us < queue->next_us) {
-                brk_ticker_schedule(&queue->ticker, queue->next_us);
+                broker_ticker_schedule(&queue->ticker, queue->next_us);
                 return;
             }
             queue->next_us = now_us + kind->interval_us;
         }
-        struct brk_command *command =
-            STI_CONTAINER_OF(list_pop_front(&queue->idle), struct brk_command, node);
+        struct broker_command *command =
+            STI_CONTAINER_OF(list_pop_front(&queue->idle), struct broker_command, node);
         uint32_t count = 0;
         size_t len = 0;
         for (; count < kind->rows_max && !list_is_empty(&queue->waiting); count++) {
@@ -59,7 +59,7 @@ static void queue_send(struct brk_proposal_queue *queue, bool is_tick)
         uint8_t *data = kind->encode(&command->rows, count, &len);
         bool dropped = list_is_empty(&command->rows);
         if (!dropped) {
-            brk_propose(queue->broker, &command->proposal, kind->flags, data, len);
+            broker_propose(queue->broker, &command->proposal, kind->flags, data, len);
         }
         pthread_mutex_lock(&queue->mu);
         queue->sending = false;
@@ -69,10 +69,10 @@ static void queue_send(struct brk_proposal_queue *queue, bool is_tick)
     }
 }
 
-static void command_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void command_done(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_command *command = STI_CONTAINER_OF(proposal, struct brk_command, proposal);
-    struct brk_proposal_queue *queue = command->queue;
+    struct broker_command *command = STI_CONTAINER_OF(proposal, struct broker_command, proposal);
+    struct broker_proposal_queue *queue = command->queue;
     queue->kind->done(queue->broker, &command->rows, status, err);
     STI_ASSERT(list_is_empty(&command->rows));
     pthread_mutex_lock(&queue->mu);
@@ -83,34 +83,34 @@ static void command_done(struct brk_proposal *proposal, int status, const struct
 
 static uint64_t queue_tick(void *ctx)
 {
-    struct brk_proposal_queue *queue = ctx;
+    struct broker_proposal_queue *queue = ctx;
     pthread_mutex_lock(&queue->mu);
     queue_send(queue, true);
     pthread_mutex_unlock(&queue->mu);
-    return BRK_NEVER;
+    return BROKER_NEVER;
 }
 
-void brk_proposals_init(struct brk_proposal_queue *queue, struct broker *broker,
-                        const struct brk_proposal_kind *kind)
+void broker_proposals_init(struct broker_proposal_queue *queue, struct broker *broker,
+                           const struct broker_proposal_kind *kind)
 {
-    STI_ASSERT(kind->in_flight_max <= BRK_COMMANDS_MAX);
+    STI_ASSERT(kind->in_flight_max <= BROKER_COMMANDS_MAX);
     queue->broker = broker;
     queue->kind = kind;
     pthread_mutex_init(&queue->mu, NULL);
-    brk_ticker_init(&queue->ticker, broker->host, queue_tick, queue);
+    broker_ticker_init(&queue->ticker, broker->host, queue_tick, queue);
     for (uint32_t i = 0; i < kind->in_flight_max; i++) {
-        queue->commands[i] = (struct brk_command){.proposal.done = command_done, .queue = queue};
+        queue->commands[i] = (struct broker_command){.proposal.done = command_done, .queue = queue};
         list_push_back(&queue->idle, &queue->commands[i].node);
     }
 }
 
-void brk_proposals_fini(struct brk_proposal_queue *queue)
+void broker_proposals_fini(struct broker_proposal_queue *queue)
 {
-    brk_ticker_fini(&queue->ticker);
+    broker_ticker_fini(&queue->ticker);
     pthread_mutex_destroy(&queue->mu);
 }
 
-bool brk_proposals_add(struct brk_proposal_queue *queue, struct list_node *row, bool urgent)
+bool broker_proposals_add(struct broker_proposal_queue *queue, struct list_node *row, bool urgent)
 {
     pthread_mutex_lock(&queue->mu);
     bool accepted = !queue->stopped;
@@ -122,9 +122,9 @@ bool brk_proposals_add(struct brk_proposal_queue *queue, struct list_node *row, 
     return accepted;
 }
 
-void brk_proposals_stop(struct brk_proposal_queue *queue, struct list *unsent)
+void broker_proposals_stop(struct broker_proposal_queue *queue, struct list *unsent)
 {
-    brk_ticker_stop(&queue->ticker);
+    broker_ticker_stop(&queue->ticker);
     pthread_mutex_lock(&queue->mu);
     queue->stopped = true;
     list_move_all(unsent, &queue->waiting);

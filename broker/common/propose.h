@@ -7,10 +7,10 @@
 #include "streamit/metadata.h"
 
 /* One proposal. The caller sets `done`, and keeps the memory until `done` runs. */
-struct brk_proposal {
+struct broker_proposal {
     struct sti_proposal proposal;
     struct broker *broker;
-    void (*done)(struct brk_proposal *op, int status, const struct sti_err *err);
+    void (*done)(struct broker_proposal *op, int status, const struct sti_err *err);
 };
 
 /* Propose a command. `done` runs once, possibly before this function returns; its `err` is never
@@ -18,49 +18,49 @@ struct brk_proposal {
  * @param flags    STI_PROPOSAL_*
  * @param command  given; NULL means that the caller ran out of memory while encoding it
  * @locks none */
-void brk_propose(struct broker *broker, struct brk_proposal *op, uint32_t flags, uint8_t *command,
-                 size_t len);
+void broker_propose(struct broker *broker, struct broker_proposal *op, uint32_t flags,
+                    uint8_t *command, size_t len);
 
-enum { BRK_COMMANDS_MAX = 64 };
+enum { BROKER_COMMANDS_MAX = 64 };
 
 /* How a queue turns its rows into commands. The functions run on any thread, without a lock. */
-struct brk_proposal_kind {
+struct broker_proposal_kind {
     uint32_t rows_max;      /* in one command */
-    uint32_t in_flight_max; /* commands; at most BRK_COMMANDS_MAX */
+    uint32_t in_flight_max; /* commands; at most BROKER_COMMANDS_MAX */
     uint32_t interval_us;   /* the shortest time between two commands; 0: they are sent at once */
     uint32_t flags;         /* STI_PROPOSAL_* */
-    /* Return the command for brk_propose. To send nothing, remove all rows and return NULL. */
+    /* Return the command for broker_propose. To send nothing, remove all rows and return NULL. */
     uint8_t *(*encode)(struct list *rows, uint32_t count, size_t *len);
     /* Take the result of a command, and remove all of its rows from the list. */
     void (*done)(struct broker *broker, struct list *rows, int status, const struct sti_err *err);
 };
 
 /* Rows that wait to be proposed, so that many partitions cannot flood the metadata log. */
-struct brk_proposal_queue {
+struct broker_proposal_queue {
     struct broker *broker;
-    const struct brk_proposal_kind *kind;
-    struct brk_ticker ticker; /* sends the commands of a kind that has an interval */
-    pthread_mutex_t mu;       /* a leaf lock for the next five fields */
-    struct list waiting;      /* rows */
-    struct list idle;         /* commands that are not in flight */
-    uint64_t next_us;         /* the end of the interval */
+    const struct broker_proposal_kind *kind;
+    struct broker_ticker ticker; /* sends the commands of a kind that has an interval */
+    pthread_mutex_t mu;          /* a leaf lock for the next five fields */
+    struct list waiting;         /* rows */
+    struct list idle;            /* commands that are not in flight */
+    uint64_t next_us;            /* the end of the interval */
     bool sending, stopped;
-    struct brk_command {
-        struct brk_proposal proposal;
-        struct brk_proposal_queue *queue;
+    struct broker_command {
+        struct broker_proposal proposal;
+        struct broker_proposal_queue *queue;
         struct list_node node;
         struct list rows;
-    } commands[BRK_COMMANDS_MAX];
+    } commands[BROKER_COMMANDS_MAX];
 };
 
 /* Initialize a zeroed queue. Destroy it after the metadata is closed. */
-void brk_proposals_init(struct brk_proposal_queue *queue, struct broker *broker,
-                        const struct brk_proposal_kind *kind);
-void brk_proposals_fini(struct brk_proposal_queue *queue);
+void broker_proposals_init(struct broker_proposal_queue *queue, struct broker *broker,
+                           const struct broker_proposal_kind *kind);
+void broker_proposals_fini(struct broker_proposal_queue *queue);
 /* Add a row, at the front if it is `urgent`. Without an interval, `done` may run inside this call.
  * @return false if the queue is stopped; the caller then keeps the row  @locks none */
-bool brk_proposals_add(struct brk_proposal_queue *queue, struct list_node *row, bool urgent);
+bool broker_proposals_add(struct broker_proposal_queue *queue, struct list_node *row, bool urgent);
 /* Refuse new rows, and move the waiting ones to `unsent`. A kind with an interval requires this. */
-void brk_proposals_stop(struct brk_proposal_queue *queue, struct list *unsent);
+void broker_proposals_stop(struct broker_proposal_queue *queue, struct list *unsent);
 
 #endif /* STREAMIT_BROKER_COMMON_PROPOSE_H */

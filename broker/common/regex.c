@@ -32,7 +32,7 @@ static const struct {
     uint32_t points, paths;
 } attempts[] = {{1 << 11, 24}, {1 << 14, 64}, {1 << 16, PATHS_MAX}};
 
-struct brk_regex {
+struct broker_regex {
     char *text;
     pcre2_code *code;
     pcre2_match_data *data;
@@ -182,7 +182,7 @@ static size_t count_levels(const char *text)
  * repeated class with a thousand members reads a whole name without any. */
 static int on_item(pcre2_callout_block *block, void *user)
 {
-    struct brk_regex *regex = user;
+    struct broker_regex *regex = user;
     size_t pos = block->pattern_position, len = block->next_item_length, characters = 1;
     for (const char *c = regex->text + pos; c < regex->text + pos + len && *c != '\0'; c++) {
         if (*c == '*' || *c == '+' || *c == '{') {
@@ -196,7 +196,7 @@ static int on_item(pcre2_callout_block *block, void *user)
 }
 
 /* PCRE2's optimizations are off: they take quadratic time, and skip callouts. */
-static int compile(struct brk_regex *regex, struct sti_err *err)
+static int compile(struct broker_regex *regex, struct sti_err *err)
 {
     const uint32_t options = PCRE2_ANCHORED | PCRE2_NEVER_UTF | PCRE2_AUTO_CALLOUT |
                              PCRE2_NO_AUTO_POSSESS | PCRE2_NO_START_OPTIMIZE;
@@ -224,18 +224,18 @@ static int compile(struct brk_regex *regex, struct sti_err *err)
     return STI_OK;
 }
 
-int brk_regex_new(const char *text, struct brk_regex **out, struct sti_err *err)
+int broker_regex_new(const char *text, struct broker_regex **out, struct sti_err *err)
 {
     *out = NULL;
-    if (strnlen(text, BRK_REGEX_MAX + 1) > BRK_REGEX_MAX) {
+    if (strnlen(text, BROKER_REGEX_MAX + 1) > BROKER_REGEX_MAX) {
         return sti_err_set(err, STI_E_CONFIG, "a regular expression has at most %d bytes",
-                           BRK_REGEX_MAX);
+                           BROKER_REGEX_MAX);
     }
-    struct brk_regex *regex = calloc(1, sizeof *regex);
+    struct broker_regex *regex = calloc(1, sizeof *regex);
     if (regex == NULL || (regex->data = pcre2_match_data_create(1, NULL)) == NULL ||
         (regex->context = pcre2_match_context_create(NULL)) == NULL ||
         (regex->text = calloc(2, strlen(text) + 1)) == NULL) {
-        brk_regex_free(regex);
+        broker_regex_free(regex);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     int rc =
@@ -243,7 +243,7 @@ int brk_regex_new(const char *text, struct brk_regex **out, struct sti_err *err)
             ? compile(regex, err)
             : sti_err_set(err, STI_E_CONFIG, "the regular expression is not valid in RE2 syntax");
     if (rc != STI_OK) {
-        brk_regex_free(regex);
+        broker_regex_free(regex);
         return rc;
     }
     size_t frame_bytes = 0;
@@ -261,7 +261,7 @@ int brk_regex_new(const char *text, struct brk_regex **out, struct sti_err *err)
     return STI_OK;
 }
 
-void brk_regex_free(struct brk_regex *regex)
+void broker_regex_free(struct broker_regex *regex)
 {
     if (regex != NULL) {
         pcre2_code_free(regex->code);
@@ -273,7 +273,7 @@ void brk_regex_free(struct brk_regex *regex)
 }
 
 /* Match with backtracking, which is fastest for most names. @return as pcre2_match */
-static int match_one_path(struct brk_regex *regex, const char *name, size_t len, uint32_t points)
+static int match_one_path(struct broker_regex *regex, const char *name, size_t len, uint32_t points)
 {
     regex->points_max = regex->points + points;
     regex->pos = 0;
@@ -285,7 +285,7 @@ static int match_one_path(struct brk_regex *regex, const char *name, size_t len,
 /* Match without backtracking. A plain expression such as `.*a.*a.*b` needs this for a long name,
  * which another client may have chosen. It is charged the most that it can cost.
  * @return as pcre2_match */
-static int match_all_paths(struct brk_regex *regex, const char *name, size_t len, size_t paths)
+static int match_all_paths(struct broker_regex *regex, const char *name, size_t len, size_t paths)
 {
     enum { HEADER = 2, PER_PATH = 6 }; /* the numbers in the workspace */
     int workspace[HEADER + PER_PATH * PATHS_MAX];
@@ -306,7 +306,8 @@ static bool is_decided(int result)
     return result >= 0 || result == PCRE2_ERROR_NOMATCH;
 }
 
-int brk_regex_match(struct brk_regex *regex, const char *name, bool *matches, struct sti_err *err)
+int broker_regex_match(struct broker_regex *regex, const char *name, bool *matches,
+                       struct sti_err *err)
 {
     size_t len = strlen(name);
     int result = PCRE2_ERROR_MATCHLIMIT;
@@ -324,7 +325,7 @@ int brk_regex_match(struct brk_regex *regex, const char *name, bool *matches, st
                              "the regular expression takes too long to match: make it simpler");
 }
 
-uint64_t brk_regex_steps(const struct brk_regex *regex)
+uint64_t broker_regex_steps(const struct broker_regex *regex)
 {
     return regex == NULL ? 0 : regex->points * POINT_STEPS;
 }

@@ -8,7 +8,7 @@
 #include "streamit/engine.h"
 
 /* @locks ticker->mu held */
-static void arm(struct brk_ticker *ticker, uint64_t due_us)
+static void arm(struct broker_ticker *ticker, uint64_t due_us)
 {
     STI_ASSERT_LOCKED(&ticker->mu);
     ticker->armed = true;
@@ -16,7 +16,7 @@ static void arm(struct brk_ticker *ticker, uint64_t due_us)
     ticker->host->timer_arm(ticker->host->ctx, &ticker->timer, due_us);
 }
 
-void brk_ticker_schedule(struct brk_ticker *ticker, uint64_t due_us)
+void broker_ticker_schedule(struct broker_ticker *ticker, uint64_t due_us)
 {
     const struct sti_host *host = ticker->host;
     if (due_us >= atomic_load(&ticker->due_us)) {
@@ -34,40 +34,40 @@ void brk_ticker_schedule(struct brk_ticker *ticker, uint64_t due_us)
 
 static void timer_run(struct sti_task *task)
 {
-    struct brk_ticker *ticker = STI_CONTAINER_OF(task, struct brk_ticker, timer.task);
+    struct broker_ticker *ticker = STI_CONTAINER_OF(task, struct broker_ticker, timer.task);
     pthread_mutex_lock(&ticker->mu);
     ticker->armed = false;
     ticker->running = true;
-    ticker->requested_us = BRK_NEVER;
-    atomic_store(&ticker->due_us, BRK_NEVER); /* a request from now on needs another run */
+    ticker->requested_us = BROKER_NEVER;
+    atomic_store(&ticker->due_us, BROKER_NEVER); /* a request from now on needs another run */
     bool stopped = ticker->stopped;
     pthread_mutex_unlock(&ticker->mu);
-    uint64_t next = stopped ? BRK_NEVER : ticker->run(ticker->ctx);
+    uint64_t next = stopped ? BROKER_NEVER : ticker->run(ticker->ctx);
     pthread_mutex_lock(&ticker->mu);
     ticker->running = false;
     next = MIN(next, ticker->requested_us);
-    if (!ticker->stopped && next != BRK_NEVER) {
+    if (!ticker->stopped && next != BROKER_NEVER) {
         arm(ticker, next);
     }
     pthread_cond_broadcast(&ticker->ended);
     pthread_mutex_unlock(&ticker->mu);
 }
 
-void brk_ticker_init(struct brk_ticker *ticker, const struct sti_host *host,
-                     uint64_t (*run)(void *ctx), void *ctx)
+void broker_ticker_init(struct broker_ticker *ticker, const struct sti_host *host,
+                        uint64_t (*run)(void *ctx), void *ctx)
 {
     memset(ticker, 0, sizeof *ticker);
     ticker->host = host;
     ticker->run = run;
     ticker->ctx = ctx;
     ticker->timer.task.run = timer_run;
-    ticker->requested_us = BRK_NEVER;
-    atomic_init(&ticker->due_us, BRK_NEVER);
+    ticker->requested_us = BROKER_NEVER;
+    atomic_init(&ticker->due_us, BROKER_NEVER);
     pthread_mutex_init(&ticker->mu, NULL);
     pthread_cond_init(&ticker->ended, NULL);
 }
 
-void brk_ticker_stop(struct brk_ticker *ticker)
+void broker_ticker_stop(struct broker_ticker *ticker)
 {
     pthread_mutex_lock(&ticker->mu);
     ticker->stopped = true;
@@ -80,7 +80,7 @@ void brk_ticker_stop(struct brk_ticker *ticker)
     pthread_mutex_unlock(&ticker->mu);
 }
 
-void brk_ticker_fini(struct brk_ticker *ticker)
+void broker_ticker_fini(struct broker_ticker *ticker)
 {
     STI_ASSERT(!ticker->running);
     pthread_cond_destroy(&ticker->ended);

@@ -4,7 +4,7 @@
  * overlap, and a stop waits for the current run.
  *
  * Threads. `run` runs on an executor thread, without a lock. Any thread may call
- * brk_ticker_schedule, and so may `run`. It takes no lock if the ticker is already due early
+ * broker_ticker_schedule, and so may `run`. It takes no lock if the ticker is already due early
  * enough.
  */
 #ifndef STREAMIT_BROKER_COMMON_TICKER_H
@@ -17,28 +17,28 @@
 
 #include "streamit/plugin.h"
 
-#define BRK_NEVER UINT64_MAX
+#define BROKER_NEVER UINT64_MAX
 
-struct brk_ticker {
+struct broker_ticker {
     const struct sti_host *host;
-    uint64_t (*run)(void *ctx); /* returns the next run (monotonic, in us), or BRK_NEVER */
+    uint64_t (*run)(void *ctx); /* returns the next run (monotonic, in us), or BROKER_NEVER */
     void *ctx;
     struct sti_timer timer;
     pthread_mutex_t mu; /* a leaf lock, except that the host's timer is armed under it */
     pthread_cond_t ended;
-    _Atomic uint64_t due_us;      /* when the timer fires; BRK_NEVER if it is not armed */
+    _Atomic uint64_t due_us;      /* when the timer fires; BROKER_NEVER if it is not armed */
     uint64_t requested_us;        /* earliest time requested during a run. @locks mu */
     bool armed, running, stopped; /* @locks mu */
 };
 
 /* Initialize a ticker. It does not run until it is scheduled. */
-void brk_ticker_init(struct brk_ticker *ticker, const struct sti_host *host,
-                     uint64_t (*run)(void *ctx), void *ctx);
+void broker_ticker_init(struct broker_ticker *ticker, const struct sti_host *host,
+                        uint64_t (*run)(void *ctx), void *ctx);
 /* Schedule a run at `due_us` (monotonic), unless one is due earlier. No effect after a stop. */
-void brk_ticker_schedule(struct brk_ticker *ticker, uint64_t due_us);
+void broker_ticker_schedule(struct broker_ticker *ticker, uint64_t due_us);
 /* Wait for the current run, and prevent further runs. May be called more than once. */
-void brk_ticker_stop(struct brk_ticker *ticker);
+void broker_ticker_stop(struct broker_ticker *ticker);
 /* Destroy a ticker that was stopped or never scheduled. */
-void brk_ticker_fini(struct brk_ticker *ticker);
+void broker_ticker_fini(struct broker_ticker *ticker);
 
 #endif /* STREAMIT_BROKER_COMMON_TICKER_H */

@@ -9,12 +9,13 @@
 
 /* Choose the shard of a timeout when it is first started; the choice is permanent. It does not
  * depend on an address, so that a simulation is reproducible with any heap layout. */
-static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_timeout *timeout)
+static struct broker_wheel_shard *shard_choose(struct broker_timeouts *t,
+                                               struct broker_timeout *timeout)
 {
     static _Thread_local uint8_t counter;
     uint8_t number = atomic_load_explicit(&timeout->shard, memory_order_relaxed);
     if (number == 0) {
-        number = (uint8_t)(1 + counter++ % BRK_WHEEL_SHARDS);
+        number = (uint8_t)(1 + counter++ % BROKER_WHEEL_SHARDS);
         atomic_store_explicit(&timeout->shard, number, memory_order_relaxed);
     }
     return &t->shards[number - 1];
@@ -23,11 +24,11 @@ static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_t
 /* ---- slots ---------------------------------------------------------------------------------- */
 
 /* @locks shard->mu held */
-static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *timeout)
+static void slot_link(struct broker_wheel_shard *shard, struct broker_timeout *timeout)
 {
     STI_ASSERT_LOCKED(&shard->mu);
     STI_ASSERT(!timeout->armed && timeout->due_tick > shard->expired_tick);
-    uint64_t slot = timeout->due_tick % BRK_WHEEL_SLOTS;
+    uint64_t slot = timeout->due_tick % BROKER_WHEEL_SLOTS;
     timeout->prev = NULL;
     timeout->next = shard->slots[slot];
     if (timeout->next != NULL) {
@@ -42,11 +43,11 @@ static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *timeout
 }
 
 /* @locks shard->mu held */
-static void slot_unlink(struct brk_wheel_shard *shard, struct brk_timeout *timeout)
+static void slot_unlink(struct broker_wheel_shard *shard, struct broker_timeout *timeout)
 {
     STI_ASSERT_LOCKED(&shard->mu);
     STI_ASSERT(timeout->armed && shard->count > 0);
-    uint64_t slot = timeout->due_tick % BRK_WHEEL_SLOTS;
+    uint64_t slot = timeout->due_tick % BROKER_WHEEL_SLOTS;
     if (timeout->prev != NULL) {
         timeout->prev->next = timeout->next;
     } else {
@@ -60,30 +61,30 @@ static void slot_unlink(struct brk_wheel_shard *shard, struct brk_timeout *timeo
 }
 
 /* True if the slot of `tick` may have a timeout that is due at `now`. */
-static bool slot_is_due(const struct brk_wheel_shard *shard, uint64_t tick, uint64_t now)
+static bool slot_is_due(const struct broker_wheel_shard *shard, uint64_t tick, uint64_t now)
 {
-    uint64_t slot = tick % BRK_WHEEL_SLOTS;
+    uint64_t slot = tick % BROKER_WHEEL_SLOTS;
     return shard->slots[slot] != NULL && shard->earliest[slot] <= now;
 }
 
 /* Remove the timeouts that are due at tick `now`, and return them linked by `next`.
  * @locks shard->mu held */
-static struct brk_timeout *take_due(struct brk_wheel_shard *shard, uint64_t now)
+static struct broker_timeout *take_due(struct broker_wheel_shard *shard, uint64_t now)
 {
     STI_ASSERT_LOCKED(&shard->mu);
-    struct brk_timeout *due = NULL, **tail = &due;
+    struct broker_timeout *due = NULL, **tail = &due;
     uint64_t from = shard->expired_tick + 1;
-    if (now >= BRK_WHEEL_SLOTS && from <= now - BRK_WHEEL_SLOTS) {
-        from = now - BRK_WHEEL_SLOTS + 1; /* visit each slot at most once */
+    if (now >= BROKER_WHEEL_SLOTS && from <= now - BROKER_WHEEL_SLOTS) {
+        from = now - BROKER_WHEEL_SLOTS + 1; /* visit each slot at most once */
     }
     for (uint64_t tick = from; tick <= now && shard->count > 0; tick++) {
         if (!slot_is_due(shard, tick, now)) {
             continue;
         }
-        struct brk_timeout *next = shard->slots[tick % BRK_WHEEL_SLOTS];
+        struct broker_timeout *next = shard->slots[tick % BROKER_WHEEL_SLOTS];
         uint64_t earliest = UINT64_MAX;
         while (next != NULL) {
-            struct brk_timeout *timeout = next;
+            struct broker_timeout *timeout = next;
             next = timeout->next;
             if (timeout->due_tick <= now) {
                 slot_unlink(shard, timeout);
@@ -94,7 +95,7 @@ static struct brk_timeout *take_due(struct brk_wheel_shard *shard, uint64_t now)
                 earliest = MIN(earliest, timeout->due_tick);
             }
         }
-        shard->earliest[tick % BRK_WHEEL_SLOTS] = earliest;
+        shard->earliest[tick % BROKER_WHEEL_SLOTS] = earliest;
     }
     shard->expired_tick = MAX(shard->expired_tick, now);
     return due;
@@ -103,10 +104,10 @@ static struct brk_timeout *take_due(struct brk_wheel_shard *shard, uint64_t now)
 /* The first tick at which a timeout may be due, or else the end of this turn of the wheel.
  * @return UINT64_MAX if the shard has no timeouts
  * @locks shard->mu held */
-static uint64_t next_due(const struct brk_wheel_shard *shard)
+static uint64_t next_due(const struct broker_wheel_shard *shard)
 {
     STI_ASSERT_LOCKED(&shard->mu);
-    uint64_t last = shard->expired_tick + BRK_WHEEL_SLOTS;
+    uint64_t last = shard->expired_tick + BROKER_WHEEL_SLOTS;
     for (uint64_t tick = shard->expired_tick + 1; tick < last && shard->count > 0; tick++) {
         if (slot_is_due(shard, tick, tick)) {
             return tick;
@@ -118,15 +119,15 @@ static uint64_t next_due(const struct brk_wheel_shard *shard)
 /* ---- expiring ------------------------------------------------------------------------------- */
 
 /* Expire the due timeouts of one shard. Returns the next tick at which the shard must run. */
-static uint64_t shard_run(struct brk_timeouts *t, struct brk_wheel_shard *shard, uint64_t now)
+static uint64_t shard_run(struct broker_timeouts *t, struct broker_wheel_shard *shard, uint64_t now)
 {
     uint64_t expired = 0;
     pthread_mutex_lock(&shard->mu);
-    struct brk_timeout *due = take_due(shard, now);
+    struct broker_timeout *due = take_due(shard, now);
     uint64_t next = next_due(shard);
     pthread_mutex_unlock(&shard->mu);
     while (due != NULL) {
-        struct brk_timeout *timeout = due;
+        struct broker_timeout *timeout = due;
         due = timeout->next;
         expired++;
         timeout->expire(timeout); /* this may free the timeout */
@@ -138,37 +139,38 @@ static uint64_t shard_run(struct brk_timeouts *t, struct brk_wheel_shard *shard,
 
 static uint64_t timeouts_run(void *ctx)
 {
-    struct brk_timeouts *t = ctx;
-    uint64_t now = sti_now_us(t->ticker.host) / BRK_TICK_US, next = UINT64_MAX;
-    for (int i = 0; i < BRK_WHEEL_SHARDS; i++) {
+    struct broker_timeouts *t = ctx;
+    uint64_t now = sti_now_us(t->ticker.host) / BROKER_TICK_US, next = UINT64_MAX;
+    for (int i = 0; i < BROKER_WHEEL_SHARDS; i++) {
         uint64_t at = shard_run(t, &t->shards[i], now);
         next = MIN(next, at);
     }
-    return next == UINT64_MAX ? BRK_NEVER : next * BRK_TICK_US;
+    return next == UINT64_MAX ? BROKER_NEVER : next * BROKER_TICK_US;
 }
 
 /* ---- starting and cancelling ---------------------------------------------------------------- */
 
-void brk_timeout_start(struct brk_timeouts *t, struct brk_timeout *timeout, uint64_t due_us)
+void broker_timeout_start(struct broker_timeouts *t, struct broker_timeout *timeout,
+                          uint64_t due_us)
 {
-    struct brk_wheel_shard *shard = shard_choose(t, timeout);
-    uint64_t tick = due_us / BRK_TICK_US + (due_us % BRK_TICK_US != 0 ? 1u : 0u);
+    struct broker_wheel_shard *shard = shard_choose(t, timeout);
+    uint64_t tick = due_us / BROKER_TICK_US + (due_us % BROKER_TICK_US != 0 ? 1u : 0u);
     sti_metric_add(t->waiting, 1);
     pthread_mutex_lock(&shard->mu);
     tick = MAX(tick, shard->expired_tick + 1);
     timeout->due_tick = tick;
     slot_link(shard, timeout);
     pthread_mutex_unlock(&shard->mu);
-    brk_ticker_schedule(&t->ticker, tick * BRK_TICK_US);
+    broker_ticker_schedule(&t->ticker, tick * BROKER_TICK_US);
 }
 
-bool brk_timeout_cancel(struct brk_timeouts *t, struct brk_timeout *timeout)
+bool broker_timeout_cancel(struct broker_timeouts *t, struct broker_timeout *timeout)
 {
     uint8_t number = atomic_load_explicit(&timeout->shard, memory_order_relaxed);
     if (number == 0) {
         return false;
     }
-    struct brk_wheel_shard *shard = &t->shards[number - 1];
+    struct broker_wheel_shard *shard = &t->shards[number - 1];
     pthread_mutex_lock(&shard->mu);
     bool armed = timeout->armed;
     if (armed) {
@@ -181,25 +183,25 @@ bool brk_timeout_cancel(struct brk_timeouts *t, struct brk_timeout *timeout)
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */
 
-void brk_timeouts_init(struct brk_timeouts *t, const struct sti_host *host)
+void broker_timeouts_init(struct broker_timeouts *t, const struct sti_host *host)
 {
     memset(t, 0, sizeof *t);
-    brk_ticker_init(&t->ticker, host, timeouts_run, t);
-    for (int i = 0; i < BRK_WHEEL_SHARDS; i++) {
+    broker_ticker_init(&t->ticker, host, timeouts_run, t);
+    for (int i = 0; i < BROKER_WHEEL_SHARDS; i++) {
         pthread_mutex_init(&t->shards[i].mu, NULL);
-        t->shards[i].expired_tick = sti_now_us(host) / BRK_TICK_US;
+        t->shards[i].expired_tick = sti_now_us(host) / BROKER_TICK_US;
     }
 }
 
-void brk_timeouts_stop(struct brk_timeouts *t)
+void broker_timeouts_stop(struct broker_timeouts *t)
 {
-    brk_ticker_stop(&t->ticker);
+    broker_ticker_stop(&t->ticker);
 }
 
-void brk_timeouts_fini(struct brk_timeouts *t)
+void broker_timeouts_fini(struct broker_timeouts *t)
 {
-    for (int i = 0; i < BRK_WHEEL_SHARDS; i++) {
+    for (int i = 0; i < BROKER_WHEEL_SHARDS; i++) {
         pthread_mutex_destroy(&t->shards[i].mu);
     }
-    brk_ticker_fini(&t->ticker);
+    broker_ticker_fini(&t->ticker);
 }

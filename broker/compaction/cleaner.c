@@ -44,11 +44,11 @@ enum {
 };
 
 struct run {
-    struct brk_job job;
+    struct broker_job job;
     struct broker *broker;
-    struct brk_cleaner_slot *slot;
-    struct brk_compacted checkpoint; /* read at the start; the run updates and saves it */
-    struct brk_horizon horizon;
+    struct broker_cleaner_slot *slot;
+    struct broker_compacted checkpoint; /* read at the start; the run updates and saves it */
+    struct broker_horizon horizon;
     int64_t purged_end; /* this run may remove tombstones below this offset */
     struct filter filter;
     struct output output;
@@ -68,7 +68,7 @@ struct run {
     uint64_t paced_bytes; /* what counts against compaction_bytes_per_s */
 };
 
-static struct run *run_of(struct brk_job *job)
+static struct run *run_of(struct broker_job *job)
 {
     return STI_CONTAINER_OF(job, struct run, job);
 }
@@ -79,7 +79,7 @@ static struct run *run_of(struct brk_job *job)
  * may keep all slots but one. So they do finish, and the last slot stays available. */
 static bool gives_way(struct run *run)
 {
-    struct brk_compaction *all = run->broker->compaction;
+    struct broker_compaction *all = run->broker->compaction;
     if (run->heavy || run->filter.inflated <= RUN_INFLATED + run->read_bytes * INFLATED_PER_BYTE) {
         return false;
     }
@@ -90,10 +90,10 @@ static bool gives_way(struct run *run)
     return !run->heavy && atomic_exchange(&all->crowded, false);
 }
 
-static int check(struct brk_job *job, const struct brk_partition_snapshot *snapshot)
+static int check(struct broker_job *job, const struct broker_partition_snapshot *snapshot)
 {
     struct run *run = run_of(job);
-    if (snapshot->poisoned || brk_is_moving(job->part) ||
+    if (snapshot->poisoned || broker_is_moving(job->part) ||
         snapshot->compacted.truncations != run->checkpoint.truncations) {
         return STI_E_CANCELLED;
     }
@@ -105,7 +105,7 @@ static int check(struct brk_job *job, const struct brk_partition_snapshot *snaps
 /* Count bytes against the rate limit. A run in the extra slot does not raise the total rate. */
 static void pace(struct run *run, uint64_t bytes)
 {
-    const struct brk_compaction *all = run->broker->compaction;
+    const struct broker_compaction *all = run->broker->compaction;
     uint64_t parallel = (uint64_t)all->conf->parallel;
     run->paced_bytes += bytes + (atomic_load(&all->running) > parallel ? bytes / parallel : 0);
     run->job.due_us =
@@ -118,11 +118,11 @@ static int list_aborted(struct run *run, const struct sti_batch_header *header)
     int64_t from = MAX(header->base_offset, run->job.read.offset);
     int64_t to = MIN(run->job.read.next_offset, run->filter.end);
     /* A follower can get such batches before the cluster state that has transactions. */
-    if (!brk_has_transactions(run->broker) || brk_stable_offset_load(run->job.part) < to) {
+    if (!broker_has_transactions(run->broker) || broker_stable_offset_load(run->job.part) < to) {
         return STI_E_CANCELLED;
     }
     run->needs_markers = true;
-    int rc = brk_aborted_find(run->job.part, run->job.log, from, to, &run->filter.aborted);
+    int rc = broker_aborted_find(run->job.part, run->job.log, from, to, &run->filter.aborted);
     return rc == STI_E_UNAVAILABLE ? STI_E_CANCELLED : rc;
 }
 
@@ -175,8 +175,8 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
 static void report(struct run *run)
 {
     const struct sti_host *host = run->broker->host;
-    struct brk_metrics *m = &run->broker->metrics;
-    struct brk_partition *part = run->job.part;
+    struct broker_metrics *m = &run->broker->metrics;
+    struct broker_partition *part = run->job.part;
     uint64_t took_us = sti_now_us(host) - run->started_us;
     sti_metric_add(m->compaction_read, run->read_bytes);
     sti_metric_add(m->compaction_removed, run->removed_bytes);
@@ -220,95 +220,95 @@ static uint64_t retry_delay_us(int status)
     }
 }
 
-static void run_end(struct brk_job *job)
+static void run_end(struct broker_job *job)
 {
     struct run *run = run_of(job);
-    STI_ASSERT(atomic_load(&brk_cleaner_of(job->part)->running));
+    STI_ASSERT(atomic_load(&broker_cleaner_of(job->part)->running));
     struct broker *broker = run->broker;
-    struct brk_partition *part = job->part;
+    struct broker_partition *part = job->part;
     uint64_t now = sti_now_us(broker->host);
     if (job->status == STI_E_OFFSET_OUT_OF_RANGE) { /* retention has deleted the offset */
         job->status = STI_E_CANCELLED;
     }
     report(run);
-    atomic_store(&brk_cleaner_of(part)->retry_us, now + retry_delay_us(job->status));
+    atomic_store(&broker_cleaner_of(part)->retry_us, now + retry_delay_us(job->status));
     /* Clear `running` after retry_us is set: the ticker reads them in the opposite order. */
-    atomic_store(&brk_cleaner_of(part)->running, false);
+    atomic_store(&broker_cleaner_of(part)->running, false);
     filter_fini(&run->filter);
     output_fini(&run->output);
     atomic_fetch_sub(&broker->compaction->heavy, run->heavy ? 1 : 0);
     atomic_store(&run->slot->taken, false);
     atomic_fetch_sub(&broker->compaction->running, 1);
-    brk_ticker_schedule(&broker->compaction->ticker, now); /* start the next run */
-    brk_job_finish(job, run);
+    broker_ticker_schedule(&broker->compaction->ticker, now); /* start the next run */
+    broker_job_finish(job, run);
 }
 
 /* ---- on the strand ------------------------------------------------------------------------- */
 
 /* Record that the log is compacted up to the end of the filter. */
-static void save_checkpoint(struct brk_job *job)
+static void save_checkpoint(struct broker_job *job)
 {
     struct run *run = run_of(job);
     run->checkpoint.end = MAX(run->checkpoint.end, run->filter.end);
     run->checkpoint.horizon_ms = run->filter.horizon_ms;
-    int rc = brk_compacted_save(job->part, &run->checkpoint, &job->err);
+    int rc = broker_compacted_save(job->part, &run->checkpoint, &job->err);
     if (rc == STI_OK) {
-        brk_aborted_forget(job->part, run->checkpoint.end);
+        broker_aborted_forget(job->part, run->checkpoint.end);
     }
-    brk_job_continue(job, rc, NULL);
+    broker_job_continue(job, rc, NULL);
 }
 
 /* ---- 3. the segments ----------------------------------------------------------------------- */
 
-static void next_segment(struct brk_job *job);
-static void write_batches(struct brk_job *job);
+static void next_segment(struct broker_job *job);
+static void write_batches(struct broker_job *job);
 
-static void swap_segments(struct brk_job *job)
+static void swap_segments(struct broker_job *job)
 {
     struct run *run = run_of(job);
     int64_t end = run->output.next;
     int rc = STI_OK;
-    uint64_t before = brk_log_state(job->log).bytes;
+    uint64_t before = broker_log_state(job->log).bytes;
     /* must be durable before a segment changes */
     if (run->checkpoint.changed_end < run->filter.end ||
         run->checkpoint.purged_end < run->purged_end) {
         run->checkpoint.changed_end = MAX(run->checkpoint.changed_end, run->filter.end);
         run->checkpoint.purged_end = MAX(run->checkpoint.purged_end, run->purged_end);
-        rc = brk_compacted_save(job->part, &run->checkpoint, &job->err);
+        rc = broker_compacted_save(job->part, &run->checkpoint, &job->err);
     }
     if (rc == STI_OK) {
-        const struct brk_log_change change = {.kind = BRK_REPLACE,
-                                              .reason = BRK_CHANGE_COMPACTION,
-                                              .offset = run->segment,
-                                              .staged = job->staged};
-        rc = brk_log_change(job->part, &change, &job->err);
+        const struct broker_log_change change = {.kind = BROKER_REPLACE,
+                                                 .reason = BROKER_CHANGE_COMPACTION,
+                                                 .offset = run->segment,
+                                                 .staged = job->staged};
+        rc = broker_log_change(job->part, &change, &job->err);
         job->staged = NULL;
     }
     if (rc == STI_OK) {
-        brk_producers_compacted(job->part, end);
+        broker_producers_compacted(job->part, end);
         run->offset = end;
         run->empty_from = run->kept ? -1 : run->segment;
-        uint64_t after = brk_log_state(job->log).bytes;
+        uint64_t after = broker_log_state(job->log).bytes;
         run->removed_bytes += before > after ? before - after : 0;
     }
     /* A failed precondition means that retention has deleted the segments meanwhile. */
-    brk_job_continue(job, rc == STI_E_PRECONDITION ? STI_E_CANCELLED : rc, next_segment);
+    broker_job_continue(job, rc == STI_E_PRECONDITION ? STI_E_CANCELLED : rc, next_segment);
 }
 
 /* Swap the staged log in. It is already synced, so appends are blocked only briefly. */
-static void replace(struct brk_job *job)
+static void replace(struct broker_job *job)
 {
-    brk_job_exclusive(job, swap_segments);
+    broker_job_exclusive(job, swap_segments);
 }
 
 /* Sync the staged log. Before that, sync the markers of its batches: if a power failure lost one,
  * this replica would not write it again, and the transaction would stay open on the others. */
-static void sync_staged(struct brk_job *job)
+static void sync_staged(struct broker_job *job)
 {
     struct run *run = run_of(job);
     bool markers = run->needs_markers;
     run->needs_markers = false;
-    brk_job_sync(job, markers ? job->log : NULL, markers ? sync_staged : replace);
+    broker_job_sync(job, markers ? job->log : NULL, markers ? sync_staged : replace);
 }
 
 /* Rewritten batches can be far larger than the old ones. Bytes beyond the size of the old segments
@@ -318,20 +318,20 @@ static int check_growth(struct run *run, uint64_t bytes)
 {
     uint64_t growth = bytes - MIN(bytes, run->room);
     run->room -= bytes - growth;
-    if (growth == 0 || cat_is_journal(run->job.part->topic)) {
+    if (growth == 0 || catalog_is_journal(run->job.part->topic)) {
         return STI_OK;
     }
-    int rc = brk_disk_check_append(run->job.log->disk, growth, &run->job.err);
+    int rc = broker_disk_check_append(run->job.log->disk, growth, &run->job.err);
     if (rc == STI_OK) {
-        (void)brk_disk_append_done(run->job.log->disk, growth, STI_OK, NULL);
+        (void)broker_disk_append_done(run->job.log->disk, growth, STI_OK, NULL);
     }
     return rc;
 }
 
-static void read_to_write(struct brk_job *job)
+static void read_to_write(struct broker_job *job)
 {
     struct run *run = run_of(job);
-    brk_job_read(job, run->offset, run->segment_end, READ_BYTES, write_batches);
+    broker_job_read(job, run->offset, run->segment_end, READ_BYTES, write_batches);
 }
 
 static int write_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
@@ -347,7 +347,7 @@ static int write_batch(struct run *run, const uint8_t *data, const struct sti_ba
                                   : rc;
 }
 
-static void write_batches(struct brk_job *job)
+static void write_batches(struct broker_job *job)
 {
     struct run *run = run_of(job);
     bool last = job->read.slice_count == 0;
@@ -358,12 +358,12 @@ static void write_batches(struct brk_job *job)
     if (rc == STI_OK) {
         rc = check_growth(run, run->output.bytes.len);
     }
-    brk_job_step *next = last ? sync_staged : read_to_write;
+    broker_job_step *next = last ? sync_staged : read_to_write;
     pace(run, rc == STI_OK ? run->output.bytes.len : 0);
     if (rc == STI_OK && output_append(&run->output)) {
-        brk_job_append(job, NULL, &run->output.append, next);
+        broker_job_append(job, NULL, &run->output.append, next);
     } else {
-        brk_job_continue(job, rc, next);
+        broker_job_continue(job, rc, next);
     }
 }
 
@@ -374,7 +374,7 @@ struct group {
 };
 
 /* The disk space that a rewrite may use. Half of the free space is left to producers. */
-static uint64_t usable_bytes(const struct brk_log *log)
+static uint64_t usable_bytes(const struct broker_log *log)
 {
     struct sti_storage_space space = {.struct_size = sizeof space, .free_bytes = UINT64_MAX};
 
@@ -388,7 +388,7 @@ static uint64_t usable_bytes(const struct brk_log *log)
  * same period of time. */
 static struct group find_group(const struct run *run, uint64_t bytes_max, int64_t period_ms)
 {
-    const struct brk_log *log = run->job.log;
+    const struct broker_log *log = run->job.log;
     struct group group = {.end = run->segment_end, .bytes = run->segment_bytes};
 
     for (int count = 1; count < GROUP_SEGMENTS && group.end < run->filter.end; count++) {
@@ -411,7 +411,7 @@ static struct group find_group(const struct run *run, uint64_t bytes_max, int64_
 
 /* Start to rewrite a group. An empty segment before it is included: it has nothing to remove, so it
  * could otherwise stay forever. */
-static void stage(struct brk_job *job, struct group group)
+static void stage(struct broker_job *job, struct group group)
 {
     struct run *run = run_of(job);
     int64_t from = run->segment, to = group.end, end, newest_ms;
@@ -425,7 +425,7 @@ static void stage(struct brk_job *job, struct group group)
 
     int rc = job->log->vt->stage(job->log->store, &from, &to, &job->staged, &job->err);
     if (rc != STI_OK) {
-        brk_job_continue(job, rc == STI_E_NOT_FOUND ? STI_E_CANCELLED : rc, NULL);
+        broker_job_continue(job, rc == STI_E_NOT_FOUND ? STI_E_CANCELLED : rc, NULL);
         return;
     }
 
@@ -437,7 +437,7 @@ static void stage(struct brk_job *job, struct group group)
 }
 
 /* The current segment has records to remove. The following ones probably have some too. */
-static void rewrite_segment(struct brk_job *job)
+static void rewrite_segment(struct broker_job *job)
 {
     struct run *run = run_of(job);
     uint64_t usable = usable_bytes(job->log);
@@ -447,7 +447,7 @@ static void rewrite_segment(struct brk_job *job)
             sti_err_set(&job->err, STI_E_DISK_FULL,
                         "rewriting a segment needs %llu bytes, but only %llu are free",
                         (unsigned long long)run->segment_bytes, (unsigned long long)usable * 2);
-        brk_job_continue(job, rc, NULL);
+        broker_job_continue(job, rc, NULL);
         return;
     }
 
@@ -456,7 +456,7 @@ static void rewrite_segment(struct brk_job *job)
 
 /* The current segment has nothing to remove. It is merged only if it grows by more than half, so
  * that a large segment is not copied again for each small one. */
-static void merge_or_keep_segment(struct brk_job *job)
+static void merge_or_keep_segment(struct broker_job *job)
 {
     struct run *run = run_of(job);
     struct group group = find_group(run, run->merged_bytes_max, run->merge_period_ms);
@@ -483,7 +483,7 @@ static int scan_batch(struct run *run, const uint8_t *data, const struct sti_bat
                                                                                    : rc;
 }
 
-static void scan_segment(struct brk_job *job)
+static void scan_segment(struct broker_job *job)
 {
     struct run *run = run_of(job);
     bool last = job->read.slice_count == 0;
@@ -491,19 +491,19 @@ static void scan_segment(struct brk_job *job)
     if (rc == STI_E_END) {
         rewrite_segment(job);
     } else if (rc != STI_OK) {
-        brk_job_continue(job, rc, NULL);
+        broker_job_continue(job, rc, NULL);
     } else if (last) {
         merge_or_keep_segment(job);
     } else {
-        brk_job_read(job, run->offset, run->segment_end, READ_BYTES, scan_segment);
+        broker_job_read(job, run->offset, run->segment_end, READ_BYTES, scan_segment);
     }
 }
 
-static void next_segment(struct brk_job *job)
+static void next_segment(struct broker_job *job)
 {
     struct run *run = run_of(job);
     if (run->offset >= run->filter.end) {
-        brk_job_exclusive(job, save_checkpoint);
+        broker_job_exclusive(job, save_checkpoint);
         return;
     }
     run->segment = run->offset;
@@ -511,10 +511,10 @@ static void next_segment(struct brk_job *job)
     int rc = job->log->vt->segment(job->log->store, run->offset, &run->segment_end,
                                    &run->segment_bytes, &run->segment_newest_ms);
     if (rc != STI_OK) { /* the segment has disappeared, so the log was reset */
-        brk_job_continue(job, STI_E_CANCELLED, NULL);
+        broker_job_continue(job, STI_E_CANCELLED, NULL);
         return;
     }
-    brk_job_read(job, run->offset, run->segment_end, READ_BYTES, scan_segment);
+    broker_job_read(job, run->offset, run->segment_end, READ_BYTES, scan_segment);
 }
 
 /* ---- 2. keys and producers ----------------------------------------------------------------- */
@@ -523,7 +523,7 @@ static void next_segment(struct brk_job *job)
 static int track_producer(struct run *run, const struct sti_batch_header *header)
 {
     const struct producers_limits limits = {
-        .max = atomic_load(&brk_live_config(run->job.part)->producers_max),
+        .max = atomic_load(&broker_live_config(run->job.part)->producers_max),
         .pool = &run->job.part->broker->partitions->producer_bytes};
     return producers_note(&run->filter.producers, &limits, header, header->base_offset, 0);
 }
@@ -533,7 +533,7 @@ static int allocate_map(struct run *run, int64_t first)
 {
     const struct sti_host *host = run->broker->host;
     uint64_t needed = offset_map_bytes_for((uint64_t)(run->filter.end - first));
-    size_t allowed = brk_compaction_map_bytes(host, run->broker->compaction->conf);
+    size_t allowed = broker_compaction_map_bytes(host, run->broker->compaction->conf);
     size_t bytes = (size_t)MIN(needed, allowed);
     uint64_t secret[2];
 
@@ -569,19 +569,19 @@ static int map_batch(struct run *run, const uint8_t *data, const struct sti_batc
     return rc;
 }
 
-static void build_map(struct brk_job *job)
+static void build_map(struct broker_job *job)
 {
     struct run *run = run_of(job);
     bool last = job->read.slice_count == 0;
     int rc = each_batch(run, map_batch);
     if (rc != STI_OK && rc != STI_E_END) {
-        brk_job_continue(job, rc, NULL);
+        broker_job_continue(job, rc, NULL);
     } else if (last || rc == STI_E_END) {
-        run->offset = brk_local_start(job->part);
+        run->offset = broker_local_start(job->part);
         run->empty_from = -1;
         next_segment(job);
     } else {
-        brk_job_read(job, run->offset, run->filter.end, READ_BYTES, build_map);
+        broker_job_read(job, run->offset, run->filter.end, READ_BYTES, build_map);
     }
 }
 
@@ -593,7 +593,7 @@ static int on_header(void *arg, const struct sti_batch_header *header)
     return rc != STI_OK ? rc : --run->headers > 0 ? 0 : 1;
 }
 
-static void load_producers(struct brk_job *job)
+static void load_producers(struct broker_job *job)
 {
     struct run *run = run_of(job);
     int rc = STI_OK;
@@ -603,48 +603,48 @@ static void load_producers(struct brk_job *job)
                                    run, &job->err);
     }
     if (rc == 1) {
-        brk_job_continue(job, STI_OK, load_producers);
+        broker_job_continue(job, STI_OK, load_producers);
     } else if (rc != STI_OK) {
-        brk_job_continue(job, rc, NULL);
+        broker_job_continue(job, rc, NULL);
     } else {
         run->offset = MAX(run->offset, run->checkpoint.end);
         run->segment = run->offset; /* the dirty part starts here */
-        brk_job_read(job, run->offset, run->filter.end, READ_BYTES, build_map);
+        broker_job_read(job, run->offset, run->filter.end, READ_BYTES, build_map);
     }
 }
 
 /* ---- 1. the beginning ---------------------------------------------------------------------- */
 
-static void on_horizon(struct brk_horizon *horizon)
+static void on_horizon(struct broker_horizon *horizon)
 {
     struct run *run = STI_CONTAINER_OF(horizon, struct run, horizon);
     run->filter.safe_end = atomic_load(&horizon->end);
     run->filter.markers_end = MIN(run->filter.safe_end, run->checkpoint.end);
     /* A replay may overlap this run: see coordinator/replay.c. */
-    if (cat_is_journal(run->job.part->topic)) {
+    if (catalog_is_journal(run->job.part->topic)) {
         run->filter.safe_end = run->filter.markers_end;
     }
     run->purged_end = MIN(run->filter.safe_end, run->filter.end);
-    brk_job_next(&run->job, load_producers, 0);
+    broker_job_next(&run->job, load_producers, 0);
 }
 
-static void query_horizon(struct brk_job *job)
+static void query_horizon(struct broker_job *job)
 {
     struct run *run = run_of(job);
-    brk_horizon_query(job->part, &run->horizon);
+    broker_horizon_query(job->part, &run->horizon);
 }
 
-bool brk_compact_begin(const struct brk_compact_plan *plan)
+bool broker_compact_begin(const struct broker_compact_plan *plan)
 {
-    struct brk_partition *part = plan->part;
-    atomic_store(&brk_cleaner_of(part)->wanted, false);
+    struct broker_partition *part = plan->part;
+    atomic_store(&broker_cleaner_of(part)->wanted, false);
     struct broker *broker = part->broker;
     struct run *run = calloc(1, sizeof *run);
     if (run == NULL) {
         return false;
     }
 
-    run->job = (struct brk_job){.check = check, .end = run_end};
+    run->job = (struct broker_job){.check = check, .end = run_end};
     run->broker = broker;
     run->slot = plan->slot;
     run->started_us = sti_now_us(broker->host);
@@ -655,8 +655,8 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->filter.now_ms = plan->now_ms;
     run->filter.delete_retention_ms = MIN(plan->delete_retention_ms, INT64_MAX - plan->now_ms);
     run->horizon.done = on_horizon;
-    run->offset = brk_local_start(part);
-    run->checkpoint = brk_partition_snapshot(part).compacted;
+    run->offset = broker_local_start(part);
+    run->checkpoint = broker_partition_snapshot(part).compacted;
 
     /* Retention deletes a segment by its newest record, so a merge keeps the older ones longer. */
     run->merge_period_ms =
@@ -666,7 +666,7 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     bool has_files = (plan->log->vt->iface.caps & STI_STORAGE_FILES) != 0;
     run->merged_bytes_max = has_files ? (uint64_t)plan->segment_bytes : 0;
 
-    brk_job_init(&run->job, brk_log_ref(plan->log));
-    brk_job_next(&run->job, query_horizon, 0);
+    broker_job_init(&run->job, broker_log_ref(plan->log));
+    broker_job_next(&run->job, query_horizon, 0);
     return true;
 }

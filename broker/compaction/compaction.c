@@ -36,24 +36,24 @@ struct usage {
     int64_t end;           /* end offset of the segments that count */
     uint64_t clean, dirty; /* bytes compacted before, and bytes never compacted */
     int64_t dirty_start;   /* first offset of the dirty part */
-    struct brk_compacted compacted;
+    struct broker_compacted compacted;
 };
 
-static void measure(struct brk_partition *part, struct brk_log *log, int64_t stable,
+static void measure(struct broker_partition *part, struct broker_log *log, int64_t stable,
                     const struct topic_config *values, int64_t now_ms, struct usage *out)
 {
     const struct sti_storage *vt = log->vt;
     int64_t end, newest_ms;
-    int64_t start = brk_local_start(part);
+    int64_t start = broker_local_start(part);
     uint64_t bytes;
-    struct sti_storage_state state = brk_log_state(log);
+    struct sti_storage_state state = broker_log_state(log);
     int64_t limit = MIN(stable, state.synced_end);
-    brk_compacted_load(log);
-    *out = (struct usage){.end = start, .compacted = brk_partition_snapshot(part).compacted};
+    broker_compacted_load(log);
+    *out = (struct usage){.end = start, .compacted = broker_partition_snapshot(part).compacted};
     out->dirty_start = MAX(out->compacted.end, start);
     while (vt->segment(log->store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
         bool dirty = end > out->compacted.end;
-        if (dirty && values->min_compaction_lag_ms > 0 && !cat_is_journal(part->topic) &&
+        if (dirty && values->min_compaction_lag_ms > 0 && !catalog_is_journal(part->topic) &&
             newest_ms > now_ms - values->min_compaction_lag_ms) {
             break;
         }
@@ -69,14 +69,14 @@ static int first_time(void *arg, const struct sti_batch_header *header)
     return 1;
 }
 
-static bool is_due(struct brk_partition *part, struct brk_log *log,
+static bool is_due(struct broker_partition *part, struct broker_log *log,
                    const struct topic_config *values, int64_t now_ms, const struct usage *usage)
 {
     uint64_t ratio =
         usage->dirty == 0 ? 0 : usage->dirty * RATIO_ONE / (usage->clean + usage->dirty);
     int64_t first_ms = now_ms;
     if (usage->dirty > 0 && (ratio >= (uint64_t)values->min_cleanable_dirty_ratio ||
-                             atomic_load(&brk_cleaner_of(part)->wanted))) {
+                             atomic_load(&broker_cleaner_of(part)->wanted))) {
         return true;
     }
     if (usage->dirty > 0 && values->max_compaction_lag_ms < now_ms) {
@@ -89,7 +89,7 @@ static bool is_due(struct brk_partition *part, struct brk_log *log,
 
 /* The partition that is next in turn so far, and the dirty bytes of all that were checked. */
 struct candidate {
-    struct brk_compact_plan plan;
+    struct broker_compact_plan plan;
     uint64_t owner, dirty, ready_us; /* of the partition in `plan` */
     uint64_t all_dirty;
     int64_t now_ms;
@@ -99,7 +99,7 @@ struct candidate {
 
 /* True if a due partition of `owner` goes before the candidate. Owners go round in the order of
  * their hashes. Among the partitions of one owner, the one that has waited longest goes first. */
-static bool goes_first(const struct brk_compaction *all, const struct candidate *candidate,
+static bool goes_first(const struct broker_compaction *all, const struct candidate *candidate,
                        uint64_t owner, uint64_t ready_us)
 {
     for (int64_t i = 0; candidate->running >= all->conf->parallel && i <= all->conf->parallel;
@@ -116,49 +116,49 @@ static bool goes_first(const struct brk_compaction *all, const struct candidate 
                : owner - all->last_owner - 1 < candidate->owner - all->last_owner - 1;
 }
 
-static void plan_release(struct brk_compact_plan *plan)
+static void plan_release(struct broker_compact_plan *plan)
 {
-    struct brk_partition *part = plan->part;
+    struct broker_partition *part = plan->part;
     if (part != NULL) {
-        brk_log_put(plan->log);
-        brk_partition_unref(part);
+        broker_log_put(plan->log);
+        broker_partition_unref(part);
         plan->part = NULL;
     }
 }
 
 /* Make a partition the candidate if it is due and goes first. Takes over the caller's reference. */
-static void consider(struct candidate *candidate, struct brk_partition *part,
+static void consider(struct candidate *candidate, struct broker_partition *part,
                      const struct topic_config *values)
 {
-    const struct brk_disk *disk = brk_partition_disk(part);
-    if (brk_disk_check_usable(disk, NULL) != STI_OK) {
-        brk_partition_unref(part);
+    const struct broker_disk *disk = broker_partition_disk(part);
+    if (broker_disk_check_usable(disk, NULL) != STI_OK) {
+        broker_partition_unref(part);
         return;
     }
 
     /* A run that hangs on a separate disk must not keep other disks from the additional slot. */
-    uint64_t owner = brk_partition_owner(part) + (disk != NULL ? (uintptr_t)disk->separate : 0);
-    struct brk_compact_plan plan = {.part = part,
-                                    .log = brk_log_get(part),
-                                    .now_ms = candidate->now_ms,
-                                    .delete_retention_ms = values->delete_retention_ms,
-                                    .segment_bytes = values->segment_bytes,
-                                    .retention_ms =
-                                        topic_config_deletes(values) ? values->retention_ms : -1};
+    uint64_t owner = broker_partition_owner(part) + (disk != NULL ? (uintptr_t)disk->separate : 0);
+    struct broker_compact_plan plan = {
+        .part = part,
+        .log = broker_log_get(part),
+        .now_ms = candidate->now_ms,
+        .delete_retention_ms = values->delete_retention_ms,
+        .segment_bytes = values->segment_bytes,
+        .retention_ms = topic_config_deletes(values) ? values->retention_ms : -1};
     uint64_t now_us = sti_now_us(part->broker->host);
     struct usage usage = {.dirty = 0};
     bool due = false;
     if (plan.log == NULL) {
-        brk_partition_unref(part);
+        broker_partition_unref(part);
         return;
     }
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    bool possible = snapshot.state == BRK_PART_ONLINE && !brk_is_moving(part) &&
-                    !atomic_load(&brk_cleaner_of(part)->running) &&
-                    atomic_load(&brk_cleaner_of(part)->replays) == 0;
-    uint64_t ready_us = atomic_load(&brk_cleaner_of(part)->retry_us);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
+    bool possible = snapshot.state == BROKER_PART_ONLINE && !broker_is_moving(part) &&
+                    !atomic_load(&broker_cleaner_of(part)->running) &&
+                    atomic_load(&broker_cleaner_of(part)->replays) == 0;
+    uint64_t ready_us = atomic_load(&broker_cleaner_of(part)->retry_us);
     possible = possible && ready_us <= now_us && STI_IFACE_HAS(plan.log->vt, replace);
-    int64_t stable = possible ? brk_stable_offset_load(part) : -1;
+    int64_t stable = possible ? broker_stable_offset_load(part) : -1;
     if (stable >= 0) {
         measure(part, plan.log, stable, values, candidate->now_ms, &usage);
         candidate->all_dirty += usage.dirty;
@@ -166,11 +166,11 @@ static void consider(struct candidate *candidate, struct brk_partition *part,
         due = is_due(part, plan.log, values, candidate->now_ms, &usage);
         if (candidate->rolls && values->max_compaction_lag_ms < candidate->now_ms &&
             usage.end < snapshot.written_end) {
-            brk_retention_post(part);
+            broker_retention_post(part);
         }
     }
     if (due && goes_first(part->broker->compaction, candidate, owner, ready_us)) {
-        struct brk_compact_plan other = candidate->plan;
+        struct broker_compact_plan other = candidate->plan;
         candidate->plan = plan;
         candidate->owner = owner;
         candidate->dirty = usage.dirty;
@@ -182,23 +182,23 @@ static void consider(struct candidate *candidate, struct brk_partition *part,
 
 static void choose(struct broker *broker, struct candidate *candidate)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    while ((topic = cat_next(image, &at)) != NULL) {
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    while ((topic = catalog_next(image, &at)) != NULL) {
         struct topic_config values;
-        struct brk_partition *part;
+        struct broker_partition *part;
         topic_config_of(broker->defaults, topic, &values);
         for (int32_t i = 0; topic_config_compacts(&values) && i < topic->partition_count; i++) {
-            if (brk_lookup(broker, topic->name, topic->id, i, &part, NULL) == STI_OK) {
+            if (broker_lookup(broker, topic->name, topic->id, i, &part, NULL) == STI_OK) {
                 consider(candidate, part, &values);
             }
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
 }
 
-static struct brk_cleaner_slot *free_slot(struct brk_compaction *all)
+static struct broker_cleaner_slot *free_slot(struct broker_compaction *all)
 {
     for (int64_t i = 0; i <= all->conf->parallel; i++) {
         if (!atomic_load(&all->slots[i].taken)) {
@@ -209,35 +209,35 @@ static struct brk_cleaner_slot *free_slot(struct brk_compaction *all)
 }
 
 /* Start a run in the slot of the plan. @return false if memory has run out */
-static bool start(struct brk_compaction *all, struct candidate *candidate)
+static bool start(struct broker_compaction *all, struct candidate *candidate)
 {
-    struct brk_partition *part = candidate->plan.part;
-    struct brk_cleaner_slot *slot = candidate->plan.slot;
+    struct broker_partition *part = candidate->plan.part;
+    struct broker_cleaner_slot *slot = candidate->plan.slot;
     slot->owner = all->last_owner = candidate->owner;
     slot->dirty = candidate->dirty;
     atomic_store(&slot->taken, true);
-    atomic_store(&brk_cleaner_of(part)->running, true);
+    atomic_store(&broker_cleaner_of(part)->running, true);
     atomic_fetch_add(&all->running, 1);
-    if (brk_compact_begin(&candidate->plan)) {
+    if (broker_compact_begin(&candidate->plan)) {
         return true;
     }
     atomic_store(&slot->taken, false);
     atomic_fetch_sub(&all->running, 1);
-    atomic_store(&brk_cleaner_of(part)->running, false);
+    atomic_store(&broker_cleaner_of(part)->running, false);
     return false;
 }
 
 static uint64_t tick(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_compaction *all = broker->compaction;
+    struct broker_compaction *all = broker->compaction;
     struct candidate candidate = {.running = atomic_load(&all->running)};
     uint64_t began_us = sti_now_us(broker->host);
     uint64_t next = began_us + (uint64_t)all->conf->interval_ms * 1000u;
     if (began_us < all->rest_us) {
         return all->rest_us;
     }
-    if (!brk_clock_read(broker, &candidate.now_ms)) {
+    if (!broker_clock_read(broker, &candidate.now_ms)) {
         return next;
     }
     for (int64_t i = 0; i <= all->conf->parallel; i++) {
@@ -261,61 +261,61 @@ static uint64_t tick(void *ctx)
     return next;
 }
 
-bool brk_compaction_init(struct broker *broker, const void *conf)
+bool broker_compaction_init(struct broker *broker, const void *conf)
 {
     broker->compaction->conf = conf;
-    broker->compaction->key = brk_partitions_extend(broker, sizeof(struct brk_cleaner));
+    broker->compaction->key = broker_partitions_extend(broker, sizeof(struct broker_cleaner));
     pthread_mutex_init(&broker->compaction->large_mu, NULL);
-    brk_ticker_init(&broker->compaction->ticker, broker->host, tick, broker);
-    brk_ticker_init(&broker->compaction->stale, broker->host, brk_stale_run, broker);
+    broker_ticker_init(&broker->compaction->ticker, broker->host, tick, broker);
+    broker_ticker_init(&broker->compaction->stale, broker->host, broker_stale_run, broker);
     return true;
 }
 
-void brk_compaction_fini(struct broker *broker)
+void broker_compaction_fini(struct broker *broker)
 {
-    brk_ticker_fini(&broker->compaction->ticker);
-    brk_ticker_fini(&broker->compaction->stale);
+    broker_ticker_fini(&broker->compaction->ticker);
+    broker_ticker_fini(&broker->compaction->stale);
     pthread_mutex_destroy(&broker->compaction->large_mu);
 }
 
-void brk_compaction_start(struct broker *broker)
+void broker_compaction_start(struct broker *broker)
 {
-    brk_ticker_schedule(&broker->compaction->ticker,
-                        sti_now_us(broker->host) +
-                            (uint64_t)broker->compaction->conf->interval_ms * 1000u);
+    broker_ticker_schedule(&broker->compaction->ticker,
+                           sti_now_us(broker->host) +
+                               (uint64_t)broker->compaction->conf->interval_ms * 1000u);
 }
 
-void brk_compaction_stop(struct broker *broker)
+void broker_compaction_stop(struct broker *broker)
 {
-    brk_ticker_stop(&broker->compaction->ticker);
-    brk_ticker_stop(&broker->compaction->stale);
+    broker_ticker_stop(&broker->compaction->ticker);
+    broker_ticker_stop(&broker->compaction->stale);
 }
 
-void brk_compaction_set_wanted(struct brk_partition *part, bool wanted)
+void broker_compaction_set_wanted(struct broker_partition *part, bool wanted)
 {
-    atomic_store(&brk_cleaner_of(part)->wanted, wanted);
-    if (wanted && !atomic_load(&brk_cleaner_of(part)->running)) {
-        brk_ticker_schedule(&part->broker->compaction->ticker, sti_now_us(part->broker->host));
+    atomic_store(&broker_cleaner_of(part)->wanted, wanted);
+    if (wanted && !atomic_load(&broker_cleaner_of(part)->running)) {
+        broker_ticker_schedule(&part->broker->compaction->ticker, sti_now_us(part->broker->host));
     }
 }
 
-void brk_compaction_on_replay(struct brk_partition *part, bool begins)
+void broker_compaction_on_replay(struct broker_partition *part, bool begins)
 {
-    atomic_fetch_add(&brk_cleaner_of(part)->replays, begins ? 1 : -1);
+    atomic_fetch_add(&broker_cleaner_of(part)->replays, begins ? 1 : -1);
 }
 
 /* ---- produced batches ---------------------------------------------------------------------- */
 
 /* A rewritten batch can be far larger than the original. Its timestamps become relative to the
  * delete horizon, and the node may not compress as well as the producer. */
-int brk_compaction_check_batch(const struct brk_partition *part,
-                               const struct sti_batch_header *header, uint64_t inflated,
-                               struct sti_err *err)
+int broker_compaction_check_batch(const struct broker_partition *part,
+                                  const struct sti_batch_header *header, uint64_t inflated,
+                                  struct sti_err *err)
 {
     enum { RECORD_GROWTH = 10, REWRITTEN_MIN = 16 << 20, REWRITTEN_TIMES = 8 };
     uint64_t count = (uint64_t)header->record_count;
     uint64_t keys = offset_map_keys_max(
-        brk_compaction_map_bytes(part->broker->host, part->broker->compaction->conf));
+        broker_compaction_map_bytes(part->broker->host, part->broker->compaction->conf));
     if (count > keys) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                            "%.80s-%d: a batch of %llu records cannot be compacted, the limit is "
@@ -323,9 +323,9 @@ int brk_compaction_check_batch(const struct brk_partition *part,
                            part->topic, part->index, (unsigned long long)count,
                            (unsigned long long)keys);
     }
-    uint64_t message_max = (uint64_t)atomic_load(&brk_live_config(part)->max_message_bytes);
+    uint64_t message_max = (uint64_t)atomic_load(&broker_live_config(part)->max_message_bytes);
     uint64_t max = MAX(message_max * REWRITTEN_TIMES, REWRITTEN_MIN);
-    uint64_t replicable = brk_replicable_bytes_max(part->broker);
+    uint64_t replicable = broker_replicable_bytes_max(part->broker);
     uint64_t len = header->total_len;
     if (inflated > 0) {
         len = STI_BATCH_HEADER_LEN + inflated;

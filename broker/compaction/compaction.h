@@ -12,13 +12,13 @@
 #include "broker/storage_moves/storage_moves.h"
 #include "streamit/peer.h"
 
-struct brk_compaction_conf {
+struct broker_compaction_conf {
     int64_t bytes_per_s, interval_ms, memory_bytes, parallel;
 };
 
 /* The most memory for the offset map of one run. */
-static inline size_t brk_compaction_map_bytes(const struct sti_host *host,
-                                              const struct brk_compaction_conf *conf)
+static inline size_t broker_compaction_map_bytes(const struct sti_host *host,
+                                                 const struct broker_compaction_conf *conf)
 {
     /* The default holds the keys of any plain batch of 1 MiB, which another node may have accepted. */
     uint64_t least = conf->memory_bytes > 0 ? 1024 : 4u << 20;
@@ -27,101 +27,101 @@ static inline size_t brk_compaction_map_bytes(const struct sti_host *host,
     return (size_t)(bytes < least ? least : bytes);
 }
 
-enum { BRK_COMPACTION_PARALLEL_MAX = 64 };
+enum { BROKER_COMPACTION_PARALLEL_MAX = 64 };
 
 /* The slot of one run. The ticker takes it, and the run clears `taken` when it ends. */
-struct brk_cleaner_slot {
+struct broker_cleaner_slot {
     _Atomic bool taken;
     uint64_t owner, dirty; /* of the partition; only the ticker uses them */
 };
 
-struct brk_compaction {
-    const struct brk_compaction_conf *conf;
-    size_t key; /* of struct brk_cleaner in a partition */
-    struct brk_ticker ticker;
-    struct brk_ticker stale;  /* stale_replica.c */
-    _Atomic uint32_t running; /* at least the number of taken slots */
-    _Atomic uint32_t heavy;   /* runs that may decompress without a limit; at most `parallel` */
-    _Atomic bool crowded;     /* all slots are taken, and an owner without one waits */
-    uint64_t last_owner;      /* of the newest run; only the ticker uses it */
-    uint64_t rest_us;         /* the ticker checks no partitions before this time */
-    uint64_t roll_us;         /* and closes no segments before this one */
+struct broker_compaction {
+    const struct broker_compaction_conf *conf;
+    size_t key; /* of struct broker_cleaner in a partition */
+    struct broker_ticker ticker;
+    struct broker_ticker stale; /* stale_replica.c */
+    _Atomic uint32_t running;   /* at least the number of taken slots */
+    _Atomic uint32_t heavy;     /* runs that may decompress without a limit; at most `parallel` */
+    _Atomic bool crowded;       /* all slots are taken, and an owner without one waits */
+    uint64_t last_owner;        /* of the newest run; only the ticker uses it */
+    uint64_t rest_us;           /* the ticker checks no partitions before this time */
+    uint64_t roll_us;           /* and closes no segments before this one */
     /* One run at a time has a large batch. That can take seconds, so it does not use queues.large. */
     pthread_mutex_t large_mu;
-    struct brk_cleaner_slot slots[BRK_COMPACTION_PARALLEL_MAX + 1];
+    struct broker_cleaner_slot slots[BROKER_COMPACTION_PARALLEL_MAX + 1];
 };
 
-/* The lifecycle of this folder: see struct brk_module in plugin.c. */
-bool brk_compaction_init(struct broker *broker, const void *conf);
-void brk_compaction_fini(struct broker *broker);
+/* The lifecycle of this folder: see struct broker_module in plugin.c. */
+bool broker_compaction_init(struct broker *broker, const void *conf);
+void broker_compaction_fini(struct broker *broker);
 /* Start the ticker that chooses partitions to compact. */
-void brk_compaction_start(struct broker *broker);
+void broker_compaction_start(struct broker *broker);
 /* Start no more runs. A run in progress ends before its partition is closed. */
-void brk_compaction_stop(struct broker *broker);
+void broker_compaction_stop(struct broker *broker);
 /* Check that a produced batch can be compacted, and can still be read and replicated afterwards.
  * @param inflated  the bytes to which its records decompress; 0 if it has no codec
  * @return STI_OK, STI_E_MESSAGE_TOO_LARGE
  * @thread any */
-int brk_compaction_check_batch(const struct brk_partition *part,
-                               const struct sti_batch_header *header, uint64_t inflated,
-                               struct sti_err *err);
+int broker_compaction_check_batch(const struct broker_partition *part,
+                                  const struct sti_batch_header *header, uint64_t inflated,
+                                  struct sti_err *err);
 
 /* Say whether a coordinator finds its log too long. Any dirty segment is due then. Any thread. */
-void brk_compaction_set_wanted(struct brk_partition *part, bool wanted);
+void broker_compaction_set_wanted(struct broker_partition *part, bool wanted);
 /* Note that a replay by a coordinator begins or ends. No run begins during one. Any thread. */
-void brk_compaction_on_replay(struct brk_partition *part, bool begins);
+void broker_compaction_on_replay(struct broker_partition *part, bool begins);
 
 /* What this folder keeps for each partition. */
-struct brk_cleaner {
+struct broker_cleaner {
     _Atomic uint64_t retry_us; /* no run begins before this time */
     _Atomic int32_t replays;
     _Atomic bool running, wanted;
     _Atomic bool checking; /* stale_replica.c asks the leader */
 };
 
-static inline struct brk_cleaner *brk_cleaner_of(struct brk_partition *part)
+static inline struct broker_cleaner *broker_cleaner_of(struct broker_partition *part)
 {
-    return brk_partition_extension(part, part->broker->compaction->key);
+    return broker_partition_extension(part, part->broker->compaction->key);
 }
 
 /* ---- tombstone_horizon.c -------------------------------------------------------------------- */
 
-struct brk_horizon {
-    void (*done)(struct brk_horizon *horizon); /* runs once, on any thread */
+struct broker_horizon {
+    void (*done)(struct broker_horizon *horizon); /* runs once, on any thread */
     _Atomic int64_t
         /* All other replicas are compacted up to this offset. 0: unknown; INT64_MAX: there are
          * none. */
         end;
     _Atomic uint32_t pending; /* open requests, plus one while they are being sent */
     int32_t partition_epoch;
-    struct brk_horizon_request {
-        struct brk_ends_query query;
-        struct brk_horizon *horizon;
-    } requests[CAT_REPLICATION_MAX];
+    struct broker_horizon_request {
+        struct broker_ends_query query;
+        struct broker_horizon *horizon;
+    } requests[CATALOG_REPLICATION_MAX];
 };
 /* Ask the other replicas how far they are compacted. Sets `end`, and then calls `done`. */
-void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon);
+void broker_horizon_query(struct broker_partition *part, struct broker_horizon *horizon);
 
 /* ---- stale_replica.c ------------------------------------------------------------------------ */
 
 /* Ticker function: ask the leaders of unchecked replicas how far they have removed tombstones. */
-uint64_t brk_stale_run(void *ctx);
+uint64_t broker_stale_run(void *ctx);
 /* A partition was opened or has a new role. Schedule its check, if it needs one. */
-void brk_stale_on_role(struct brk_partition *part);
+void broker_stale_on_role(struct broker_partition *part);
 
 /* ---- cleaner.c ------------------------------------------------------------------------------ */
 
 /* The input of one compaction run. */
-struct brk_compact_plan {
-    struct brk_partition *part; /* holds a reference; its cleaner is `running` */
-    struct brk_log *log;        /* from brk_log_get */
-    int64_t end;                /* compact up to this segment boundary */
+struct broker_compact_plan {
+    struct broker_partition *part; /* holds a reference; its cleaner is `running` */
+    struct broker_log *log;        /* from broker_log_get */
+    int64_t end;                   /* compact up to this segment boundary */
     int64_t now_ms, delete_retention_ms;
     int64_t segment_bytes;
     int64_t retention_ms; /* -1: segments are not deleted by age */
-    struct brk_cleaner_slot *slot;
+    struct broker_cleaner_slot *slot;
 };
 /* Start a run, which takes its own references. Returns false if memory has run out. */
-bool brk_compact_begin(const struct brk_compact_plan *plan);
+bool broker_compact_begin(const struct broker_compact_plan *plan);
 
 #endif /* STREAMIT_BROKER_COMPACTION_COMPACTION_H */

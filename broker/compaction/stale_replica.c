@@ -4,7 +4,7 @@
  * still has the deleted records, and would never receive their tombstones. So a follower of a
  * compacted topic does not fetch after its log was opened. It first asks the leader below which
  * offset tombstones may be gone. If its own log ends before that offset, it copies the log again
- * (brk_replica_check_purged).
+ * (broker_replica_check_purged).
  *
  * An empty follower fetches at once, and only stores the leader's answer. With that offset it can
  * continue its copy after a restart, and can answer as a leader.
@@ -29,44 +29,44 @@ enum {
 struct check {
     struct list_node node;
     struct sti_task task;
-    struct brk_partition *part;  /* holds a reference */
-    struct brk_cleaner *cleaner; /* of `part`, for an answer that comes after the stop */
+    struct broker_partition *part;  /* holds a reference */
+    struct broker_cleaner *cleaner; /* of `part`, for an answer that comes after the stop */
     int32_t leader;
     int64_t purged_end;
 };
 
 /* One call to a leader. */
 struct query {
-    struct brk_ends_query ends;
+    struct broker_ends_query ends;
     struct check *checks[QUERY_ROWS_MAX];
 };
 
 static void check_free(struct check *check)
 {
     atomic_store(&check->cleaner->checking, false);
-    brk_partition_unref(check->part);
+    broker_partition_unref(check->part);
     free(check);
 }
 
 static void check_run(struct sti_task *task)
 {
     struct check *check = STI_CONTAINER_OF(task, struct check, task);
-    brk_replica_check_purged(check->part, check->purged_end);
-    brk_log_release(check->part, BRK_HOLD_TASK);
+    broker_replica_check_purged(check->part, check->purged_end);
+    broker_log_release(check->part, BROKER_HOLD_TASK);
     check_free(check);
 }
 
 /* Continue with the leader's answer. Without one, the next tick asks again. */
-static void check_end(struct check *check, const struct brk_replica_end *answer)
+static void check_end(struct check *check, const struct broker_replica_end *answer)
 {
     bool answered = answer != NULL && (answer->known || answer->failed);
     check->purged_end = answered ? answer->purged_end : 0;
-    if (!answered || !brk_log_try_hold(check->part, &check->task, BRK_HOLD_TASK)) {
+    if (!answered || !broker_log_try_hold(check->part, &check->task, BROKER_HOLD_TASK)) {
         check_free(check);
     }
 }
 
-static void on_ends(struct brk_ends_query *asked, const struct brk_replica_end *ends)
+static void on_ends(struct broker_ends_query *asked, const struct broker_replica_end *ends)
 {
     struct query *query = STI_CONTAINER_OF(asked, struct query, ends);
     for (uint32_t i = 0; i < asked->count; i++) {
@@ -78,7 +78,7 @@ static void on_ends(struct brk_ends_query *asked, const struct brk_replica_end *
 /* Send the first check of a list, with others that have the same leader, and remove them from it. */
 static void query_send(struct broker *broker, struct list *checks)
 {
-    struct brk_replica_id ids[QUERY_ROWS_MAX];
+    struct broker_replica_id ids[QUERY_ROWS_MAX];
     uint32_t count = 0;
     struct query *query = calloc(1, sizeof *query);
     if (query == NULL) {
@@ -88,33 +88,33 @@ static void query_send(struct broker *broker, struct list *checks)
     int32_t leader = LIST_OBJECT(list_first(checks), struct check, node)->leader;
     LIST_FOR_EACH_SAFE (check, checks, struct check, node) {
         if (check->leader == leader && count < QUERY_ROWS_MAX) {
-            ids[count] = (struct brk_replica_id){check->part->topic_id, check->part->index};
+            ids[count] = (struct broker_replica_id){check->part->topic_id, check->part->index};
             list_remove(&check->node);
             query->checks[count++] = check;
         }
     }
-    query->ends = (struct brk_ends_query){
+    query->ends = (struct broker_ends_query){
         .node = leader, .timeout_ms = TIMEOUT_MS, .count = count, .done = on_ends};
-    brk_replica_ends_query(broker, &query->ends, ids);
+    broker_replica_ends_query(broker, &query->ends, ids);
 }
 
-static bool needs_check(const struct brk_partition_snapshot *snapshot)
+static bool needs_check(const struct broker_partition_snapshot *snapshot)
 {
-    return snapshot->unchecked && snapshot->state == BRK_PART_ONLINE && snapshot->leader >= 0;
+    return snapshot->unchecked && snapshot->state == BROKER_PART_ONLINE && snapshot->leader >= 0;
 }
 
 /* Add a check to the list, unless one is in progress. Returns false if no check is needed. */
-static bool check_begin(struct brk_partition *part, struct list *checks)
+static bool check_begin(struct broker_partition *part, struct list *checks)
 {
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     bool needed = needs_check(&snapshot);
-    bool begins = needed && !atomic_load(&brk_cleaner_of(part)->checking);
+    bool begins = needed && !atomic_load(&broker_cleaner_of(part)->checking);
     struct check *check = begins ? calloc(1, sizeof *check) : NULL;
     if (check != NULL) {
-        atomic_store(&brk_cleaner_of(part)->checking, true);
-        brk_partition_ref(part);
+        atomic_store(&broker_cleaner_of(part)->checking, true);
+        broker_partition_ref(part);
         check->part = part;
-        check->cleaner = brk_cleaner_of(part);
+        check->cleaner = broker_cleaner_of(part);
         check->task.run = check_run;
         check->leader = snapshot.leader;
         list_push_back(checks, &check->node);
@@ -122,34 +122,34 @@ static bool check_begin(struct brk_partition *part, struct list *checks)
     return needed;
 }
 
-uint64_t brk_stale_run(void *ctx)
+uint64_t broker_stale_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_topic **topics = NULL;
+    struct broker_topic **topics = NULL;
     struct list checks = {0};
-    int64_t count = brk_table_all(broker, &topics);
+    int64_t count = broker_table_all(broker, &topics);
     bool again = count < 0;
     for (int64_t i = 0; i < count; i++) {
-        struct brk_partition *part;
+        struct broker_partition *part;
         int32_t at = 0;
-        while ((part = brk_partition_next(topics[i], &at)) != NULL) {
+        while ((part = broker_partition_next(topics[i], &at)) != NULL) {
             again = check_begin(part, &checks) || again;
-            brk_partition_unref(part);
+            broker_partition_unref(part);
         }
-        brk_topic_unref(topics[i]);
+        broker_topic_unref(topics[i]);
     }
     free(topics);
     while (!list_is_empty(&checks)) {
         query_send(broker, &checks);
     }
-    return again ? sti_now_us(broker->host) + RETRY_US : BRK_NEVER;
+    return again ? sti_now_us(broker->host) + RETRY_US : BROKER_NEVER;
 }
 
-void brk_stale_on_role(struct brk_partition *part)
+void broker_stale_on_role(struct broker_partition *part)
 {
     struct broker *broker = part->broker;
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     if (needs_check(&snapshot)) {
-        brk_ticker_schedule(&broker->compaction->stale, sti_now_us(broker->host) + DELAY_US);
+        broker_ticker_schedule(&broker->compaction->stale, sti_now_us(broker->host) + DELAY_US);
     }
 }

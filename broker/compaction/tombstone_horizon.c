@@ -11,17 +11,17 @@
 
 enum { TIMEOUT_MS = 5000 };
 
-static void request_end(struct brk_horizon *horizon)
+static void request_end(struct broker_horizon *horizon)
 {
     if (atomic_fetch_sub(&horizon->pending, 1) == 1) {
         horizon->done(horizon);
     }
 }
 
-static void on_ends(struct brk_ends_query *query, const struct brk_replica_end *ends)
+static void on_ends(struct broker_ends_query *query, const struct broker_replica_end *ends)
 {
-    struct brk_horizon *horizon =
-        STI_CONTAINER_OF(query, struct brk_horizon_request, query)->horizon;
+    struct broker_horizon *horizon =
+        STI_CONTAINER_OF(query, struct broker_horizon_request, query)->horizon;
     bool counts = ends != NULL && ends->known && ends->partition_epoch == horizon->partition_epoch;
     int64_t end = counts ? ends->compacted_end : 0, lowest = atomic_load(&horizon->end);
     while (end < lowest && !atomic_compare_exchange_weak(&horizon->end, &lowest, end)) {
@@ -29,25 +29,25 @@ static void on_ends(struct brk_ends_query *query, const struct brk_replica_end *
     request_end(horizon);
 }
 
-void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon)
+void broker_horizon_query(struct broker_partition *part, struct broker_horizon *horizon)
 {
-    const struct brk_replica_id id = {part->topic_id, part->index};
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    const struct broker_replica_id id = {part->topic_id, part->index};
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     atomic_store(&horizon->end, INT64_MAX);
     atomic_store(&horizon->pending, 1);
     horizon->partition_epoch = snapshot.partition_epoch;
     for (uint32_t i = 0; i < snapshot.replica_count; i++) {
-        struct brk_horizon_request *request = &horizon->requests[i];
+        struct broker_horizon_request *request = &horizon->requests[i];
         if (snapshot.replicas[i] != part->broker->host->node->node_id) {
             /* There are only as many calls as runs, so they may be urgent. */
-            request->query = (struct brk_ends_query){.node = snapshot.replicas[i],
-                                                     .timeout_ms = TIMEOUT_MS,
-                                                     .count = 1,
-                                                     .urgent = true,
-                                                     .done = on_ends};
+            request->query = (struct broker_ends_query){.node = snapshot.replicas[i],
+                                                        .timeout_ms = TIMEOUT_MS,
+                                                        .count = 1,
+                                                        .urgent = true,
+                                                        .done = on_ends};
             request->horizon = horizon;
             atomic_fetch_add(&horizon->pending, 1);
-            brk_replica_ends_query(part->broker, &request->query, &id);
+            broker_replica_ends_query(part->broker, &request->query, &id);
         }
     }
     request_end(horizon);

@@ -12,13 +12,13 @@
  * them, so each small write of another client can take this much longer. */
 enum { SLICE_US = 100 };
 
-static struct brk_journal_lane *lane_of(struct brk_journal_queue *queue, uint64_t owner)
+static struct broker_journal_lane *lane_of(struct broker_journal_queue *queue, uint64_t owner)
 {
-    return &queue->lanes[client_key_slot(queue->owners, BRK_JOURNAL_LANES, owner)];
+    return &queue->lanes[client_key_slot(queue->owners, BROKER_JOURNAL_LANES, owner)];
 }
 
 /* @locks queue->mu held */
-static void post(struct brk_journal_queue *queue)
+static void post(struct broker_journal_queue *queue)
 {
     atomic_store(&queue->busy, true);
     if (!queue->posted) {
@@ -28,7 +28,7 @@ static void post(struct brk_journal_queue *queue)
 }
 
 /* Take the first call of a lane, and end its turn. @locks queue->mu held */
-static struct sti_task *pop(struct brk_journal_queue *queue, struct brk_journal_lane *lane,
+static struct sti_task *pop(struct broker_journal_queue *queue, struct broker_journal_lane *lane,
                             uint64_t now)
 {
     struct sti_task *task = lane->first;
@@ -46,10 +46,10 @@ static struct sti_task *pop(struct brk_journal_queue *queue, struct brk_journal_
     return task;
 }
 
-void brk_journal_measure(struct brk_journal_queue *queue, const struct sti_request *request)
+void broker_journal_measure(struct broker_journal_queue *queue, const struct sti_request *request)
 {
     STI_ASSERT_ON_STRAND(queue->strand);
-    if (queue->timer != NULL && request != &brk_internal_request) {
+    if (queue->timer != NULL && request != &broker_internal_request) {
         quota_timer_start(queue->timer, &queue->broker->limits->quota, request);
     }
 }
@@ -57,12 +57,12 @@ void brk_journal_measure(struct brk_journal_queue *queue, const struct sti_reque
 /* Run as many calls as are waiting now, so that their changes share a batch. */
 static void run(struct sti_task *task)
 {
-    struct brk_journal_queue *queue = STI_CONTAINER_OF(task, struct brk_journal_queue, task);
+    struct broker_journal_queue *queue = STI_CONTAINER_OF(task, struct broker_journal_queue, task);
     uint64_t now = sti_now_us(queue->host), until_us = now + SLICE_US;
     pthread_mutex_lock(queue->mu);
     for (uint32_t left = queue->count; left > 0 && now < until_us; left--) {
-        struct brk_journal_lane *lane =
-            STI_CONTAINER_OF(list_first(&queue->waiting), struct brk_journal_lane, node);
+        struct broker_journal_lane *lane =
+            STI_CONTAINER_OF(list_first(&queue->waiting), struct broker_journal_lane, node);
         struct sti_task *call = pop(queue, lane, now);
         pthread_mutex_unlock(queue->mu);
         struct quota_timer timer;
@@ -86,9 +86,9 @@ static void run(struct sti_task *task)
 }
 
 /* @locks queue->mu held */
-static void push(struct brk_journal_queue *queue, uint64_t owner, struct sti_task *task)
+static void push(struct broker_journal_queue *queue, uint64_t owner, struct sti_task *task)
 {
-    struct brk_journal_lane *lane = lane_of(queue, owner);
+    struct broker_journal_lane *lane = lane_of(queue, owner);
     task->next = NULL;
     if (lane->first == NULL) {
         lane->first = lane->mark = task;
@@ -102,8 +102,8 @@ static void push(struct brk_journal_queue *queue, uint64_t owner, struct sti_tas
     queue->count++;
 }
 
-void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_request *request,
-                         struct sti_task *task)
+void broker_journal_enqueue(struct broker_journal_queue *queue, const struct sti_request *request,
+                            struct sti_task *task)
 {
     STI_ASSERT_LOCKED(queue->mu);
     push(queue, client_key_of(request), task);
@@ -112,15 +112,15 @@ void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_reque
 /* A call that has found the strand idle. */
 struct attempt {
     struct sti_task task, *call;
-    struct brk_journal_queue *queue;
+    struct broker_journal_queue *queue;
     uint64_t owner;
 };
 
 static void attempt_run(struct sti_task *task)
 {
     const struct attempt *attempt = STI_CONTAINER_OF(task, struct attempt, task);
-    struct brk_journal_queue *queue = attempt->queue;
-    struct brk_journal_lane *lane = lane_of(queue, attempt->owner);
+    struct broker_journal_queue *queue = attempt->queue;
+    struct broker_journal_lane *lane = lane_of(queue, attempt->owner);
     pthread_mutex_lock(queue->mu);
     bool waits = lane->first != NULL;
     if (waits) {
@@ -133,25 +133,25 @@ static void attempt_run(struct sti_task *task)
     }
 }
 
-bool brk_journal_try_run(struct brk_journal_queue *queue, const struct sti_request *request,
-                         struct sti_task *task)
+bool broker_journal_try_run(struct broker_journal_queue *queue, const struct sti_request *request,
+                            struct sti_task *task)
 {
     struct attempt attempt = {
         .task.run = attempt_run, .call = task, .queue = queue, .owner = client_key_of(request)};
     return queue->host->strand_try_run(queue->host->ctx, queue->strand, &attempt.task);
 }
 
-bool brk_journal_is_behind(struct brk_journal_queue *queue, uint64_t owner, uint64_t at_us)
+bool broker_journal_is_behind(struct broker_journal_queue *queue, uint64_t owner, uint64_t at_us)
 {
-    const struct brk_journal_lane *lane = lane_of(queue, owner);
+    const struct broker_journal_lane *lane = lane_of(queue, owner);
     pthread_mutex_lock(queue->mu);
     bool behind = lane->first != NULL && lane->served_us < at_us;
     pthread_mutex_unlock(queue->mu);
     return behind;
 }
 
-void brk_journal_queue_init(struct brk_journal_queue *queue, struct broker *broker,
-                            struct sti_strand *strand, pthread_mutex_t *mu)
+void broker_journal_queue_init(struct broker_journal_queue *queue, struct broker *broker,
+                               struct sti_strand *strand, pthread_mutex_t *mu)
 {
     queue->host = broker->host;
     queue->broker = broker;

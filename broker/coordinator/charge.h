@@ -14,7 +14,7 @@
 
 /* Like pool_take, with the rule above. The pool still counts a refusal when the rule applies, so
  * that `streamit doctor` reports the full node. Any thread. */
-static inline enum pool_verdict brk_journal_charge(struct pool_account *account, uint64_t bytes)
+static inline enum pool_verdict broker_journal_charge(struct pool_account *account, uint64_t bytes)
 {
     const struct pool_limits *limits = &account->pool->limits;
     struct pool_usage usage;
@@ -35,16 +35,16 @@ static inline enum pool_verdict brk_journal_charge(struct pool_account *account,
 
 /* The account that pays for the retained state of the client of `account`, which may be NULL. It is
  * borrowed from `account`. */
-static inline struct pool_account *brk_retained_account(struct pool_account *account)
+static inline struct pool_account *broker_retained_account(struct pool_account *account)
 {
     return account != NULL && account->companion != NULL ? account->companion : account;
 }
 
 /* Charge retained state that is in use. It may exceed the client's share up to the total, so that
  * neither abandoned nor inherited state stops a running application. Any thread. */
-static inline enum pool_verdict brk_charge_in_use(struct pool_account *account, uint64_t bytes)
+static inline enum pool_verdict broker_charge_in_use(struct pool_account *account, uint64_t bytes)
 {
-    enum pool_verdict verdict = brk_journal_charge(account, bytes);
+    enum pool_verdict verdict = broker_journal_charge(account, bytes);
     return verdict == POOL_OVER_CLIENT ? pool_overdraw(account, bytes) : verdict;
 }
 

@@ -28,21 +28,21 @@ struct coordinator_shard {
     struct coordinator *coordinator;
     int32_t index; /* the partition of the topic */
     enum coordinator_state state;
-    uint32_t generation;        /* grows with each unload; detects stale completions */
-    uint32_t write_generation;  /* `generation` at the start of the last write */
-    struct brk_partition *part; /* holds a reference; NULL while UNLOADED */
+    uint32_t generation;           /* grows with each unload; detects stale completions */
+    uint32_t write_generation;     /* `generation` at the start of the last write */
+    struct broker_partition *part; /* holds a reference; NULL while UNLOADED */
     int32_t leader_epoch;
     bool draining, ending;
     struct sti_strand strand;
-    struct brk_journal_queue calls;
+    struct broker_journal_queue calls;
     struct coordinator_replay replay;
-    struct brk_backlog backlog;
-    struct brk_journal_writer writer;
+    struct broker_backlog backlog;
+    struct broker_journal_writer writer;
     uint32_t operations; /* the number of struct coordinator_operation in progress */
     struct sti_task check_task, end_task;
     bool check_posted; /* @locks coordinator->mu */
     struct sti_timer timer;
-    uint64_t timer_us;         /* due time of the timer until its task runs, else BRK_NEVER */
+    uint64_t timer_us;         /* due time of the timer until its task runs, else BROKER_NEVER */
     uint64_t tick_due_us;      /* when the running tick was due */
     uint64_t rest_us, load_us; /* no tick, and no load, begins before these times */
 };
@@ -66,7 +66,7 @@ struct coordinator_ops {
     /* Run after coordinator_post_check, in any state. */
     void (*check)(struct coordinator_shard *shard);
     /* Do what is due while SERVING. @param visited  out: the number of visited entries
-     * @return the time of the next tick, or BRK_NEVER */
+     * @return the time of the next tick, or BROKER_NEVER */
     uint64_t (*tick)(struct coordinator_shard *shard, uint64_t *visited);
     /* Reset and fill writer.builder, and set writer.status. @return false to write nothing now */
     bool (*fill_batch)(struct coordinator_shard *shard);
@@ -85,7 +85,7 @@ struct coordinator_ops {
 struct coordinator {
     struct broker *broker;
     const struct coordinator_ops *ops;
-    struct brk_journal_topic topic;
+    struct broker_journal_topic topic;
     struct sti_work *pending; /* running shards, and other work that the stop waits for */
     pthread_mutex_t mu; /* protects the fields below, and what other threads hand to a shard */
     struct coordinator_shard *shards[COORDINATOR_SHARDS_MAX]; /* created on first use */
@@ -132,7 +132,7 @@ void coordinator_enqueue(struct coordinator_shard *shard, const struct sti_reque
 void coordinator_operation_end(struct coordinator_operation *operation,
                                const struct sti_request *request);
 
-/* Like brk_query_send, but the call may first wait for others of the same owner. `done` may run
+/* Like broker_query_send, but the call may first wait for others of the same owner. `done` may run
  * before this returns. @return false if it never runs @thread any */
 bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uint64_t owner,
                            struct sti_peer_call *call, const struct ProtobufCMessage *message);
@@ -143,8 +143,8 @@ void coordinator_operation_begin(struct coordinator_shard *shard,
                                  struct coordinator_operation *operation,
                                  void (*done)(struct coordinator_operation *operation));
 /* Initialize a further writer of the shard: see `is_idle`. @return false if memory has run out */
-bool coordinator_writer_init(struct coordinator_shard *shard, struct brk_journal_writer *writer,
-                             void (*done)(struct brk_journal_writer *writer));
+bool coordinator_writer_init(struct coordinator_shard *shard, struct broker_journal_writer *writer,
+                             void (*done)(struct broker_journal_writer *writer));
 /* Make the timer fire at `due_us` or earlier, but not before `rest_us`. */
 void coordinator_schedule(struct coordinator_shard *shard, uint64_t due_us);
 /* Check that the shard is SERVING, and that this node still leads its partition.

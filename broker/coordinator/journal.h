@@ -6,39 +6,39 @@
 #include "lib/limits/fair_queue.h"
 
 enum {
-    BRK_JOURNAL_WAIT_US = 5000,       /* the pause before a load is tried again */
-    BRK_JOURNAL_BATCH_BYTES = 1 << 20 /* a batch is closed when it exceeds this size */
+    BROKER_JOURNAL_WAIT_US = 5000,       /* the pause before a load is tried again */
+    BROKER_JOURNAL_BATCH_BYTES = 1 << 20 /* a batch is closed when it exceeds this size */
 };
 
 /* ---- topic.c: any thread --------------------------------------------------------------------- */
 
-struct brk_journal_topic {
+struct broker_journal_topic {
     struct broker *broker;
     const char *name;
     const char *condition; /* the health condition for a topic that is in memory */
     int32_t partitions;    /* of a new topic */
-    /* The earliest time to create the topic. BRK_NEVER during an attempt, which owns the next field. */
+    /* The earliest time to create the topic. BROKER_NEVER during an attempt, which owns the next field. */
     _Atomic uint64_t create_us;
     bool minimal_config; /* the storage has refused the full topic configuration */
-    struct brk_ticker maintenance;
-    struct brk_proposal proposal; /* in use while `proposing` is set */
+    struct broker_ticker maintenance;
+    struct broker_proposal proposal; /* in use while `proposing` is set */
     _Atomic bool proposing;
 };
 
 /* The lifecycle of a zeroed struct; the strings are static. In a cluster, the topic gets more
  * replicas between start and stop. */
-void brk_journal_topic_init(struct brk_journal_topic *journal, struct broker *broker,
-                            const char *name, int32_t partitions, const char *condition);
-void brk_journal_topic_start(struct brk_journal_topic *journal);
-void brk_journal_topic_stop(struct brk_journal_topic *journal);
-void brk_journal_topic_fini(struct brk_journal_topic *journal);
+void broker_journal_topic_init(struct broker_journal_topic *journal, struct broker *broker,
+                               const char *name, int32_t partitions, const char *condition);
+void broker_journal_topic_start(struct broker_journal_topic *journal);
+void broker_journal_topic_stop(struct broker_journal_topic *journal);
+void broker_journal_topic_fini(struct broker_journal_topic *journal);
 /* Find the partition for a key, and its leader. If the topic is missing, start to create it.
  * @return STI_OK, STI_E_UNAVAILABLE */
-int brk_journal_find(struct brk_journal_topic *journal, const char *key, int32_t *index,
-                     int32_t *leader, struct sti_err *err);
+int broker_journal_find(struct broker_journal_topic *journal, const char *key, int32_t *index,
+                        int32_t *leader, struct sti_err *err);
 /* Return the coordinator with the next higher node id, or else the lowest; -1 if it is not known.
  * Clients follow this ring to list everything, so they need no permission to describe the cluster. */
-int32_t brk_journal_next_node(const struct brk_journal_topic *journal);
+int32_t broker_journal_next_node(const struct broker_journal_topic *journal);
 
 /* ---- replay.c: on the strand of the coordinator ------------------------------------------------ */
 
@@ -51,81 +51,81 @@ struct coordinator_replay {
                  const struct sti_record *record, struct sti_err *err);
     /* Runs once for each start, possibly inside it. STI_E_CANCELLED: coordinator_replay_cancel. */
     void (*done)(struct coordinator_replay *replay, int status, const struct sti_err *err);
-    struct brk_partition *part; /* set from the start until `done`; else NULL */
-    bool active;                /* started, and neither done nor cancelled */
-    bool waits;                 /* the start waits until the high watermark is at `awaited` */
+    struct broker_partition *part; /* set from the start until `done`; else NULL */
+    bool active;                   /* started, and neither done nor cancelled */
+    bool waits;                    /* the start waits until the high watermark is at `awaited` */
     int64_t awaited, offset, end;
     uint64_t started_us, records, skipped;
-    struct brk_job job;
+    struct broker_job job;
 };
 
 /* Return a partition with a reference if this node leads it and it is online, else NULL.
  * @param epoch  out: its leader epoch */
-struct brk_partition *brk_journal_led(const struct brk_journal_topic *journal, int32_t index,
-                                      int32_t *epoch);
+struct broker_partition *broker_journal_led(const struct broker_journal_topic *journal,
+                                            int32_t index, int32_t *epoch);
 /* Start to replay the log. No write of the coordinator may be in progress.
  * @return false if that must wait: for the high watermark, or for the end of a cancelled replay */
-bool coordinator_replay_start(struct coordinator_replay *replay, struct brk_partition *part);
+bool coordinator_replay_start(struct coordinator_replay *replay, struct broker_partition *part);
 /* Replay no more records, or give up a start that waits. Call it when the leadership ends. */
 void coordinator_replay_cancel(struct coordinator_replay *replay);
 
 /* ---- writer.c: on the strand of the coordinator ---------------------------------------------- */
 
 /* Writes one batch at a time, with acks=quorum. The caller resets and fills `builder`. */
-struct brk_journal_writer {
+struct broker_journal_writer {
     struct sti_batch_builder *builder; /* the end of a write may replace it */
     bool busy;                         /* a write is in progress; `builder` must not change */
     int status; /* the result of the last write. After an error the batch may still be stored */
     struct sti_err err;
-    struct brk_batch batch; /* after STI_OK, batch.entry has the offsets */
+    struct broker_batch batch; /* after STI_OK, batch.entry has the offsets */
     struct sti_slice slices[2];
     struct sti_strand *strand;
     struct sti_task task;
-    void (*done)(struct brk_journal_writer *writer);
+    void (*done)(struct broker_journal_writer *writer);
     void (*task_end)(struct sti_strand *strand); /* runs after `done`, which may free the writer */
     /* The appending thread and the completion both set this; the later one handles the result. */
     _Atomic int handoff;
 };
 
 /* A part of coordinator_writer_init. `done` runs on the strand. @return false if out of memory */
-bool brk_journal_writer_init(struct brk_journal_writer *writer, struct sti_strand *strand,
-                             void (*done)(struct brk_journal_writer *writer));
-void brk_journal_writer_fini(struct brk_journal_writer *writer);
+bool broker_journal_writer_init(struct broker_journal_writer *writer, struct sti_strand *strand,
+                                void (*done)(struct broker_journal_writer *writer));
+void broker_journal_writer_fini(struct broker_journal_writer *writer);
 /* Append the records of the builder.
  * @param transaction, request  NULL, or the transaction of the batch and its client, borrowed until
  *     the write ends. Such a batch may wait for seconds for the coordinator of the transaction, so it
- *     needs a writer of its own. brk_transaction_outcome tells later what became of it.
+ *     needs a writer of its own. broker_transaction_outcome tells later what became of it.
  * @return true if the write has already ended, or there are no records; `done` then does not run */
-bool brk_journal_write(struct brk_journal_writer *writer, struct brk_partition *part,
-                       const struct sti_transaction *transaction,
-                       const struct sti_request *request);
+bool broker_journal_write(struct broker_journal_writer *writer, struct broker_partition *part,
+                          const struct sti_transaction *transaction,
+                          const struct sti_request *request);
 /* End the write in progress with STI_E_TIMED_OUT. A batch without offsets will not get any.
  * @return true if the write has ended now; `done` then does not run */
-bool brk_journal_cancel(struct brk_journal_writer *writer);
+bool broker_journal_cancel(struct broker_journal_writer *writer);
 /* True if the batch that is being filled may take another entry. */
-static inline bool brk_journal_has_room(const struct brk_journal_writer *writer)
+static inline bool broker_journal_has_room(const struct broker_journal_writer *writer)
 {
-    return sti_batch_builder_len(writer->builder) <= BRK_JOURNAL_BATCH_BYTES;
+    return sti_batch_builder_len(writer->builder) <= BROKER_JOURNAL_BATCH_BYTES;
 }
 /* True if the only write of a writer has put its batch into the log, whatever its status is. */
-static inline bool brk_journal_is_appended(const struct brk_journal_writer *writer)
+static inline bool broker_journal_is_appended(const struct broker_journal_writer *writer)
 {
     return writer->batch.stamps.written != 0;
 }
 
 /* ---- call_queue.c --------------------------------------------------------------------------------- */
 
-enum { BRK_JOURNAL_LANES = 512 };
+enum { BROKER_JOURNAL_LANES = 512 };
 
 /* A tick of a coordinator visits all its entries. So with many of them, close deadlines share a tick.
  * @return the shortest time until the next one */
-static inline uint64_t brk_journal_tick_gap_us(uint64_t entries)
+static inline uint64_t broker_journal_tick_gap_us(uint64_t entries)
 {
     return entries > 256 ? 20000 : 2;
 }
 
 /* The calls of one client that wait for a strand. @locks queue->mu */
-struct brk_journal_lane {
+struct broker_journal_lane {
     struct sti_task *first, *last;
     struct list_node node; /* in `waiting`, unless it has no calls */
     uint64_t served_us;    /* no waiting call has arrived before this time */
@@ -134,16 +134,17 @@ struct brk_journal_lane {
 };
 
 /* The calls that wait for the strand of a coordinator. */
-struct brk_journal_queue {
+struct broker_journal_queue {
     const struct sti_host *host;
     struct broker *broker;
     struct sti_strand *strand;
-    void (*call_ended)(struct brk_journal_queue *queue); /* after each call, in its measured time */
-    void (*ran)(struct brk_journal_queue *queue);        /* at the end of `task` */
-    _Atomic bool busy;                                   /* the strand must not end */
-    _Atomic uint64_t owners[BRK_JOURNAL_LANES];          /* of the lanes: see client_key_slot */
-    pthread_mutex_t *mu; /* protects the fields from here to `posted` */
-    struct brk_journal_lane lanes[BRK_JOURNAL_LANES];
+    void (*call_ended)(
+        struct broker_journal_queue *queue);         /* after each call, in its measured time */
+    void (*ran)(struct broker_journal_queue *queue); /* at the end of `task` */
+    _Atomic bool busy;                               /* the strand must not end */
+    _Atomic uint64_t owners[BROKER_JOURNAL_LANES];   /* of the lanes: see client_key_slot */
+    pthread_mutex_t *mu;                             /* protects the fields from here to `posted` */
+    struct broker_journal_lane lanes[BROKER_JOURNAL_LANES];
     struct list waiting;       /* lanes, in the order of their turns */
     uint32_t count;            /* the number of calls */
     bool posted;               /* `task` is posted or running */
@@ -152,86 +153,87 @@ struct brk_journal_queue {
 };
 
 /* Initialize a zeroed queue and its strand. The caller sets the two callbacks. */
-void brk_journal_queue_init(struct brk_journal_queue *queue, struct broker *broker,
-                            struct sti_strand *strand, pthread_mutex_t *mu);
+void broker_journal_queue_init(struct broker_journal_queue *queue, struct broker *broker,
+                               struct sti_strand *strand, pthread_mutex_t *mu);
 /* Run the task of a call on the strand. Clients take turns, and the
  * calls of each keep their order. @thread any @locks queue->mu held */
-void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_request *request,
-                         struct sti_task *task);
-/* Like brk_journal_enqueue, but on this thread unless the client has waiting calls. `ran` is not always called.
+void broker_journal_enqueue(struct broker_journal_queue *queue, const struct sti_request *request,
+                            struct sti_task *task);
+/* Like broker_journal_enqueue, but on this thread unless the client has waiting calls. `ran` is not always called.
  * @return false if the strand is busy; the task is then not queued
  * @thread any @locks none */
-bool brk_journal_try_run(struct brk_journal_queue *queue, const struct sti_request *request,
-                         struct sti_task *task);
+bool broker_journal_try_run(struct broker_journal_queue *queue, const struct sti_request *request,
+                            struct sti_task *task);
 /* Count the time of the running task for the quota of a client. A task calls this when it begins. In
- * brk_journal_try_run it has no effect, because the transport measures that thread. */
-void brk_journal_measure(struct brk_journal_queue *queue, const struct sti_request *request);
+ * broker_journal_try_run it has no effect, because the transport measures that thread. */
+void broker_journal_measure(struct broker_journal_queue *queue, const struct sti_request *request);
 /* True if a call of an owner that has arrived before `at_us` may still be waiting.
  * @thread any @locks none */
-bool brk_journal_is_behind(struct brk_journal_queue *queue, uint64_t owner, uint64_t at_us);
+bool broker_journal_is_behind(struct broker_journal_queue *queue, uint64_t owner, uint64_t at_us);
 
 /* ---- write_queue.c: on the strand of the coordinator --------------------------------------------- */
 
 /* The entries that a coordinator has to write. Those of one owner keep their order. The caller sets
  * `broker` and `topic`, and zeroes the other fields. */
-struct brk_backlog {
+struct broker_backlog {
     struct broker *broker;
-    _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see client_key_slot */
-    struct brk_backlog_lane {
+    _Atomic uint64_t owners[BROKER_JOURNAL_LANES]; /* of the lanes: see client_key_slot */
+    struct broker_backlog_lane {
         struct list entries;
         struct list_node node;
         uint64_t pos;    /* where its last entry has ended */
         uint64_t excess; /* the bytes that it has added to a long log */
         bool warned;     /* about `excess` */
-    } lanes[BRK_JOURNAL_LANES];
-    struct list due, resting;            /* the lanes before and after their turn in this batch */
-    uint64_t start, end;                 /* the range of this batch */
-    const struct brk_backlog_lane *last; /* the last one that has written */
-    uint64_t shared_us;                  /* turns are short until this time */
-    bool is_long;                        /* see brk_backlog_watch */
-    int64_t compacted;                   /* the end of the compacted part when `excess` was reset */
-    uint64_t excess_us;                  /* the time of the next reset */
-    const char *topic;                   /* of the watched partition */
+    } lanes[BROKER_JOURNAL_LANES];
+    struct list due, resting; /* the lanes before and after their turn in this batch */
+    uint64_t start, end;      /* the range of this batch */
+    const struct broker_backlog_lane *last; /* the last one that has written */
+    uint64_t shared_us;                     /* turns are short until this time */
+    bool is_long;                           /* see broker_backlog_watch */
+    int64_t compacted;  /* the end of the compacted part when `excess` was reset */
+    uint64_t excess_us; /* the time of the next reset */
+    const char *topic;  /* of the watched partition */
     int32_t partition;
     uint64_t watch_us, unwatched; /* time of the next check; bytes since the last */
 };
 
 /* Queue an entry that is in no list. list_remove takes it out again. */
-void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list_node *entry);
+void broker_backlog_add(struct broker_backlog *backlog, const char *owner, struct list_node *entry);
 /* Call this before a batch. The log is long while over broker.coordinator_log_bytes_max of the
  * coordinator's partition are not compacted. At half of that, the partition is due for compaction. */
-void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part);
+void broker_backlog_watch(struct broker_backlog *backlog, struct broker_partition *part);
 /* Check that a client has not added too much to a long log. @return STI_OK, STI_E_THROTTLED */
-int brk_backlog_admit(struct brk_backlog *backlog, const struct sti_request *request,
-                      uint32_t *retry_after_ms, struct sti_err *err);
+int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_request *request,
+                         uint32_t *retry_after_ms, struct sti_err *err);
 /* Begin a batch. @return false if there is no entry */
-bool brk_backlog_begin(struct brk_backlog *backlog);
+bool broker_backlog_begin(struct broker_backlog *backlog);
 /* Take the next entry for this batch. @return NULL if all owners have had their turns */
-struct list_node *brk_backlog_next(struct brk_backlog *backlog);
+struct list_node *broker_backlog_next(struct broker_backlog *backlog);
 /* Count the bytes that were written for that entry. */
-void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes);
+void broker_backlog_charge(struct broker_backlog *backlog, size_t bytes);
 
 /* ---- delayed calls: see STI_TRANSACTION_EXPLICIT --------------------------------------------- */
 
 /* The connection of a producer's last call. All zero: none is known. */
-struct brk_caller {
+struct broker_caller {
     bool known;
     uint64_t connection;
     uint64_t refused_us; /* calls that were received until then may be delayed ones; 0: none */
 };
 
 /* Remember the connection of a call that is accepted on any. */
-static inline void brk_caller_set(struct brk_caller *caller, const struct sti_request *request)
+static inline void broker_caller_set(struct broker_caller *caller,
+                                     const struct sti_request *request)
 {
     if (request != NULL && (!caller->known || caller->connection != request->connection)) {
-        *caller = (struct brk_caller){.known = true, .connection = request->connection};
+        *caller = (struct broker_caller){.known = true, .connection = request->connection};
     }
 }
 
 /* True if a call may run. Otherwise its connection is remembered for the retry: a live client
  * retries, and an abandoned connection does not. */
-static inline bool brk_caller_admit(struct brk_caller *caller, const struct sti_request *request,
-                                    uint64_t now_us)
+static inline bool broker_caller_admit(struct broker_caller *caller,
+                                       const struct sti_request *request, uint64_t now_us)
 {
     if (request == NULL) {
         return true;
@@ -239,8 +241,8 @@ static inline bool brk_caller_admit(struct brk_caller *caller, const struct sti_
     if (caller->known && caller->connection == request->connection) {
         return caller->refused_us == 0 || request->received_us > caller->refused_us;
     }
-    *caller =
-        (struct brk_caller){.known = true, .connection = request->connection, .refused_us = now_us};
+    *caller = (struct broker_caller){
+        .known = true, .connection = request->connection, .refused_us = now_us};
     return false;
 }
 

@@ -66,7 +66,7 @@ static void send_run(struct sti_task *task)
     struct lane_call *r = STI_CONTAINER_OF(task, struct lane_call, task);
     int rc = sti_now_us(r->coordinator->broker->host) >= r->due_us
                  ? STI_E_TIMED_OUT
-                 : brk_query_call(r->coordinator->broker, r->lane->node_id, &r->call);
+                 : broker_query_call(r->coordinator->broker, r->lane->node_id, &r->call);
     if (rc != STI_OK) {
         on_done(&r->call, STI_E_UNAVAILABLE, NULL);
     }
@@ -100,7 +100,7 @@ bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uin
     r->request = sti_slice_borrow(r->bytes, protobuf_c_message_pack(message, r->bytes));
     r->call = (struct sti_peer_call){.struct_size = sizeof r->call,
                                      .timeout_ms = call->timeout_ms,
-                                     .service = BRK_CLUSTER_SERVICE,
+                                     .service = BROKER_CLUSTER_SERVICE,
                                      .method = call->method,
                                      .request = &r->request,
                                      .request_count = 1,

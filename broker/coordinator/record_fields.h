@@ -8,7 +8,7 @@
 #include "lib/base/cursor.h"
 #include "streamit/broker.h"
 
-enum { BRK_GROUP_NAME_MAX = 255 /* bytes */ };
+enum { BROKER_GROUP_NAME_MAX = 255 /* bytes */ };
 
 /* Write a string with a 16-bit length. NULL becomes a null string. */
 static inline void put_text(struct buffer *out, const char *text)
@@ -39,7 +39,7 @@ static inline struct cursor get_block(struct cursor *in)
 }
 
 /* True if the text has at most `max` bytes, and no control characters. */
-static inline bool brk_is_text(const char *text, size_t max)
+static inline bool broker_is_text(const char *text, size_t max)
 {
     size_t len = strlen(text);
     for (size_t i = 0; i < len; i++) {
@@ -51,19 +51,19 @@ static inline bool brk_is_text(const char *text, size_t max)
 }
 
 /* Check the name of a group. @return STI_OK, STI_E_INVALID_ARGUMENT */
-static inline int brk_group_name_check(const char *group, struct sti_err *err)
+static inline int broker_group_name_check(const char *group, struct sti_err *err)
 {
-    return group != NULL && group[0] != '\0' && brk_is_text(group, BRK_GROUP_NAME_MAX)
+    return group != NULL && group[0] != '\0' && broker_is_text(group, BROKER_GROUP_NAME_MAX)
                ? STI_OK
                : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "a group name must have 1 to %d bytes and no control characters",
-                             BRK_GROUP_NAME_MAX);
+                             BROKER_GROUP_NAME_MAX);
 }
 
 /* Check a transactional id. @return STI_OK, STI_E_INVALID_ARGUMENT */
-static inline int brk_transactional_id_check(const char *id, struct sti_err *err)
+static inline int broker_transactional_id_check(const char *id, struct sti_err *err)
 {
-    return id != NULL && id[0] != '\0' && brk_is_text(id, STI_TRANSACTIONAL_ID_MAX)
+    return id != NULL && id[0] != '\0' && broker_is_text(id, STI_TRANSACTIONAL_ID_MAX)
                ? STI_OK
                : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "a transactional id has 1 to %u bytes, and no control characters",

@@ -16,26 +16,26 @@
 
 enum { READ_BYTES = 1 << 20 };
 
-struct brk_partition *brk_journal_led(const struct brk_journal_topic *journal, int32_t index,
-                                      int32_t *epoch)
+struct broker_partition *broker_journal_led(const struct broker_journal_topic *journal,
+                                            int32_t index, int32_t *epoch)
 {
     static const uint8_t any[16];
-    struct brk_partition *part = NULL;
+    struct broker_partition *part = NULL;
     struct sti_err err;
     *epoch = -1;
-    if (brk_lookup(journal->broker, journal->name, any, index, &part, &err) != STI_OK) {
+    if (broker_lookup(journal->broker, journal->name, any, index, &part, &err) != STI_OK) {
         return NULL;
     }
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     *epoch = snapshot.leader_epoch;
-    if (snapshot.leads && snapshot.state == BRK_PART_ONLINE) {
+    if (snapshot.leads && snapshot.state == BROKER_PART_ONLINE) {
         return part;
     }
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     return NULL;
 }
 
-static void replay_end(struct brk_job *job)
+static void replay_end(struct broker_job *job)
 {
     struct coordinator_replay *replay = STI_CONTAINER_OF(job, struct coordinator_replay, job);
     if (!replay->active) {
@@ -44,8 +44,8 @@ static void replay_end(struct brk_job *job)
         job->status = sti_err_set(&job->err, STI_E_UNAVAILABLE, "%s-%d is not open",
                                   job->part->topic, job->part->index);
     }
-    brk_compaction_on_replay(replay->part, false);
-    brk_job_finish(job, NULL);
+    broker_compaction_on_replay(replay->part, false);
+    broker_job_finish(job, NULL);
     replay->part = NULL;
     replay->active = false;
     replay->done(replay, job->status, &job->err);
@@ -55,7 +55,7 @@ static void replay_end(struct brk_job *job)
 static int replay_batch(struct coordinator_replay *replay, const uint8_t *data, size_t len,
                         struct sti_err *err)
 {
-    const struct brk_partition *part = replay->part;
+    const struct broker_partition *part = replay->part;
     struct sti_slice slice = sti_slice_borrow(data, len);
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_batch_header header;
@@ -80,7 +80,7 @@ static int replay_batch(struct coordinator_replay *replay, const uint8_t *data, 
 }
 
 /* Apply the batches of the last read, if any. Then read on, or end at the end of the log. */
-static void replay_step(struct brk_job *job)
+static void replay_step(struct broker_job *job)
 {
     struct coordinator_replay *replay = STI_CONTAINER_OF(job, struct coordinator_replay, job);
     struct sti_err *err = &job->err;
@@ -99,30 +99,30 @@ static void replay_step(struct brk_job *job)
             replay->offset = sti_batch_last_offset(&header) + 1;
         }
     }
-    int64_t start = brk_local_start(job->part);
+    int64_t start = broker_local_start(job->part);
     replay->offset = MAX(replay->offset, start);
-    if (brk_job_ok(job, rc, err) && replay->offset < replay->end) {
-        brk_job_read(job, replay->offset, replay->end, READ_BYTES, replay_step);
+    if (broker_job_ok(job, rc, err) && replay->offset < replay->end) {
+        broker_job_read(job, replay->offset, replay->end, READ_BYTES, replay_step);
     } else {
         replay_end(job);
     }
 }
 
-bool coordinator_replay_start(struct coordinator_replay *replay, struct brk_partition *part)
+bool coordinator_replay_start(struct coordinator_replay *replay, struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(replay->strand);
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     replay->awaited =
         replay->waits ? MIN(replay->awaited, snapshot.written_end) : snapshot.written_end;
     replay->waits =
         !snapshot.high_known || snapshot.high_watermark < replay->awaited || replay->part != NULL;
-    struct brk_log *log = replay->waits ? NULL : brk_log_get(part);
+    struct broker_log *log = replay->waits ? NULL : broker_log_get(part);
     if (log == NULL) {
         return false;
     }
-    replay->job = (struct brk_job){.end = replay_end, .timer.strand = replay->strand};
-    brk_job_init(&replay->job, log);
-    brk_compaction_on_replay(part, true);
+    replay->job = (struct broker_job){.end = replay_end, .timer.strand = replay->strand};
+    broker_job_init(&replay->job, log);
+    broker_compaction_on_replay(part, true);
     replay->part = part;
     replay->active = true;
     replay->started_us = sti_now_us(part->broker->host);

@@ -24,7 +24,7 @@ static void flush(struct coordinator_shard *shard)
     while (shard->state == COORDINATOR_SERVING && !shard->writer.busy && ops->fill_batch(shard)) {
         shard->write_generation = shard->generation;
         bool ended = shard->writer.status != STI_OK ||
-                     brk_journal_write(&shard->writer, shard->part, NULL, NULL);
+                     broker_journal_write(&shard->writer, shard->part, NULL, NULL);
         if (ops->write_started != NULL) {
             ops->write_started(shard);
         }
@@ -43,14 +43,14 @@ static void task_end(struct sti_strand *strand)
     struct coordinator_shard *shard = STI_CONTAINER_OF(strand, struct coordinator_shard, strand);
     flush(shard);
     if (shard->ending && !is_writing(shard) && shard->replay.part == NULL &&
-        shard->operations == 0 && shard->timer_us == BRK_NEVER &&
+        shard->operations == 0 && shard->timer_us == BROKER_NEVER &&
         !atomic_load(&shard->calls.busy)) {
         host_of(shard)->strand_fini(host_of(shard)->ctx, strand);
         sti_work_end(shard->coordinator->pending);
     }
 }
 
-static void call_ended(struct brk_journal_queue *queue)
+static void call_ended(struct broker_journal_queue *queue)
 {
     struct coordinator_shard *shard = STI_CONTAINER_OF(queue, struct coordinator_shard, calls);
     if (shard->coordinator->ops->writes_after_each_call) {
@@ -58,22 +58,22 @@ static void call_ended(struct brk_journal_queue *queue)
     }
 }
 
-static void calls_ran(struct brk_journal_queue *queue)
+static void calls_ran(struct broker_journal_queue *queue)
 {
     task_end(queue->strand);
 }
 
-static void written(struct brk_journal_writer *writer)
+static void written(struct broker_journal_writer *writer)
 {
     struct coordinator_shard *shard = STI_CONTAINER_OF(writer, struct coordinator_shard, writer);
     shard->coordinator->ops->written(shard);
 }
 
-bool coordinator_writer_init(struct coordinator_shard *shard, struct brk_journal_writer *writer,
-                             void (*done)(struct brk_journal_writer *writer))
+bool coordinator_writer_init(struct coordinator_shard *shard, struct broker_journal_writer *writer,
+                             void (*done)(struct broker_journal_writer *writer))
 {
     writer->task_end = task_end;
-    return brk_journal_writer_init(writer, &shard->strand, done);
+    return broker_journal_writer_init(writer, &shard->strand, done);
 }
 
 /* ---- leadership ------------------------------------------------------------------------------ */
@@ -94,12 +94,12 @@ int coordinator_check_serving(struct coordinator_shard *shard, int32_t *leader, 
     }
     int rc = shard->state == COORDINATOR_UNLOADED
                  ? STI_E_NOT_LEADER
-                 : brk_partition_check_serving(shard->part, shard->leader_epoch, NULL, err);
+                 : broker_partition_check_serving(shard->part, shard->leader_epoch, NULL, err);
     if (rc == STI_OK || rc == STI_E_UNAVAILABLE) {
         return rc;
     }
-    (void)brk_not_leader_error(coordinator->broker, coordinator->topic.name, shard->index, leader,
-                               &epoch, err);
+    (void)broker_not_leader_error(coordinator->broker, coordinator->topic.name, shard->index,
+                                  leader, &epoch, err);
     return *leader < 0
                ? sti_err_set(err, STI_E_UNAVAILABLE, "the coordinator of the %s is not known", what)
                : sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d coordinates the %s", *leader,
@@ -115,7 +115,7 @@ static void unload(struct coordinator_shard *shard)
     coordinator_replay_cancel(&shard->replay);
     (void)coordinator_check_serving(shard, &leader, &err);
     shard->coordinator->ops->unload(shard, leader, &err);
-    brk_partition_unref(shard->part);
+    broker_partition_unref(shard->part);
     shard->part = NULL;
 }
 
@@ -149,8 +149,9 @@ static void follow_role(struct coordinator_shard *shard)
     const struct coordinator_ops *ops = shard->coordinator->ops;
     uint64_t now = sti_now_us(host_of(shard));
     int32_t epoch = -1;
-    struct brk_partition *part =
-        shard->draining ? NULL : brk_journal_led(&shard->coordinator->topic, shard->index, &epoch);
+    struct broker_partition *part =
+        shard->draining ? NULL
+                        : broker_journal_led(&shard->coordinator->topic, shard->index, &epoch);
     if (shard->state != COORDINATOR_UNLOADED &&
         (part != shard->part || epoch != shard->leader_epoch)) {
         unload(shard);
@@ -160,13 +161,13 @@ static void follow_role(struct coordinator_shard *shard)
         shard->part = part;
         shard->leader_epoch = epoch;
     } else if (part != NULL) {
-        brk_partition_unref(part);
+        broker_partition_unref(part);
     }
     if (shard->state == COORDINATOR_LOADING && !shard->replay.active &&
         (now < shard->load_us || is_writing(shard) ||
          (ops->may_load != NULL && !ops->may_load(shard)) ||
          !coordinator_replay_start(&shard->replay, shard->part))) {
-        coordinator_schedule(shard, MAX(now + BRK_JOURNAL_WAIT_US, shard->load_us));
+        coordinator_schedule(shard, MAX(now + BROKER_JOURNAL_WAIT_US, shard->load_us));
     }
 }
 
@@ -201,7 +202,7 @@ void coordinator_schedule(struct coordinator_shard *shard, uint64_t due_us)
     if (shard->ending || shard->timer_us <= due_us) {
         return;
     }
-    if (shard->timer_us != BRK_NEVER && !host->timer_cancel(host->ctx, &shard->timer)) {
+    if (shard->timer_us != BROKER_NEVER && !host->timer_cancel(host->ctx, &shard->timer)) {
         return; /* the task is already posted, and schedules the next run itself */
     }
     shard->timer_us = due_us;
@@ -212,14 +213,14 @@ static void timer_run(struct sti_task *task)
 {
     struct coordinator_shard *shard = STI_CONTAINER_OF(task, struct coordinator_shard, timer.task);
     shard->tick_due_us = shard->timer_us;
-    shard->timer_us = BRK_NEVER;
+    shard->timer_us = BROKER_NEVER;
     follow_role(shard);
     if (shard->state == COORDINATOR_SERVING && sti_now_us(host_of(shard)) < shard->rest_us) {
         coordinator_schedule(shard, shard->rest_us); /* the timer was armed during the last tick */
     } else if (shard->state == COORDINATOR_SERVING) {
         uint64_t visited = 0, due_us = shard->coordinator->ops->tick(shard, &visited);
         flush(shard); /* the pause begins after this work too */
-        shard->rest_us = sti_now_us(host_of(shard)) + brk_journal_tick_gap_us(visited);
+        shard->rest_us = sti_now_us(host_of(shard)) + broker_journal_tick_gap_us(visited);
         coordinator_schedule(shard, due_us);
     }
     task_end(&shard->strand);
@@ -230,7 +231,7 @@ static void timer_run(struct sti_task *task)
 int coordinator_route(struct coordinator *coordinator, const char *key, int32_t *index,
                       int32_t *leader, struct sti_err *err)
 {
-    int rc = brk_journal_find(&coordinator->topic, key, index, leader, err);
+    int rc = broker_journal_find(&coordinator->topic, key, index, leader, err);
     if (rc == STI_OK && *leader != coordinator->broker->host->node->node_id) {
         return sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d coordinates %s %.120s", *leader,
                            coordinator->ops->key_name, key);
@@ -244,7 +245,7 @@ void coordinator_enqueue(struct coordinator_shard *shard, const struct sti_reque
 {
     pthread_mutex_t *mu = &shard->coordinator->mu;
     pthread_mutex_lock(mu);
-    brk_journal_enqueue(&shard->calls, request, task);
+    broker_journal_enqueue(&shard->calls, request, task);
     pthread_mutex_unlock(mu);
 }
 
@@ -256,10 +257,10 @@ int coordinator_submit(struct coordinator *coordinator, int32_t index,
     pthread_mutex_lock(&coordinator->mu);
     struct coordinator_shard *found = *shard = coordinator_shard_get(coordinator, index);
     if (found != NULL && !quick) {
-        brk_journal_enqueue(&found->calls, request, task);
+        broker_journal_enqueue(&found->calls, request, task);
     }
     pthread_mutex_unlock(&coordinator->mu);
-    if (found != NULL && quick && !brk_journal_try_run(&found->calls, request, task)) {
+    if (found != NULL && quick && !broker_journal_try_run(&found->calls, request, task)) {
         coordinator_enqueue(found, request, task);
     }
     return found != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
@@ -303,8 +304,8 @@ static void end_run(struct sti_task *task)
     const struct sti_host *host = host_of(shard);
     shard->draining = shard->ending = true;
     follow_role(shard);
-    if (shard->timer_us != BRK_NEVER && host->timer_cancel(host->ctx, &shard->timer)) {
-        shard->timer_us = BRK_NEVER;
+    if (shard->timer_us != BROKER_NEVER && host->timer_cancel(host->ctx, &shard->timer)) {
+        shard->timer_us = BROKER_NEVER;
     }
     task_end(&shard->strand);
 }
@@ -330,12 +331,12 @@ struct coordinator_shard *coordinator_shard_get(struct coordinator *coordinator,
     shard->check_task.run = check_run;
     shard->end_task.run = end_run;
     shard->timer = (struct sti_timer){.task.run = timer_run, .strand = &shard->strand};
-    shard->timer_us = BRK_NEVER;
+    shard->timer_us = BROKER_NEVER;
     shard->replay = (struct coordinator_replay){
         .strand = &shard->strand, .apply = replay_record, .done = replay_done};
     shard->calls.call_ended = call_ended;
     shard->calls.ran = calls_ran;
-    brk_journal_queue_init(&shard->calls, coordinator->broker, &shard->strand, &coordinator->mu);
+    broker_journal_queue_init(&shard->calls, coordinator->broker, &shard->strand, &coordinator->mu);
     coordinator->ops->init(shard);
     sti_work_begin(coordinator->pending);
     coordinator->shards[index] = shard;
@@ -354,7 +355,7 @@ bool coordinator_init(struct coordinator *coordinator, struct broker *broker,
 
 void coordinator_drain(struct coordinator *coordinator)
 {
-    brk_journal_topic_stop(&coordinator->topic);
+    broker_journal_topic_stop(&coordinator->topic);
     pthread_mutex_lock(&coordinator->mu);
     coordinator->draining = true;
     for (int i = 0; i < COORDINATOR_SHARDS_MAX; i++) {
@@ -383,11 +384,11 @@ void coordinator_fini(struct coordinator *coordinator)
     for (int i = 0; i < COORDINATOR_SHARDS_MAX; i++) {
         if (coordinator->shards[i] != NULL) {
             coordinator->ops->fini(coordinator->shards[i]);
-            brk_journal_writer_fini(&coordinator->shards[i]->writer);
+            broker_journal_writer_fini(&coordinator->shards[i]->writer);
             free(coordinator->shards[i]);
         }
     }
-    brk_journal_topic_fini(&coordinator->topic);
+    broker_journal_topic_fini(&coordinator->topic);
     sti_work_free(coordinator->pending);
     pthread_mutex_destroy(&coordinator->mu);
 }

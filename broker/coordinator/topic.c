@@ -24,12 +24,12 @@ enum {
 
 struct creation {
     struct sti_topic_change call;
-    struct brk_journal_topic *journal;
+    struct broker_journal_topic *journal;
     struct sti_config_entry entries[SETTINGS];
     const struct sti_config_entry *rows[SETTINGS];
 };
 
-static bool is_durable(const struct brk_disk *disk)
+static bool is_durable(const struct broker_disk *disk)
 {
     return disk != NULL && (disk->storage.vtable->caps & STI_STORAGE_DURABLE) != 0;
 }
@@ -38,9 +38,9 @@ static bool is_durable(const struct brk_disk *disk)
 static const char *choose_storage(struct broker *broker)
 {
     const char *name = broker->defaults->storage;
-    const struct brk_disks *disks = broker->limits->disks;
+    const struct broker_disks *disks = broker->limits->disks;
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
-        if (!is_durable(brk_disk_find(broker, name)) && is_durable(disks->rows[i])) {
+        if (!is_durable(broker_disk_find(broker, name)) && is_durable(disks->rows[i])) {
             name = disks->rows[i]->storage.name;
         }
     }
@@ -48,13 +48,13 @@ static const char *choose_storage(struct broker *broker)
 }
 
 /* The settings that depend on the replication. A value of NULL leaves the default in effect. */
-static void variable_settings(struct broker *broker, const struct cat_image *image,
+static void variable_settings(struct broker *broker, const struct catalog_image *image,
                               const char *storage, int32_t replication,
-                              struct cat_setting out[SETTINGS_VARIABLE])
+                              struct catalog_setting out[SETTINGS_VARIABLE])
 {
-    const struct brk_disk *disk = brk_disk_find(broker, storage);
+    const struct broker_disk *disk = broker_disk_find(broker, storage);
     bool shared =
-        image->defaults != NULL && cat_setting(image->defaults, "flush.policy", NULL) != NULL;
+        image->defaults != NULL && catalog_setting(image->defaults, "flush.policy", NULL) != NULL;
     int32_t policy = broker->defaults->flush_policy;
     const char *flush = NULL;
     if (disk != NULL && !is_durable(disk)) {
@@ -64,15 +64,15 @@ static void variable_settings(struct broker *broker, const struct cat_image *ima
     } else if (!shared && policy != STI_FLUSH_ONROLL) {
         flush = topic_config_flush_policies[policy]; /* elections cannot see a node's option */
     }
-    out[0] =
-        (struct cat_setting){.key = "min.insync.replicas", .value = replication >= 3 ? "2" : "1"};
-    out[1] = (struct cat_setting){.key = "flush.policy", .value = flush};
+    out[0] = (struct catalog_setting){.key = "min.insync.replicas",
+                                      .value = replication >= 3 ? "2" : "1"};
+    out[1] = (struct catalog_setting){.key = "flush.policy", .value = flush};
 }
 
 static void created(struct sti_topic_change *call)
 {
     struct creation *creation = call->user;
-    struct brk_journal_topic *journal = creation->journal;
+    struct broker_journal_topic *journal = creation->journal;
     const struct sti_host *host = journal->broker->host;
     bool ok = call->status == STI_OK || call->status == STI_E_ALREADY_EXISTS;
     sti_log(host,
@@ -89,11 +89,11 @@ static void created(struct sti_topic_change *call)
 }
 
 /* Fill in the settings of a new topic. @return their number */
-static uint32_t creation_settings(struct creation *creation, const struct cat_image *image,
+static uint32_t creation_settings(struct creation *creation, const struct catalog_image *image,
                                   int32_t replication)
 {
     const char *storage = choose_storage(creation->journal->broker);
-    struct cat_setting all[SETTINGS] = {
+    struct catalog_setting all[SETTINGS] = {
         {.key = "storage", .value = storage},
         {.key = "retention.ms", .value = "-1"},
         {.key = "cleanup.policy", .value = "compact"},
@@ -116,12 +116,12 @@ static uint32_t creation_settings(struct creation *creation, const struct cat_im
 }
 
 /* Start to create the topic, unless that is in progress or has just failed. */
-static void create(struct brk_journal_topic *journal)
+static void create(struct broker_journal_topic *journal)
 {
     struct broker *broker = journal->broker;
     uint64_t allowed_us = atomic_load(&journal->create_us);
-    if (sti_now_us(broker->host) < allowed_us || atomic_load(&broker->state) == BRK_STOPPED ||
-        !atomic_compare_exchange_strong(&journal->create_us, &allowed_us, BRK_NEVER)) {
+    if (sti_now_us(broker->host) < allowed_us || atomic_load(&broker->state) == BROKER_STOPPED ||
+        !atomic_compare_exchange_strong(&journal->create_us, &allowed_us, BROKER_NEVER)) {
         return;
     }
     struct creation *creation = calloc(1, sizeof *creation);
@@ -130,13 +130,13 @@ static void create(struct brk_journal_topic *journal)
         return;
     }
     creation->journal = journal;
-    const struct cat_image *image = cat_get(broker->catalog);
-    int32_t replication = brk_topic_default_replication(broker, image);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    int32_t replication = broker_topic_default_replication(broker, image);
     uint32_t count = creation_settings(creation, image, replication);
-    cat_unref(image);
+    catalog_unref(image);
     creation->call = (struct sti_topic_change){
         .struct_size = sizeof creation->call,
-        .flags = BRK_TOPIC_INTERNAL,
+        .flags = BROKER_TOPIC_INTERNAL,
         .partitions = journal->partitions,
         .replication = replication,
         .name = journal->name,
@@ -146,7 +146,7 @@ static void create(struct brk_journal_topic *journal)
         .user = creation};
     /* Shutdown does not wait for this call: without a quorum it ends only when the metadata
      * closes. */
-    brk_topic_create(broker, &creation->call);
+    broker_topic_create(broker, &creation->call);
 }
 
 /* ---- coordinators -------------------------------------------------------------------------- */
@@ -162,15 +162,15 @@ static int32_t partition_of(const char *key, int32_t count)
     return (code == INT32_MIN ? 0 : code < 0 ? -code : code) % count;
 }
 
-int brk_journal_find(struct brk_journal_topic *journal, const char *key, int32_t *index,
-                     int32_t *leader, struct sti_err *err)
+int broker_journal_find(struct broker_journal_topic *journal, const char *key, int32_t *index,
+                        int32_t *leader, struct sti_err *err)
 {
-    const struct cat_image *image = cat_get(journal->broker->catalog);
-    const struct cat_topic *topic = cat_find(image, journal->name);
+    const struct catalog_image *image = catalog_get(journal->broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, journal->name);
     *index = topic == NULL ? 0 : partition_of(key, topic->partition_count);
     *leader = topic == NULL ? -1 : topic->partitions[*index].leader;
     bool exists = topic != NULL;
-    cat_unref(image);
+    catalog_unref(image);
     if (!exists) {
         create(journal);
         return sti_err_set(err, STI_E_UNAVAILABLE, "the topic %s is being created; try again",
@@ -183,11 +183,11 @@ int brk_journal_find(struct brk_journal_topic *journal, const char *key, int32_t
     return STI_OK;
 }
 
-int32_t brk_journal_next_node(const struct brk_journal_topic *journal)
+int32_t broker_journal_next_node(const struct broker_journal_topic *journal)
 {
     struct broker *broker = journal->broker;
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = cat_find(image, journal->name);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, journal->name);
     int32_t self = broker->host->node->node_id, next = self;
     uint32_t nearest = UINT32_MAX;
     for (int32_t i = 0; topic != NULL && i < topic->partition_count; i++) {
@@ -198,66 +198,67 @@ int32_t brk_journal_next_node(const struct brk_journal_topic *journal)
             next = leader;
         }
     }
-    cat_unref(image);
-    return next != self || brk_check_metadata_current(broker, NULL) == STI_OK ? next : -1;
+    catalog_unref(image);
+    return next != self || broker_check_metadata_current(broker, NULL) == STI_OK ? next : -1;
 }
 
 /* ---- more replicas ------------------------------------------------------------------------- */
 
-static void on_proposed(struct brk_proposal *commit, int status, const struct sti_err *err)
+static void on_proposed(struct broker_proposal *commit, int status, const struct sti_err *err)
 {
     struct broker *broker = commit->broker;
     if (status != STI_OK) {
         sti_log(broker->host, STI_LOG_DEBUG, "internal_topic_unchanged", err->msg);
     }
-    atomic_store(&STI_CONTAINER_OF(commit, struct brk_journal_topic, proposal)->proposing, false);
+    atomic_store(&STI_CONTAINER_OF(commit, struct broker_journal_topic, proposal)->proposing,
+                 false);
 }
 
-static int32_t brokers_up(const struct cat_image *image)
+static int32_t brokers_up(const struct catalog_image *image)
 {
     int32_t count = 0;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->rows[i];
         count += !node->fenced && !node->leaving && !node->controller_only;
     }
     return count;
 }
 
 /* The value that the topic itself has for a setting, or "". */
-static const char *own_value(const struct cat_topic *topic, const char *key)
+static const char *own_value(const struct catalog_topic *topic, const char *key)
 {
     bool own = false;
-    const char *value = cat_setting(topic, key, &own);
+    const char *value = catalog_setting(topic, key, &own);
     return own ? value : "";
 }
 
 /* Return the command that corrects the settings, or NULL if they are correct. */
-static uint8_t *settings_command(struct broker *broker, const struct cat_image *image,
-                                 const struct cat_topic *topic, size_t *len)
+static uint8_t *settings_command(struct broker *broker, const struct catalog_image *image,
+                                 const struct catalog_topic *topic, size_t *len)
 {
-    struct cat_setting wanted[SETTINGS_VARIABLE];
+    struct catalog_setting wanted[SETTINGS_VARIABLE];
     bool differs = false, minimal = own_value(topic, "cleanup.policy")[0] == '\0';
     variable_settings(broker, image, own_value(topic, "storage"), topic->replication, wanted);
     for (int i = 0; i < SETTINGS_VARIABLE; i++) {
         const char *value = wanted[i].value == NULL ? "" : wanted[i].value;
         differs = differs || strcmp(own_value(topic, wanted[i].key), value) != 0;
     }
-    const struct cat_alter alter = {
+    const struct catalog_alter alter = {
         .id = topic->id, .settings = wanted, .setting_count = SETTINGS_VARIABLE};
-    return differs && !minimal ? cat_encode_alter(&alter, len) : NULL;
+    return differs && !minimal ? catalog_encode_alter(&alter, len) : NULL;
 }
 
 /* Return the next metadata command: first more replicas, then their settings. NULL if none is
  * due. */
-static uint8_t *next_command(struct broker *broker, const struct cat_image *image,
-                             const struct cat_topic *topic, size_t *len)
+static uint8_t *next_command(struct broker *broker, const struct catalog_image *image,
+                             const struct catalog_topic *topic, size_t *len)
 {
     int32_t up = brokers_up(image);
-    const struct cat_selection selection = {.topic = topic->name,
-                                            .partition = -1,
-                                            .replication = MIN(up, CAT_REPLICATION_DEFAULT),
-                                            .excluded_node = -1};
-    struct cat_plan plan;
+    const struct catalog_selection selection = {.topic = topic->name,
+                                                .partition = -1,
+                                                .replication = MIN(up, CATALOG_REPLICATION_DEFAULT),
+                                                .excluded_node = -1};
+    struct catalog_plan plan;
     struct sti_err err;
     for (int32_t i = 0; i < topic->partition_count; i++) {
         if (topic->partitions[i].target > 0) {
@@ -265,8 +266,8 @@ static uint8_t *next_command(struct broker *broker, const struct cat_image *imag
         }
     }
     if (topic->replication < selection.replication) {
-        uint8_t *command = cat_plan(image, &selection, &plan, &err) == STI_OK && plan.count > 0
-                               ? cat_encode_reassign(plan.rows, plan.count, len)
+        uint8_t *command = catalog_plan(image, &selection, &plan, &err) == STI_OK && plan.count > 0
+                               ? catalog_encode_reassign(plan.rows, plan.count, len)
                                : NULL;
         free(plan.rows);
         return command;
@@ -275,13 +276,14 @@ static uint8_t *next_command(struct broker *broker, const struct cat_image *imag
 }
 
 /* Tell `streamit doctor` if the topic is in memory although this node has durable storage. */
-static void report_storage(const struct brk_journal_topic *journal, const struct cat_topic *topic)
+static void report_storage(const struct broker_journal_topic *journal,
+                           const struct catalog_topic *topic)
 {
     struct broker *broker = journal->broker;
     char detail[64];
-    const struct brk_disk *disk = brk_disk_find(broker, own_value(topic, "storage"));
+    const struct broker_disk *disk = broker_disk_find(broker, own_value(topic, "storage"));
     bool in_memory = disk != NULL && !is_durable(disk) &&
-                     is_durable(brk_disk_find(broker, choose_storage(broker)));
+                     is_durable(broker_disk_find(broker, choose_storage(broker)));
     (void)snprintf(detail, sizeof detail, "the topic %s is in memory", journal->name);
     broker->host->health(broker->host->ctx, journal->condition,
                          in_memory ? STI_HEALTH_ADVICE : STI_HEALTH_OK, detail);
@@ -290,56 +292,56 @@ static void report_storage(const struct brk_journal_topic *journal, const struct
 /* The ticker that raises the replication of the topic, and checks its storage. */
 static uint64_t maintain(void *ctx)
 {
-    struct brk_journal_topic *journal = ctx;
+    struct broker_journal_topic *journal = ctx;
     struct broker *broker = journal->broker;
     uint64_t term;
     size_t len = 0;
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = cat_find(image, journal->name);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, journal->name);
     uint8_t *command =
-        topic != NULL && brk_is_controller(broker, &term) && !atomic_load(&journal->proposing)
+        topic != NULL && broker_is_controller(broker, &term) && !atomic_load(&journal->proposing)
             ? next_command(broker, image, topic, &len)
             : NULL;
     if (topic != NULL) {
         report_storage(journal, topic);
     }
-    cat_unref(image);
+    catalog_unref(image);
     if (command != NULL) {
         sti_log(broker->host, STI_LOG_INFO, "internal_topic_replicated",
                 "an internal topic gets more replicas, or the settings for them",
                 STI_F_STR("topic", journal->name));
         atomic_store(&journal->proposing, true);
         journal->proposal.done = on_proposed;
-        brk_propose(broker, &journal->proposal, 0, command, len);
+        broker_propose(broker, &journal->proposal, 0, command, len);
     }
     return sti_now_us(broker->host) + CHECK_US;
 }
 
-void brk_journal_topic_init(struct brk_journal_topic *journal, struct broker *broker,
-                            const char *name, int32_t partitions, const char *condition)
+void broker_journal_topic_init(struct broker_journal_topic *journal, struct broker *broker,
+                               const char *name, int32_t partitions, const char *condition)
 {
     journal->broker = broker;
     journal->name = name;
     journal->partitions = partitions;
     journal->condition = condition;
-    brk_ticker_init(&journal->maintenance, broker->host, maintain, journal);
+    broker_ticker_init(&journal->maintenance, broker->host, maintain, journal);
 }
 
-void brk_journal_topic_start(struct brk_journal_topic *journal)
+void broker_journal_topic_start(struct broker_journal_topic *journal)
 {
     if (journal->broker->clustered) {
-        brk_ticker_schedule(&journal->maintenance, sti_now_us(journal->broker->host));
+        broker_ticker_schedule(&journal->maintenance, sti_now_us(journal->broker->host));
     } else {
         (void)maintain(journal); /* only a restart changes the storage instances */
     }
 }
 
-void brk_journal_topic_stop(struct brk_journal_topic *journal)
+void broker_journal_topic_stop(struct broker_journal_topic *journal)
 {
-    brk_ticker_stop(&journal->maintenance);
+    broker_ticker_stop(&journal->maintenance);
 }
 
-void brk_journal_topic_fini(struct brk_journal_topic *journal)
+void broker_journal_topic_fini(struct broker_journal_topic *journal)
 {
-    brk_ticker_fini(&journal->maintenance);
+    broker_ticker_fini(&journal->maintenance);
 }

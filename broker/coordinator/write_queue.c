@@ -25,13 +25,13 @@ enum {
     EXCESS_US = 60000000 /* and again after this time, so that a failing compaction stops nobody */
 };
 
-static struct brk_backlog_lane *first_lane(const struct brk_backlog *backlog)
+static struct broker_backlog_lane *first_lane(const struct broker_backlog *backlog)
 {
-    return LIST_OBJECT(list_first(&backlog->due), struct brk_backlog_lane, node);
+    return LIST_OBJECT(list_first(&backlog->due), struct broker_backlog_lane, node);
 }
 
 /* End the turn of a lane in this batch. */
-static void lane_rest(struct brk_backlog *backlog, struct brk_backlog_lane *lane)
+static void lane_rest(struct broker_backlog *backlog, struct broker_backlog_lane *lane)
 {
     list_remove(&lane->node);
     if (!list_is_empty(&lane->entries)) {
@@ -39,22 +39,22 @@ static void lane_rest(struct brk_backlog *backlog, struct brk_backlog_lane *lane
     }
 }
 
-static struct brk_backlog_lane *lane_of(struct brk_backlog *backlog, const char *owner)
+static struct broker_backlog_lane *lane_of(struct broker_backlog *backlog, const char *owner)
 {
     uint64_t key = client_key(owner, strlen(owner));
-    return &backlog->lanes[client_key_slot(backlog->owners, BRK_JOURNAL_LANES, key)];
+    return &backlog->lanes[client_key_slot(backlog->owners, BROKER_JOURNAL_LANES, key)];
 }
 
-int brk_backlog_admit(struct brk_backlog *backlog, const struct sti_request *request,
-                      uint32_t *retry_after_ms, struct sti_err *err)
+int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_request *request,
+                         uint32_t *retry_after_ms, struct sti_err *err)
 {
-    if (!backlog->is_long || request == &brk_internal_request) {
+    if (!backlog->is_long || request == &broker_internal_request) {
         return STI_OK;
     }
     struct broker *broker = backlog->broker;
     char owner[CLIENT_NAME_SIZE];
     client_name_of(request, owner);
-    struct brk_backlog_lane *lane = lane_of(backlog, owner);
+    struct broker_backlog_lane *lane = lane_of(backlog, owner);
     uint64_t max = (uint64_t)broker->partitions->conf->coordinator_log_bytes_max;
     if (lane->excess <= max / EXCESS_PART || sti_now_us(broker->host) >= backlog->excess_us) {
         return STI_OK;
@@ -76,16 +76,16 @@ int brk_backlog_admit(struct brk_backlog *backlog, const struct sti_request *req
                        backlog->topic, backlog->partition, owner);
 }
 
-void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list_node *entry)
+void broker_backlog_add(struct broker_backlog *backlog, const char *owner, struct list_node *entry)
 {
-    struct brk_backlog_lane *lane = lane_of(backlog, owner);
+    struct broker_backlog_lane *lane = lane_of(backlog, owner);
     list_push_back(&lane->entries, entry);
     if (!list_is_linked(&lane->node)) {
         list_push_back(&backlog->due, &lane->node);
     }
 }
 
-void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part)
+void broker_backlog_watch(struct broker_backlog *backlog, struct broker_partition *part)
 {
     uint64_t max = (uint64_t)backlog->broker->partitions->conf->coordinator_log_bytes_max;
     uint64_t now = sti_now_us(backlog->broker->host);
@@ -94,29 +94,29 @@ void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part)
     }
     backlog->watch_us = now + WATCH_US;
     backlog->unwatched = 0;
-    int64_t compacted = brk_partition_snapshot(part).compacted.end;
-    bool wanted = brk_log_far_end(part, max / 2) > compacted;
-    brk_compaction_set_wanted(part, wanted);
+    int64_t compacted = broker_partition_snapshot(part).compacted.end;
+    bool wanted = broker_log_far_end(part, max / 2) > compacted;
+    broker_compaction_set_wanted(part, wanted);
     backlog->partition = part->index;
     bool was_long = backlog->is_long;
-    backlog->is_long = wanted && atomic_load(&brk_live_config(part)->compacts) &&
-                       brk_log_far_end(part, max) > compacted;
+    backlog->is_long = wanted && atomic_load(&broker_live_config(part)->compacts) &&
+                       broker_log_far_end(part, max) > compacted;
     if (backlog->is_long &&
         (!was_long || compacted != backlog->compacted || now >= backlog->excess_us)) {
         backlog->compacted = compacted;
         backlog->excess_us = now + EXCESS_US;
-        for (size_t i = 0; i < BRK_JOURNAL_LANES; i++) {
+        for (size_t i = 0; i < BROKER_JOURNAL_LANES; i++) {
             backlog->lanes[i].excess = 0;
             backlog->lanes[i].warned = false;
         }
     }
 }
 
-bool brk_backlog_begin(struct brk_backlog *backlog)
+bool broker_backlog_begin(struct broker_backlog *backlog)
 {
     uint64_t now = sti_now_us(backlog->broker->host), lowest = UINT64_MAX;
     list_move_all(&backlog->due, &backlog->resting);
-    LIST_FOR_EACH_SAFE (lane, &backlog->due, struct brk_backlog_lane, node) {
+    LIST_FOR_EACH_SAFE (lane, &backlog->due, struct broker_backlog_lane, node) {
         if (list_is_empty(&lane->entries)) {
             lane_rest(backlog, lane);
         } else {
@@ -128,13 +128,13 @@ bool brk_backlog_begin(struct brk_backlog *backlog)
     }
     backlog->start = MAX(backlog->end, lowest);
     backlog->end =
-        backlog->start + (now < backlog->shared_us ? SHARED_BYTES : BRK_JOURNAL_BATCH_BYTES);
+        backlog->start + (now < backlog->shared_us ? SHARED_BYTES : BROKER_JOURNAL_BATCH_BYTES);
     return true;
 }
 
-struct list_node *brk_backlog_next(struct brk_backlog *backlog)
+struct list_node *broker_backlog_next(struct broker_backlog *backlog)
 {
-    for (struct brk_backlog_lane *lane; (lane = first_lane(backlog)) != NULL;) {
+    for (struct broker_backlog_lane *lane; (lane = first_lane(backlog)) != NULL;) {
         if (lane->pos < backlog->end && !list_is_empty(&lane->entries)) {
             return list_pop_front(&lane->entries);
         }
@@ -143,10 +143,10 @@ struct list_node *brk_backlog_next(struct brk_backlog *backlog)
     return NULL;
 }
 
-void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes)
+void broker_backlog_charge(struct broker_backlog *backlog, size_t bytes)
 {
     struct broker *broker = backlog->broker;
-    struct brk_backlog_lane *lane = first_lane(backlog);
+    struct broker_backlog_lane *lane = first_lane(backlog);
     uint64_t now = sti_now_us(broker->host);
     if (backlog->last != NULL && backlog->last != lane) {
         backlog->shared_us = now + SHARED_US;

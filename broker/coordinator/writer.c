@@ -4,7 +4,7 @@
 enum { KEPT_BYTES_MAX = 64 << 10 };
 
 /* A builder never shrinks, and no client pays for it. So replace it after a large batch. */
-static void write_end(struct brk_journal_writer *writer)
+static void write_end(struct broker_journal_writer *writer)
 {
     struct sti_batch_builder *fresh;
     if (sti_batch_builder_len(writer->builder) > KEPT_BYTES_MAX &&
@@ -12,13 +12,14 @@ static void write_end(struct brk_journal_writer *writer)
         sti_batch_builder_free(writer->builder);
         writer->builder = fresh;
     }
-    brk_partition_unref(writer->batch.part);
+    broker_partition_unref(writer->batch.part);
     writer->busy = false;
 }
 
 static void done_run(struct sti_task *task)
 {
-    struct brk_journal_writer *writer = STI_CONTAINER_OF(task, struct brk_journal_writer, task);
+    struct broker_journal_writer *writer =
+        STI_CONTAINER_OF(task, struct broker_journal_writer, task);
     void (*task_end)(struct sti_strand *) = writer->task_end;
     struct sti_strand *strand = writer->strand;
     write_end(writer);
@@ -26,9 +27,10 @@ static void done_run(struct sti_task *task)
     task_end(strand);
 }
 
-static void append_done(struct brk_batch *batch, int status, const struct sti_err *err)
+static void append_done(struct broker_batch *batch, int status, const struct sti_err *err)
 {
-    struct brk_journal_writer *writer = STI_CONTAINER_OF(batch, struct brk_journal_writer, batch);
+    struct broker_journal_writer *writer =
+        STI_CONTAINER_OF(batch, struct broker_journal_writer, batch);
     const struct sti_host *host = batch->part->broker->host;
     writer->status = status;
     if (status != STI_OK) {
@@ -42,7 +44,7 @@ static void append_done(struct brk_batch *batch, int status, const struct sti_er
 }
 
 /* Finish the records of the builder, and point the batch at them. */
-static int batch_fill(struct brk_journal_writer *writer)
+static int batch_fill(struct broker_journal_writer *writer)
 {
     const struct sti_transaction *transaction = writer->batch.transaction;
     const uint8_t *data;
@@ -59,14 +61,15 @@ static int batch_fill(struct brk_journal_writer *writer)
     rc = sti_batch_header_decode(data, len, &writer->batch.header, &writer->err);
     if (rc == STI_OK) {
         struct sti_slice slice = sti_slice_borrow(data, len);
-        brk_batch_set_payload(&writer->batch, &slice, 1);
-        rc = transaction == NULL ? STI_OK : brk_transaction_check(&writer->batch, &writer->err);
+        broker_batch_set_payload(&writer->batch, &slice, 1);
+        rc = transaction == NULL ? STI_OK : broker_transaction_check(&writer->batch, &writer->err);
     }
     return rc;
 }
 
-bool brk_journal_write(struct brk_journal_writer *writer, struct brk_partition *part,
-                       const struct sti_transaction *transaction, const struct sti_request *request)
+bool broker_journal_write(struct broker_journal_writer *writer, struct broker_partition *part,
+                          const struct sti_transaction *transaction,
+                          const struct sti_request *request)
 {
     STI_ASSERT(!writer->busy);
     writer->status = STI_OK;
@@ -74,19 +77,19 @@ bool brk_journal_write(struct brk_journal_writer *writer, struct brk_partition *
     if (sti_batch_builder_count(writer->builder) == 0) {
         return true;
     }
-    writer->batch = (struct brk_batch){.part = part,
-                                       .request = request,
-                                       .transaction = transaction,
-                                       .done = append_done,
-                                       .acks = STI_ACKS_QUORUM,
-                                       .started_us = sti_now_us(part->broker->host),
-                                       .slices = writer->slices};
+    writer->batch = (struct broker_batch){.part = part,
+                                          .request = request,
+                                          .transaction = transaction,
+                                          .done = append_done,
+                                          .acks = STI_ACKS_QUORUM,
+                                          .started_us = sti_now_us(part->broker->host),
+                                          .slices = writer->slices};
     writer->busy = true;
-    brk_partition_ref(part);
+    broker_partition_ref(part);
     atomic_store(&writer->handoff, 0);
     int rc = batch_fill(writer);
     if (rc == STI_OK) {
-        rc = brk_log_append(part, &writer->batch, BRK_APPEND_INLINE, &writer->err);
+        rc = broker_log_append(part, &writer->batch, BROKER_APPEND_INLINE, &writer->err);
     }
     if (rc != STI_OK) {
         writer->status = rc;
@@ -97,10 +100,10 @@ bool brk_journal_write(struct brk_journal_writer *writer, struct brk_partition *
     return true;
 }
 
-bool brk_journal_cancel(struct brk_journal_writer *writer)
+bool broker_journal_cancel(struct broker_journal_writer *writer)
 {
-    struct brk_partition *part = writer->batch.part;
-    if (!writer->busy || !brk_batch_cancel(part, &writer->batch)) {
+    struct broker_partition *part = writer->batch.part;
+    if (!writer->busy || !broker_batch_cancel(part, &writer->batch)) {
         return false;
     }
     writer->status = sti_err_set(&writer->err, STI_E_TIMED_OUT, "%s-%d: not acknowledged in time",
@@ -109,8 +112,8 @@ bool brk_journal_cancel(struct brk_journal_writer *writer)
     return true;
 }
 
-bool brk_journal_writer_init(struct brk_journal_writer *writer, struct sti_strand *strand,
-                             void (*done)(struct brk_journal_writer *writer))
+bool broker_journal_writer_init(struct broker_journal_writer *writer, struct sti_strand *strand,
+                                void (*done)(struct broker_journal_writer *writer))
 {
     writer->strand = strand;
     writer->done = done;
@@ -118,7 +121,7 @@ bool brk_journal_writer_init(struct brk_journal_writer *writer, struct sti_stran
     return sti_batch_builder_new(&writer->builder, STI_CODEC_NONE, 0, NULL) == STI_OK;
 }
 
-void brk_journal_writer_fini(struct brk_journal_writer *writer)
+void broker_journal_writer_fini(struct broker_journal_writer *writer)
 {
     sti_batch_builder_free(writer->builder);
 }

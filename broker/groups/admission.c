@@ -32,21 +32,22 @@ enum {
 
 /* ---- the produce quota ---------------------------------------------------------------------- */
 
-int grp_quota_check(struct grp_shard *shard, const struct sti_request *request,
-                    uint32_t *retry_after_ms, struct sti_err *err)
+int group_quota_check(struct group_shard *shard, const struct sti_request *request,
+                      uint32_t *retry_after_ms, struct sti_err *err)
 {
-    int rc = brk_backlog_admit(&shard->base.backlog, request, retry_after_ms, err);
-    return rc != STI_OK ? rc : brk_write_quota_check(shard->broker, request, retry_after_ms, err);
+    int rc = broker_backlog_admit(&shard->base.backlog, request, retry_after_ms, err);
+    return rc != STI_OK ? rc
+                        : broker_write_quota_check(shard->broker, request, retry_after_ms, err);
 }
 
-void grp_set_cause(struct grp_group *group, const struct sti_request *request)
+void group_set_cause(struct consumer_group *group, const struct sti_request *request)
 {
     free(group->cause);
     group->cause = NULL;
-    if (request != NULL && request != &brk_internal_request) {
+    if (request != NULL && request != &broker_internal_request) {
         size_t principal = strlen(request->principal) + 1;
-        size_t client_id = strnlen(request->client_id, GRP_NAME_MAX);
-        size_t peer = strnlen(request->peer, GRP_NAME_MAX);
+        size_t client_id = strnlen(request->client_id, GROUP_NAME_MAX);
+        size_t peer = strnlen(request->peer, GROUP_NAME_MAX);
         group->cause = calloc(1, principal + client_id + peer + 2);
         if (group->cause != NULL) {
             memcpy(group->cause, request->principal, principal);
@@ -56,9 +57,9 @@ void grp_set_cause(struct grp_group *group, const struct sti_request *request)
     }
 }
 
-struct sti_request grp_cause_request(const char *cause)
+struct sti_request group_cause_request(const char *cause)
 {
-    struct sti_request request = brk_internal_request;
+    struct sti_request request = broker_internal_request;
     request.principal = cause;
     request.client_id = request.principal + strlen(request.principal) + 1;
     request.peer = request.client_id + strlen(request.client_id) + 1;
@@ -67,62 +68,62 @@ struct sti_request grp_cause_request(const char *cause)
 
 static struct sti_request owner_request(const char *owner)
 {
-    struct sti_request request = brk_internal_request;
+    struct sti_request request = broker_internal_request;
     request.principal = owner;
     return request;
 }
 
 /* The client that pays for the work of a group: its cause, or else a member, or else its owner. */
-static struct sti_request payer_request(const struct grp_group *group)
+static struct sti_request payer_request(const struct consumer_group *group)
 {
-    return group->cause != NULL      ? grp_cause_request(group->cause)
-           : group->member_count > 0 ? grp_member_request(group->members[0])
-                                     : owner_request(grp_owner(&group->charge));
+    return group->cause != NULL      ? group_cause_request(group->cause)
+           : group->member_count > 0 ? group_member_request(group->members[0])
+                                     : owner_request(group_owner(&group->charge));
 }
 
-void grp_charge_change(struct broker *broker, const struct grp_group *group, size_t bytes)
+void group_charge_change(struct broker *broker, const struct consumer_group *group, size_t bytes)
 {
     const struct sti_request request = payer_request(group);
-    brk_write_quota_charge(broker, &request, bytes);
+    broker_write_quota_charge(broker, &request, bytes);
 }
 
 /* Check that somebody can pay for storing a new assignment: the cause of the rebalance, or else the
  * client of `member`. So a client over its quota does not stop the group of others by leaving it.
  * @return STI_OK, STI_E_THROTTLED */
-static int check_rebalance(struct broker *broker, struct grp_group *group,
+static int check_rebalance(struct broker *broker, struct consumer_group *group,
                            const struct sti_request *member, uint32_t *retry_after_ms,
                            struct sti_err *err)
 {
     if (group->cause != NULL) {
-        const struct sti_request cause = grp_cause_request(group->cause);
+        const struct sti_request cause = group_cause_request(group->cause);
         uint32_t unused;
-        if (!brk_is_overdrawn(broker, &cause, &(struct quota_refusal){0}) &&
-            brk_reserve_check(broker, &cause, &unused, NULL) == STI_OK) {
+        if (!broker_is_overdrawn(broker, &cause, &(struct quota_refusal){0}) &&
+            broker_reserve_check(broker, &cause, &unused, NULL) == STI_OK) {
             return STI_OK;
         }
     }
-    int rc = brk_overdraft_check(broker, member, retry_after_ms, err);
+    int rc = broker_overdraft_check(broker, member, retry_after_ms, err);
     if (rc == STI_OK) {
-        grp_set_cause(group, member);
+        group_set_cause(group, member);
     }
     return rc;
 }
 
-size_t grp_offset_len(const char *group, const char *topic)
+size_t group_offset_len(const char *group, const char *topic)
 {
     return OFFSET_RECORD_BYTES + strlen(group) + strlen(topic);
 }
 
-struct sti_request grp_member_request(const struct grp_member *member)
+struct sti_request group_member_request(const struct group_member *member)
 {
     char address[CLIENT_NAME_SIZE];
-    struct sti_request request = brk_internal_request;
+    struct sti_request request = broker_internal_request;
     request.principal = STI_PRINCIPAL_ANONYMOUS;
     request.client_id = member->client_id;
     request.peer = member->host;
     client_name_of(&request, address);
-    if (strcmp(address, grp_owner(&member->charge)) != 0) {
-        request.principal = grp_owner(&member->charge);
+    if (strcmp(address, group_owner(&member->charge)) != 0) {
+        request.principal = group_owner(&member->charge);
     }
     return request;
 }
@@ -138,8 +139,8 @@ static int account_open(struct resource_pool *pool, const struct sti_request *re
     return *account != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
 }
 
-int grp_payer_open(struct broker *broker, const struct sti_request *request,
-                   struct pool_account **payer, struct sti_err *err)
+int group_payer_open(struct broker *broker, const struct sti_request *request,
+                     struct pool_account **payer, struct sti_err *err)
 {
     return account_open(&broker->groups->state, request, payer, err);
 }
@@ -151,10 +152,10 @@ static int64_t guaranteed(int64_t max)
 }
 
 /* Check that `payer` may add a member. An id that a classic member has not used yet counts too. */
-static int check_member_count(const struct broker *broker, const struct grp_group *group,
+static int check_member_count(const struct broker *broker, const struct consumer_group *group,
                               const struct pool_account *payer, struct sti_err *err)
 {
-    const struct grp_classic *classic = group->classic;
+    const struct group_classic *classic = group->classic;
     int64_t max = broker->groups->conf->members_max, left = guaranteed(max);
     if (group->member_count + (classic == NULL ? 0 : classic->pending_count) < max) {
         return STI_OK;
@@ -162,7 +163,7 @@ static int check_member_count(const struct broker *broker, const struct grp_grou
     for (uint32_t i = 0; left > 0 && i < group->member_count; i++) {
         left -= group->members[i]->charge.account == payer;
     }
-    for (const struct grp_pending *p = classic == NULL ? NULL : classic->pending;
+    for (const struct group_pending *p = classic == NULL ? NULL : classic->pending;
          left > 0 && p != NULL; p = p->next) {
         left -= p->charge.account == payer;
     }
@@ -173,31 +174,31 @@ static int check_member_count(const struct broker *broker, const struct grp_grou
                                   payer->owner, group->name, (long long)max);
 }
 
-int grp_admit_group(struct grp_shard *shard, const char *name, struct pool_account *payer,
-                    struct grp_group **group, struct sti_err *err)
+int group_admit_group(struct group_shard *shard, const char *name, struct pool_account *payer,
+                      struct consumer_group **group, struct sti_err *err)
 {
-    *group = grp_find(&shard->groups, name);
+    *group = group_find(&shard->groups, name);
     if (*group != NULL) {
         return STI_OK;
     }
 
-    int rc = grp_check_retained(NULL, payer, GRP_GROUP_BYTES + strlen(name), false, err);
+    int rc = group_check_retained(NULL, payer, GROUP_BYTES + strlen(name), false, err);
     if (rc != STI_OK) {
         return rc;
     }
 
-    *group = grp_get(&shard->groups, name, payer);
+    *group = group_get(&shard->groups, name, payer);
     /* The timer frees the group if the call fails. */
-    coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_TICK_US);
+    coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GROUP_TICK_US);
     return *group != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
 }
 
-int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
+int group_admit_commit(struct group_shard *shard, struct sti_group_call *call, struct sti_err *err)
 {
     struct pool_account *account;
     int rc = account_open(&shard->queued, call->request, &account, err);
-    if (rc == STI_OK && pool_held(account) > GRP_WRITE_MAX) {
-        call->retry_after_ms = GRP_RETRY_US / 1000;
+    if (rc == STI_OK && pool_held(account) > GROUP_WRITE_MAX) {
+        call->retry_after_ms = GROUP_RETRY_US / 1000;
         rc = sti_err_set(err, STI_E_THROTTLED,
                          "over 8 MiB of commits of %.80s wait to be stored; try again",
                          account->owner);
@@ -206,17 +207,17 @@ int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struc
     return rc;
 }
 
-int grp_admit_member_write(const struct grp_group *group, size_t len, uint32_t *retry_after_ms,
-                           struct sti_err *err)
+int group_admit_member_write(const struct consumer_group *group, size_t len,
+                             uint32_t *retry_after_ms, struct sti_err *err)
 {
-    size_t waiting = grp_unstored_len(group);
+    size_t waiting = group_unstored_len(group);
     for (uint32_t i = 0; i < group->member_count; i++) {
-        waiting += group->members[i]->join_epoch > group->stored_epoch ? GRP_MEMBER_BYTES : 0;
+        waiting += group->members[i]->join_epoch > group->stored_epoch ? GROUP_MEMBER_BYTES : 0;
     }
-    for (const struct grp_member *m = group->removed; m != NULL; m = m->next_removed) {
-        waiting += GRP_MEMBER_BYTES;
+    for (const struct group_member *m = group->removed; m != NULL; m = m->next_removed) {
+        waiting += GROUP_MEMBER_BYTES;
     }
-    if (waiting == 0 || waiting + len <= GRP_WRITE_MAX) {
+    if (waiting == 0 || waiting + len <= GROUP_WRITE_MAX) {
         return STI_OK;
     }
     *retry_after_ms = RETRY_MS;
@@ -226,27 +227,28 @@ int grp_admit_member_write(const struct grp_group *group, size_t len, uint32_t *
 
 /* What a member will cost with the subscription of a poll, whose names take `len` bytes. Its
  * matches are known only if another member has the same subscription. */
-static size_t poll_cost(const struct grp_group *group, const struct grp_member *member,
+static size_t poll_cost(const struct consumer_group *group, const struct group_member *member,
                         const struct sti_group_poll *call, size_t len)
 {
-    const struct grp_subscription *s =
-        grp_find_subscription(group, call->topics, call->topic_count);
-    const struct grp_subscription *old = member == NULL ? NULL : member->subscription;
+    const struct group_subscription *s =
+        group_find_subscription(group, call->topics, call->topic_count);
+    const struct group_subscription *old = member == NULL ? NULL : member->subscription;
     if (member != NULL && old == s) {
         return member->charge.bytes;
     }
-    bool stays = old != NULL && old->members == 1 && old->len <= GRP_PAST_LEN_MAX;
-    return (s != NULL ? grp_member_cost(s)
-                      : GRP_MEMBER_BYTES + grp_subscription_cost(len, call->topic_count)) +
-           (stays ? grp_subscription_cost(old->len, old->topic_count) : 0);
+    bool stays = old != NULL && old->members == 1 && old->len <= GROUP_PAST_LEN_MAX;
+    return (s != NULL ? group_member_cost(s)
+                      : GROUP_MEMBER_BYTES + group_subscription_cost(len, call->topic_count)) +
+           (stays ? group_subscription_cost(old->len, old->topic_count) : 0);
 }
 
-int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
-                   bool rewrites, struct pool_account *payer, struct sti_err *err)
+int group_admit_poll(struct group_shard *shard, struct consumer_group *group,
+                     struct sti_group_poll *call, bool rewrites, struct pool_account *payer,
+                     struct sti_err *err)
 {
     struct broker *broker = shard->broker;
     bool joins = call->member_id[0] == '\0';
-    const struct grp_member *member = grp_find_caller(group, call);
+    const struct group_member *member = group_find_caller(group, call);
     if (group->classic != NULL && group->member_count > 0) {
         return sti_err_set(
             err, STI_E_PRECONDITION,
@@ -255,75 +257,76 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
             group->name);
     }
     if (!joins && (member == NULL || call->member_epoch > member->notified_epoch)) {
-        return STI_OK; /* grp_poll rejects the unknown member */
+        return STI_OK; /* group_member_poll rejects the unknown member */
     }
     bool same =
-        member != NULL && grp_has_topics(member->subscription, call->topics, call->topic_count);
+        member != NULL && group_has_topics(member->subscription, call->topics, call->topic_count);
     /* A member from a record without an owner gets one with its next heartbeat. */
     if (!joins && same && !rewrites &&
-        (member->charge.account == payer || grp_owner(&member->charge)[0] == '\0')) {
+        (member->charge.account == payer || group_owner(&member->charge)[0] == '\0')) {
         return STI_OK;
     }
-    size_t len = grp_topics_len(call->topics, call->topic_count);
+    size_t len = group_topics_len(call->topics, call->topic_count);
     int rc = member == NULL ? check_member_count(broker, group, payer, err) : STI_OK;
-    if (rc == STI_OK && len > GRP_WRITE_MAX) {
+    if (rc == STI_OK && len > GROUP_WRITE_MAX) {
         rc = sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                          "a member of group %s names too many topics: use a pattern", group->name);
     }
     if (rc == STI_OK) {
-        rc = grp_admit_member_write(group, len, &call->retry_after_ms, err);
+        rc = group_admit_member_write(group, len, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
-        rc = grp_check_room(member == NULL ? NULL : &member->charge, payer,
-                            poll_cost(group, member, call, len), err);
+        rc = group_check_room(member == NULL ? NULL : &member->charge, payer,
+                              poll_cost(group, member, call, len), err);
     }
     if (rc == STI_OK) {
-        rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
+        rc = group_quota_check(shard, call->request, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
-        brk_write_quota_charge(broker, call->request, len);
+        broker_write_quota_charge(broker, call->request, len);
         group->prepaid = true;
-        grp_set_cause(group, call->request);
+        group_set_cause(group, call->request);
     }
     return rc;
 }
 
-int grp_run_poll(struct broker *broker, struct grp_group *group, const struct sti_group_poll *call,
-                 const struct grp_times *times, const char *new_id, struct pool_account *payer,
-                 struct grp_member **out, struct sti_err *err)
+int group_run_poll(struct broker *broker, struct consumer_group *group,
+                   const struct sti_group_poll *call, const struct group_times *times,
+                   const char *new_id, struct pool_account *payer, struct group_member **out,
+                   struct sti_err *err)
 {
-    struct grp_member *member = grp_find_caller(group, call);
+    struct group_member *member = group_find_caller(group, call);
     uint32_t revoking = member == NULL ? 0 : member->revoking;
     struct quota_refusal refusal;
     if (revoking > 0) {
-        member->over_quota = brk_is_overdrawn(broker, call->request, &refusal);
+        member->over_quota = broker_is_overdrawn(broker, call->request, &refusal);
     }
-    int rc = grp_poll(group, call, times, new_id, payer, out, err);
+    int rc = group_member_poll(group, call, times, new_id, payer, out, err);
     if (rc == STI_OK && (*out)->revoking > 0 && (*out)->revoking < revoking) {
-        grp_set_cause(group, call->request);
+        group_set_cause(group, call->request);
     }
     /* The first refresh can come after the response. A topic created in between is still new. */
     if (rc == STI_OK && (*out)->subscription->since_index == 0) {
-        const struct cat_image *image = cat_get(broker->catalog);
+        const struct catalog_image *image = catalog_get(broker->catalog);
         (*out)->subscription->since_index = image->index;
-        cat_unref(image);
+        catalog_unref(image);
     }
     return rc;
 }
 
 /* ---- queue groups --------------------------------------------------------------------------- */
 
-int grp_admit_worker(struct grp_shard *shard, struct grp_group *group,
-                     const struct grp_member *member, struct sti_group_poll *call, bool writes,
-                     struct pool_account *payer, struct sti_err *err)
+int group_admit_worker(struct group_shard *shard, struct consumer_group *group,
+                       const struct group_member *member, struct sti_group_poll *call, bool writes,
+                       struct pool_account *payer, struct sti_err *err)
 {
-    size_t cost = poll_cost(group, member, call, grp_topics_len(call->topics, call->topic_count));
+    size_t cost = poll_cost(group, member, call, group_topics_len(call->topics, call->topic_count));
     int rc = member == NULL ? check_member_count(shard->broker, group, payer, err) : STI_OK;
     if (rc == STI_OK) {
-        rc = grp_check_room(member == NULL ? NULL : &member->charge, payer, cost, err);
+        rc = group_check_room(member == NULL ? NULL : &member->charge, payer, cost, err);
     }
     if (rc == STI_OK && writes) {
-        rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
+        rc = group_quota_check(shard, call->request, &call->retry_after_ms, err);
     }
     return rc;
 }
@@ -336,24 +339,24 @@ static bool is_far_over_limit(const struct pool_account *account)
     return max != 0 && pool_held(account) / 2 >= max;
 }
 
-int grp_admit_queue_state(struct grp_shard *shard, struct grp_partition *p, size_t len,
-                          const struct sti_request *request, struct pool_account *payer,
-                          struct sti_err *err)
+int group_admit_queue_state(struct group_shard *shard, struct group_partition *p, size_t len,
+                            const struct sti_request *request, struct pool_account *payer,
+                            struct sti_err *err)
 {
-    size_t cost = grp_metadata_cost(len);
+    size_t cost = group_metadata_cost(len);
     bool is_large = len > SMALL_STATE_BYTES;
     uint32_t unused;
-    int rc = brk_backlog_admit(&shard->base.backlog, request, &unused, err);
+    int rc = broker_backlog_admit(&shard->base.backlog, request, &unused, err);
     if (rc == STI_OK) {
-        rc = is_large ? brk_overdraft_check(shard->broker, request, &unused, err)
-                      : brk_reserve_check(shard->broker, request, &unused, err);
+        rc = is_large ? broker_overdraft_check(shard->broker, request, &unused, err)
+                      : broker_reserve_check(shard->broker, request, &unused, err);
     }
     if (rc == STI_OK && is_large && cost > p->charge.bytes &&
-        is_far_over_limit(brk_retained_account(payer))) {
-        rc = grp_check_retained(&p->charge, payer, cost, false, err);
+        is_far_over_limit(broker_retained_account(payer))) {
+        rc = group_check_retained(&p->charge, payer, cost, false, err);
     }
     if (rc == STI_OK) { /* until no commit is pending */
-        grp_charge_retained(&p->charge, payer, MAX(cost, p->charge.bytes));
+        group_charge_retained(&p->charge, payer, MAX(cost, p->charge.bytes));
     }
     return rc;
 }
@@ -361,10 +364,10 @@ int grp_admit_queue_state(struct grp_shard *shard, struct grp_partition *p, size
 /* ---- classic groups ------------------------------------------------------------------------- */
 
 /* Check that the members of a classic group and `len` more bytes take at most `max` in its record. */
-static int check_record_len(const struct grp_group *group, size_t len, size_t max,
+static int check_record_len(const struct consumer_group *group, size_t len, size_t max,
                             struct sti_err *err)
 {
-    return grp_classic_len(group) + len <= max
+    return group_classic_len(group) + len <= max
                ? STI_OK
                : sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                              "the members of group %.80s would take over %zu MiB: split the group, "
@@ -372,51 +375,51 @@ static int check_record_len(const struct grp_group *group, size_t len, size_t ma
                              group->name, max >> 20);
 }
 
-int grp_admit_join(struct grp_shard *shard, struct grp_group *group,
-                   const struct grp_member *member, struct sti_group_classic *call,
-                   struct pool_account *payer, struct sti_err *err)
+int group_admit_join(struct group_shard *shard, struct consumer_group *group,
+                     const struct group_member *member, struct sti_group_classic *call,
+                     struct pool_account *payer, struct sti_err *err)
 {
-    struct grp_pending **pending = grp_pending_find(group, call->member_id);
-    const struct grp_charge *paid = member != NULL    ? &member->charge
-                                    : pending != NULL ? &(*pending)->charge
-                                                      : NULL;
-    size_t len = grp_entries_len(call->entries, call->entry_count);
-    size_t stored = grp_metadata_len_max(call->entries, call->entry_count);
+    struct group_pending **pending = group_pending_find(group, call->member_id);
+    const struct group_charge *paid = member != NULL    ? &member->charge
+                                      : pending != NULL ? &(*pending)->charge
+                                                        : NULL;
+    size_t len = group_entries_len(call->entries, call->entry_count);
+    size_t stored = group_metadata_len_max(call->entries, call->entry_count);
     size_t old = member == NULL ? 0 : member->classic->metadata_len;
     size_t assigned = group->classic == NULL ? 0 : group->classic->charge.bytes;
     int rc = paid == NULL ? check_member_count(shard->broker, group, payer, err) : STI_OK;
     if (rc == STI_OK && member == NULL) {
-        rc = check_record_len(group, stored, GRP_WRITE_MAX, err);
+        rc = check_record_len(group, stored, GROUP_WRITE_MAX, err);
     }
     if (rc == STI_OK && (member == NULL || stored > old)) {
-        rc = check_record_len(group, assigned + stored - old, GRP_CLASSIC_RECORD_MAX, err);
+        rc = check_record_len(group, assigned + stored - old, GROUP_CLASSIC_RECORD_MAX, err);
     }
     if (rc == STI_OK) {
-        rc = grp_check_room(paid, payer, GRP_MEMBER_BYTES + len, err);
+        rc = group_check_room(paid, payer, GROUP_MEMBER_BYTES + len, err);
     }
     /* A member that follows a rebalance has not caused it. */
     bool follows = member != NULL && call->member_id[0] != '\0' && group->classic != NULL &&
-                   group->classic->phase == GRP_JOINING;
+                   group->classic->phase == GROUP_JOINING;
     if (rc == STI_OK && !follows) {
-        rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
+        rc = group_quota_check(shard, call->request, &call->retry_after_ms, err);
         if (rc == STI_OK) {
-            grp_set_cause(group, call->request);
+            group_set_cause(group, call->request);
         }
     }
     return rc;
 }
 
-int grp_admit_assignments(struct broker *broker, struct grp_group *group,
-                          struct sti_group_classic *call, struct pool_account *payer,
-                          struct sti_err *err)
+int group_admit_assignments(struct broker *broker, struct consumer_group *group,
+                            struct sti_group_classic *call, struct pool_account *payer,
+                            struct sti_err *err)
 {
     size_t len = 0;
     for (uint32_t i = 0; i < call->entry_count; i++) {
         len += call->entries[i]->len;
     }
-    int rc = check_record_len(group, len, GRP_CLASSIC_RECORD_MAX, err);
+    int rc = check_record_len(group, len, GROUP_CLASSIC_RECORD_MAX, err);
     if (rc == STI_OK) {
-        rc = grp_check_room(&group->classic->charge, payer, len, err);
+        rc = group_check_room(&group->classic->charge, payer, len, err);
     }
     return rc == STI_OK ? check_rebalance(broker, group, call->request, &call->retry_after_ms, err)
                         : rc;
@@ -424,30 +427,30 @@ int grp_admit_assignments(struct broker *broker, struct grp_group *group,
 
 /* ---- the time to match and to assign -------------------------------------------------------- */
 
-uint32_t grp_names_max(const struct broker *broker)
+uint32_t group_names_max(const struct broker *broker)
 {
     enum { DEFAULT_MAX = 65536 };
-    const struct brk_topics_conf *conf = broker->topics->conf;
-    uint32_t names = brk_topics_capacity(broker->host, conf).topics;
+    const struct broker_topics_conf *conf = broker->topics->conf;
+    uint32_t names = broker_topics_capacity(broker->host, conf).topics;
 
     /* Other groups wait while a subscription is read, and more memory does not make that faster. */
     if (conf->topics_max == 0) {
         names = MIN(names, DEFAULT_MAX);
     }
 
-    return MAX(names, GRP_NAMES_MAX);
+    return MAX(names, GROUP_NAMES_MAX);
 }
 
-void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps)
+void group_spend(struct group_shard *shard, const struct group_charge *payer, uint64_t steps)
 {
     shard->steps += steps;
-    (void)snprintf(shard->spender, sizeof shard->spender, "%s", grp_owner(payer));
+    (void)snprintf(shard->spender, sizeof shard->spender, "%s", group_owner(payer));
 }
 
-bool grp_is_large(const struct grp_group *group)
+bool group_is_large(const struct consumer_group *group)
 {
     uint64_t partitions = 0;
-    if (group->kind != GRP_SERVER_DRIVEN || group->member_count == 0) {
+    if (group->kind != GROUP_SERVER_DRIVEN || group->member_count == 0) {
         return false;
     }
     for (uint32_t t = 0; t < group->topic_count; t++) {
@@ -458,7 +461,7 @@ bool grp_is_large(const struct grp_group *group)
     return partitions * (members + topics + members * topics / 16) > LARGE_STEPS;
 }
 
-uint32_t grp_rewrite_wait_ms(struct broker *broker, struct grp_group *group)
+uint32_t group_rewrite_wait_ms(struct broker *broker, struct consumer_group *group)
 {
     uint32_t shortest_ms = 0;
     for (uint32_t i = 0; i < group->member_count; i++) {
@@ -466,7 +469,7 @@ uint32_t grp_rewrite_wait_ms(struct broker *broker, struct grp_group *group)
             strcmp(group->members[i]->client_id, group->members[i - 1]->client_id) == 0) {
             continue;
         }
-        const struct sti_request member = grp_member_request(group->members[i]);
+        const struct sti_request member = group_member_request(group->members[i]);
         struct sti_err err;
         uint32_t wait_ms = 0;
         if (check_rebalance(broker, group, &member, &wait_ms, &err) == STI_OK) {
@@ -477,17 +480,17 @@ uint32_t grp_rewrite_wait_ms(struct broker *broker, struct grp_group *group)
     return shortest_ms;
 }
 
-bool grp_may_assign(struct grp_shard *shard, struct grp_group *group)
+bool group_may_assign(struct group_shard *shard, struct consumer_group *group)
 {
     struct broker *broker = shard->broker;
-    uint32_t wait_ms = group->prepaid ? 0 : grp_rewrite_wait_ms(broker, group);
+    uint32_t wait_ms = group->prepaid ? 0 : group_rewrite_wait_ms(broker, group);
     if (wait_ms > 0) {
         coordinator_schedule(&shard->base, sti_now_us(broker->host) + wait_ms * UINT64_C(1000));
     }
     return wait_ms == 0;
 }
 
-uint64_t grp_scan_steps(const struct grp_group *group)
+uint64_t group_scan_steps(const struct consumer_group *group)
 {
     uint64_t steps = SCAN_STEPS;
     for (uint32_t t = 0; t < group->topic_count; t++) {
@@ -498,11 +501,11 @@ uint64_t grp_scan_steps(const struct grp_group *group)
 
 /* ---- queries -------------------------------------------------------------------------------- */
 
-int grp_admit_query(struct broker *broker, const struct sti_request *request, size_t bytes,
-                    struct grp_charge *charge, uint32_t *retry_after_ms, struct sti_err *err)
+int group_admit_query(struct broker *broker, const struct sti_request *request, size_t bytes,
+                      struct group_charge *charge, uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct resource_pool *pool = &broker->groups->queries;
-    *charge = (struct grp_charge){.account = NULL};
+    *charge = (struct group_charge){.account = NULL};
     int rc = account_open(pool, request, &charge->account, err);
     if (rc != STI_OK) {
         return rc;
@@ -515,7 +518,7 @@ int grp_admit_query(struct broker *broker, const struct sti_request *request, si
     if (verdict != POOL_OK) {
         *retry_after_ms = RETRY_MS;
         rc = pool_refusal(charge->account, verdict, STI_E_THROTTLED, err);
-        grp_charge_end(charge);
+        group_charge_end(charge);
         return rc;
     }
     charge->bytes = (size_t)amount;

@@ -14,15 +14,15 @@ static void drop_here(struct broker *broker, const char *group)
     }
 }
 
-void brk_groups_serve_broadcast(struct broker *broker, struct sti_peer_incoming *incoming)
+void broker_groups_serve_broadcast(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     Streamit__Internal__QueueChangeRequest *m =
-        brk_peer_unpack(&streamit__internal__queue_change_request__descriptor, incoming->request,
-                        incoming->request_count);
-    const struct cat_image *image = cat_get(broker->catalog);
+        broker_peer_unpack(&streamit__internal__queue_change_request__descriptor, incoming->request,
+                           incoming->request_count);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     /* Only version 0.3.0 sends an index. */
     bool applies = m != NULL && image->index >= m->metadata_index;
-    cat_unref(image);
+    catalog_unref(image);
     if (applies) {
         drop_here(broker, m->drop_group);
     }
@@ -34,27 +34,27 @@ void brk_groups_serve_broadcast(struct broker *broker, struct sti_peer_incoming 
 /* The first other node after the id `after` that can lead partitions, or -1. */
 static int32_t next_node(struct broker *broker, int32_t after)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     uint32_t count = broker->clustered && image->nodes != NULL ? image->nodes->count : 0;
     int32_t next = -1;
     for (uint32_t i = 0; next < 0 && i < count; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->rows[i];
         if (node->id > after && node->id != broker->host->node->node_id && !node->fenced &&
             !node->controller_only) {
             next = node->id;
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     return next;
 }
 
 /* Ask the first node that has not confirmed, or end the broadcast. */
-static void ask_next(struct grp_broadcast *broadcast)
+static void ask_next(struct group_broadcast *broadcast)
 {
     Streamit__Internal__QueueChangeRequest m = STREAMIT__INTERNAL__QUEUE_CHANGE_REQUEST__INIT;
     struct broker *broker = broadcast->broker;
     int32_t node = next_node(broker, broadcast->confirmed);
-    bool gives_up = node == broadcast->asked && (atomic_load(&broker->state) != BRK_SERVING ||
+    bool gives_up = node == broadcast->asked && (atomic_load(&broker->state) != BROKER_SERVING ||
                                                  sti_now_us(broker->host) >= broadcast->due_us);
     m.drop_group = (char *)(uintptr_t)broadcast->drop_group;
     broadcast->asked = node;
@@ -68,9 +68,9 @@ static void ask_next(struct grp_broadcast *broadcast)
     }
 }
 
-static void on_retry(struct brk_timeout *retry)
+static void on_retry(struct broker_timeout *retry)
 {
-    struct grp_broadcast *broadcast = STI_CONTAINER_OF(retry, struct grp_broadcast, retry);
+    struct group_broadcast *broadcast = STI_CONTAINER_OF(retry, struct group_broadcast, retry);
     struct sti_work *pending = broadcast->broker->groups->coordinator.pending;
     ask_next(broadcast);
     sti_work_end(pending);
@@ -78,7 +78,7 @@ static void on_retry(struct brk_timeout *retry)
 
 static void on_answer(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct grp_broadcast *broadcast = STI_CONTAINER_OF(call, struct grp_broadcast, call);
+    struct group_broadcast *broadcast = STI_CONTAINER_OF(call, struct group_broadcast, call);
     struct broker *broker = broadcast->broker;
     (void)err;
     if (status == STI_OK) {
@@ -86,12 +86,12 @@ static void on_answer(struct sti_peer_call *call, int status, const struct sti_e
         ask_next(broadcast);
     } else {
         sti_work_begin(broker->groups->coordinator.pending); /* the stop waits for the retry */
-        brk_timeout_start(&broker->timeouts, &broadcast->retry,
-                          sti_now_us(broker->host) + RETRY_US);
+        broker_timeout_start(&broker->timeouts, &broadcast->retry,
+                             sti_now_us(broker->host) + RETRY_US);
     }
 }
 
-void grp_broadcast_start(struct grp_broadcast *broadcast)
+void group_broadcast_start(struct group_broadcast *broadcast)
 {
     drop_here(broadcast->broker, broadcast->drop_group);
     broadcast->call = (struct sti_peer_call){

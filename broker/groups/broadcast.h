@@ -10,21 +10,21 @@
 #include "streamit/peer.h"
 
 /* Caller's memory until `done`. The caller sets the first four fields, and the others to zero. */
-struct grp_broadcast {
+struct group_broadcast {
     struct broker *broker;
     const char *drop_group; /* each node drops its state of this group */
     uint64_t owner;         /* the key of the client */
-    void (*done)(struct grp_broadcast *broadcast);
+    void (*done)(struct group_broadcast *broadcast);
     /* Result: STI_OK, or STI_E_UNAVAILABLE if a node has not confirmed within 10 s or this one stops. */
     struct sti_err err;
 
     struct sti_peer_call call;
-    struct brk_timeout retry;
+    struct broker_timeout retry;
     int32_t confirmed, asked; /* node ids, or -1 */
     uint64_t due_us;
 };
 
 /* Any thread, without a lock. `done` runs once, on any thread and possibly before this returns. */
-void grp_broadcast_start(struct grp_broadcast *broadcast);
+void group_broadcast_start(struct group_broadcast *broadcast);
 
 #endif /* STREAMIT_BROKER_GROUPS_BROADCAST_H */

@@ -13,7 +13,7 @@
 enum {
     CLIENT_ID_MAX = 64, /* bytes of the client id with which a member id begins */
     UUID_LEN = 37,      /* with the dash before it */
-    ID_SIZE = GRP_NAME_MAX + 1
+    ID_SIZE = GROUP_NAME_MAX + 1
 };
 
 static int no_memory(struct sti_err *err)
@@ -29,7 +29,7 @@ static void new_id(const struct broker *broker, const struct sti_group_classic *
 {
     bool is_static = call->instance_id[0] != '\0';
     const char *name = is_static ? call->instance_id : call->request->client_id;
-    size_t len = strnlen(name, is_static ? GRP_NAME_MAX - UUID_LEN : CLIENT_ID_MAX);
+    size_t len = strnlen(name, is_static ? GROUP_NAME_MAX - UUID_LEN : CLIENT_ID_MAX);
     uint8_t bytes[16];
     for (size_t i = 0; i < len; i++) { /* ASCII can be cut anywhere */
         id[i] = (char)(name[i] >= ' ' && name[i] <= '~' ? name[i] : '_');
@@ -42,8 +42,8 @@ static void new_id(const struct broker *broker, const struct sti_group_classic *
 }
 
 /* Let a call wait. An earlier call of the member, or of its predecessor, is answered first. */
-static void call_wait(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
-                      struct sti_group_classic *call)
+static void call_wait(struct group_shard *shard, struct consumer_group *group,
+                      struct group_member *member, struct sti_group_classic *call)
 {
     struct sti_err err;
     if (call->member_id[0] == '\0') {
@@ -51,18 +51,18 @@ static void call_wait(struct grp_shard *shard, struct grp_group *group, struct g
     } else {
         sti_err_set(&err, STI_E_REBALANCE_IN_PROGRESS, "the member has sent another request");
     }
-    grp_classic_fail(shard, member, -1, &err);
+    group_classic_fail(shard, member, -1, &err);
     member->classic->call = call;
-    if (atomic_load(&grp_classic_state(call)->cancelled)) {
-        grp_end_cancelled_polls(shard);
+    if (atomic_load(&group_classic_state(call)->cancelled)) {
+        group_end_cancelled_polls(shard);
     }
-    grp_classic_advance(shard, group);
-    grp_mark_dirty(shard, group);
+    group_classic_advance(shard, group);
+    group_mark_dirty(shard, group);
 }
 
 /* ---- JOIN ---------------------------------------------------------------------------------- */
 
-static bool has_kafka_member(const struct grp_group *group)
+static bool has_kafka_member(const struct consumer_group *group)
 {
     bool found = false;
     for (uint32_t i = 0; !found && i < group->member_count; i++) {
@@ -73,18 +73,18 @@ static bool has_kafka_member(const struct grp_group *group)
 
 /* Check that the protocols of a JOIN fit its group, which may be NULL. If they may fit later, the
  * member must try again. */
-static int protocols_check(struct grp_shard *shard, struct grp_group *group,
+static int protocols_check(struct group_shard *shard, struct consumer_group *group,
                            struct sti_group_classic *call, struct sti_err *err)
 {
-    bool changes = group != NULL && strcmp(call->protocol_type, GRP_CONSUMER_TYPE) == 0 &&
+    bool changes = group != NULL && strcmp(call->protocol_type, GROUP_CONSUMER_TYPE) == 0 &&
                    has_kafka_member(group);
-    int rc =
-        changes ? grp_change_protocol(shard, group, call->request, call->instance_id, err) : STI_OK;
+    int rc = changes ? group_change_protocol(shard, group, call->request, call->instance_id, err)
+                     : STI_OK;
     if (rc == STI_OK) {
-        rc = grp_classic_check_protocols(group, call, err);
+        rc = group_classic_check_protocols(group, call, err);
         if (rc == STI_E_UNAVAILABLE && group != NULL) {
-            grp_classic_rebalance(group, sti_now_us(shard->broker->host));
-            grp_mark_dirty(shard, group);
+            group_classic_rebalance(group, sti_now_us(shard->broker->host));
+            group_mark_dirty(shard, group);
         }
     }
     call->refusal = rc == STI_E_UNAVAILABLE ? STI_CLASSIC_NOT_YET : STI_CLASSIC_OTHER;
@@ -92,8 +92,8 @@ static int protocols_check(struct grp_shard *shard, struct grp_group *group,
 }
 
 /* Find the member that joins again, or the static member that is replaced; NULL for a new one. */
-static int join_check(struct grp_shard *shard, struct grp_group *group,
-                      struct sti_group_classic *call, struct grp_member **member,
+static int join_check(struct group_shard *shard, struct consumer_group *group,
+                      struct sti_group_classic *call, struct group_member **member,
                       struct sti_err *err)
 {
     bool has_id = call->member_id[0] != '\0';
@@ -101,7 +101,7 @@ static int join_check(struct grp_shard *shard, struct grp_group *group,
     if (group != NULL && group->deleting) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
-    int rc = grp_check_kind(group, false, STI_E_PRECONDITION, err);
+    int rc = group_check_kind(group, false, STI_E_PRECONDITION, err);
     if (rc == STI_OK && (!has_id || group != NULL)) {
         rc = protocols_check(shard, group, call, err);
     }
@@ -109,62 +109,62 @@ static int join_check(struct grp_shard *shard, struct grp_group *group,
         return rc;
     }
     if (!has_id) {
-        *member = group == NULL ? NULL : grp_find_instance(group, call->instance_id);
+        *member = group == NULL ? NULL : group_find_instance(group, call->instance_id);
         return STI_OK;
     }
-    return call->instance_id[0] == '\0' && grp_pending_find(group, call->member_id) != NULL
+    return call->instance_id[0] == '\0' && group_pending_find(group, call->member_id) != NULL
                ? STI_OK
-               : grp_classic_find(group, call->member_id, call->instance_id, member, err);
+               : group_classic_find(group, call->member_id, call->instance_id, member, err);
 }
 
 /* Process a JOIN within the limits. After STI_OK the call waits, or has been completed. */
-static int join_admitted(struct grp_shard *shard, struct grp_group *group,
-                         struct grp_member *member, struct sti_group_classic *call,
+static int join_admitted(struct group_shard *shard, struct consumer_group *group,
+                         struct group_member *member, struct sti_group_classic *call,
                          struct pool_account *payer, struct sti_err *err)
 {
     struct broker *broker = shard->broker;
     char id[ID_SIZE];
-    const struct grp_joiner joiner = {.now_us = sti_now_us(broker->host),
-                                      .delay_us =
-                                          (uint64_t)broker->groups->conf->initial_delay_ms * 1000,
-                                      .new_id = id,
-                                      .payer = payer};
-    if (!grp_classic_begin(group)) {
+    const struct group_joiner joiner = {.now_us = sti_now_us(broker->host),
+                                        .delay_us =
+                                            (uint64_t)broker->groups->conf->initial_delay_ms * 1000,
+                                        .new_id = id,
+                                        .payer = payer};
+    if (!group_classic_begin(group)) {
         return no_memory(err);
     }
     new_id(broker, call, id);
-    group->active_ms = brk_clock_stamp(broker);
+    group->active_ms = broker_clock_stamp(broker);
     if (call->member_id[0] == '\0' && call->instance_id[0] == '\0' &&
         (call->flags & STI_CLASSIC_ID_FIRST) != 0) {
         uint64_t due_us = joiner.now_us + (uint64_t)call->session_timeout_ms * 1000;
-        if (!grp_pending_add(group, id, due_us, payer)) {
+        if (!group_pending_add(group, id, due_us, payer)) {
             return no_memory(err);
         }
         call->refusal = STI_CLASSIC_NEEDS_ID;
         call->result.member = group->classic->pending->id;
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "join again with the new member id");
     }
-    if (!grp_classic_join(group, call, &joiner, &member)) {
+    if (!group_classic_join(group, call, &joiner, &member)) {
         return no_memory(err);
     }
     call_wait(shard, group, member, call);
     return STI_OK;
 }
 
-static int join(struct grp_shard *shard, struct sti_group_classic *call, struct sti_err *err)
+static int join(struct group_shard *shard, struct sti_group_classic *call, struct sti_err *err)
 {
-    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct consumer_group *group = group_find(&shard->groups, call->group);
     struct pool_account *payer = NULL;
-    struct grp_member *member = NULL;
+    struct group_member *member = NULL;
     int rc = join_check(shard, group, call, &member, err);
     if (rc == STI_OK) {
-        rc = grp_payer_open(shard->broker, call->request, &payer, err);
+        rc = group_payer_open(shard->broker, call->request, &payer, err);
     }
     if (rc == STI_OK) {
-        rc = grp_admit_group(shard, call->group, payer, &group, err);
+        rc = group_admit_group(shard, call->group, payer, &group, err);
     }
     if (rc == STI_OK && group != NULL) {
-        rc = grp_admit_join(shard, group, member, call, payer, err);
+        rc = group_admit_join(shard, group, member, call, payer, err);
     }
     if (rc == STI_OK && group != NULL) {
         rc = join_admitted(shard, group, member, call, payer, err);
@@ -175,23 +175,24 @@ static int join(struct grp_shard *shard, struct sti_group_classic *call, struct 
 
 /* ---- the other calls ----------------------------------------------------------------------- */
 
-static int rebalancing(const struct grp_group *group, struct sti_err *err)
+static int rebalancing(const struct consumer_group *group, struct sti_err *err)
 {
-    return group->classic->phase != GRP_JOINING
+    return group->classic->phase != GROUP_JOINING
                ? STI_OK
                : sti_err_set(err, STI_E_REBALANCE_IN_PROGRESS,
                              "the group is rebalancing: join again");
 }
 
-static int take_assignments(struct grp_shard *shard, struct grp_group *group,
+static int take_assignments(struct group_shard *shard, struct consumer_group *group,
                             struct sti_group_classic *call, struct sti_err *err)
 {
     struct pool_account *payer = NULL;
-    int rc = grp_payer_open(shard->broker, call->request, &payer, err);
+    int rc = group_payer_open(shard->broker, call->request, &payer, err);
     if (rc == STI_OK) {
-        rc = grp_admit_assignments(shard->broker, group, call, payer, err);
+        rc = group_admit_assignments(shard->broker, group, call, payer, err);
     }
-    if (rc == STI_OK && !grp_classic_assign(group, call, payer, sti_now_us(shard->broker->host))) {
+    if (rc == STI_OK &&
+        !group_classic_assign(group, call, payer, sti_now_us(shard->broker->host))) {
         rc = no_memory(err);
     }
     pool_close(payer);
@@ -204,17 +205,18 @@ static bool differs(const char *expected, const char *actual)
 }
 
 /* After STI_OK the call waits, or has been completed. */
-static int sync_member(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
-                       struct sti_group_classic *call, struct sti_err *err)
+static int sync_member(struct group_shard *shard, struct consumer_group *group,
+                       struct group_member *member, struct sti_group_classic *call,
+                       struct sti_err *err)
 {
-    const struct grp_classic *classic = group->classic;
+    const struct group_classic *classic = group->classic;
     if (differs(call->protocol_type, classic->protocol_type) ||
         differs(call->protocol, classic->protocol)) {
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has another protocol",
                            group->name);
     }
     int rc = rebalancing(group, err);
-    if (rc == STI_OK && classic->phase == GRP_SYNCING && classic->leader == member) {
+    if (rc == STI_OK && classic->phase == GROUP_SYNCING && classic->leader == member) {
         rc = take_assignments(shard, group, call, err);
     }
     if (rc == STI_OK) {
@@ -224,13 +226,13 @@ static int sync_member(struct grp_shard *shard, struct grp_group *group, struct 
     return rc;
 }
 
-static int sync_or_heartbeat(struct grp_shard *shard, struct sti_group_classic *call,
+static int sync_or_heartbeat(struct group_shard *shard, struct sti_group_classic *call,
                              struct sti_err *err)
 {
-    struct grp_group *group = grp_find(&shard->groups, call->group);
-    struct grp_member *member;
-    int rc = grp_classic_touch(group, call->member_id, call->instance_id, call->generation,
-                               sti_now_us(shard->broker->host), &member, err);
+    struct consumer_group *group = group_find(&shard->groups, call->group);
+    struct group_member *member;
+    int rc = group_classic_touch(group, call->member_id, call->instance_id, call->generation,
+                                 sti_now_us(shard->broker->host), &member, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -239,32 +241,32 @@ static int sync_or_heartbeat(struct grp_shard *shard, struct sti_group_classic *
 }
 
 /* Tools remove members this way from groups of any kind. */
-static int leave(struct grp_shard *shard, struct sti_group_classic *call, struct sti_err *err)
+static int leave(struct group_shard *shard, struct sti_group_classic *call, struct sti_err *err)
 {
-    struct grp_group *group = grp_find(&shard->groups, call->group);
-    struct grp_member *member = NULL;
-    if (group != NULL && group->kind == GRP_QUEUE) {
+    struct consumer_group *group = group_find(&shard->groups, call->group);
+    struct group_member *member = NULL;
+    if (group != NULL && group->kind == GROUP_QUEUE) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "a queue group has no consumers");
     }
     if (group != NULL && call->member_id[0] == '\0') {
-        member = grp_find_instance(group, call->instance_id);
+        member = group_find_instance(group, call->instance_id);
     }
     int rc = member != NULL
                  ? STI_OK
-                 : grp_find_named(group, call->member_id, call->instance_id, &member, err);
-    struct grp_pending **pending = member == NULL && group != NULL && group->classic != NULL
-                                       ? grp_pending_find(group, call->member_id)
-                                       : NULL;
+                 : group_find_named(group, call->member_id, call->instance_id, &member, err);
+    struct group_pending **pending = member == NULL && group != NULL && group->classic != NULL
+                                         ? group_pending_find(group, call->member_id)
+                                         : NULL;
     if (pending != NULL) { /* an id that was not used yet */
-        grp_pending_remove(group, pending);
-        grp_mark_dirty(shard, group); /* a rebalance may have waited for it */
+        group_pending_remove(group, pending);
+        group_mark_dirty(shard, group); /* a rebalance may have waited for it */
         return STI_OK;
     }
     if (group != NULL && member != NULL) {
-        grp_set_cause(group, call->request);
-        grp_evict(shard, group, member, NULL);
+        group_set_cause(group, call->request);
+        group_evict(shard, group, member, NULL);
         if (group->classic != NULL) {
-            grp_classic_advance(shard, group);
+            group_classic_advance(shard, group);
         }
     }
     return rc;
@@ -272,11 +274,11 @@ static int leave(struct grp_shard *shard, struct sti_group_classic *call, struct
 
 /* A throttled call shows that its member is alive. Renew the session, and have the client retry
  * well before that ends. */
-static void keep_session(struct grp_shard *shard, struct sti_group_classic *call)
+static void keep_session(struct group_shard *shard, struct sti_group_classic *call)
 {
-    struct grp_member *member;
-    if (grp_classic_find(grp_find(&shard->groups, call->group), call->member_id, call->instance_id,
-                         &member, NULL) == STI_OK) {
+    struct group_member *member;
+    if (group_classic_find(group_find(&shard->groups, call->group), call->member_id,
+                           call->instance_id, &member, NULL) == STI_OK) {
         member->session_due_us =
             sti_now_us(shard->broker->host) + member->session_ms * UINT64_C(1000);
         call->retry_after_ms = MIN(call->retry_after_ms, member->session_ms / 3 + 1);
@@ -286,8 +288,8 @@ static void keep_session(struct grp_shard *shard, struct sti_group_classic *call
 static void call_run(struct sti_task *task)
 {
     struct sti_group_classic *call = STI_CONTAINER_OF(task, struct sti_group_classic, state);
-    struct grp_shard *shard = grp_shard_of(grp_classic_state(call)->shard);
-    brk_journal_measure(&shard->base.calls, call->request);
+    struct group_shard *shard = group_shard_of(group_classic_state(call)->shard);
+    broker_journal_measure(&shard->base.calls, call->request);
     bool waits = call->operation == STI_CLASSIC_JOIN || call->operation == STI_CLASSIC_SYNC;
     struct sti_err err;
     int rc = coordinator_check_serving(&shard->base, &call->leader_hint, &err);
@@ -305,7 +307,7 @@ static void call_run(struct sti_task *task)
         keep_session(shard, call);
     }
     if (rc != STI_OK || !waits) {
-        grp_classic_complete(shard->broker, call, rc, &err);
+        group_classic_complete(shard->broker, call, rc, &err);
     }
 }
 
@@ -313,7 +315,7 @@ static void call_run(struct sti_task *task)
 
 static int join_validate(struct broker *broker, struct sti_group_classic *call, struct sti_err *err)
 {
-    const struct brk_groups_conf *conf = broker->groups->conf;
+    const struct broker_groups_conf *conf = broker->groups->conf;
     if (call->session_timeout_ms < conf->session_timeout_min_ms ||
         call->session_timeout_ms > conf->session_timeout_max_ms) {
         call->refusal = STI_CLASSIC_BAD_SESSION;
@@ -322,20 +324,20 @@ static int join_validate(struct broker *broker, struct sti_group_classic *call, 
             (long long)conf->session_timeout_min_ms, (long long)conf->session_timeout_max_ms);
     }
     bool valid = call->entry_count <= STI_CLASSIC_PROTOCOLS_MAX && call->protocol_type != NULL &&
-                 brk_is_text(call->protocol_type, GRP_NAME_MAX) &&
-                 brk_is_text(call->instance_id, GRP_NAME_MAX);
+                 broker_is_text(call->protocol_type, GROUP_NAME_MAX) &&
+                 broker_is_text(call->instance_id, GROUP_NAME_MAX);
     for (uint32_t i = 0; valid && i < call->entry_count; i++) {
-        valid = brk_is_text(call->entries[i]->name, GRP_NAME_MAX);
+        valid = broker_is_text(call->entries[i]->name, GROUP_NAME_MAX);
     }
     if (!valid) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a member offers at most %u protocols, and its names have at most %d "
                            "bytes and no control characters",
-                           STI_CLASSIC_PROTOCOLS_MAX, GRP_NAME_MAX);
+                           STI_CLASSIC_PROTOCOLS_MAX, GROUP_NAME_MAX);
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    int rc = cat_level_require(image, CAT_LEVEL_CLASSIC_GROUPS, "classic groups", err);
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    int rc = catalog_level_require(image, CATALOG_LEVEL_CLASSIC_GROUPS, "classic groups", err);
+    catalog_unref(image);
     if (rc == STI_E_UNSUPPORTED) { /* the client sees only an error code */
         sti_log(broker->host, STI_LOG_WARN, "group_needs_upgrade",
                 "a Kafka consumer cannot join its group at this feature level: run `streamit "
@@ -350,7 +352,7 @@ static int validate(struct broker *broker, struct sti_group_classic *call, struc
     if (call->operation < STI_CLASSIC_JOIN || call->operation > STI_CLASSIC_LEAVE) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
     }
-    int rc = brk_group_name_check(call->group, err);
+    int rc = broker_group_name_check(call->group, err);
     if (rc != STI_OK) {
         call->refusal = STI_CLASSIC_BAD_GROUP;
         return rc;
@@ -358,16 +360,16 @@ static int validate(struct broker *broker, struct sti_group_classic *call, struc
     if (call->request == NULL || call->member_id == NULL || call->instance_id == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the call lacks its request or an id");
     }
-    rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP, call->group,
-                              NULL, err);
+    rc = broker_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
+                                 call->group, NULL, err);
     return rc == STI_OK && call->operation == STI_CLASSIC_JOIN ? join_validate(broker, call, err)
                                                                : rc;
 }
 
-int brk_group_classic(void *self, struct sti_group_classic *call, struct sti_err *err)
+int broker_group_classic(void *self, struct sti_group_classic *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    struct grp_poll_state *state = grp_classic_state(call);
+    struct group_poll_state *state = group_classic_state(call);
     struct sti_err reason;
     sti_err_clear(&reason);
     sti_err_clear(&call->err);
@@ -375,9 +377,9 @@ int brk_group_classic(void *self, struct sti_group_classic *call, struct sti_err
     call->leader_hint = -1;
     call->retry_after_ms = 0;
     call->result = (struct sti_classic_result){.generation = -1};
-    *state = (struct grp_poll_state){.task.run = call_run};
-    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
-                               &call->retry_after_ms, &reason);
+    *state = (struct group_poll_state){.task.run = call_run};
+    int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
+                                  &call->retry_after_ms, &reason);
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", reason.msg);
     }
@@ -385,17 +387,17 @@ int brk_group_classic(void *self, struct sti_group_classic *call, struct sti_err
         rc = validate(broker, call, &reason);
     }
     if (rc == STI_OK) { /* the other calls may visit all members and partitions */
-        rc = grp_dispatch(broker, call->request, call->group, &state->task,
-                          call->operation == STI_CLASSIC_HEARTBEAT, &state->shard,
-                          &call->leader_hint, &reason);
+        rc = group_dispatch(broker, call->request, call->group, &state->task,
+                            call->operation == STI_CLASSIC_HEARTBEAT, &state->shard,
+                            &call->leader_hint, &reason);
     }
     if (rc != STI_OK) {
-        grp_classic_complete(broker, call, rc, &reason);
+        group_classic_complete(broker, call, rc, &reason);
     }
     return STI_OK;
 }
 
-void brk_group_classic_cancel(void *self, struct sti_group_classic *call)
+void broker_group_classic_cancel(void *self, struct sti_group_classic *call)
 {
-    grp_cancel(self, grp_classic_state(call));
+    group_cancel(self, group_classic_state(call));
 }

@@ -4,36 +4,36 @@
 #include <stdlib.h>
 #include <string.h>
 
-struct grp_partition *grp_row_partition(const struct grp_group *group,
-                                        const struct sti_group_row *row)
+struct group_partition *group_row_partition(const struct consumer_group *group,
+                                            const struct sti_group_row *row)
 {
     return row->status == STI_OK
-               ? grp_find_partition(group, row->topic, row->topic_id, row->partition)
+               ? group_find_partition(group, row->topic, row->topic_id, row->partition)
                : NULL;
 }
 
-void grp_row_fail(struct sti_group_row *row, int status, const char *reason)
+void group_row_fail(struct sti_group_row *row, int status, const char *reason)
 {
     row->status = status;
     row->message = reason;
 }
 
-static void calls_push(struct grp_shard *shard, struct grp_group *group,
+static void calls_push(struct group_shard *shard, struct consumer_group *group,
                        struct sti_group_call *call)
 {
-    grp_call_state(call)->next = NULL;
+    group_call_state(call)->next = NULL;
     if (group->calls == NULL) {
         group->calls = call;
         list_push_back(&shard->committing, &group->committing);
     } else {
-        grp_call_state(group->last_call)->next = call;
+        group_call_state(group->last_call)->next = call;
     }
     group->last_call = call;
-    grp_await_turn(shard, group);
+    group_await_turn(shard, group);
 }
 
 /* Empty the queue of a group. @return its first call */
-static struct sti_group_call *calls_take(struct grp_group *group)
+static struct sti_group_call *calls_take(struct consumer_group *group)
 {
     struct sti_group_call *first = group->calls;
     group->calls = group->cleared = NULL;
@@ -41,10 +41,10 @@ static struct sti_group_call *calls_take(struct grp_group *group)
     return first;
 }
 
-struct sti_group_call *grp_calls_pop(struct grp_group *group)
+struct sti_group_call *group_calls_pop(struct consumer_group *group)
 {
     struct sti_group_call *call = group->calls;
-    group->calls = grp_call_state(call)->next;
+    group->calls = group_call_state(call)->next;
     if (group->cleared == call) {
         group->cleared = NULL;
     }
@@ -59,15 +59,16 @@ static void calls_fail(struct sti_group_call *call, int status, int32_t leader,
                        const struct sti_err *err)
 {
     for (struct sti_group_call *next; call != NULL; call = next) {
-        next = grp_call_state(call)->next;
-        grp_charge_end(&grp_call_state(call)->queued);
-        grp_call_end(call, status, leader, err);
+        next = group_call_state(call)->next;
+        group_charge_end(&group_call_state(call)->queued);
+        group_call_end(call, status, leader, err);
     }
 }
 
-void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool in_txn)
+void group_hold_row(const struct consumer_group *group, const struct sti_group_row *row,
+                    bool in_txn)
 {
-    struct grp_partition *p = grp_row_partition(group, row);
+    struct group_partition *p = group_row_partition(group, row);
     if (p != NULL) {
         p->commits_pending++;
         p->txn_pending += in_txn;
@@ -82,59 +83,59 @@ static void set_last_epochs(struct broker *broker, struct sti_group_call *call)
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
         if (row->status != STI_OK || row->offset <= 0 || row->last_epoch >= 0 ||
-            grp_metadata_len(row) > 0) {
+            group_metadata_len(row) > 0) {
             continue;
         }
-        const struct cat_image *image = cat_get(broker->catalog);
-        const struct cat_topic *topic = cat_find_id(image, row->topic_id);
+        const struct catalog_image *image = catalog_get(broker->catalog);
+        const struct catalog_topic *topic = catalog_find_id(image, row->topic_id);
         if (topic != NULL && row->partition < topic->partition_count) {
             row->last_epoch = topic->partitions[row->partition].leader_epoch;
         }
-        cat_unref(image);
+        catalog_unref(image);
     }
 }
 
-/* Like grp_commit. @param payer  is charged `bytes` while the call waits; may be NULL */
-static void commit_for(struct grp_shard *shard, struct sti_group_call *call,
+/* Like group_commit. @param payer  is charged `bytes` while the call waits; may be NULL */
+static void commit_for(struct group_shard *shard, struct sti_group_call *call,
                        struct pool_account *payer, size_t bytes)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
-    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct consumer_group *group = group_find(&shard->groups, call->group);
     STI_ASSERT(group != NULL);
-    if (group->kind == GRP_QUEUE && call->operation == STI_GROUP_COMMIT) {
+    if (group->kind == GROUP_QUEUE && call->operation == STI_GROUP_COMMIT) {
         set_last_epochs(shard->broker, call);
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
-        grp_hold_row(group, call->rows[i], grp_transaction_of(call) != NULL);
+        group_hold_row(group, call->rows[i], group_transaction_of(call) != NULL);
     }
-    grp_call_state(call)->queued = (struct grp_charge){.account = NULL};
-    grp_charge_set(&grp_call_state(call)->queued, payer, bytes);
+    group_call_state(call)->queued = (struct group_charge){.account = NULL};
+    group_charge_set(&group_call_state(call)->queued, payer, bytes);
     calls_push(shard, group, call);
     /* The timer is not running yet if this is the first group of the shard and has no members. */
-    coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_TICK_US);
+    coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GROUP_TICK_US);
 }
 
-void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
+void group_commit(struct group_shard *shard, struct sti_group_call *call)
 {
     commit_for(shard, call, NULL, 0);
 }
 
-void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_t len)
+void group_commit_rows(struct group_shard *shard, struct sti_group_call *call, size_t len)
 {
     char owner[CLIENT_NAME_SIZE];
     client_name_of(call->request, owner);
     struct pool_account *account = pool_open(&shard->queued, owner);
-    brk_write_quota_charge(shard->broker, call->request, len);
+    broker_write_quota_charge(shard->broker, call->request, len);
     commit_for(shard, call, account, len);
     pool_close(account);
 }
 
-void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
-                      const struct sti_err *err)
+void group_fail_commits(struct group_shard *shard, int status, int32_t leader,
+                        const struct sti_err *err)
 {
     for (struct list_node *node; (node = list_first(&shard->committing)) != NULL;) {
-        calls_fail(calls_take(STI_CONTAINER_OF(node, struct grp_group, committing)), status, leader,
-                   err);
+        calls_fail(calls_take(STI_CONTAINER_OF(node, struct consumer_group, committing)), status,
+                   leader, err);
     }
 }
 
@@ -143,9 +144,9 @@ static void free_call(struct sti_group_call *call)
     free(call);
 }
 
-struct sti_group_call *grp_internal_call(const char *group, const char *topic, const uint8_t id[16],
-                                         int32_t count, size_t text_len,
-                                         void (*done)(struct sti_group_call *call))
+struct sti_group_call *group_internal_call(const char *group, const char *topic,
+                                           const uint8_t id[16], int32_t count, size_t text_len,
+                                           void (*done)(struct sti_group_call *call))
 {
     struct internal {
         struct sti_group_call call;
@@ -181,9 +182,9 @@ struct sti_group_call *grp_internal_call(const char *group, const char *topic, c
     return &internal->call;
 }
 
-size_t grp_row_text_len(const struct sti_group_row *row)
+size_t group_row_text_len(const struct sti_group_row *row)
 {
-    return strlen(row->topic) + grp_metadata_len(row) + 2;
+    return strlen(row->topic) + group_metadata_len(row) + 2;
 }
 
 static const char *copy_text(char **at, const char *text, size_t len)
@@ -193,51 +194,52 @@ static const char *copy_text(char **at, const char *text, size_t len)
     return copy;
 }
 
-void grp_row_copy(struct sti_group_row *to, const struct sti_group_row *from, char **text)
+void group_row_copy(struct sti_group_row *to, const struct sti_group_row *from, char **text)
 {
     to->status = from->status;
     to->partition = from->partition;
     to->offset = from->offset;
     to->last_epoch = from->last_epoch;
     to->topic = copy_text(text, from->topic, strlen(from->topic));
-    to->metadata = copy_text(text, from->metadata, grp_metadata_len(from));
+    to->metadata = copy_text(text, from->metadata, group_metadata_len(from));
     to->metadata_len = from->metadata_len;
     memcpy(to->topic_id, from->topic_id, sizeof to->topic_id);
 }
 
-struct sti_group_call *grp_call_copy(const struct sti_group_call *call)
+struct sti_group_call *group_call_copy(const struct sti_group_call *call)
 {
     static const uint8_t any[16];
     size_t text = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        text += grp_row_text_len(call->rows[i]);
+        text += group_row_text_len(call->rows[i]);
     }
     struct sti_group_call *copy =
-        grp_internal_call(call->group, "", any, (int32_t)call->row_count, text, NULL);
+        group_internal_call(call->group, "", any, (int32_t)call->row_count, text, NULL);
     if (copy != NULL) {
         char *at = copy->user;
         copy->operation = call->operation;
         for (uint32_t i = 0; i < call->row_count; i++) {
-            grp_row_copy(copy->rows[i], call->rows[i], &at);
+            group_row_copy(copy->rows[i], call->rows[i], &at);
         }
     }
     return copy;
 }
 
-static bool needs_tombstone(const struct grp_partition *p)
+static bool needs_tombstone(const struct group_partition *p)
 {
     return p->offset >= 0 || p->commits_pending > 0;
 }
 
-struct sti_group_call *grp_tombstones(const struct grp_group *group, const struct grp_topic *topic,
-                                      void (*done)(struct sti_group_call *call))
+struct sti_group_call *group_tombstones(const struct consumer_group *group,
+                                        const struct group_topic *topic,
+                                        void (*done)(struct sti_group_call *call))
 {
     int32_t count = 0;
     for (int32_t i = 0; i < topic->count; i++) {
         count += needs_tombstone(&topic->partitions[i]);
     }
     struct sti_group_call *call =
-        grp_internal_call(group->name, topic->name, topic->id, count, 0, done);
+        group_internal_call(group->name, topic->name, topic->id, count, 0, done);
     for (int32_t i = 0, row = 0; call != NULL && i < topic->count; i++) {
         if (needs_tombstone(&topic->partitions[i])) {
             call->rows[row++]->partition = i;
@@ -246,42 +248,43 @@ struct sti_group_call *grp_tombstones(const struct grp_group *group, const struc
     return call;
 }
 
-void grp_delete_offsets(struct grp_shard *shard, const struct grp_group *group,
-                        const struct grp_topic *topic, struct pool_account *payer)
+void group_delete_offsets(struct group_shard *shard, const struct consumer_group *group,
+                          const struct group_topic *topic, struct pool_account *payer)
 {
-    struct sti_group_call *call = grp_tombstones(group, topic, NULL);
+    struct sti_group_call *call = group_tombstones(group, topic, NULL);
     if (call != NULL) {
-        commit_for(shard, call, payer, grp_topic_cost(topic->name, (int32_t)call->row_count));
+        commit_for(shard, call, payer, group_topic_cost(topic->name, (int32_t)call->row_count));
     }
 }
 
-void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call)
+void group_delete(struct group_shard *shard, struct consumer_group *group,
+                  struct sti_group_call *call)
 {
     STI_ASSERT(group->member_count == 0 && !group->deleting);
     group->deleting = true;
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        grp_delete_offsets(shard, group, group->topics[t], NULL); /* the topic stays charged */
+        group_delete_offsets(shard, group, group->topics[t], NULL); /* the topic stays charged */
     }
-    grp_commit(shard, call);
+    group_commit(shard, call);
 }
 
 /* ---- the outcome of a call ----------------------------------------------------------------- */
 
 /* Free a deleted group. It must not be in the batch being written. Calls that have followed the
  * deletion are tombstones, which it has made needless. */
-static void drop_group(struct grp_shard *shard, struct grp_group *group)
+static void drop_group(struct group_shard *shard, struct consumer_group *group)
 {
     struct sti_group_call *calls = calls_take(group);
     struct sti_err err;
-    grp_drop(&shard->groups, group);
+    group_drop(&shard->groups, group);
     calls_fail(calls, sti_err_set(&err, STI_E_UNAVAILABLE, "the group was deleted"), -1, &err);
 }
 
-void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, int64_t at,
-                    int64_t now_ms)
+void group_apply_call(struct group_shard *shard, const struct sti_group_call *call, int64_t at,
+                      int64_t now_ms)
 {
     bool stored = at >= 0, serves = shard->base.state == COORDINATOR_SERVING;
-    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct consumer_group *group = group_find(&shard->groups, call->group);
     if (group == NULL) {
         return;
     }
@@ -294,45 +297,46 @@ void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, 
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
-        struct grp_partition *p = grp_row_partition(group, row);
+        struct group_partition *p = group_row_partition(group, row);
         if (p == NULL) {
             continue;
         }
         p->commits_pending -= p->commits_pending > 0;
-        p->txn_pending -= p->txn_pending > 0 && grp_transaction_of(call) != NULL;
+        p->txn_pending -= p->txn_pending > 0 && group_transaction_of(call) != NULL;
         if (stored && at >= p->stored_at) { /* the later record wins, as in compaction */
-            grp_set_offset(p, row, at);
+            group_set_offset(p, row, at);
             sti_metric_add(shard->broker->groups->commits, serves);
-            struct grp_topic *topic = grp_find_topic(group, row->topic);
+            struct group_topic *topic = group_find_topic(group, row->topic);
             group->active_ms = topic->used_ms = now_ms;
             /* After a deletion, the start position of the next subscriber applies again. */
             topic->ready = topic->ready && row->offset >= 0;
         }
         if (p->commits_pending == 0) {
-            grp_charge_metadata(p, p->charge.account);
+            group_charge_metadata(p, p->charge.account);
         }
         if (serves && p->commits_pending == p->txn_pending && p->assignee != p->target) {
-            grp_mark_dirty(shard, group); /* the target may be waiting for this commit */
+            group_mark_dirty(shard, group); /* the target may be waiting for this commit */
         }
     }
 }
 
-void grp_refuse_calls(struct grp_shard *shard, struct grp_group *group, const struct sti_err *err)
+void group_refuse_calls(struct group_shard *shard, struct consumer_group *group,
+                        const struct sti_err *err)
 {
     for (struct sti_group_call *call = calls_take(group), *next; call != NULL; call = next) {
-        next = grp_call_state(call)->next;
-        if (grp_call_state(call)->shard != NULL || group->deleting) {
-            grp_charge_end(&grp_call_state(call)->queued);
-            grp_apply_call(shard, call, -1, 0);
-            grp_call_end(call, err->code, -1, err);
+        next = group_call_state(call)->next;
+        if (group_call_state(call)->shard != NULL || group->deleting) {
+            group_charge_end(&group_call_state(call)->queued);
+            group_apply_call(shard, call, -1, 0);
+            group_call_end(call, err->code, -1, err);
         } else {
             calls_push(shard, group, call);
         }
     }
 }
 
-int grp_write_error(struct grp_shard *shard, const struct brk_journal_writer *writer,
-                    int32_t *leader, struct sti_err *err)
+int group_write_error(struct group_shard *shard, const struct broker_journal_writer *writer,
+                      int32_t *leader, struct sti_err *err)
 {
     int rc = coordinator_check_serving(&shard->base, leader, err);
     if (rc == STI_OK && writer->status == STI_E_NOT_ENOUGH_REPLICAS) {

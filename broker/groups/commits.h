@@ -8,98 +8,105 @@
 /* ---- commits.c ---- */
 
 /* Queue a call in its group, which must exist. Rows with status STI_OK are written; then `done` runs. */
-void grp_commit(struct grp_shard *shard, struct sti_group_call *call);
+void group_commit(struct group_shard *shard, struct sti_group_call *call);
 /* Count a pending commit in the partition of a row, if the row is valid. */
-void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool in_txn);
-/* Like grp_commit, for rows that a client has named. Their `len` bytes count while they wait. */
-void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_t len);
+void group_hold_row(const struct consumer_group *group, const struct sti_group_row *row,
+                    bool in_txn);
+/* Like group_commit, for rows that a client has named. Their `len` bytes count while they wait. */
+void group_commit_rows(struct group_shard *shard, struct sti_group_call *call, size_t len);
 /* Allocate a commit for partitions 0 to `count` - 1. Its offsets are -1, which deletes the stored
  * ones. `done` must free the call, and may be NULL. `user` points to `text_len` spare bytes.
  * @return NULL if memory has run out */
-struct sti_group_call *grp_internal_call(const char *group, const char *topic, const uint8_t id[16],
-                                         int32_t count, size_t text_len,
-                                         void (*done)(struct sti_group_call *call));
-/* The bytes that grp_row_copy needs for the strings of a row. */
-size_t grp_row_text_len(const struct sti_group_row *row);
+struct sti_group_call *group_internal_call(const char *group, const char *topic,
+                                           const uint8_t id[16], int32_t count, size_t text_len,
+                                           void (*done)(struct sti_group_call *call));
+/* The bytes that group_row_copy needs for the strings of a row. */
+size_t group_row_text_len(const struct sti_group_row *row);
 /* Copy a row of a commit. Its strings go to the zeroed memory at *text, which advances. */
-void grp_row_copy(struct sti_group_row *to, const struct sti_group_row *from, char **text);
+void group_row_copy(struct sti_group_row *to, const struct sti_group_row *from, char **text);
 /* Copy a commit or deletion into an internal call. @return NULL if memory has run out */
-struct sti_group_call *grp_call_copy(const struct sti_group_call *call);
+struct sti_group_call *group_call_copy(const struct sti_group_call *call);
 /* Allocate a commit that deletes the stored and pending offsets of a topic. `done` and the result
- * are as with grp_internal_call. */
-struct sti_group_call *grp_tombstones(const struct grp_group *group, const struct grp_topic *topic,
-                                      void (*done)(struct sti_group_call *call));
+ * are as with group_internal_call. */
+struct sti_group_call *group_tombstones(const struct consumer_group *group,
+                                        const struct group_topic *topic,
+                                        void (*done)(struct sti_group_call *call));
 /* Queue the deletion of a group without members, and of its offsets. The call completes
  * afterwards. */
-void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call);
+void group_delete(struct group_shard *shard, struct consumer_group *group,
+                  struct sti_group_call *call);
 /* Update the group after a commit or deletion has taken effect or has failed.
  * @param at  the offset of its batch in the log; -1: it has failed */
-void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, int64_t at,
-                    int64_t now_ms);
+void group_apply_call(struct group_shard *shard, const struct sti_group_call *call, int64_t at,
+                      int64_t now_ms);
 /* Return the error for the clients of a failed write.
  * @param leader  as with coordinator_check_serving */
-int grp_write_error(struct grp_shard *shard, const struct brk_journal_writer *writer,
-                    int32_t *leader, struct sti_err *err);
+int group_write_error(struct group_shard *shard, const struct broker_journal_writer *writer,
+                      int32_t *leader, struct sti_err *err);
 /* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
-struct grp_partition *grp_row_partition(const struct grp_group *group,
-                                        const struct sti_group_row *row);
+struct group_partition *group_row_partition(const struct consumer_group *group,
+                                            const struct sti_group_row *row);
 /* Set the error of a row. `reason` must outlive the call. */
-void grp_row_fail(struct sti_group_row *row, int status, const char *reason);
+void group_row_fail(struct sti_group_row *row, int status, const char *reason);
 /* Take the first call of a group that has one. */
-struct sti_group_call *grp_calls_pop(struct grp_group *group);
+struct sti_group_call *group_calls_pop(struct consumer_group *group);
 /* Queue tombstones for the offsets of a topic. If memory runs out, the next load finds the offsets
  * again and deletes them. @param payer  is charged while they wait; may be NULL */
-void grp_delete_offsets(struct grp_shard *shard, const struct grp_group *group,
-                        const struct grp_topic *topic, struct pool_account *payer);
+void group_delete_offsets(struct group_shard *shard, const struct consumer_group *group,
+                          const struct group_topic *topic, struct pool_account *payer);
 /* Fail the queued calls of a group while the write is stuck. Internal calls keep waiting, except in
  * a group that is being deleted: if the deletion fails, the offsets must stay. */
-void grp_refuse_calls(struct grp_shard *shard, struct grp_group *group, const struct sti_err *err);
+void group_refuse_calls(struct group_shard *shard, struct consumer_group *group,
+                        const struct sti_err *err);
 /* Fail the queued commits. Commits that are being written get the result of that write. */
-void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
-                      const struct sti_err *err);
+void group_fail_commits(struct group_shard *shard, int status, int32_t leader,
+                        const struct sti_err *err);
 
 /* ---- transactional_offsets.c ---- */
 
-/* Like grp_commit_rows, for a commit in a transaction whose rows are all valid.
+/* Like group_commit_rows, for a commit in a transaction whose rows are all valid.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
-int grp_txn_commit_rows(struct grp_shard *shard, struct grp_group *group,
-                        struct sti_group_call *call, size_t len, struct pool_account *payer,
-                        struct sti_err *err);
+int group_txn_commit_rows(struct group_shard *shard, struct consumer_group *group,
+                          struct sti_group_call *call, size_t len, struct pool_account *payer,
+                          struct sti_err *err);
 /* Take over such a commit from the queue. */
-void grp_txn_dequeue(struct grp_shard *shard, struct sti_group_call *copy);
+void group_txn_dequeue(struct group_shard *shard, struct sti_group_call *copy);
 /* Start the writes of those commits. The batch with the earlier commits must have been started. */
-void grp_txn_write(struct coordinator_shard *base);
+void group_txn_write(struct coordinator_shard *base);
 /* Fail the writes of a group. None of them follows a later write in the log.
  * @return the number of its commits in transactions */
-uint32_t grp_txn_cancel(struct grp_group *group);
+uint32_t group_txn_cancel(struct consumer_group *group);
 /* Apply a record of the load. */
-int grp_replay(struct grp_shard *shard, const struct sti_batch_header *header,
-               const struct sti_record *record, struct sti_err *err);
+int group_replay(struct group_shard *shard, const struct sti_batch_header *header,
+                 const struct sti_record *record, struct sti_err *err);
 /* Continues a call. @param stable  false if it has not waited, or has waited for too long */
-typedef void grp_resume_fn(struct grp_shard *shard, struct sti_group_call *call, bool stable);
+typedef void group_resume_fn(struct group_shard *shard, struct sti_group_call *call, bool stable);
 /* Resume a call when the transactions that affect it have ended, possibly at once. It fails instead
  * if its client has too many waiting calls. */
-void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume);
-/* Like grp_await_stable, but wait for a complete refresh of the group. Call it after an incomplete one. */
-void grp_await_refresh(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume);
+void group_await_stable(struct group_shard *shard, struct sti_group_call *call,
+                        group_resume_fn *resume);
+/* Like group_await_stable, but wait for a complete refresh of the group. Call it after an incomplete one. */
+void group_await_refresh(struct group_shard *shard, struct sti_group_call *call,
+                         group_resume_fn *resume);
 /* Check that a group, which may be NULL, has no pending offsets.
  * @return STI_OK, STI_E_UNSTABLE_OFFSET */
-int grp_check_stable(const struct grp_group *group, struct sti_err *err);
+int group_check_stable(const struct consumer_group *group, struct sti_err *err);
 /* Apply the outcomes of transactions, and end the waits that are over. It may read the log.
  * @param all  false: only for shard->ended and shard->woken */
-void grp_txn_settle(struct grp_shard *shard, bool all);
+void group_txn_settle(struct group_shard *shard, bool all);
 /* Discard the transactional commits of a shard that is being unloaded, and fail the waiting calls. */
-void grp_txn_clear(struct grp_shard *shard);
+void group_txn_clear(struct group_shard *shard);
 /* Abort the transactions that block the compaction of a long log. The shard must be serving. */
-void grp_evict_transactions(struct grp_shard *shard, uint64_t now);
+void group_evict_transactions(struct group_shard *shard, uint64_t now);
 /* The oldest transaction that has committed offsets of a group; all zero: none. */
-struct brk_open_transaction grp_txn_oldest(const struct grp_group *group, uint64_t now_us);
+struct broker_open_transaction group_txn_oldest(const struct consumer_group *group,
+                                                uint64_t now_us);
 /* Apply the rule of STI_TRANSACTION_SAME_CONNECTION. @param leader  out, after a refusal by it
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_RESOURCE_EXHAUSTED */
-int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,
-                     const struct sti_group_call *call, struct pool_account *payer, int32_t *leader,
-                     struct sti_err *err);
+int group_admit_caller(struct group_shard *shard, struct consumer_group *group,
+                       const struct sti_group_call *call, struct pool_account *payer,
+                       int32_t *leader, struct sti_err *err);
 /* Forget the connections of the group's producers if all were idle for an hour. */
-void grp_expire_callers(struct grp_group *group, uint64_t now_us);
+void group_expire_callers(struct consumer_group *group, uint64_t now_us);
 
 #endif /* STREAMIT_BROKER_GROUPS_COMMITS_H */

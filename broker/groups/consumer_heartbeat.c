@@ -19,14 +19,14 @@ enum {
 };
 
 struct beat {
-    struct grp_shard *shard;
-    struct grp_group *group;
-    struct grp_member *member; /* NULL for a new one */
+    struct group_shard *shard;
+    struct consumer_group *group;
+    struct group_member *member; /* NULL for a new one */
     struct sti_group_poll *call, view;
     const struct sti_group_heartbeat *fields; /* those of the call; none if it pauses */
     const char **topics; /* the array of the view, if the subscription may change */
     char *regex;         /* the entry for a new regular expression */
-    enum grp_assignor assignor;
+    enum group_assignor assignor;
 };
 
 /* ---- the member ---------------------------------------------------------------------------- */
@@ -35,16 +35,16 @@ struct beat {
 static int classic_check(const struct beat *beat, struct sti_err *err)
 {
     struct sti_group_poll *call = beat->call;
-    struct grp_group *group = beat->group;
+    struct consumer_group *group = beat->group;
     if (group->classic == NULL || group->member_count == 0 || call->member_epoch != 0) {
         return STI_OK;
     }
-    if (strcmp(group->classic->protocol_type, GRP_CONSUMER_TYPE) != 0) {
+    if (strcmp(group->classic->protocol_type, GROUP_CONSUMER_TYPE) != 0) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "group %.80s is not a consumer group: its protocol type is \"%.80s\"",
                            group->name, group->classic->protocol_type);
     }
-    int rc = grp_change_protocol(beat->shard, group, call->request, call->instance_id, err);
+    int rc = group_change_protocol(beat->shard, group, call->request, call->instance_id, err);
     if (rc != STI_OK) {
         call->leader_hint = beat->shard->broker->host->node->node_id;
     }
@@ -55,8 +55,8 @@ static int classic_check(const struct beat *beat, struct sti_err *err)
 static int joiner_find(struct beat *beat, struct sti_err *err)
 {
     const struct sti_group_poll *call = beat->call;
-    struct grp_member *same = grp_find_member(beat->group, call->member_id);
-    struct grp_member *holder = grp_find_instance(beat->group, call->instance_id);
+    struct group_member *same = group_find_member(beat->group, call->member_id);
+    struct group_member *holder = group_find_instance(beat->group, call->instance_id);
     if (same != NULL && (!same->kafka || strcmp(same->instance_id, call->instance_id) != 0)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "another member has the id %.80s",
                            same->id);
@@ -77,9 +77,9 @@ static int joiner_find(struct beat *beat, struct sti_err *err)
 static int member_find(struct beat *beat, struct sti_err *err)
 {
     const struct sti_group_poll *call = beat->call;
-    struct grp_member *member = call->instance_id[0] != '\0'
-                                    ? grp_find_instance(beat->group, call->instance_id)
-                                    : grp_find_member(beat->group, call->member_id);
+    struct group_member *member = call->instance_id[0] != '\0'
+                                      ? group_find_instance(beat->group, call->instance_id)
+                                      : group_find_member(beat->group, call->member_id);
     if (member == NULL || !member->kafka) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
@@ -114,21 +114,21 @@ static bool is_known(const struct beat *beat)
 static int regex_entry(struct beat *beat, const char *text, struct sti_err *err)
 {
     const char *principal = beat->call->request == NULL ? "" : beat->call->request->principal;
-    struct brk_regex *regex;
-    if (strchr(text, GRP_REGEX_MARK) != NULL) {
+    struct broker_regex *regex;
+    if (strchr(text, GROUP_REGEX_MARK) != NULL) {
         return sti_err_set(err, STI_E_CONFIG, "a regular expression must not have line breaks");
     }
-    int rc = brk_regex_new(text, &regex, err);
-    brk_regex_free(regex);
+    int rc = broker_regex_new(text, &regex, err);
+    broker_regex_free(regex);
     if (rc != STI_OK) {
         return rc;
     }
-    beat->regex = malloc(GRP_ENTRY_SIZE);
+    beat->regex = malloc(GROUP_ENTRY_SIZE);
     if (beat->regex == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    (void)snprintf(beat->regex, GRP_ENTRY_SIZE, "%c%.255s%c%s", GRP_REGEX_MARK, principal,
-                   GRP_REGEX_MARK, text);
+    (void)snprintf(beat->regex, GROUP_ENTRY_SIZE, "%c%.255s%c%s", GROUP_REGEX_MARK, principal,
+                   GROUP_REGEX_MARK, text);
     return STI_OK;
 }
 
@@ -136,7 +136,7 @@ static int regex_entry(struct beat *beat, const char *text, struct sti_err *err)
 static int view_subscribe(struct beat *beat, struct sti_err *err)
 {
     const char *regex = beat->fields->regex;
-    const struct grp_subscription *old = is_known(beat) ? beat->member->subscription : NULL;
+    const struct group_subscription *old = is_known(beat) ? beat->member->subscription : NULL;
     if (old != NULL && beat->view.topics == NULL) {
         beat->view.topics = (const char *const *)old->topics;
         beat->view.topic_count = old->topic_count;
@@ -154,13 +154,13 @@ static int view_subscribe(struct beat *beat, struct sti_err *err)
     }
     uint32_t count = 0;
     for (uint32_t i = 0; i < beat->view.topic_count; i++) {
-        if (grp_is_topic_name(beat->view.topics[i])) {
+        if (group_is_topic_name(beat->view.topics[i])) {
             beat->topics[count++] = beat->view.topics[i];
         }
     }
     if (beat->regex != NULL) {
         beat->topics[count++] = beat->regex;
-    } else if (regex == NULL && old != NULL && grp_regex_of(old) != NULL) {
+    } else if (regex == NULL && old != NULL && group_regex_of(old) != NULL) {
         beat->topics[count++] = old->topics[old->topic_count - 1];
     }
     beat->view.topics = beat->topics;
@@ -171,14 +171,15 @@ static int view_subscribe(struct beat *beat, struct sti_err *err)
 static int assignor_find(struct beat *beat, struct sti_err *err)
 {
     const char *name = beat->fields->assignor;
-    beat->assignor = name == NULL && is_known(beat) ? beat->member->assignor : GRP_ASSIGNOR_DEFAULT;
+    beat->assignor =
+        name == NULL && is_known(beat) ? beat->member->assignor : GROUP_ASSIGNOR_DEFAULT;
     if (name == NULL || name[0] == '\0') {
         return STI_OK;
     }
-    for (int i = GRP_ASSIGNOR_UNIFORM; i < GRP_ASSIGNORS; i++) {
-        if (strcmp(name, grp_assignor_names[i]) == 0 &&
+    for (int i = GROUP_ASSIGNOR_UNIFORM; i < GROUP_ASSIGNORS; i++) {
+        if (strcmp(name, group_assignor_names[i]) == 0 &&
             beat->shard->broker->groups->assignors->of[i].vtable != NULL) {
-            beat->assignor = (enum grp_assignor)i;
+            beat->assignor = (enum group_assignor)i;
             return STI_OK;
         }
     }
@@ -192,23 +193,23 @@ static int assignor_find(struct beat *beat, struct sti_err *err)
 /* Set or clear `reported` in the partitions that the member lists as owned. */
 static void mark_owned(const struct beat *beat, bool reported)
 {
-    const struct cat_image *image = cat_get(beat->shard->broker->catalog);
-    const struct cat_topic *cat = NULL;
+    const struct catalog_image *image = catalog_get(beat->shard->broker->catalog);
+    const struct catalog_topic *catalog = NULL;
     for (uint32_t i = 0; i < beat->call->owned_count; i++) {
         const struct sti_group_row *row = beat->call->owned[i];
         if (i == 0 || memcmp(row->topic_id, beat->call->owned[i - 1]->topic_id, 16) != 0) {
-            cat = cat_find_id(image, row->topic_id);
+            catalog = catalog_find_id(image, row->topic_id);
         }
         /* A topic that this node does not have is dropped from the group with its partitions. */
-        struct grp_partition *p =
-            cat == NULL || row->partition < 0
+        struct group_partition *p =
+            catalog == NULL || row->partition < 0
                 ? NULL
-                : grp_find_partition(beat->group, cat->name, cat->id, row->partition);
+                : group_find_partition(beat->group, catalog->name, catalog->id, row->partition);
         if (p != NULL) {
             p->reported = reported;
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
 }
 
 /* ---- the changes --------------------------------------------------------------------------- */
@@ -216,7 +217,7 @@ static void mark_owned(const struct beat *beat, bool reported)
 static bool rack_differs(const struct beat *beat)
 {
     const char *rack = beat->fields->rack, *old = beat->member->rack;
-    return rack != NULL && strncmp(rack, old == NULL ? "" : old, GRP_NAME_MAX) != 0;
+    return rack != NULL && strncmp(rack, old == NULL ? "" : old, GROUP_NAME_MAX) != 0;
 }
 
 /* True if a heartbeat shows that its member has given up the deleted topics. The epoch alone does not:
@@ -224,43 +225,43 @@ static bool rack_differs(const struct beat *beat)
 static bool has_dropped_topics(const struct beat *beat)
 {
     const struct sti_group_poll *call = beat->call;
-    const struct cat_image *image = cat_get(beat->shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(beat->shard->broker->catalog);
     bool all = call->owned != NULL && call->member_epoch >= beat->member->dropped_epoch;
     for (uint32_t i = 0; all && i < call->owned_count; i++) {
-        all = cat_find_id(image, call->owned[i]->topic_id) != NULL;
+        all = catalog_find_id(image, call->owned[i]->topic_id) != NULL;
     }
-    cat_unref(image);
+    catalog_unref(image);
     return all;
 }
 
 /* Apply what a poll does not have, and note the epoch that the response waits for. */
 static void member_update(const struct beat *beat)
 {
-    struct grp_group *group = beat->group;
-    struct grp_member *member = beat->member;
+    struct consumer_group *group = beat->group;
+    struct group_member *member = beat->member;
     bool pauses = beat->call->member_epoch == STI_MEMBER_PAUSES;
     if (rack_differs(beat) || member->assignor != beat->assignor || member->paused != pauses) {
         if (rack_differs(beat)) {
-            grp_set_rack(member, beat->fields->rack);
+            group_set_rack(member, beat->fields->rack);
         }
         group->stale = group->stale || member->assignor != beat->assignor;
         member->assignor = beat->assignor;
         member->paused = pauses;
-        member->join_epoch = grp_raise_epoch(group);
+        member->join_epoch = group_raise_epoch(group);
     }
     if (member->dropped != 0 && (beat->call->member_epoch == 0 || has_dropped_topics(beat))) {
         member->dropped = 0;
-        member->release_epoch = grp_next_epoch(group);
+        member->release_epoch = group_next_epoch(group);
     }
     group->epoch = MAX(group->epoch, member->release_epoch);
     member->awaited_epoch = MAX(member->join_epoch, member->release_epoch);
 }
 
-static int view_run(struct beat *beat, struct grp_times times, const char *new_id,
+static int view_run(struct beat *beat, struct group_times times, const char *new_id,
                     struct pool_account *payer, struct sti_err *err)
 {
     struct sti_group_poll *call = beat->call;
-    const struct grp_member *old = beat->member;
+    const struct group_member *old = beat->member;
     if (old != NULL && (call->rebalance_timeout_ms == 0 || call->member_epoch < 0)) {
         times.rebalance_ms = old->rebalance_ms;
     }
@@ -268,11 +269,11 @@ static int view_run(struct beat *beat, struct grp_times times, const char *new_i
                                     old->rebalance_ms != times.rebalance_ms);
     /* A pause needs no quota, like leaving. But the record of the member has its subscription. */
     bool pauses = old != NULL && !old->paused && call->member_epoch == STI_MEMBER_PAUSES;
-    int rc = pauses ? grp_admit_member_write(beat->group, old->subscription->len,
-                                             &beat->view.retry_after_ms, err)
+    int rc = pauses ? group_admit_member_write(beat->group, old->subscription->len,
+                                               &beat->view.retry_after_ms, err)
                     : STI_OK;
     if (rc == STI_OK) {
-        rc = grp_admit_poll(beat->shard, beat->group, &beat->view, rewrites, payer, err);
+        rc = group_admit_poll(beat->shard, beat->group, &beat->view, rewrites, payer, err);
     }
     call->retry_after_ms = beat->view.retry_after_ms;
     if (rc != STI_OK) {
@@ -282,9 +283,9 @@ static int view_run(struct beat *beat, struct grp_times times, const char *new_i
     if (releases) {
         mark_owned(beat, true);
     }
-    rc = grp_run_poll(beat->shard->broker, beat->group, &beat->view, &times,
-                      call->member_id[0] == '\0' ? new_id : call->member_id, payer, &beat->member,
-                      err);
+    rc = group_run_poll(beat->shard->broker, beat->group, &beat->view, &times,
+                        call->member_id[0] == '\0' ? new_id : call->member_id, payer, &beat->member,
+                        err);
     if (releases) {
         mark_owned(beat, false);
     }
@@ -298,10 +299,10 @@ static int view_run(struct beat *beat, struct grp_times times, const char *new_i
  * changed. */
 static void search_again(const struct beat *beat, uint64_t now)
 {
-    struct grp_subscription *s = beat->member->subscription;
+    struct group_subscription *s = beat->member->subscription;
     struct broker *broker = beat->shard->broker;
-    if (broker->limits->has_auth && grp_regex_of(s) != NULL && s->checked_index != 0 &&
-        now > s->searched_us + SEARCH_US && s->searched_rules != grp_rules_version(broker)) {
+    if (broker->limits->has_auth && group_regex_of(s) != NULL && s->checked_index != 0 &&
+        now > s->searched_us + SEARCH_US && s->searched_rules != group_rules_version(broker)) {
         s->checked_index = 0;
         beat->group->stale = true;
     }
@@ -310,44 +311,44 @@ static void search_again(const struct beat *beat, uint64_t now)
 /* Answer the heartbeat, at once or when its changes are stored. */
 static void respond(const struct beat *beat, uint64_t now)
 {
-    struct grp_shard *shard = beat->shard;
-    struct grp_group *group = beat->group;
-    struct grp_member *member = beat->member;
+    struct group_shard *shard = beat->shard;
+    struct consumer_group *group = beat->group;
+    struct group_member *member = beat->member;
     bool searches = beat->regex != NULL && member->subscription->checked_index == 0;
     if (member->poll != NULL) {
-        grp_poll_end(shard, member, STI_OK, NULL);
+        group_poll_end(shard, member, STI_OK, NULL);
     }
     member->poll = beat->call;
     member->poll_due_us = now + WAIT_US;
     if (group->stale || group->epoch != group->stored_epoch) {
-        grp_mark_dirty(shard, group);
+        group_mark_dirty(shard, group);
     }
     if (searches) { /* now, so that the response reports an expression that is too slow */
         shard->on_executor = true;
-        (void)grp_refresh(shard, group);
+        (void)group_refresh(shard, group);
         shard->on_executor = false;
-        grp_mark_dirty(shard, group);
+        group_mark_dirty(shard, group);
     }
     if (member->poll != NULL) { /* a removed member lives until its removal is stored */
-        grp_notify_member(shard, group, member);
+        group_notify_member(shard, group, member);
     }
-    coordinator_schedule(&shard->base, now + GRP_TICK_US);
+    coordinator_schedule(&shard->base, now + GROUP_TICK_US);
 }
 
 static void leave(const struct beat *beat)
 {
     struct broker *broker = beat->shard->broker;
-    grp_set_cause(beat->group, beat->call->request);
-    grp_evict(beat->shard, beat->group, beat->member, NULL);
+    group_set_cause(beat->group, beat->call->request);
+    group_evict(beat->shard, beat->group, beat->member, NULL);
     beat->call->epoch = STI_MEMBER_LEAVES;
     beat->call->member = beat->call->member_id;
     beat->call->unchanged = true;
-    grp_poll_complete(broker, beat->call, STI_OK, NULL);
+    group_poll_complete(broker, beat->call, STI_OK, NULL);
 }
 
-int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
-                  const struct grp_times *times, const char *new_id, struct pool_account *payer,
-                  struct sti_err *err)
+int group_heartbeat(struct group_shard *shard, struct consumer_group *group,
+                    struct sti_group_poll *call, const struct group_times *times,
+                    const char *new_id, struct pool_account *payer, struct sti_err *err)
 {
     static const struct sti_group_heartbeat unchanged = {.struct_size = sizeof unchanged};
     struct beat beat = {.shard = shard, .group = group, .call = call, .fields = call->heartbeat};

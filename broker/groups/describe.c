@@ -27,16 +27,16 @@ enum {
 };
 
 /* What a listing shows of a group. The strings are borrowed. */
-static struct sti_group_info info_of(const struct grp_shard *shard, const struct grp_group *group,
-                                     uint64_t now_us)
+static struct sti_group_info info_of(const struct group_shard *shard,
+                                     const struct consumer_group *group, uint64_t now_us)
 {
     struct sti_group_info info = {.struct_size = sizeof info,
                                   .member_count = group->member_count,
                                   .name = group->name,
-                                  .keeps_rebalancing = grp_churn_is_high(&group->churn, now_us),
+                                  .keeps_rebalancing = group_churn_is_high(&group->churn, now_us),
                                   .member_waits = group->waiter_logged_us != 0 &&
                                                   now_us < group->waiter_logged_us +
-                                                               2 * (uint64_t)GRP_WAITER_LOG_US};
+                                                               2 * (uint64_t)GROUP_WAITER_LOG_US};
     shard->kinds[group->kind]->describe(group, &info);
     info.state = group->member_count == 0 ? STI_GROUP_EMPTY : info.state;
     return info;
@@ -55,7 +55,7 @@ struct causes {
 };
 
 /* Add a transaction if it is old, or count another partition of it. */
-static void wait_add(struct causes *causes, int32_t kind, struct brk_open_transaction open,
+static void wait_add(struct causes *causes, int32_t kind, struct broker_open_transaction open,
                      const char *topic, int32_t partition)
 {
     if (open.age_ms < WAIT_MIN_MS) {
@@ -83,13 +83,13 @@ static void wait_add(struct causes *causes, int32_t kind, struct brk_open_transa
 
 /* A group that has passed the first record of a transaction reads uncommitted records, and does
  * not wait. The query has only topics that the caller may describe. */
-static void causes_fill(const struct grp_offset_query *query, const struct grp_group *group,
+static void causes_fill(const struct group_offset_query *query, const struct consumer_group *group,
                         uint64_t now_us, struct causes *causes, struct sti_group_info *info)
 {
-    wait_add(causes, STI_WAIT_OFFSETS, grp_txn_oldest(group, now_us), "", 0);
+    wait_add(causes, STI_WAIT_OFFSETS, group_txn_oldest(group, now_us), "", 0);
     for (int32_t kind = STI_WAIT_RECORDS; kind <= STI_WAIT_AHEAD; kind++) {
         for (uint32_t i = 0; i < query->count; i++) {
-            const struct grp_log_offset *row = &query->rows[i];
+            const struct group_log_offset *row = &query->rows[i];
             bool ahead = row->from.offset >= 0 && row->offset < row->open.offset;
             if (row->status == STI_OK && row->offset <= row->open.offset &&
                 ahead == (kind == STI_WAIT_AHEAD)) {
@@ -97,7 +97,7 @@ static void causes_fill(const struct grp_offset_query *query, const struct grp_g
             }
         }
     }
-    const struct grp_churn *churn = &group->churn;
+    const struct group_churn *churn = &group->churn;
     causes->rebalances = (struct sti_group_rebalances){
         .struct_size = sizeof causes->rebalances,
         .count = churn->count,
@@ -112,16 +112,16 @@ static void causes_fill(const struct grp_offset_query *query, const struct grp_g
 /* ---- one group ----------------------------------------------------------------------------- */
 
 /* True if a member has the subscription of the one before it, which is then checked only once. */
-static bool is_repeated(const struct grp_group *group, uint32_t i)
+static bool is_repeated(const struct consumer_group *group, uint32_t i)
 {
     return i > 0 && group->members[i]->subscription == group->members[i - 1]->subscription;
 }
 
 /* The number of subscribed topics that a description checks. `group` may be NULL. */
-static size_t subscribed_count(const struct grp_group *group)
+static size_t subscribed_count(const struct consumer_group *group)
 {
     size_t count = 0;
-    for (uint32_t i = 0; group != NULL && group->kind != GRP_CLASSIC && i < group->member_count;
+    for (uint32_t i = 0; group != NULL && group->kind != GROUP_CLASSIC && i < group->member_count;
          i++) {
         count += is_repeated(group, i) ? 0 : group->members[i]->subscription->topic_count;
     }
@@ -131,11 +131,11 @@ static size_t subscribed_count(const struct grp_group *group)
 /* Give the members those of their subscribed topics that the caller may describe.
  * @param names  room for subscribed_count pointers */
 static void subscriptions_fill(struct broker *broker, const struct sti_request *request,
-                               const struct grp_group *group, struct sti_group_member *infos,
+                               const struct consumer_group *group, struct sti_group_member *infos,
                                const char **names)
 {
-    for (uint32_t i = 0; group->kind != GRP_CLASSIC && i < group->member_count; i++) {
-        const struct grp_subscription *s = group->members[i]->subscription;
+    for (uint32_t i = 0; group->kind != GROUP_CLASSIC && i < group->member_count; i++) {
+        const struct group_subscription *s = group->members[i]->subscription;
         if (is_repeated(group, i)) {
             infos[i].topics = infos[i - 1].topics;
             infos[i].topic_count = infos[i - 1].topic_count;
@@ -143,8 +143,8 @@ static void subscriptions_fill(struct broker *broker, const struct sti_request *
         }
         infos[i].topics = names;
         for (uint32_t t = 0; t < s->topic_count - (infos[i].regex != NULL); t++) {
-            if (brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
-                                  s->topics[t])) {
+            if (broker_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                     s->topics[t])) {
                 *names++ = s->topics[t];
                 infos[i].topic_count++;
             }
@@ -153,7 +153,7 @@ static void subscriptions_fill(struct broker *broker, const struct sti_request *
 }
 
 /* The records of a partition that the group has yet to finish; -1 if that is not known. */
-static int64_t partition_lag(const struct grp_kind *kind, const struct grp_partition *p,
+static int64_t partition_lag(const struct group_kind *kind, const struct group_partition *p,
                              const struct sti_group_row *described)
 {
     if (described->end < 0) {
@@ -171,16 +171,17 @@ static int64_t partition_lag(const struct grp_kind *kind, const struct grp_parti
     return described->end - first;
 }
 
-static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp_group *group,
-                          struct sti_group_row *rows, const struct sti_group_row **pointers)
+static uint32_t rows_fill(const struct group_offset_query *query,
+                          const struct consumer_group *group, struct sti_group_row *rows,
+                          const struct sti_group_row **pointers)
 {
-    const struct grp_kind *kind = query->shard->kinds[group->kind];
+    const struct group_kind *kind = query->shard->kinds[group->kind];
     int64_t now_ms = sti_now_ms(query->shard->broker->host);
     uint32_t count = 0;
     for (uint32_t i = 0; i < query->count; i++) {
-        const struct grp_log_offset *from = &query->rows[i];
-        const struct grp_partition *p =
-            grp_find_partition(group, from->topic, from->topic_id, from->partition);
+        const struct group_log_offset *from = &query->rows[i];
+        const struct group_partition *p =
+            group_find_partition(group, from->topic, from->topic_id, from->partition);
         if (p == NULL) {
             continue;
         }
@@ -198,7 +199,7 @@ static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp
                 from->status == STI_OK ? NULL : "the leader of the partition has not answered",
             .member_id = p->assignee == NULL ? NULL : p->assignee->id,
             .end = from->status == STI_OK ? from->end : -1,
-            .lag_ms = grp_lag_ms(from, now_ms),
+            .lag_ms = group_lag_ms(from, now_ms),
             .start = from->status != STI_OK             ? 0
                      : from->offset > from->from.offset ? from->offset
                                                         : from->start,
@@ -215,26 +216,29 @@ static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp
     return count;
 }
 
-static const char *assignor_name(const struct brk_groups *groups, const struct grp_group *group)
+static const char *assignor_name(const struct broker_groups *groups,
+                                 const struct consumer_group *group)
 {
     const struct sti_binding *plugins = groups->assignors->of;
-    enum grp_assignor assignor = grp_assignor_of(group);
-    for (int i = GRP_ASSIGNOR_UNIFORM; assignor == GRP_ASSIGNOR_DEFAULT && i < GRP_ASSIGNORS; i++) {
-        if (plugins[i].vtable == plugins[GRP_ASSIGNOR_DEFAULT].vtable) {
-            assignor = (enum grp_assignor)i;
+    enum group_assignor assignor = group_assignor_of(group);
+    for (int i = GROUP_ASSIGNOR_UNIFORM; assignor == GROUP_ASSIGNOR_DEFAULT && i < GROUP_ASSIGNORS;
+         i++) {
+        if (plugins[i].vtable == plugins[GROUP_ASSIGNOR_DEFAULT].vtable) {
+            assignor = (enum group_assignor)i;
         }
     }
-    return grp_assignor_names[assignor];
+    return group_assignor_names[assignor];
 }
 
-static void describe_resolved(struct grp_offset_query *query)
+static void describe_resolved(struct group_offset_query *query)
 {
-    struct grp_shard *shard = query->shard;
+    struct group_shard *shard = query->shard;
     struct sti_group_call *call = query->user;
     struct sti_err err;
     int32_t leader;
     int rc = coordinator_check_serving(&shard->base, &leader, &err);
-    const struct grp_group *group = rc == STI_OK ? grp_find(&shard->groups, call->group) : NULL;
+    const struct consumer_group *group =
+        rc == STI_OK ? group_find(&shard->groups, call->group) : NULL;
     if (rc == STI_OK && group == NULL) {
         rc = sti_err_set(&err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
@@ -249,7 +253,7 @@ static void describe_resolved(struct grp_offset_query *query)
         const struct sti_group_row **row_ptrs = (void *)(rows + query->count + 1);
         const struct sti_group_member **member_ptrs = (void *)(infos + members + 1);
         for (uint32_t i = 0; i < members; i++) {
-            const struct grp_member *member = group->members[i];
+            const struct group_member *member = group->members[i];
             infos[i] = (struct sti_group_member){.struct_size = sizeof *infos,
                                                  .id = member->id,
                                                  .instance_id = member->instance_id,
@@ -270,63 +274,63 @@ static void describe_resolved(struct grp_offset_query *query)
         info.members = member_ptrs;
         info.rows = row_ptrs;
 
-        bool is_queue = group->kind == GRP_QUEUE;
+        bool is_queue = group->kind == GROUP_QUEUE;
         void *assignments =
-            is_queue ? grp_queue_describe_assignments(shard, group, &info, infos) : NULL;
+            is_queue ? group_queue_describe_assignments(shard, group, &info, infos) : NULL;
         const struct sti_group_info *const groups[] = {&info};
         if (is_queue && assignments == NULL) {
-            grp_call_end(call, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), -1, &err);
+            group_call_end(call, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), -1, &err);
         } else {
             call->groups = groups;
             call->group_count = 1;
-            grp_call_end(call, STI_OK, -1, NULL);
+            group_call_end(call, STI_OK, -1, NULL);
         }
         free(assignments);
     } else {
-        grp_call_end(call, rc, leader, &err);
+        group_call_end(call, rc, leader, &err);
     }
     free(rows);
     free(infos);
     free((void *)names);
-    grp_query_free(query);
+    group_query_free(query);
 }
 
-void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
+void group_describe(struct group_shard *shard, struct sti_group_call *call)
 {
-    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    const struct consumer_group *group = group_find(&shard->groups, call->group);
     struct sti_err err;
     size_t rows = 0, text = 0;
     /* Kafka's description of a classic group has no rows, so it need not wait for leaders. */
     bool with_rows =
-        group != NULL && (group->kind != GRP_CLASSIC || (call->flags & STI_GROUP_KAFKA) == 0);
+        group != NULL && (group->kind != GROUP_CLASSIC || (call->flags & STI_GROUP_KAFKA) == 0);
     for (uint32_t t = 0; with_rows && t < group->topic_count; t++) {
         rows += (size_t)group->topics[t]->count;
         text += strlen(group->topics[t]->name) + 1;
     }
-    struct grp_offset_query *query = NULL;
-    int rc = grp_query_for(shard, call, rows, text, describe_resolved, &query, &err);
+    struct group_offset_query *query = NULL;
+    int rc = group_query_for(shard, call, rows, text, describe_resolved, &query, &err);
     if (query == NULL) {
-        grp_call_end(call, rc, -1, &err);
+        group_call_end(call, rc, -1, &err);
         return;
     }
     for (uint32_t t = 0; with_rows && t < group->topic_count; t++) {
-        const struct grp_topic *topic = group->topics[t];
-        if (!brk_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
-                               topic->name)) {
+        const struct group_topic *topic = group->topics[t];
+        if (!broker_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                  topic->name)) {
             continue;
         }
-        const char *name = grp_query_text(query, topic->name);
+        const char *name = group_query_text(query, topic->name);
         for (int32_t i = 0; i < topic->count; i++) {
-            const struct grp_partition *p = &topic->partitions[i];
+            const struct group_partition *p = &topic->partitions[i];
             if (!topic->subscribed && p->offset < 0 && p->assignee == NULL) {
                 continue;
             }
             const struct sti_group_start from = {.offset = p->offset,
                                                  .timestamp_ms = STI_OFFSET_EARLIEST};
-            grp_query_add(query, name, topic->id, i, from)->with_time = p->offset >= 0;
+            group_query_add(query, name, topic->id, i, from)->with_time = p->offset >= 0;
         }
     }
-    grp_query_send(query);
+    group_query_send(query);
 }
 
 /* ---- all groups ---------------------------------------------------------------------------- */
@@ -335,14 +339,14 @@ struct listing {
     struct fair_task turn; /* its task then visits the shards */
     struct broker *broker;
     struct sti_group_call *call;
-    struct grp_shard *shard; /* the shard being visited */
-    int32_t next;            /* index of the next shard */
+    struct group_shard *shard; /* the shard being visited */
+    int32_t next;              /* index of the next shard */
     int status;
     struct sti_err err;
     struct sti_group_info *groups; /* the listing owns the array and the names */
     uint32_t count, capacity;
     size_t text_len; /* of the names */
-    struct grp_charge charge;
+    struct group_charge charge;
 };
 
 static int by_name(const void *a, const void *b)
@@ -370,15 +374,15 @@ static void list_end(struct sti_task *task)
     call->groups = pointers;
     call->group_count = list->status == STI_OK ? list->count : 0;
     int32_t next = list->status == STI_OK
-                       ? brk_journal_next_node(&list->broker->groups->coordinator.topic)
+                       ? broker_journal_next_node(&list->broker->groups->coordinator.topic)
                        : -1;
-    grp_call_end(call, list->status, next, &list->err);
+    group_call_end(call, list->status, next, &list->err);
     for (uint32_t i = 0; i < list->count; i++) {
         free((void *)(uintptr_t)list->groups[i].name);
     }
     free((void *)pointers);
     free(list->groups);
-    grp_charge_end(&list->charge);
+    group_charge_end(&list->charge);
     quota_timer_stop(&timer);
     fair_queue_leave(&list->broker->fair_queues.cpu, list->turn.owner);
     fair_queue_leave(&list->broker->groups->listing, list->turn.owner);
@@ -388,7 +392,7 @@ static void list_end(struct sti_task *task)
 
 /* Add up the lag that lag.c has measured. @return false if the call asks for a topic that the group
  * does not use, or that the caller may not describe */
-static bool lag_fill(const struct listing *list, const struct grp_group *group,
+static bool lag_fill(const struct listing *list, const struct consumer_group *group,
                      struct sti_group_info *info)
 {
     const struct sti_group_call *call = list->call;
@@ -396,10 +400,10 @@ static bool lag_fill(const struct listing *list, const struct grp_group *group,
     bool listed = only == NULL;
     info->lag_records = info->lag_ms = -1;
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        const struct grp_topic *topic = group->topics[t];
+        const struct group_topic *topic = group->topics[t];
         if ((only != NULL && strcmp(only, topic->name) != 0) ||
-            !brk_is_authorized(list->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
-                               topic->name)) {
+            !broker_is_authorized(list->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                  topic->name)) {
             continue;
         }
         listed = true;
@@ -411,10 +415,10 @@ static bool lag_fill(const struct listing *list, const struct grp_group *group,
     return listed;
 }
 
-static void list_add(struct listing *list, const struct grp_group *group)
+static void list_add(struct listing *list, const struct consumer_group *group)
 {
     if (list->status != STI_OK ||
-        (group->epoch == 0 && group->topic_count == 0 && group->kind == GRP_SERVER_DRIVEN)) {
+        (group->epoch == 0 && group->topic_count == 0 && group->kind == GROUP_SERVER_DRIVEN)) {
         return;
     }
     struct sti_group_info info = info_of(list->shard, group, sti_now_us(list->broker->host));
@@ -443,10 +447,11 @@ static void list_add(struct listing *list, const struct grp_group *group)
 }
 
 /* Add a group if the caller may see it. @param names  for the next view, or NULL */
-static void list_visit(struct listing *list, const struct grp_group *group, struct buffer *names)
+static void list_visit(struct listing *list, const struct consumer_group *group,
+                       struct buffer *names)
 {
-    if (!brk_is_authorized(list->broker, list->call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
-                           group->name)) {
+    if (!broker_is_authorized(list->broker, list->call->request, STI_OP_DESCRIBE,
+                              STI_RESOURCE_GROUP, group->name)) {
         return;
     }
     list_add(list, group);
@@ -459,46 +464,47 @@ static void list_visit(struct listing *list, const struct grp_group *group, stru
 
 /* Find the view of a caller, or replace the oldest one. Only rules that the cluster manages are
  * known to depend on the principal alone. @return NULL if the listing uses none */
-static struct grp_view *view_of(struct grp_shard *shard, const struct sti_request *request)
+static struct group_view *view_of(struct group_shard *shard, const struct sti_request *request)
 {
     if (request == NULL || shard->groups.by_name.count < VIEW_GROUPS_MIN ||
-        brk_managed_auth(shard->broker) == NULL) {
+        broker_managed_auth(shard->broker) == NULL) {
         return NULL;
     }
-    uint64_t version = grp_rules_version(shard->broker);
+    uint64_t version = group_rules_version(shard->broker);
     uint64_t now = sti_now_us(shard->broker->host);
-    struct grp_view *view = shard->views;
+    struct group_view *view = shard->views;
     bool found = false;
-    for (int i = 0; !found && i < GRP_VIEWS; i++) {
+    for (int i = 0; !found && i < GROUP_VIEWS; i++) {
         found = strcmp(shard->views[i].principal, request->principal) == 0;
         view = found || shard->views[i].due_us < view->due_us ? &shard->views[i] : view;
     }
     if (!found || view->version != version || view->due_us <= now) {
         free(view->names.data);
-        *view = (struct grp_view){.version = version, .due_us = now + VIEW_US};
+        *view = (struct group_view){.version = version, .due_us = now + VIEW_US};
         (void)snprintf(view->principal, sizeof view->principal, "%s", request->principal);
     }
     return view;
 }
 
 /* Add the groups of a shard. Those of the view are authorized again, so it never grants a right. */
-static void list_shard(struct listing *list, struct grp_shard *shard)
+static void list_shard(struct listing *list, struct group_shard *shard)
 {
-    const struct grp_table *table = &shard->groups;
-    struct grp_view *view = view_of(shard, list->call->request);
+    const struct group_table *table = &shard->groups;
+    struct group_view *view = view_of(shard, list->call->request);
     struct buffer names = {.len = 0};
     uint64_t checked = view == NULL ? 0 : view->serial;
     for (size_t at = 0; view != NULL && at < view->names.len;) {
         const char *name = (const char *)view->names.data + at;
-        const struct grp_group *group = grp_find(table, name);
+        const struct consumer_group *group = group_find(table, name);
         if (group != NULL && group->serial <= checked) {
             list_visit(list, group, &names);
         }
         at += strlen(name) + 1;
     }
-    for (struct grp_group *group = LIST_OBJECT(list_last(&table->all), struct grp_group, node);
+    for (struct consumer_group *group =
+             LIST_OBJECT(list_last(&table->all), struct consumer_group, node);
          group != NULL && group->serial > checked;
-         group = LIST_OBJECT(list_prev(&table->all, &group->node), struct grp_group, node)) {
+         group = LIST_OBJECT(list_prev(&table->all, &group->node), struct consumer_group, node)) {
         list_visit(list, group, view == NULL ? NULL : &names);
     }
     if (view != NULL) {
@@ -509,29 +515,29 @@ static void list_shard(struct listing *list, struct grp_shard *shard)
     }
 }
 
-/* Charge the memory that a listing has now. @return as grp_admit_query */
+/* Charge the memory that a listing has now. @return as group_admit_query */
 static int list_charge(struct listing *list)
 {
     size_t bytes =
         sizeof *list + list->capacity * (sizeof *list->groups + sizeof(void *)) + list->text_len;
-    grp_charge_end(&list->charge);
-    return grp_admit_query(list->broker, list->call->request, bytes, &list->charge,
-                           &list->call->retry_after_ms, &list->err);
+    group_charge_end(&list->charge);
+    return group_admit_query(list->broker, list->call->request, bytes, &list->charge,
+                             &list->call->retry_after_ms, &list->err);
 }
 
 /* Post the listing to the next shard, or complete the call after the last one. */
 static void listing_next(struct listing *list)
 {
-    struct brk_groups *groups = list->broker->groups;
-    struct grp_shard *shard = NULL;
+    struct broker_groups *groups = list->broker->groups;
+    struct group_shard *shard = NULL;
     pthread_mutex_lock(&groups->coordinator.mu);
     while (list->status == STI_OK && !groups->coordinator.stopping && shard == NULL &&
-           list->next < BRK_OFFSETS_PARTITIONS_MAX) {
-        shard = grp_shard_of(groups->coordinator.shards[list->next++]);
+           list->next < BROKER_OFFSETS_PARTITIONS_MAX) {
+        shard = group_shard_of(groups->coordinator.shards[list->next++]);
     }
     list->shard = shard;
     if (shard != NULL) { /* after the post, the other strand owns the listing */
-        brk_journal_enqueue(&shard->base.calls, list->call->request, &list->turn.task);
+        broker_journal_enqueue(&shard->base.calls, list->call->request, &list->turn.task);
     }
     pthread_mutex_unlock(&groups->coordinator.mu);
     if (shard == NULL) { /* the calls of the last shard must not wait for the response */
@@ -543,8 +549,8 @@ static void listing_next(struct listing *list)
 static void list_run(struct sti_task *task)
 {
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
-    struct grp_shard *shard = list->shard;
-    brk_journal_measure(&shard->base.calls, list->call->request);
+    struct group_shard *shard = list->shard;
+    broker_journal_measure(&shard->base.calls, list->call->request);
     if (shard->base.state == COORDINATOR_LOADING) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE,
                                    "some groups are still being loaded; try again");
@@ -563,7 +569,7 @@ static void list_begin(struct sti_task *task)
 {
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct sti_group_call *call = list->call;
-    int rc = brk_request_check_alive(list->broker, call->request);
+    int rc = broker_request_check_alive(list->broker, call->request);
     if (rc != STI_OK) {
         list->status = sti_err_set(&list->err, rc, "the listing waited too long");
     }
@@ -571,20 +577,20 @@ static void list_begin(struct sti_task *task)
     listing_next(list);
 }
 
-void grp_list(struct broker *broker, struct sti_group_call *call)
+void group_list(struct broker *broker, struct sti_group_call *call)
 {
     struct sti_err err;
     struct listing *list = calloc(1, sizeof *list);
     if (list == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
-        grp_call_end(call, STI_E_UNAVAILABLE, -1, &err);
+        group_call_end(call, STI_E_UNAVAILABLE, -1, &err);
         return;
     }
     list->broker = broker;
     list->call = call;
     int rc = list_charge(list);
     if (rc != STI_OK) {
-        grp_call_end(call, rc, -1, &list->err);
+        group_call_end(call, rc, -1, &list->err);
         free(list);
         return;
     }

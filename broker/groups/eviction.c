@@ -3,9 +3,9 @@
 
 #include "broker/users/users.h"
 
-bool grp_may_evict(struct grp_shard *shard, uint32_t *removed)
+bool group_may_evict(struct group_shard *shard, uint32_t *removed)
 {
-    if (*removed > 0 && grp_slice_is_over(shard)) {
+    if (*removed > 0 && group_slice_is_over(shard)) {
         coordinator_schedule(&shard->base, sti_now_us(shard->broker->host));
         return false;
     }
@@ -13,11 +13,11 @@ bool grp_may_evict(struct grp_shard *shard, uint32_t *removed)
     return true;
 }
 
-void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
-               const char *reason)
+void group_evict(struct group_shard *shard, struct consumer_group *group,
+                 struct group_member *member, const char *reason)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
-    const struct sti_request request = grp_member_request(member);
+    const struct sti_request request = group_member_request(member);
     struct sti_err err;
     sti_log(shard->broker->host, reason == NULL ? STI_LOG_INFO : STI_LOG_WARN,
             reason == NULL ? "group_member_left" : "group_member_removed",
@@ -25,30 +25,30 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
             STI_F_STR("group", group->name), STI_F_STR("member", member->id),
             STI_F_STR("client_id", member->client_id), STI_F_STR("host", member->host),
             STI_F_STR("principal", request.principal));
-    grp_churn_depart(&group->churn, member->client_id, member->host, reason != NULL,
-                     sti_now_us(shard->broker->host));
+    group_churn_depart(&group->churn, member->client_id, member->host, reason != NULL,
+                       sti_now_us(shard->broker->host));
     sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "group %s: %s", group->name,
                 reason == NULL ? "the member has left" : reason);
     shard->kinds[group->kind]->fail_member(shard, member, -1, &err);
     if (reason != NULL) {
-        grp_set_cause(group, &request);
+        group_set_cause(group, &request);
     }
-    shard->steps += grp_scan_steps(group);
+    shard->steps += group_scan_steps(group);
     shard->kinds[group->kind]->remove_member(group, member, sti_now_us(shard->broker->host));
     if (group->member_count == 0) {
-        group->active_ms = brk_clock_stamp(shard->broker);
+        group->active_ms = broker_clock_stamp(shard->broker);
     }
-    grp_mark_dirty(shard, group);
+    group_mark_dirty(shard, group);
 }
 
-int grp_change_protocol(struct grp_shard *shard, struct grp_group *group,
-                        const struct sti_request *request, const char *instance_id,
-                        struct sti_err *err)
+int group_change_protocol(struct group_shard *shard, struct consumer_group *group,
+                          const struct sti_request *request, const char *instance_id,
+                          struct sti_err *err)
 {
-    struct grp_member *former = grp_find_instance(group, instance_id);
+    struct group_member *former = group_find_instance(group, instance_id);
     if (former != NULL && (former->classic != NULL || former->paused)) {
-        grp_set_cause(group, request);
-        grp_evict(shard, group, former, NULL);
+        group_set_cause(group, request);
+        group_evict(shard, group, former, NULL);
         coordinator_schedule(&shard->base, sti_now_us(shard->broker->host));
     }
     if (group->member_count == 0) {
@@ -56,7 +56,7 @@ int grp_change_protocol(struct grp_shard *shard, struct grp_group *group,
     }
     const char *protocol = group->classic != NULL ? "classic" : "consumer";
     uint64_t now_us = sti_now_us(shard->broker->host);
-    if (group->waiter_logged_us == 0 || now_us >= group->waiter_logged_us + GRP_WAITER_LOG_US) {
+    if (group->waiter_logged_us == 0 || now_us >= group->waiter_logged_us + GROUP_WAITER_LOG_US) {
         group->waiter_logged_us = now_us;
         sti_log(
             shard->broker->host, STI_LOG_WARN, "group_member_waits",
@@ -70,28 +70,28 @@ int grp_change_protocol(struct grp_shard *shard, struct grp_group *group,
                        group->name, protocol);
 }
 
-void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
+void group_evict_denied(struct group_shard *shard, struct consumer_group *group)
 {
     struct broker *broker = shard->broker;
     const struct pool_account *allowed = NULL;
     /* Only rules that the cluster manages are known to depend on the principal alone. */
-    if (brk_managed_auth(broker) == NULL || brk_node_check_serving(broker, NULL) != STI_OK) {
+    if (broker_managed_auth(broker) == NULL || broker_node_check_serving(broker, NULL) != STI_OK) {
         return;
     }
     for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
-        struct grp_member *member = group->members[i];
-        if (grp_has_old_rules(broker, member)) {
-            grp_set_unfinished(group);
+        struct group_member *member = group->members[i];
+        if (group_has_old_rules(broker, member)) {
+            group_set_unfinished(group);
         }
-        if (member->charge.account == allowed || grp_owner(&member->charge)[0] == '\0') {
+        if (member->charge.account == allowed || group_owner(&member->charge)[0] == '\0') {
             continue;
         }
-        const struct sti_request request = grp_member_request(member);
-        if (brk_is_authorized(broker, &request, STI_OP_READ, STI_RESOURCE_GROUP, group->name)) {
+        const struct sti_request request = group_member_request(member);
+        if (broker_is_authorized(broker, &request, STI_OP_READ, STI_RESOURCE_GROUP, group->name)) {
             allowed = member->charge.account;
             continue;
         }
-        if (!grp_may_evict(shard, &removed)) {
+        if (!group_may_evict(shard, &removed)) {
             shard->denied_left = true;
             return;
         }
@@ -100,9 +100,9 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
             sti_err_set(&err, STI_E_PERMISSION_DENIED,
                         "%.60s was deleted, or may no longer read group %.120s", request.principal,
                         group->name);
-            grp_poll_end(shard, member, STI_E_PERMISSION_DENIED, &err);
+            group_poll_end(shard, member, STI_E_PERMISSION_DENIED, &err);
         }
-        grp_evict(shard, group, member, "the user was deleted, or may no longer read the group");
+        group_evict(shard, group, member, "the user was deleted, or may no longer read the group");
         i--;
     }
 }

@@ -7,10 +7,10 @@
 
 enum { LISTINGS_MAX = 4 /* that run at the same time */ };
 
-bool brk_groups_init(struct broker *broker, const void *options)
+bool broker_groups_init(struct broker *broker, const void *options)
 {
-    const struct brk_groups_conf *conf = options;
-    struct brk_groups *groups = broker->groups;
+    const struct broker_groups_conf *conf = options;
+    struct broker_groups *groups = broker->groups;
     groups->conf = conf;
     groups->broker = broker;
     pool_init_shared(
@@ -33,42 +33,42 @@ bool brk_groups_init(struct broker *broker, const void *options)
                                            .total = (uint64_t)conf->lookups_max});
     fair_queue_init(&groups->listing, broker->host, LISTINGS_MAX, 1);
     pthread_mutex_init(&groups->lags_mu, NULL);
-    brk_ticker_init(&groups->polling, broker->host, grp_reports_poll, groups);
-    brk_journal_topic_init(&groups->coordinator.topic, broker, BRK_OFFSETS_TOPIC,
-                           (int32_t)conf->partitions, "offsets_in_memory");
+    broker_ticker_init(&groups->polling, broker->host, group_reports_poll, groups);
+    broker_journal_topic_init(&groups->coordinator.topic, broker, BROKER_OFFSETS_TOPIC,
+                              (int32_t)conf->partitions, "offsets_in_memory");
     groups->entering = sti_work_new();
-    return coordinator_init(&groups->coordinator, broker, &grp_coordinator_ops) &&
+    return coordinator_init(&groups->coordinator, broker, &group_coordinator_ops) &&
            groups->entering != NULL;
 }
 
-void brk_groups_fini(struct broker *broker)
+void broker_groups_fini(struct broker *broker)
 {
-    struct brk_groups *groups = broker->groups;
+    struct broker_groups *groups = broker->groups;
     coordinator_fini(&groups->coordinator);
     sti_work_free(groups->entering);
     pool_fini(&groups->state);
-    for (struct grp_assignors *set = groups->assignors, *older; set != NULL; set = older) {
+    for (struct group_assignors *set = groups->assignors, *older; set != NULL; set = older) {
         older = set->older;
         free(set);
     }
     pool_fini(&groups->queries);
     pool_fini(&groups->lookups);
     fair_queue_fini(&groups->listing);
-    brk_ticker_fini(&groups->polling);
-    grp_reports_clear(groups);
+    broker_ticker_fini(&groups->polling);
+    group_reports_clear(groups);
     pthread_mutex_destroy(&groups->lags_mu);
 }
 
 /* Kafka's names of assignors stand for what a plugin promises. */
-static const uint64_t assignor_caps[GRP_ASSIGNORS] = {
-    [GRP_ASSIGNOR_UNIFORM] = STI_ASSIGNMENT_BALANCED,
-    [GRP_ASSIGNOR_RANGE] = STI_ASSIGNMENT_COPARTITIONED};
+static const uint64_t assignor_caps[GROUP_ASSIGNORS] = {
+    [GROUP_ASSIGNOR_UNIFORM] = STI_ASSIGNMENT_BALANCED,
+    [GROUP_ASSIGNOR_RANGE] = STI_ASSIGNMENT_COPARTITIONED};
 
 static void assignor_add(void *arg, const struct sti_binding *binding)
 {
-    struct grp_assignors *set = arg;
+    struct group_assignors *set = arg;
     const struct sti_iface *iface = binding->vtable;
-    for (int i = 0; i < GRP_ASSIGNORS; i++) {
+    for (int i = 0; i < GROUP_ASSIGNORS; i++) {
         if (set->of[i].vtable == NULL && (iface->caps & assignor_caps[i]) != 0 &&
             iface->major == STI_ASSIGNMENT_MAJOR) {
             set->of[i] = *binding;
@@ -76,15 +76,15 @@ static void assignor_add(void *arg, const struct sti_binding *binding)
     }
 }
 
-int brk_groups_bind(struct broker *broker, const char *name, struct sti_err *err)
+int broker_groups_bind(struct broker *broker, const char *name, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
-    struct grp_assignors found = {.older = broker->groups->assignors};
+    struct group_assignors found = {.older = broker->groups->assignors};
     struct sti_binding chosen;
     int rc = host->bind(host->ctx, STI_ASSIGNMENT_ID, name, STI_ASSIGNMENT_MAJOR, 0, &chosen, err);
     if (rc == STI_OK) {
         assignor_add(&found, &chosen); /* it is preferred */
-        found.of[GRP_ASSIGNOR_DEFAULT] = chosen;
+        found.of[GROUP_ASSIGNOR_DEFAULT] = chosen;
         host->each(host->ctx, STI_ASSIGNMENT_ID, assignor_add, &found);
     } else if (rc != STI_E_NOT_FOUND || name != NULL) {
         return rc;
@@ -93,7 +93,7 @@ int brk_groups_bind(struct broker *broker, const char *name, struct sti_err *err
     if (found.older != NULL && memcmp(found.of, found.older->of, sizeof found.of) == 0) {
         return STI_OK;
     }
-    struct grp_assignors *set = malloc(sizeof *set);
+    struct group_assignors *set = malloc(sizeof *set);
     if (set == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     }
@@ -102,43 +102,43 @@ int brk_groups_bind(struct broker *broker, const char *name, struct sti_err *err
     return STI_OK;
 }
 
-int brk_assignors_check(struct broker *broker, bool any, uint64_t caps, struct sti_err *err)
+int broker_assignors_check(struct broker *broker, bool any, uint64_t caps, struct sti_err *err)
 {
-    for (int i = 0; i < GRP_ASSIGNORS; i++) {
+    for (int i = 0; i < GROUP_ASSIGNORS; i++) {
         bool kept = any && (caps & assignor_caps[i]) == assignor_caps[i];
         if (!kept && broker->groups->wanted[i] && broker->groups->assignors->of[i].vtable != NULL) {
             return sti_err_set(err, STI_E_CONFIG,
                                "plugins.%s cannot be removed, because groups use it%s%s: keep a "
                                "plugin of this kind, or restart the node",
                                broker->groups->assignors->of[i].name,
-                               any ? " as the assignor " : "", any ? grp_assignor_names[i] : "");
+                               any ? " as the assignor " : "", any ? group_assignor_names[i] : "");
         }
     }
     return STI_OK;
 }
 
-bool brk_groups_use(struct broker *broker, const struct sti_binding *assignment)
+bool broker_groups_use(struct broker *broker, const struct sti_binding *assignment)
 {
-    const struct grp_assignors *set = broker->groups->assignors;
+    const struct group_assignors *set = broker->groups->assignors;
     bool used = broker->groups->assigning > 0;
-    for (int i = 0; i < GRP_ASSIGNORS; i++) {
+    for (int i = 0; i < GROUP_ASSIGNORS; i++) {
         used = used || set->of[i].name == assignment->name; /* each instance has its own string */
     }
     return used;
 }
 
-void brk_groups_on_marker(struct brk_partition *part, int64_t producer_id)
+void broker_groups_on_marker(struct broker_partition *part, int64_t producer_id)
 {
-    struct brk_groups *groups = part->broker->groups;
-    if (strcmp(part->topic, BRK_OFFSETS_TOPIC) != 0) {
+    struct broker_groups *groups = part->broker->groups;
+    if (strcmp(part->topic, BROKER_OFFSETS_TOPIC) != 0) {
         return;
     }
     pthread_mutex_lock(&groups->coordinator.mu);
-    struct grp_shard *shard =
-        grp_shard_of(coordinator_shard_get(&groups->coordinator, part->index));
+    struct group_shard *shard =
+        group_shard_of(coordinator_shard_get(&groups->coordinator, part->index));
     if (shard != NULL) {
-        struct grp_ended *ended = &shard->ended;
-        ended->all = ended->all || producer_id < 0 || ended->count == GRP_ENDED_MAX;
+        struct group_ended *ended = &shard->ended;
+        ended->all = ended->all || producer_id < 0 || ended->count == GROUP_ENDED_MAX;
         if (!ended->all) {
             ended->producer_ids[ended->count++] = producer_id;
         }
@@ -147,19 +147,19 @@ void brk_groups_on_marker(struct brk_partition *part, int64_t producer_id)
     pthread_mutex_unlock(&groups->coordinator.mu);
 }
 
-void brk_groups_on_role(struct brk_partition *part)
+void broker_groups_on_role(struct broker_partition *part)
 {
-    brk_groups_on_marker(part, -1);
+    broker_groups_on_marker(part, -1);
 }
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
-    struct brk_groups *groups = STI_CONTAINER_OF(collector, struct brk_groups, collector);
+    struct broker_groups *groups = STI_CONTAINER_OF(collector, struct broker_groups, collector);
     if (visitor->value != NULL) {
         pthread_mutex_lock(&groups->lags_mu);
-        grp_lags_export(groups, visitor, arg);
-        grp_reports_export(groups, visitor, arg);
+        group_lags_export(groups, visitor, arg);
+        group_reports_export(groups, visitor, arg);
         pthread_mutex_unlock(&groups->lags_mu);
     }
 }
@@ -167,14 +167,15 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
 static void metrics_start(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
-    struct brk_groups *groups = broker->groups;
-    groups->rebalances = brk_metric(
+    struct broker_groups *groups = broker->groups;
+    groups->rebalances = broker_metric(
         broker, STI_METRIC_COUNTER, "streamit_group_rebalances_total", NULL,
         "Rebalances: times that partitions of a consumer group were given to other members");
-    groups->commits = brk_metric(broker, STI_METRIC_COUNTER, "streamit_group_commits_total", NULL,
-                                 "Offsets committed by consumer groups");
-    groups->skipped = brk_metric(broker, STI_METRIC_COUNTER, "streamit_group_records_skipped_total",
-                                 NULL, "Records deleted before a consumer group had read them");
+    groups->commits = broker_metric(broker, STI_METRIC_COUNTER, "streamit_group_commits_total",
+                                    NULL, "Offsets committed by consumer groups");
+    groups->skipped =
+        broker_metric(broker, STI_METRIC_COUNTER, "streamit_group_records_skipped_total", NULL,
+                      "Records deleted before a consumer group had read them");
     groups->rebalance_us = host->histogram(
         host->ctx, "streamit_group_rebalance_seconds", NULL,
         "Duration of a rebalance, until every partition of the group had its member");
@@ -182,25 +183,25 @@ static void metrics_start(struct broker *broker)
     host->collector_add(host->ctx, &groups->collector);
 }
 
-void brk_groups_start(struct broker *broker)
+void broker_groups_start(struct broker *broker)
 {
     metrics_start(broker);
     pool_publish(&broker->groups->state, broker->host);
     pool_publish(&broker->groups->queries, broker->host);
     pool_publish(&broker->groups->lookups, broker->host);
-    brk_journal_topic_start(&broker->groups->coordinator.topic);
+    broker_journal_topic_start(&broker->groups->coordinator.topic);
     if (broker->clustered && broker->cluster->conf->controller_only) {
-        brk_ticker_schedule(&broker->groups->polling, sti_now_us(broker->host));
+        broker_ticker_schedule(&broker->groups->polling, sti_now_us(broker->host));
     }
 }
 
-void brk_groups_drain(struct broker *broker)
+void broker_groups_drain(struct broker *broker)
 {
-    brk_ticker_stop(&broker->groups->polling);
+    broker_ticker_stop(&broker->groups->polling);
     coordinator_drain(&broker->groups->coordinator);
 }
 
-void brk_groups_stop(struct broker *broker)
+void broker_groups_stop(struct broker *broker)
 {
     broker->host->collector_remove(broker->host->ctx, &broker->groups->collector);
     pool_unpublish(&broker->groups->state);
@@ -211,7 +212,7 @@ void brk_groups_stop(struct broker *broker)
     coordinator_stop(&broker->groups->coordinator);
 }
 
-bool brk_groups_stopped(struct broker *broker, uint32_t deadline_ms)
+bool broker_groups_stopped(struct broker *broker, uint32_t deadline_ms)
 {
     return sti_work_wait(broker->groups->coordinator.pending, deadline_ms, NULL) == STI_OK;
 }

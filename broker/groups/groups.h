@@ -10,13 +10,13 @@
 #include "lib/limits/resource_pool.h"
 #include "streamit/peer.h"
 
-#define BRK_OFFSETS_TOPIC CAT_OFFSETS_TOPIC
+#define BROKER_OFFSETS_TOPIC CATALOG_OFFSETS_TOPIC
 
-enum { BRK_OFFSETS_PARTITIONS_MAX = COORDINATOR_SHARDS_MAX };
+enum { BROKER_OFFSETS_PARTITIONS_MAX = COORDINATOR_SHARDS_MAX };
 
-struct grp_shard;
+struct group_shard;
 
-struct brk_groups_conf {
+struct broker_groups_conf {
     const char *assignment; /* name of the plugin instance; NULL: the only one */
     int64_t partitions;     /* partition count for a new offsets topic */
     int64_t retention_ms;   /* how long an unused group keeps its offsets */
@@ -30,22 +30,22 @@ struct brk_groups_conf {
 };
 
 /* The assignment plugins. A reload makes a new set; all are freed with the broker. */
-struct grp_assignors {
-    struct grp_assignors *older;
-    struct sti_binding of[GRP_ASSIGNORS]; /* a vtable is NULL if the node lacks such a plugin */
+struct group_assignors {
+    struct group_assignors *older;
+    struct sti_binding of[GROUP_ASSIGNORS]; /* a vtable is NULL if the node lacks such a plugin */
 };
 
-struct brk_groups {
-    const struct brk_groups_conf *conf;
-    struct grp_assignors *_Atomic assignors;
-    _Atomic uint32_t assigning;         /* calls of an assignment plugin that are in progress */
-    _Atomic bool wanted[GRP_ASSIGNORS]; /* a group has used it since the start */
-    struct resource_pool state;         /* the bytes of all groups: see memory.h */
+struct broker_groups {
+    const struct broker_groups_conf *conf;
+    struct group_assignors *_Atomic assignors;
+    _Atomic uint32_t assigning;           /* calls of an assignment plugin that are in progress */
+    _Atomic bool wanted[GROUP_ASSIGNORS]; /* a group has used it since the start */
+    struct resource_pool state;           /* the bytes of all groups: see memory.h */
     struct resource_pool queries; /* the bytes of descriptions, listings and resets in progress */
-    struct resource_pool lookups; /* counts open queries for offsets: see grp_query_open */
+    struct resource_pool lookups; /* counts open queries for offsets: see group_query_open */
     struct fair_queue listing;    /* one listing of each client at a time */
     struct coordinator coordinator;
-    _Atomic(struct grp_shard *) overdrawing; /* the one whose load may exceed `state`, or NULL */
+    _Atomic(struct group_shard *) overdrawing; /* the one whose load may exceed `state`, or NULL */
     /* The calls of queue_store.c that may run a shard on their own thread. The stop waits for them. */
     struct sti_work *entering;
     _Atomic bool stopping;
@@ -54,7 +54,7 @@ struct brk_groups {
     pthread_mutex_t lags_mu;        /* calls must not wait while the metrics are read */
     struct list lags;    /* see lag.c. The entries of one client are adjacent. @locks lags_mu */
     struct list reports; /* the lags of other nodes: see cluster_lag.c. @locks lags_mu */
-    struct brk_ticker polling; /* refreshes them, only on a node without partitions */
+    struct broker_ticker polling; /* refreshes them, only on a node without partitions */
     struct sti_metric *rebalances, *commits, *skipped;
     struct sti_histogram *rebalance_us;
     /* Make this node, as a leader, forget all its state for a queue group, after a reset or a
@@ -66,49 +66,49 @@ struct brk_groups {
                          int32_t partition, const char *payer);
 };
 
-/* The lifecycle of this folder: see struct brk_module in plugin.c. */
-bool brk_groups_init(struct broker *broker, const void *options);
-void brk_groups_fini(struct broker *broker);
+/* The lifecycle of this folder: see struct broker_module in plugin.c. */
+bool broker_groups_init(struct broker *broker, const void *options);
+void broker_groups_fini(struct broker *broker);
 /* Bind the assignment plugins, at the start and after a reload. Groups use them from their next
  * assignment on. @param name  the default instance; NULL: the only one, if there is one
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION (there are several), STI_E_ABI_MISMATCH,
  * STI_E_NO_MEMORY */
-int brk_groups_bind(struct broker *broker, const char *name, struct sti_err *err);
+int broker_groups_bind(struct broker *broker, const char *name, struct sti_err *err);
 /* Check that the groups could do with plugins that have `caps` together, or with none.
  * @return STI_OK, STI_E_CONFIG */
-int brk_assignors_check(struct broker *broker, bool any, uint64_t caps, struct sti_err *err);
+int broker_assignors_check(struct broker *broker, bool any, uint64_t caps, struct sti_err *err);
 /* True if an assignment instance may be called now or later. Any thread. */
-bool brk_groups_use(struct broker *broker, const struct sti_binding *assignment);
+bool broker_groups_use(struct broker *broker, const struct sti_binding *assignment);
 /* The callback for a partition that was opened or has a new role. Ignores other topics. */
-void brk_groups_on_role(struct brk_partition *part);
+void broker_groups_on_role(struct broker_partition *part);
 /* The callback `transaction_ended` of broker/partition. Ignores other topics. */
-void brk_groups_on_marker(struct brk_partition *part, int64_t producer_id);
+void broker_groups_on_marker(struct broker_partition *part, int64_t producer_id);
 /* Answer the offset query of another coordinator. */
-void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming);
+void broker_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Answer a node without partitions that asks for the lag of the groups of this node. */
-void brk_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming);
+void broker_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Load or store the state of a queue for a leader on another node: the peer method "queue_store". */
-void brk_groups_serve_queue_store(struct broker *broker, struct sti_peer_incoming *incoming);
+void broker_groups_serve_queue_store(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Call `resume_queue` for a coordinator: the peer method "queue_resume". */
-void brk_groups_serve_queue_resume(struct broker *broker, struct sti_peer_incoming *incoming);
+void broker_groups_serve_queue_resume(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Confirm a change of a queue group (broadcast.h): the peer method "queue_change". */
-void brk_groups_serve_broadcast(struct broker *broker, struct sti_peer_incoming *incoming);
+void broker_groups_serve_broadcast(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Register the metrics and, in a cluster, start the maintenance of the offsets topic. */
-void brk_groups_start(struct broker *broker);
+void broker_groups_start(struct broker *broker);
 /* Unload all shards. Waiting and later calls fail with STI_E_UNAVAILABLE. */
-void brk_groups_drain(struct broker *broker);
+void broker_groups_drain(struct broker *broker);
 /* Start to stop all shards, and unregister the metrics. Call it before the partitions are
  * closed. */
-void brk_groups_stop(struct broker *broker);
+void broker_groups_stop(struct broker *broker);
 /* Wait for the shards, after the partitions are closed. @return false on timeout */
-bool brk_groups_stopped(struct broker *broker, uint32_t deadline_ms);
+bool broker_groups_stopped(struct broker *broker, uint32_t deadline_ms);
 
 /* ---- struct sti_broker documents these calls and their errors ------------------------------- */
 
-int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err);
-void brk_group_poll_cancel(void *self, struct sti_group_poll *call, bool client_gone);
-int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err);
-int brk_group_classic(void *self, struct sti_group_classic *call, struct sti_err *err);
-void brk_group_classic_cancel(void *self, struct sti_group_classic *call);
+int broker_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err);
+void broker_group_poll_cancel(void *self, struct sti_group_poll *call, bool client_gone);
+int broker_group_call(void *self, struct sti_group_call *call, struct sti_err *err);
+int broker_group_classic(void *self, struct sti_group_classic *call, struct sti_err *err);
+void broker_group_classic_cancel(void *self, struct sti_group_classic *call);
 
 #endif /* STREAMIT_BROKER_GROUPS_GROUPS_H */

@@ -32,27 +32,27 @@ enum {
 /* ---- assignment ---------------------------------------------------------------------------- */
 
 /* An offline partition counts for its preferred leader, so that it has workers when it returns. */
-static int32_t leader_of(const struct cat_partition *partition)
+static int32_t leader_of(const struct catalog_partition *partition)
 {
     return partition->leader >= 0 ? partition->leader : partition->replicas[0];
 }
 
-static void count_leaders(const struct grp_subscription *s, const struct cat_image *image,
-                          const struct group_config *config, struct grp_leaders *leaders)
+static void count_leaders(const struct group_subscription *s, const struct catalog_image *image,
+                          const struct group_config *config, struct group_leaders *leaders)
 {
     for (uint32_t t = 0; t < s->topic_count; t++) {
-        const struct cat_topic *cat = cat_find(image, s->topics[t]);
-        if (cat == NULL || strcmp(s->topics[t], config->dead_letter_topic) == 0) {
+        const struct catalog_topic *catalog = catalog_find(image, s->topics[t]);
+        if (catalog == NULL || strcmp(s->topics[t], config->dead_letter_topic) == 0) {
             continue;
         }
-        for (int32_t i = 0; i < cat->partition_count; i++) {
-            grp_leaders_add(leaders, leader_of(&cat->partitions[i]));
+        for (int32_t i = 0; i < catalog->partition_count; i++) {
+            group_leaders_add(leaders, leader_of(&catalog->partitions[i]));
         }
     }
 }
 
 /* True if a worker has probably crashed. Its leaders must not wait for the end of its session. */
-static bool is_silent(const struct grp_member *member, const struct group_config *config,
+static bool is_silent(const struct group_member *member, const struct group_config *config,
                       uint64_t now_us)
 {
     uint64_t heard_us = member->session_due_us - member->session_ms * UINT64_C(1000);
@@ -63,7 +63,7 @@ static bool is_silent(const struct grp_member *member, const struct group_config
 /* The rank of a worker among those with its subscription that are not silent. It is the worker's
  * position, but the last workers fill the positions of silent ones, so that no other rank changes.
  * @param count  gets the number of ranks */
-static uint32_t rank_of(const struct grp_group *group, const struct grp_member *member,
+static uint32_t rank_of(const struct consumer_group *group, const struct group_member *member,
                         const struct group_config *config, uint64_t now_us, uint32_t *count)
 {
     uint32_t position = 0, active = 0, active_behind = 0;
@@ -98,7 +98,7 @@ static uint32_t rank_of(const struct grp_group *group, const struct grp_member *
 struct assignment {
     uint32_t count;
     uint64_t hash;
-    struct grp_node_range leaders;
+    struct group_node_range leaders;
     uint32_t leader_count; /* the nodes in that range that are up */
     bool divided;          /* the topics have several leaders, so it depends on the other workers */
     bool incomplete;       /* another partition lacks its start offset */
@@ -108,19 +108,19 @@ struct assignment {
 };
 
 /* @param topic  NULL if the group does not have it yet @param rows  as with list_partitions */
-static void add_topic(struct assignment *a, const struct cat_topic *cat,
-                      const struct grp_topic *topic, struct sti_group_row *rows)
+static void add_topic(struct assignment *a, const struct catalog_topic *catalog,
+                      const struct group_topic *topic, struct sti_group_row *rows)
 {
     int32_t known = topic == NULL ? 0 : topic->count;
     uint32_t before = a->count;
-    a->unmatched = a->unmatched || known < cat->partition_count;
-    for (int32_t i = 0; i < cat->partition_count; i++) {
+    a->unmatched = a->unmatched || known < catalog->partition_count;
+    for (int32_t i = 0; i < catalog->partition_count; i++) {
         if (i >= known || topic->partitions[i].offset < 0) {
             a->incomplete = true;
-            a->starting = a->starting || cat->partitions[i].leader >= 0;
+            a->starting = a->starting || catalog->partitions[i].leader >= 0;
             continue;
         }
-        if (!grp_range_has(a->leaders, leader_of(&cat->partitions[i]))) {
+        if (!group_range_has(a->leaders, leader_of(&catalog->partitions[i]))) {
             continue;
         }
 
@@ -139,39 +139,40 @@ static void add_topic(struct assignment *a, const struct cat_topic *cat,
     }
 
     if (a->count > before) {
-        a->hash = siphash_slot(a->hash + a->count, cat->id, sizeof cat->id);
+        a->hash = siphash_slot(a->hash + a->count, catalog->id, sizeof catalog->id);
     }
 }
 
 /* @param rows  NULL, or room for all partitions of the result */
-static struct assignment list_partitions(const struct grp_group *group,
-                                         const struct grp_subscription *s,
-                                         const struct cat_image *image,
-                                         const struct group_config *config,
-                                         struct grp_node_range leaders, struct sti_group_row *rows)
+static struct assignment
+list_partitions(const struct consumer_group *group, const struct group_subscription *s,
+                const struct catalog_image *image, const struct group_config *config,
+                struct group_node_range leaders, struct sti_group_row *rows)
 {
     struct assignment a = {.leaders = leaders};
     for (uint32_t t = 0; t < s->topic_count; t++) {
-        const struct cat_topic *cat = cat_find(image, s->topics[t]);
-        const struct grp_topic *topic = grp_find_topic(group, s->topics[t]);
+        const struct catalog_topic *catalog = catalog_find(image, s->topics[t]);
+        const struct group_topic *topic = group_find_topic(group, s->topics[t]);
         if (strcmp(s->topics[t], config->dead_letter_topic) == 0) {
             a.has_dead_letters = true;
-        } else if (cat != NULL) {
-            bool matched = topic != NULL && memcmp(topic->id, cat->id, sizeof cat->id) == 0 &&
-                           grp_is_matched(s, topic);
-            add_topic(&a, cat, matched ? topic : NULL, rows);
+        } else if (catalog != NULL) {
+            bool matched = topic != NULL &&
+                           memcmp(topic->id, catalog->id, sizeof catalog->id) == 0 &&
+                           group_is_matched(s, topic);
+            add_topic(&a, catalog, matched ? topic : NULL, rows);
         }
     }
     return a;
 }
 
 /* @param member  has a waiting heartbeat */
-static struct assignment assignment_of(struct grp_shard *shard, const struct grp_group *group,
-                                       const struct grp_member *member,
-                                       const struct cat_image *image,
+static struct assignment assignment_of(struct group_shard *shard,
+                                       const struct consumer_group *group,
+                                       const struct group_member *member,
+                                       const struct catalog_image *image,
                                        const struct group_config *config)
 {
-    struct grp_leaders leaders = {.count = 0};
+    struct group_leaders leaders = {.count = 0};
     count_leaders(member->subscription, image, config, &leaders);
 
     bool divided = leaders.count > 1;
@@ -180,51 +181,52 @@ static struct assignment assignment_of(struct grp_shard *shard, const struct grp
         rank = rank_of(group, member, config, sti_now_us(shard->broker->host), &worker_count);
         shard->steps += group->member_count + (uint64_t)leaders.partition_count * leaders.count;
     }
-    const struct grp_node_range range = grp_leaders_assign(&leaders, rank, worker_count);
+    const struct group_node_range range = group_leaders_assign(&leaders, rank, worker_count);
 
     struct assignment a = list_partitions(group, member->subscription, image, config, range, NULL);
     a.divided = divided;
     for (uint32_t i = 0; i < leaders.count; i++) {
         int32_t id = leaders.nodes[i].id;
-        a.leader_count += grp_range_has(range, id) && cat_node_is_up(image, id);
+        a.leader_count += group_range_has(range, id) && catalog_node_is_up(image, id);
     }
     return a;
 }
 
 /* Set the bit of each partition of a description whose leader is in the range. */
-static void mark_partitions(const struct cat_image *image, const struct sti_group_info *info,
-                            struct grp_node_range leaders, uint8_t *bits)
+static void mark_partitions(const struct catalog_image *image, const struct sti_group_info *info,
+                            struct group_node_range leaders, uint8_t *bits)
 {
-    const struct cat_topic *cat = NULL;
+    const struct catalog_topic *catalog = NULL;
     for (uint32_t i = 0; i < info->row_count; i++) {
         const struct sti_group_row *row = info->rows[i];
         if (i == 0 || row->topic != info->rows[i - 1]->topic) {
-            cat = cat_find(image, row->topic);
+            catalog = catalog_find(image, row->topic);
         }
 
-        bool exists = cat != NULL && row->partition < cat->partition_count;
-        if (exists && grp_range_has(leaders, leader_of(&cat->partitions[row->partition]))) {
+        bool exists = catalog != NULL && row->partition < catalog->partition_count;
+        if (exists && group_range_has(leaders, leader_of(&catalog->partitions[row->partition]))) {
             bits[i / 8] |= (uint8_t)(1u << i % 8);
         }
     }
 }
 
-void *grp_queue_describe_assignments(struct grp_shard *shard, const struct grp_group *group,
-                                     const struct sti_group_info *info,
-                                     struct sti_group_member *workers)
+void *group_queue_describe_assignments(struct group_shard *shard,
+                                       const struct consumer_group *group,
+                                       const struct sti_group_info *info,
+                                       struct sti_group_member *workers)
 {
     /* Workers with the same leaders share one bitmap. */
-    uint32_t capacity = MIN(group->member_count, 2u * GRP_LEADERS_MAX), count = 0;
+    uint32_t capacity = MIN(group->member_count, 2u * GROUP_LEADERS_MAX), count = 0;
     uint32_t len = (info->row_count + 7) / 8;
-    struct grp_node_range *ranges = calloc(capacity + 1u, sizeof *ranges + len);
+    struct group_node_range *ranges = calloc(capacity + 1u, sizeof *ranges + len);
     if (ranges == NULL) {
         return NULL;
     }
     uint8_t *bitmaps = (uint8_t *)(ranges + capacity);
 
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     for (uint32_t i = 0; i < group->member_count; i++) {
-        const struct grp_node_range range = group->members[i]->leaders;
+        const struct group_node_range range = group->members[i]->leaders;
         uint32_t k = 0;
         while (k < count && (ranges[k].first != range.first || ranges[k].last != range.last)) {
             k++;
@@ -242,7 +244,7 @@ void *grp_queue_describe_assignments(struct grp_shard *shard, const struct grp_g
         workers[i].assignment = bits;
         workers[i].assignment_len = len;
     }
-    cat_unref(image);
+    catalog_unref(image);
     return ranges;
 }
 
@@ -250,8 +252,8 @@ void *grp_queue_describe_assignments(struct grp_shard *shard, const struct grp_g
 
 /* Only a heartbeat can change an assignment, so they are frequent where a change can be urgent. In a
  * large group, each leader has other workers meanwhile. */
-static uint32_t interval_ms_of(const struct grp_group *group, const struct group_config *config,
-                               const struct assignment *a)
+static uint32_t interval_ms_of(const struct consumer_group *group,
+                               const struct group_config *config, const struct assignment *a)
 {
     uint32_t interval_ms = UINT32_MAX;
     if (a->incomplete) {
@@ -265,8 +267,8 @@ static uint32_t interval_ms_of(const struct grp_group *group, const struct group
 
 /* Workers often start together, and the first would lock records at all leaders. So a new worker with
  * several leaders waits briefly for others, except after a failover. @return true while it waits */
-static bool delay_join(struct grp_shard *shard, const struct grp_group *group,
-                       struct grp_member *member, const struct assignment *a)
+static bool delay_join(struct group_shard *shard, const struct consumer_group *group,
+                       struct group_member *member, const struct assignment *a)
 {
     uint64_t now = sti_now_us(shard->broker->host);
     bool is_new = member->epoch == 0 && group->rejoin_us == 0;
@@ -280,8 +282,8 @@ static bool delay_join(struct grp_shard *shard, const struct grp_group *group,
 }
 
 /* Answer the waiting heartbeat of a worker. */
-static void send_assignment(struct grp_shard *shard, const struct grp_group *group,
-                            struct grp_member *member, const struct cat_image *image,
+static void send_assignment(struct group_shard *shard, const struct consumer_group *group,
+                            struct group_member *member, const struct catalog_image *image,
                             const struct group_config *config, const struct assignment *a)
 {
     struct sti_group_poll *call = member->poll;
@@ -289,7 +291,7 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
 
     member->leaders = a->leaders;
     if (member->epoch == 0 || member->assignment_hash != a->hash) {
-        member->epoch = member->epoch % GRP_EPOCH_MAX + 1;
+        member->epoch = member->epoch % GROUP_EPOCH_MAX + 1;
         member->assignment_hash = a->hash;
         if (a->has_dead_letters) {
             sti_log(shard->broker->host, STI_LOG_WARN, "group_topic_not_assigned",
@@ -303,7 +305,7 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
     uint32_t count = call->unchanged ? 0 : a->count;
     struct sti_group_row *rows = calloc(count + 1u, sizeof *rows + sizeof(void *));
     if (rows == NULL) {
-        grp_poll_end(shard, member, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), &err);
+        group_poll_end(shard, member, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), &err);
         return;
     }
 
@@ -314,7 +316,7 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
     for (uint32_t i = 0; i < count; i++) {
         pointers[i] = &rows[i];
     }
-    shard->steps += (uint64_t)count * GRP_FIND_STEPS;
+    shard->steps += (uint64_t)count * GROUP_FIND_STEPS;
 
     member->poll = NULL;
     member->session_due_us = sti_now_us(shard->broker->host) + member->session_ms * UINT64_C(1000);
@@ -323,15 +325,15 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
     call->member = member->id;
     call->assigned = pointers;
     call->assigned_count = count;
-    grp_poll_complete(shard->broker, call, STI_OK, NULL);
+    group_poll_complete(shard->broker, call, STI_OK, NULL);
     free(rows);
 }
 
 /* Answer the waiting heartbeat of a worker, unless it must wait longer. @return its assignment */
-static struct assignment try_answer(struct grp_shard *shard, const struct grp_group *group,
-                                    struct grp_member *member)
+static struct assignment try_answer(struct group_shard *shard, const struct consumer_group *group,
+                                    struct group_member *member)
 {
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     struct group_config config;
     group_config_get(image, group->name, &config);
     const struct assignment a = assignment_of(shard, group, member, image, &config);
@@ -342,22 +344,22 @@ static struct assignment try_answer(struct grp_shard *shard, const struct grp_gr
     if (is_ready && !delay_join(shard, group, member, &a)) {
         send_assignment(shard, group, member, image, &config, &a);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return a;
 }
 
 /* A later task answers the heartbeats that do not fit into the slice. */
-static void notify(struct grp_shard *shard, struct grp_group *group)
+static void notify(struct group_shard *shard, struct consumer_group *group)
 {
-    const struct grp_subscription *starting = NULL; /* its other workers must wait too */
+    const struct group_subscription *starting = NULL; /* its other workers must wait too */
     uint64_t before = shard->steps;
     for (uint32_t i = 0; i < group->member_count; i++) {
-        struct grp_member *member = group->members[i];
+        struct group_member *member = group->members[i];
         if (member->poll == NULL || member->subscription == starting) {
             continue;
         }
-        if (shard->steps > before && grp_slice_is_over(shard)) {
-            grp_refresh_later(shard, group, "");
+        if (shard->steps > before && group_slice_is_over(shard)) {
+            group_refresh_later(shard, group, "");
             return;
         }
         starting = try_answer(shard, group, member).starting ? member->subscription : starting;
@@ -380,7 +382,7 @@ static uint32_t sort_names(const struct sti_group_poll *call, const char **names
     }
     qsort((void *)names, call->topic_count, sizeof *names, compare_names);
     for (uint32_t i = 0; i < call->topic_count; i++) {
-        if (grp_is_topic_name(names[i]) &&
+        if (group_is_topic_name(names[i]) &&
             (count == 0 || strcmp(names[i], names[count - 1]) != 0)) {
             names[count++] = names[i];
         }
@@ -390,39 +392,39 @@ static uint32_t sort_names(const struct sti_group_poll *call, const char **names
 
 /* Give a worker the topics of `view`, if the limits allow it. @param member  NULL adds a worker
  * @return the worker, or NULL with an error */
-static struct grp_member *subscribe(struct grp_shard *shard, struct grp_group *group,
-                                    struct grp_member *member, struct sti_group_poll *view,
-                                    struct pool_account *payer, struct sti_err *err)
+static struct group_member *subscribe(struct group_shard *shard, struct consumer_group *group,
+                                      struct group_member *member, struct sti_group_poll *view,
+                                      struct pool_account *payer, struct sti_err *err)
 {
     const struct sti_request *request =
-        view->request == NULL ? &brk_internal_request : view->request;
-    struct grp_subscription *s = grp_find_subscription(group, view->topics, view->topic_count);
+        view->request == NULL ? &broker_internal_request : view->request;
+    struct group_subscription *s = group_find_subscription(group, view->topics, view->topic_count);
     bool writes = s == NULL || !group->has_workers;
     /* One more worker with the same topics needs no refresh, which would visit all workers. */
-    bool stale = group->stale || member != NULL || s == NULL || grp_is_past(s);
+    bool stale = group->stale || member != NULL || s == NULL || group_is_past(s);
     if (member != NULL && member->subscription == s) {
         return member;
     }
-    if (grp_admit_worker(shard, group, member, view, writes, payer, err) != STI_OK) {
+    if (group_admit_worker(shard, group, member, view, writes, payer, err) != STI_OK) {
         return NULL;
     }
-    grp_make_queue(shard, group);
+    group_make_queue(shard, group);
     if (member == NULL) {
-        member = grp_add_member(group, view->member_id, "", request->client_id, request->peer);
+        member = group_add_member(group, view->member_id, "", request->client_id, request->peer);
     }
     s = member == NULL ? NULL
-                       : grp_subscribe(group, member, view->topics, view->topic_count, payer);
+                       : group_subscribe(group, member, view->topics, view->topic_count, payer);
     if (s == NULL) {
         if (member != NULL && member->subscription == NULL) {
-            grp_remove_member(group, member);
+            group_remove_member(group, member);
         }
         sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
         return NULL;
     }
     if (writes) {
         group->has_workers = true;
-        group->past_epoch = grp_raise_epoch(group);
-        grp_set_cause(group, request);
+        group->past_epoch = group_raise_epoch(group);
+        group_set_cause(group, request);
     }
     group->stale = stale;
     member->polled = true;
@@ -431,10 +433,10 @@ static struct grp_member *subscribe(struct grp_shard *shard, struct grp_group *g
 }
 
 /* Apply a heartbeat that joins or names topics. `member` and the result are as with subscribe. */
-static struct grp_member *set_topics(struct grp_shard *shard, struct grp_group *group,
-                                     struct grp_member *member, struct sti_group_poll *call,
-                                     const char *id, struct pool_account *payer,
-                                     struct sti_err *err)
+static struct group_member *set_topics(struct group_shard *shard, struct consumer_group *group,
+                                       struct group_member *member, struct sti_group_poll *call,
+                                       const char *id, struct pool_account *payer,
+                                       struct sti_err *err)
 {
     const char **names = calloc(call->topic_count + 1u, sizeof *names);
     if (names == NULL) {
@@ -452,7 +454,7 @@ static struct grp_member *set_topics(struct grp_shard *shard, struct grp_group *
 }
 
 /* @param member  the worker with the id of the heartbeat, or NULL */
-static int heartbeat_check(const struct grp_group *group, const struct grp_member *member,
+static int heartbeat_check(const struct consumer_group *group, const struct group_member *member,
                            const struct sti_group_poll *call, const struct group_config *config,
                            struct sti_err *err)
 {
@@ -480,50 +482,50 @@ static int heartbeat_check(const struct grp_group *group, const struct grp_membe
 }
 
 /* Renew the session of a worker, and answer its heartbeat now or later. */
-static void respond(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
-                    struct sti_group_poll *call)
+static void respond(struct group_shard *shard, struct consumer_group *group,
+                    struct group_member *member, struct sti_group_poll *call)
 {
     uint64_t now = sti_now_us(shard->broker->host);
     if (member->poll != NULL) {
-        grp_poll_end(shard, member, STI_OK, NULL);
+        group_poll_end(shard, member, STI_OK, NULL);
     }
     member->poll = call;
-    member->poll_due_us = grp_answer_due(call->request, now, WAIT_US);
+    member->poll_due_us = group_answer_due(call->request, now, WAIT_US);
     member->session_due_us = member->poll_due_us + member->session_ms * UINT64_C(1000);
     const struct assignment a = try_answer(shard, group, member);
     group->stale = group->stale || a.unmatched || (a.incomplete && group->moving == 0);
     if (group->stale || group->epoch != group->stored_epoch) {
-        grp_mark_dirty(shard, group);
+        group_mark_dirty(shard, group);
     }
-    coordinator_schedule(&shard->base, MIN(member->poll_due_us, now + GRP_TICK_US));
+    coordinator_schedule(&shard->base, MIN(member->poll_due_us, now + GROUP_TICK_US));
 }
 
-int grp_queue_heartbeat(struct grp_shard *shard, struct grp_group *group,
-                        struct sti_group_poll *call, const char *new_id, struct pool_account *payer,
-                        struct sti_err *err)
+int group_queue_heartbeat(struct group_shard *shard, struct consumer_group *group,
+                          struct sti_group_poll *call, const char *new_id,
+                          struct pool_account *payer, struct sti_err *err)
 {
-    struct grp_member *named = grp_find_member(group, call->member_id);
+    struct group_member *named = group_find_member(group, call->member_id);
     /* Another client has not been authorized for the topics of that worker. */
-    struct grp_member *member = named != NULL && named->charge.account == payer ? named : NULL;
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    struct group_member *member = named != NULL && named->charge.account == payer ? named : NULL;
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     uint64_t index = image->index;
     struct group_config config;
     group_config_get(image, group->name, &config);
     int rc = heartbeat_check(group, member, call, &config, err);
-    cat_unref(image);
+    catalog_unref(image);
     if (rc != STI_OK) {
         return rc;
     }
     if (named != NULL && (member == NULL || call->member_epoch == STI_MEMBER_LEAVES)) {
-        grp_set_cause(group, call->request);
-        grp_evict(shard, group, named,
-                  member == NULL ? "another client has joined with its id" : NULL);
+        group_set_cause(group, call->request);
+        group_evict(shard, group, named,
+                    member == NULL ? "another client has joined with its id" : NULL);
     }
     if (call->member_epoch == STI_MEMBER_LEAVES) {
         call->epoch = STI_MEMBER_LEAVES;
         call->member = call->member_id;
         call->unchanged = true;
-        grp_poll_complete(shard->broker, call, STI_OK, NULL);
+        group_poll_complete(shard->broker, call, STI_OK, NULL);
         return STI_OK;
     }
     if (call->member_epoch == 0 || call->topics != NULL) {
@@ -537,7 +539,7 @@ int grp_queue_heartbeat(struct grp_shard *shard, struct grp_group *group,
         member->subscription->since_index = index;
     }
     if (call->heartbeat->rack != NULL) {
-        grp_set_rack(member, call->heartbeat->rack);
+        group_set_rack(member, call->heartbeat->rack);
     }
     member->session_ms = config.session_timeout_ms;
     respond(shard, group, member, call);
@@ -546,38 +548,38 @@ int grp_queue_heartbeat(struct grp_shard *shard, struct grp_group *group,
 
 /* ---- the kind ------------------------------------------------------------------------------ */
 
-static void loaded(struct grp_group *group, uint64_t now)
+static void loaded(struct consumer_group *group, uint64_t now)
 {
     STI_ASSERT(group->member_count == 0);
     group->rejoin_us = group->has_workers ? MAX(now, UINT64_C(1)) : 0;
 }
 
-static uint64_t tick(struct grp_shard *shard, struct grp_group *group, uint64_t now,
+static uint64_t tick(struct group_shard *shard, struct consumer_group *group, uint64_t now,
                      const struct sti_err *not_serving)
 {
     if (group->rejoin_us != 0 && not_serving != NULL) {
         group->rejoin_us = now;
-    } else if (group->rejoin_us != 0 && grp_rejoin_left_us(shard, group) == 0) {
+    } else if (group->rejoin_us != 0 && group_rejoin_left_us(shard, group) == 0) {
         group->rejoin_us = 0;
-        group->active_ms = brk_clock_stamp(shard->broker);
-        grp_mark_dirty(shard, group);
+        group->active_ms = broker_clock_stamp(shard->broker);
+        group_mark_dirty(shard, group);
     }
     for (uint32_t i = 0; not_serving == NULL && i < group->member_count; i++) {
         if (group->members[i]->poll != NULL && group->members[i]->poll_due_us <= now) {
             (void)try_answer(shard, group, group->members[i]);
         }
     }
-    return grp_polling_tick(shard, group, now, not_serving);
+    return group_polling_tick(shard, group, now, not_serving);
 }
 
-static bool refresh(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image,
-                    enum grp_refresh *left)
+static bool refresh(struct group_shard *shard, struct consumer_group *group,
+                    const struct catalog_image *image, enum group_refresh *left)
 {
     struct sti_group_start start = {.timestamp_ms = STI_OFFSET_LATEST, .offset = -1};
     struct group_config config;
     int64_t now_ms = sti_now_ms(shard->broker->host);
-    if (!grp_match_members(shard, group, image, true)) {
-        *left = GRP_REFRESH_UNFINISHED;
+    if (!group_match_members(shard, group, image, true)) {
+        *left = GROUP_REFRESH_UNFINISHED;
         return false;
     }
     group_config_get(image, group->name, &config);
@@ -589,11 +591,11 @@ static bool refresh(struct grp_shard *shard, struct grp_group *group, const stru
     for (uint32_t i = 0; i < group->member_count; i++) {
         group->members[i]->start = start;
     }
-    grp_mark_subscribed(group);
+    group_mark_subscribed(group);
     group->stale = false;
-    *left = grp_init_offsets(shard, group, image);
+    *left = group_init_offsets(shard, group, image);
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        struct grp_topic *topic = group->topics[t];
+        struct group_topic *topic = group->topics[t];
         if (!topic->subscribed || topic->ready) {
             topic->joined_ms = 0;
         } else if (topic->joined_ms == 0) {
@@ -604,7 +606,7 @@ static bool refresh(struct grp_shard *shard, struct grp_group *group, const stru
 }
 
 /* Partitions without a start offset count as moving, so that each round looks them up again. */
-static void reconcile(struct grp_group *group, uint64_t now)
+static void reconcile(struct consumer_group *group, uint64_t now)
 {
     (void)now;
     group->moving = 0;
@@ -615,19 +617,19 @@ static void reconcile(struct grp_group *group, uint64_t now)
     }
     if (group->has_workers && group->member_count == 0 && group->rejoin_us == 0) {
         group->has_workers = false;
-        (void)grp_raise_epoch(group);
+        (void)group_raise_epoch(group);
     }
 }
 
-static void remove_member(struct grp_group *group, struct grp_member *member, uint64_t now)
+static void remove_member(struct consumer_group *group, struct group_member *member, uint64_t now)
 {
     bool stale = group->stale || member->subscription->members == 1;
     (void)now;
-    grp_remove_member(group, member);
+    group_remove_member(group, member);
     group->stale = stale;
 }
 
-static void describe(const struct grp_group *group, struct sti_group_info *info)
+static void describe(const struct consumer_group *group, struct sti_group_info *info)
 {
     info->state = STI_GROUP_STABLE;
     info->epoch = group->epoch;
@@ -635,13 +637,13 @@ static void describe(const struct grp_group *group, struct sti_group_info *info)
     info->protocol_type = info->protocol = "";
 }
 
-static void describe_offset(const struct grp_partition *p, struct sti_group_row *row)
+static void describe_offset(const struct group_partition *p, struct sti_group_row *row)
 {
     row->offset = p->offset;
     row->metadata = NULL;
     row->metadata_len = 0;
     if (row->struct_size >= offsetof(struct sti_group_row, dead) + sizeof row->dead) {
-        const struct grp_queue_counts counts = grp_queue_count(p, 0);
+        const struct group_queue_counts counts = group_queue_count(p, 0);
         row->delivered_end = counts.end;
         row->unfinished = counts.unfinished;
         row->dead_waiting = counts.dead_waiting;
@@ -649,22 +651,22 @@ static void describe_offset(const struct grp_partition *p, struct sti_group_row 
     }
 }
 
-static int64_t lag_records(const struct grp_partition *p, int64_t from, int64_t end)
+static int64_t lag_records(const struct group_partition *p, int64_t from, int64_t end)
 {
-    const struct grp_queue_counts counts = grp_queue_count(p, from);
+    const struct group_queue_counts counts = group_queue_count(p, from);
     int64_t undelivered = end - MAX(counts.end, from);
     return MIN(counts.unfinished + MAX(undelivered, 0), end - from);
 }
 
-const struct grp_kind grp_queue_kind = {.loaded = loaded,
-                                        .tick = tick,
-                                        .end_cancelled = grp_polling_end_cancelled,
-                                        .refresh = refresh,
-                                        .reconcile = reconcile,
-                                        .notify = notify,
-                                        .fail_member = grp_polling_fail_member,
-                                        .remove_member = remove_member,
-                                        .describe = describe,
-                                        .describe_member = grp_polling_describe_member,
-                                        .describe_offset = describe_offset,
-                                        .lag_records = lag_records};
+const struct group_kind group_queue_kind = {.loaded = loaded,
+                                            .tick = tick,
+                                            .end_cancelled = group_polling_end_cancelled,
+                                            .refresh = refresh,
+                                            .reconcile = reconcile,
+                                            .notify = notify,
+                                            .fail_member = group_polling_fail_member,
+                                            .remove_member = remove_member,
+                                            .describe = describe,
+                                            .describe_member = group_polling_describe_member,
+                                            .describe_offset = describe_offset,
+                                            .lag_records = lag_records};

@@ -4,62 +4,65 @@
 #include <sys/param.h>
 
 /* True if the topics of a member are authorized and matched, except perhaps for new ones. */
-static bool is_settled(struct broker *broker, const struct grp_member *member)
+static bool is_settled(struct broker *broker, const struct group_member *member)
 {
     return member->subscription->checked_index != 0 && member->subscription->named_index != 0 &&
-           !grp_has_old_rules(broker, member);
+           !group_has_old_rules(broker, member);
 }
 
-bool grp_match_members(struct grp_shard *shard, struct grp_group *group,
-                       const struct cat_image *image, bool with_settled)
+bool group_match_members(struct group_shard *shard, struct consumer_group *group,
+                         const struct catalog_image *image, bool with_settled)
 {
     struct sti_err err;
     bool all = true;
     for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
-        struct grp_member *member = group->members[i];
+        struct group_member *member = group->members[i];
         int rc = with_settled || !is_settled(shard->broker, member)
-                     ? grp_match_topics(shard, group, member, image, &err)
+                     ? group_match_topics(shard, group, member, image, &err)
                      : STI_OK;
         all = all && rc != STI_E_THROTTLED;
         if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_CONFIG && rc != STI_E_PERMISSION_DENIED) {
             continue;
         }
-        if (!grp_may_evict(shard, &removed)) {
+        if (!group_may_evict(shard, &removed)) {
             return false;
         }
-        if (member->poll != NULL && grp_is_heartbeat(member->poll)) {
+        if (member->poll != NULL && group_is_heartbeat(member->poll)) {
             member->poll->heartbeat->topic_denied = rc == STI_E_PERMISSION_DENIED;
         }
         if (member->poll != NULL) {
-            grp_poll_end(shard, member, rc, &err);
+            group_poll_end(shard, member, rc, &err);
         }
-        grp_evict(shard, group, member, err.msg);
+        group_evict(shard, group, member, err.msg);
         i--;
     }
     return all;
 }
 
 /* Call the plugin that the members ask for, or else that of this node, if it has one. */
-static int plugin_assign(struct brk_groups *groups, struct grp_group *group, struct sti_err *err)
+static int plugin_assign(struct broker_groups *groups, struct consumer_group *group,
+                         struct sti_err *err)
 {
     groups->assigning++; /* first, so that a reload either waits for this call or is seen */
     const struct sti_binding *plugins = groups->assignors->of;
-    enum grp_assignor assignor = grp_assignor_of(group);
-    assignor = plugins[assignor].vtable != NULL ? assignor : GRP_ASSIGNOR_DEFAULT;
+    enum group_assignor assignor = group_assignor_of(group);
+    assignor = plugins[assignor].vtable != NULL ? assignor : GROUP_ASSIGNOR_DEFAULT;
     groups->wanted[assignor] = true;
-    int rc = plugins[assignor].vtable != NULL ? grp_assign(group, &plugins[assignor], err) : STI_OK;
+    int rc =
+        plugins[assignor].vtable != NULL ? group_assign(group, &plugins[assignor], err) : STI_OK;
     groups->assigning--;
     return rc;
 }
 
 /* Compute the assignment of a stale group. @return false if the plugin has failed */
-static bool assign(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image)
+static bool assign(struct group_shard *shard, struct consumer_group *group,
+                   const struct catalog_image *image)
 {
     struct broker *broker = shard->broker;
     struct sti_err err;
     group->prepaid = false;
     group->assigned_epoch = group->epoch;
-    grp_mark_subscribed(group);
+    group_mark_subscribed(group);
     bool failed = plugin_assign(broker->groups, group, &err) != STI_OK;
     if (failed) {
         sti_log(broker->host, STI_LOG_ERROR, "group_not_assigned", err.msg,
@@ -67,33 +70,35 @@ static bool assign(struct grp_shard *shard, struct grp_group *group, const struc
     }
     /* A topic can have grown since a search that took several slices has found it. */
     for (uint32_t t = 0; t < group->topic_count && !group->stale; t++) {
-        const struct grp_topic *topic = group->topics[t];
-        const struct cat_topic *cat = topic->subscribed ? cat_find(image, topic->name) : NULL;
-        group->stale = cat != NULL && topic->count < cat->partition_count;
+        const struct group_topic *topic = group->topics[t];
+        const struct catalog_topic *catalog =
+            topic->subscribed ? catalog_find(image, topic->name) : NULL;
+        group->stale = catalog != NULL && topic->count < catalog->partition_count;
     }
     return !failed;
 }
 
-static bool match_and_assign(struct grp_shard *shard, struct grp_group *group,
-                             const struct cat_image *image, enum grp_refresh *left)
+static bool match_and_assign(struct group_shard *shard, struct consumer_group *group,
+                             const struct catalog_image *image, enum group_refresh *left)
 {
     /* Other clients can make a search among new topics long. Known topics do not wait for it. */
-    bool settled = grp_may_assign(shard, group) && grp_match_members(shard, group, image, false);
-    bool done = settled && grp_match_members(shard, group, image, true);
+    bool settled =
+        group_may_assign(shard, group) && group_match_members(shard, group, image, false);
+    bool done = settled && group_match_members(shard, group, image, true);
     bool assigns = group->stale && (done || (settled && group->epoch != group->assigned_epoch));
     bool failed = assigns && !assign(shard, group, image);
-    *left = done ? grp_init_offsets(shard, group, image) : GRP_REFRESH_UNFINISHED_TOPICS;
+    *left = done ? group_init_offsets(shard, group, image) : GROUP_REFRESH_UNFINISHED_TOPICS;
     if (!settled || failed) {
-        *left = GRP_REFRESH_UNFINISHED;
+        *left = GROUP_REFRESH_UNFINISHED;
     }
     return done;
 }
 
-static void members_loaded(struct grp_group *group, uint64_t now)
+static void members_loaded(struct consumer_group *group, uint64_t now)
 {
     for (uint32_t k = 0; k < group->member_count; k++) {
-        struct grp_member *member = group->members[k];
-        grp_free_loaded(member);
+        struct group_member *member = group->members[k];
+        group_free_loaded(member);
         member->restored = true;
         member->session_due_us = now + member->session_ms * UINT64_C(1000);
         if (member->revoking > 0) {
@@ -104,8 +109,8 @@ static void members_loaded(struct grp_group *group, uint64_t now)
 
 /* Return the error of the last write if a member without partitions waits for it, else NULL. The
  * first poll of a member succeeds, because an error does not carry the member's id. */
-static const struct sti_err *wait_error(const struct grp_shard *shard,
-                                        const struct grp_group *group,
+static const struct sti_err *wait_error(const struct group_shard *shard,
+                                        const struct consumer_group *group,
                                         const struct sti_group_poll *poll)
 {
     bool waits =
@@ -113,32 +118,33 @@ static const struct sti_err *wait_error(const struct grp_shard *shard,
     return waits && shard->failure.code != STI_OK ? &shard->failure : NULL;
 }
 
-uint64_t grp_polling_tick(struct grp_shard *shard, struct grp_group *group, uint64_t now,
-                          const struct sti_err *not_serving)
+uint64_t group_polling_tick(struct group_shard *shard, struct consumer_group *group, uint64_t now,
+                            const struct sti_err *not_serving)
 {
-    uint64_t due = GRP_NEVER;
+    uint64_t due = GROUP_NEVER;
     for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
-        struct grp_member *member = group->members[i];
+        struct group_member *member = group->members[i];
         if (not_serving != NULL) {
             uint64_t session = now + member->session_ms * UINT64_C(1000);
             member->session_due_us = MAX(member->session_due_us, session);
-            if (member->revoke_due_us != GRP_NEVER) {
+            if (member->revoke_due_us != GROUP_NEVER) {
                 member->revoke_due_us = session + member->rebalance_ms * UINT64_C(1000);
             }
         }
-        uint64_t session_us = grp_session_due(shard, member, now);
-        if (MIN(session_us, member->revoke_due_us) <= now && grp_may_evict(shard, &removed)) {
-            grp_evict(shard, group, member,
-                      session_us <= now
-                          ? "the member has not polled within its session timeout"
-                          : "the member has not released a partition within its rebalance timeout");
+        uint64_t session_us = group_session_due(shard, member, now);
+        if (MIN(session_us, member->revoke_due_us) <= now && group_may_evict(shard, &removed)) {
+            group_evict(
+                shard, group, member,
+                session_us <= now
+                    ? "the member has not polled within its session timeout"
+                    : "the member has not released a partition within its rebalance timeout");
             i--;
             continue;
         }
         if (member->poll != NULL && member->poll_due_us <= now) {
             const struct sti_err *err =
                 not_serving != NULL ? not_serving : wait_error(shard, group, member->poll);
-            grp_poll_end(shard, member, err == NULL ? STI_OK : err->code, err);
+            group_poll_end(shard, member, err == NULL ? STI_OK : err->code, err);
         }
         due = MIN(due, session_us);
         due = MIN(due, member->revoke_due_us);
@@ -149,25 +155,25 @@ uint64_t grp_polling_tick(struct grp_shard *shard, struct grp_group *group, uint
     return due;
 }
 
-void grp_polling_end_cancelled(struct grp_shard *shard, struct grp_group *group,
-                               const struct sti_err *err)
+void group_polling_end_cancelled(struct group_shard *shard, struct consumer_group *group,
+                                 const struct sti_err *err)
 {
-    uint64_t soon = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
+    uint64_t soon = sti_now_us(shard->broker->host) + GROUP_RECONNECT_US;
     for (uint32_t k = 0; k < group->member_count; k++) {
-        struct grp_member *member = group->members[k];
-        if (member->poll == NULL || !atomic_load(&grp_poll_state(member->poll)->cancelled)) {
+        struct group_member *member = group->members[k];
+        if (member->poll == NULL || !atomic_load(&group_poll_state(member->poll)->cancelled)) {
             continue;
         }
-        if (member->instance_id[0] == '\0' && !grp_is_heartbeat(member->poll) &&
-            atomic_load(&grp_poll_state(member->poll)->client_gone)) {
+        if (member->instance_id[0] == '\0' && !group_is_heartbeat(member->poll) &&
+            atomic_load(&group_poll_state(member->poll)->client_gone)) {
             member->session_due_us = MIN(member->session_due_us, soon);
         }
-        grp_poll_end(shard, member, STI_E_CANCELLED, err);
+        group_poll_end(shard, member, STI_E_CANCELLED, err);
     }
 }
 
 /* A later task answers the polls that do not fit into the slice. */
-static void notify(struct grp_shard *shard, struct grp_group *group)
+static void notify(struct group_shard *shard, struct consumer_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     uint64_t before = shard->steps;
@@ -175,33 +181,33 @@ static void notify(struct grp_shard *shard, struct grp_group *group)
         if (group->members[i]->poll == NULL) {
             continue;
         }
-        if (shard->steps > before && grp_slice_is_over(shard)) {
-            grp_refresh_later(shard, group, "");
+        if (shard->steps > before && group_slice_is_over(shard)) {
+            group_refresh_later(shard, group, "");
             return;
         }
-        grp_notify_member(shard, group, group->members[i]);
+        group_notify_member(shard, group, group->members[i]);
     }
 }
 
-void grp_polling_fail_member(struct grp_shard *shard, struct grp_member *member, int32_t leader,
-                             const struct sti_err *err)
+void group_polling_fail_member(struct group_shard *shard, struct group_member *member,
+                               int32_t leader, const struct sti_err *err)
 {
     if (member->poll != NULL) {
         member->poll->leader_hint = leader;
-        grp_poll_end(shard, member, err->code, err);
+        group_poll_end(shard, member, err->code, err);
     }
 }
 
-static void remove_member(struct grp_group *group, struct grp_member *member, uint64_t now)
+static void remove_member(struct consumer_group *group, struct group_member *member, uint64_t now)
 {
     (void)now;
-    grp_remove_member(group, member);
+    group_remove_member(group, member);
     group->prepaid = false;
 }
 
-static void describe(const struct grp_group *group, struct sti_group_info *info)
+static void describe(const struct consumer_group *group, struct sti_group_info *info)
 {
-    info->state = grp_is_stalled(group)               ? STI_GROUP_STALLED
+    info->state = group_is_stalled(group)             ? STI_GROUP_STALLED
                   : group->moving > 0 || group->stale ? STI_GROUP_REBALANCING
                                                       : STI_GROUP_STABLE;
     info->epoch = group->epoch;
@@ -210,23 +216,24 @@ static void describe(const struct grp_group *group, struct sti_group_info *info)
     info->protocol_type = info->protocol = "";
 }
 
-void grp_polling_describe_member(const struct grp_group *group, const struct grp_member *member,
-                                 struct sti_group_member *info)
+void group_polling_describe_member(const struct consumer_group *group,
+                                   const struct group_member *member, struct sti_group_member *info)
 {
     (void)group;
     info->epoch = member->epoch;
-    info->regex = grp_regex_of(member->subscription);
+    info->regex = group_regex_of(member->subscription);
     info->rack = member->rack;
 }
 
-const struct grp_kind grp_server_driven_kind = {.rebalances = true,
-                                                .loaded = members_loaded,
-                                                .tick = grp_polling_tick,
-                                                .end_cancelled = grp_polling_end_cancelled,
-                                                .refresh = match_and_assign,
-                                                .reconcile = grp_reconcile,
-                                                .notify = notify,
-                                                .fail_member = grp_polling_fail_member,
-                                                .remove_member = remove_member,
-                                                .describe = describe,
-                                                .describe_member = grp_polling_describe_member};
+const struct group_kind group_server_driven_kind = {.rebalances = true,
+                                                    .loaded = members_loaded,
+                                                    .tick = group_polling_tick,
+                                                    .end_cancelled = group_polling_end_cancelled,
+                                                    .refresh = match_and_assign,
+                                                    .reconcile = group_reconcile,
+                                                    .notify = notify,
+                                                    .fail_member = group_polling_fail_member,
+                                                    .remove_member = remove_member,
+                                                    .describe = describe,
+                                                    .describe_member =
+                                                        group_polling_describe_member};

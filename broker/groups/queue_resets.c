@@ -16,10 +16,11 @@
 
 /* ---- kinds ---------------------------------------------------------------------------------- */
 
-int grp_check_kind(const struct grp_group *group, bool of_queue, int refusal, struct sti_err *err)
+int group_check_kind(const struct consumer_group *group, bool of_queue, int refusal,
+                     struct sti_err *err)
 {
-    if (group == NULL || (group->kind == GRP_QUEUE) == of_queue ||
-        (group->kind == GRP_SERVER_DRIVEN && group->member_count == 0 && grp_is_empty(group))) {
+    if (group == NULL || (group->kind == GROUP_QUEUE) == of_queue ||
+        (group->kind == GROUP_SERVER_DRIVEN && group->member_count == 0 && group_is_empty(group))) {
         return STI_OK;
     }
     return sti_err_set(err, refusal, "group %.80s is a %s group, not a %s group: use another name",
@@ -27,38 +28,38 @@ int grp_check_kind(const struct grp_group *group, bool of_queue, int refusal, st
                        of_queue ? "queue" : "consumer");
 }
 
-void grp_make_queue(struct grp_shard *shard, struct grp_group *group)
+void group_make_queue(struct group_shard *shard, struct consumer_group *group)
 {
-    if (group->kind != GRP_QUEUE) {
-        STI_ASSERT(group->kind == GRP_SERVER_DRIVEN && group->member_count == 0);
-        group->kind = GRP_QUEUE;
-        group->active_ms = brk_clock_stamp(shard->broker);
-        (void)grp_raise_epoch(group);
-        grp_mark_dirty(shard, group);
+    if (group->kind != GROUP_QUEUE) {
+        STI_ASSERT(group->kind == GROUP_SERVER_DRIVEN && group->member_count == 0);
+        group->kind = GROUP_QUEUE;
+        group->active_ms = broker_clock_stamp(shard->broker);
+        (void)group_raise_epoch(group);
+        group_mark_dirty(shard, group);
     }
 }
 
-bool grp_creates_queue(struct grp_shard *shard, const struct grp_group *group,
-                       const struct sti_group_call *call)
+bool group_creates_queue(struct group_shard *shard, const struct consumer_group *group,
+                         const struct sti_group_call *call)
 {
-    const struct cat_image *image = cat_get(shard->broker->catalog);
-    bool wanted = grp_is_of_queue(call) || cat_group_find(image, group->name) != NULL;
-    cat_unref(image);
-    return wanted && grp_check_kind(group, true, STI_E_NOT_FOUND, NULL) == STI_OK;
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
+    bool wanted = group_is_of_queue(call) || catalog_group_find(image, group->name) != NULL;
+    catalog_unref(image);
+    return wanted && group_check_kind(group, true, STI_E_NOT_FOUND, NULL) == STI_OK;
 }
 
-uint64_t grp_rejoin_left_us(struct grp_shard *shard, const struct grp_group *group)
+uint64_t group_rejoin_left_us(struct group_shard *shard, const struct consumer_group *group)
 {
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     struct group_config config;
     group_config_get(image, group->name, &config);
-    cat_unref(image);
+    catalog_unref(image);
     uint64_t due_us = group->rejoin_us + config.session_timeout_ms * UINT64_C(1000);
     uint64_t now_us = sti_now_us(shard->broker->host);
     return due_us > now_us ? due_us - now_us : 0;
 }
 
-static int check_no_workers(struct grp_shard *shard, const struct grp_group *group,
+static int check_no_workers(struct group_shard *shard, const struct consumer_group *group,
                             struct sti_err *err)
 {
     if (group->member_count > 0) {
@@ -72,37 +73,37 @@ static int check_no_workers(struct grp_shard *shard, const struct grp_group *gro
             err, STI_E_UNAVAILABLE,
             "group %.80s has a new coordinator, which waits share.session.timeout.ms for workers "
             "that may still be running; try again in %u s",
-            group->name, (unsigned)(grp_rejoin_left_us(shard, group) / 1000000 + 1));
+            group->name, (unsigned)(group_rejoin_left_us(shard, group) / 1000000 + 1));
     }
     return STI_OK;
 }
 
-int grp_queue_check_call(struct grp_shard *shard, const struct sti_group_call *call,
-                         struct sti_err *err)
+int group_queue_check_call(struct group_shard *shard, const struct sti_group_call *call,
+                           struct sti_err *err)
 {
-    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    const struct consumer_group *group = group_find(&shard->groups, call->group);
     int operation = call->operation;
-    bool of_queue = grp_is_of_queue(call);
+    bool of_queue = group_is_of_queue(call);
     bool sets = operation == STI_GROUP_COMMIT || operation == STI_GROUP_RESET;
     bool deletes = operation == STI_GROUP_DELETE || operation == STI_GROUP_DELETE_OFFSETS;
     bool needs_kind =
         of_queue || operation == STI_GROUP_COMMIT || operation == STI_GROUP_OFFSETS ||
         (operation == STI_GROUP_DELETE_OFFSETS && (call->flags & STI_GROUP_KAFKA) != 0);
-    if (of_queue && grp_transaction_of(call) != NULL) {
+    if (of_queue && group_transaction_of(call) != NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a transaction cannot set the offsets of a queue group");
     }
-    int rc = needs_kind ? grp_check_kind(group, of_queue, STI_E_NOT_FOUND, err) : STI_OK;
+    int rc = needs_kind ? group_check_kind(group, of_queue, STI_E_NOT_FOUND, err) : STI_OK;
     if (rc != STI_OK) {
         return rc;
     }
-    if (group != NULL && group->kind == GRP_QUEUE) {
+    if (group != NULL && group->kind == GROUP_QUEUE) {
         return sets || deletes ? check_no_workers(shard, group, err) : STI_OK;
     }
     if (of_queue && sets) {
-        const struct cat_image *image = cat_get(shard->broker->catalog);
-        rc = cat_level_require(image, CAT_LEVEL_QUEUES, "queue groups", err);
-        cat_unref(image);
+        const struct catalog_image *image = catalog_get(shard->broker->catalog);
+        rc = catalog_level_require(image, CATALOG_LEVEL_QUEUES, "queue groups", err);
+        catalog_unref(image);
     } else if (of_queue && operation != STI_GROUP_OFFSETS) {
         rc = sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
@@ -113,21 +114,21 @@ int grp_queue_check_call(struct grp_shard *shard, const struct sti_group_call *c
 
 static void offsets_deleted(struct sti_group_call *tombstones)
 {
-    struct grp_shard *shard = grp_shard_of(grp_call_state(tombstones)->shard);
-    struct grp_group *group = grp_find(&shard->groups, tombstones->group);
+    struct group_shard *shard = group_shard_of(group_call_state(tombstones)->shard);
+    struct consumer_group *group = group_find(&shard->groups, tombstones->group);
     if (group != NULL) {
         group->deleting_offsets = false;
     }
-    grp_call_end(tombstones->user, tombstones->status, tombstones->leader_hint, &tombstones->err);
+    group_call_end(tombstones->user, tombstones->status, tombstones->leader_hint, &tombstones->err);
     free(tombstones);
 }
 
 /* Set the status of each row, and `matched` in the topics that lose their offsets.
  * @param len  out: about the bytes of the tombstones @return the number of their partitions */
-static int32_t mark_deleted(struct grp_shard *shard, struct grp_group *group,
+static int32_t mark_deleted(struct group_shard *shard, struct consumer_group *group,
                             struct sti_group_call *call, size_t *len)
 {
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     int32_t count = 0;
     *len = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
@@ -138,32 +139,32 @@ static int32_t mark_deleted(struct grp_shard *shard, struct grp_group *group,
         if (row->status != STI_OK) {
             continue;
         }
-        const struct cat_topic *cat = cat_find(image, row->topic);
-        struct grp_topic *topic = grp_find_topic(group, row->topic);
-        if (cat == NULL) {
-            grp_row_fail(row, STI_E_UNKNOWN_TOPIC, "the topic does not exist");
+        const struct catalog_topic *catalog = catalog_find(image, row->topic);
+        struct group_topic *topic = group_find_topic(group, row->topic);
+        if (catalog == NULL) {
+            group_row_fail(row, STI_E_UNKNOWN_TOPIC, "the topic does not exist");
             continue;
         }
-        memcpy(row->topic_id, cat->id, sizeof row->topic_id);
-        if (topic == NULL || !grp_has_offsets(topic)) {
-            grp_row_fail(row, STI_E_NOT_FOUND, "the group has no offsets in the topic");
-        } else if (!topic->matched && *len > GRP_WRITE_MAX) {
-            grp_row_fail(row, STI_E_RESOURCE_EXHAUSTED, "delete fewer offsets at once");
+        memcpy(row->topic_id, catalog->id, sizeof row->topic_id);
+        if (topic == NULL || !group_has_offsets(topic)) {
+            group_row_fail(row, STI_E_NOT_FOUND, "the group has no offsets in the topic");
+        } else if (!topic->matched && *len > GROUP_WRITE_MAX) {
+            group_row_fail(row, STI_E_RESOURCE_EXHAUSTED, "delete fewer offsets at once");
         } else if (!topic->matched) {
             topic->matched = true;
             count += topic->count;
-            *len += (size_t)topic->count * grp_offset_len(group->name, topic->name);
+            *len += (size_t)topic->count * group_offset_len(group->name, topic->name);
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     return count;
 }
 
-int grp_queue_delete_offsets(struct grp_shard *shard, struct sti_group_call *call,
-                             struct sti_err *err)
+int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call *call,
+                               struct sti_err *err)
 {
     static const uint8_t any[16];
-    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct consumer_group *group = group_find(&shard->groups, call->group);
     size_t len;
     if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
@@ -171,15 +172,15 @@ int grp_queue_delete_offsets(struct grp_shard *shard, struct sti_group_call *cal
     if (group->deleting_offsets) { /* or each repeated call would queue all tombstones */
         return sti_err_set(err, STI_E_UNAVAILABLE, "the offsets are being deleted; try again");
     }
-    struct sti_group_call *tombstones = grp_internal_call(
+    struct sti_group_call *tombstones = group_internal_call(
         group->name, "", any, mark_deleted(shard, group, call, &len), 0, offsets_deleted);
     if (tombstones == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
     for (uint32_t i = 0, at = 0; i < call->row_count; i++) {
         const char *name = call->rows[i]->topic;
-        struct grp_topic *topic =
-            call->rows[i]->status == STI_OK ? grp_find_topic(group, name) : NULL;
+        struct group_topic *topic =
+            call->rows[i]->status == STI_OK ? group_find_topic(group, name) : NULL;
         if (topic == NULL || !topic->matched) {
             continue;
         }
@@ -199,8 +200,8 @@ int grp_queue_delete_offsets(struct grp_shard *shard, struct sti_group_call *cal
     group->deleting_offsets = true;
     tombstones->user = call;
     tombstones->request = call->request;
-    grp_call_state(tombstones)->shard = &shard->base; /* a client waits for this commit */
-    grp_commit_rows(shard, tombstones, len);
+    group_call_state(tombstones)->shard = &shard->base; /* a client waits for this commit */
+    group_commit_rows(shard, tombstones, len);
     return STI_OK;
 }
 
@@ -209,30 +210,30 @@ int grp_queue_delete_offsets(struct grp_shard *shard, struct sti_group_call *cal
 /* A stored reset or deletion. */
 struct drop {
     struct coordinator_operation operation;
-    struct grp_broadcast broadcast;
+    struct group_broadcast broadcast;
     struct sti_group_call *call;
 };
 
 static void drop_end(struct coordinator_operation *operation)
 {
     struct drop *drop = STI_CONTAINER_OF(operation, struct drop, operation);
-    grp_call_end(drop->call, drop->broadcast.err.code, -1, &drop->broadcast.err);
+    group_call_end(drop->call, drop->broadcast.err.code, -1, &drop->broadcast.err);
     free(drop);
 }
 
 /* @thread any */
-static void on_dropped(struct grp_broadcast *broadcast)
+static void on_dropped(struct group_broadcast *broadcast)
 {
     struct drop *drop = STI_CONTAINER_OF(broadcast, struct drop, broadcast);
     coordinator_operation_end(&drop->operation, NULL);
 }
 
-void grp_queue_drop(struct grp_shard *shard, struct sti_group_call *call)
+void group_queue_drop(struct group_shard *shard, struct sti_group_call *call)
 {
     struct drop *drop = malloc(sizeof *drop);
     struct sti_err err;
     if (drop == NULL) {
-        grp_call_end(call, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), -1, &err);
+        group_call_end(call, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), -1, &err);
         return;
     }
     *drop = (struct drop){.call = call,
@@ -241,5 +242,5 @@ void grp_queue_drop(struct grp_shard *shard, struct sti_group_call *call)
                                         .owner = client_key_of(call->request),
                                         .done = on_dropped}};
     coordinator_operation_begin(&shard->base, &drop->operation, drop_end);
-    grp_broadcast_start(&drop->broadcast);
+    group_broadcast_start(&drop->broadcast);
 }

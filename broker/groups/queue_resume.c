@@ -15,11 +15,11 @@
 
 enum { INTERVAL_US = 5000000, TIMEOUT_MS = 2000 };
 
-void brk_groups_serve_queue_resume(struct broker *broker, struct sti_peer_incoming *incoming)
+void broker_groups_serve_queue_resume(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     Streamit__Internal__QueueStoreRequest *m =
-        brk_peer_unpack(&streamit__internal__queue_store_request__descriptor, incoming->request,
-                        incoming->request_count);
+        broker_peer_unpack(&streamit__internal__queue_store_request__descriptor, incoming->request,
+                           incoming->request_count);
     bool is_valid = m != NULL && m->topic_id.len == 16;
     if (is_valid) {
         broker->groups->resume_queue(broker, m->group, m->topic_id.data, m->partition,
@@ -38,10 +38,10 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
     free(call);
 }
 
-static void remind(struct broker *broker, const struct grp_group *group, struct grp_topic *topic,
-                   int32_t partition, int32_t leader)
+static void remind(struct broker *broker, const struct consumer_group *group,
+                   struct group_topic *topic, int32_t partition, int32_t leader)
 {
-    const char *payer = grp_owner(&topic->partitions[partition].charge);
+    const char *payer = group_owner(&topic->partitions[partition].charge);
     if (!broker->clustered || leader == broker->host->node->node_id) {
         broker->groups->resume_queue(broker, group->name, topic->id, partition, payer);
         return;
@@ -60,7 +60,7 @@ static void remind(struct broker *broker, const struct grp_group *group, struct 
     *call = (struct sti_peer_call){
         .timeout_ms = TIMEOUT_MS, .method = "queue_resume", .done = on_response};
 
-    struct sti_request request = brk_internal_request;
+    struct sti_request request = broker_internal_request;
     request.principal = payer;
     if (!coordinator_peer_send(&broker->groups->coordinator, leader, client_key_of(&request), call,
                                &m.base)) {
@@ -68,31 +68,31 @@ static void remind(struct broker *broker, const struct grp_group *group, struct 
     }
 }
 
-static void resume_topic(struct broker *broker, const struct cat_image *image,
-                         const struct grp_group *group, struct grp_topic *topic)
+static void resume_topic(struct broker *broker, const struct catalog_image *image,
+                         const struct consumer_group *group, struct group_topic *topic)
 {
-    const struct cat_topic *cat = cat_find_id(image, topic->id);
-    if (cat == NULL) {
+    const struct catalog_topic *catalog = catalog_find_id(image, topic->id);
+    if (catalog == NULL) {
         return;
     }
 
-    for (int32_t i = 0; i < topic->count && i < cat->partition_count; i++) {
-        int32_t leader = cat->partitions[i].leader;
-        if (leader >= 0 && grp_queue_count(&topic->partitions[i], 0).dead_waiting > 0) {
+    for (int32_t i = 0; i < topic->count && i < catalog->partition_count; i++) {
+        int32_t leader = catalog->partitions[i].leader;
+        if (leader >= 0 && group_queue_count(&topic->partitions[i], 0).dead_waiting > 0) {
             remind(broker, group, topic, i, leader);
         }
     }
 }
 
-void grp_queues_resume(struct grp_shard *shard, const struct cat_image *image, uint64_t now)
+void group_queues_resume(struct group_shard *shard, const struct catalog_image *image, uint64_t now)
 {
     if (now < shard->resume_us) {
         return;
     }
     shard->resume_us = now + INTERVAL_US;
 
-    GRP_FOR_EACH (group, &shard->groups) {
-        for (uint32_t t = 0; group->kind == GRP_QUEUE && t < group->topic_count; t++) {
+    GROUP_FOR_EACH (group, &shard->groups) {
+        for (uint32_t t = 0; group->kind == GROUP_QUEUE && t < group->topic_count; t++) {
             resume_topic(shard->broker, image, group, group->topics[t]);
         }
     }

@@ -47,14 +47,14 @@ static const ProtobufCBinaryData no_state;
 /* Refuse a deposed leader. Epochs go back if the metadata is restored from a backup, and the queue
  * must continue then. So the epoch in a record of an earlier coordinator counts only until this node
  * has had the time to learn it from the metadata. */
-static int check_leader(const struct grp_shard *shard, const struct cat_partition *cat,
-                        const struct grp_partition *p, int32_t leader_epoch, struct sti_err *err)
+static int check_leader(const struct group_shard *shard, const struct catalog_partition *catalog,
+                        const struct group_partition *p, int32_t leader_epoch, struct sti_err *err)
 {
     const struct coordinator_replay *replay = &shard->base.replay;
     bool counts = p->stored_at >= replay->end ||
                   sti_now_us(shard->broker->host) < replay->started_us + CATCH_UP_US;
-    int32_t stored = counts ? grp_queue_header(p).leader_epoch : 0;
-    int32_t newest = MAX(cat->leader_epoch, stored);
+    int32_t stored = counts ? group_queue_header(p).leader_epoch : 0;
+    int32_t newest = MAX(catalog->leader_epoch, stored);
     return leader_epoch >= newest
                ? STI_OK
                : sti_err_set(err, STI_E_STALE_EPOCH, "the partition has leader epoch %d, not %d",
@@ -63,38 +63,38 @@ static int check_leader(const struct grp_shard *shard, const struct cat_partitio
 
 /* Find the topic of a call, whose partition has a state that this leader may replace now.
  * @return NULL with an error */
-static struct grp_topic *topic_find(struct grp_shard *shard,
-                                    const Streamit__Internal__QueueStoreRequest *request,
-                                    int32_t leader_epoch, struct sti_err *err)
+static struct group_topic *topic_find(struct group_shard *shard,
+                                      const Streamit__Internal__QueueStoreRequest *request,
+                                      int32_t leader_epoch, struct sti_err *err)
 {
-    const struct grp_group *group = grp_find(&shard->groups, request->group);
-    if (grp_check_kind(group, true, STI_E_PRECONDITION, err) != STI_OK) {
+    const struct consumer_group *group = group_find(&shard->groups, request->group);
+    if (group_check_kind(group, true, STI_E_PRECONDITION, err) != STI_OK) {
         return NULL;
     }
-    const struct cat_image *image = cat_get(shard->broker->catalog);
-    const struct cat_topic *cat = cat_find_id(image, request->topic_id.data);
-    const struct grp_partition *p =
-        cat == NULL || request->partition >= cat->partition_count
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
+    const struct catalog_topic *catalog = catalog_find_id(image, request->topic_id.data);
+    const struct group_partition *p =
+        catalog == NULL || request->partition >= catalog->partition_count
             ? NULL
-            : grp_find_partition(group, cat->name, cat->id, request->partition);
-    struct grp_topic *topic = NULL;
+            : group_find_partition(group, catalog->name, catalog->id, request->partition);
+    struct group_topic *topic = NULL;
     if (p != NULL && (p->commits_pending > 0 || group->deleting)) {
         sti_err_set(err, STI_E_UNAVAILABLE, "an earlier state is still being written; try again");
     } else if (p == NULL || p->offset < 0) {
         sti_err_set(err, STI_E_NOT_FOUND, "group %.80s has no state for the partition",
                     request->group);
-    } else if (check_leader(shard, &cat->partitions[request->partition], p, leader_epoch, err) ==
-               STI_OK) {
-        topic = grp_find_topic(group, cat->name);
+    } else if (check_leader(shard, &catalog->partitions[request->partition], p, leader_epoch,
+                            err) == STI_OK) {
+        topic = group_find_topic(group, catalog->name);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return topic;
 }
 
-static int check_writer(const struct grp_partition *p, const struct grp_queue_record *record,
+static int check_writer(const struct group_partition *p, const struct group_queue_record *record,
                         struct sti_err *err)
 {
-    const struct grp_queue_record stored = grp_queue_header(p);
+    const struct group_queue_record stored = group_queue_header(p);
     bool is_current = stored.version != 0 && record->version == stored.version &&
                       record->leader_epoch == stored.leader_epoch &&
                       record->sequence >= stored.sequence;
@@ -106,18 +106,18 @@ static int check_writer(const struct grp_partition *p, const struct grp_queue_re
 
 /* Encode the stored state with a new version.
  * @param record  in: the leader epoch; out: what was encoded, without the ranges */
-static int take_over(const struct sti_host *host, const struct grp_partition *p,
-                     struct grp_queue_record *record, struct buffer *out, struct sti_err *err)
+static int take_over(const struct sti_host *host, const struct group_partition *p,
+                     struct group_queue_record *record, struct buffer *out, struct sti_err *err)
 {
-    struct grp_queue_range *ranges;
+    struct group_queue_range *ranges;
     int32_t leader_epoch = record->leader_epoch;
-    int rc = grp_queue_get(p, record, &ranges);
+    int rc = group_queue_get(p, record, &ranges);
     if (rc == STI_OK) {
         host->random(host->ctx, &record->version, sizeof record->version);
         record->version |= 1; /* never 0 */
         record->sequence = 0;
         record->leader_epoch = leader_epoch;
-        grp_queue_encode(out, record);
+        group_queue_encode(out, record);
     }
     free(ranges);
     record->state.ranges = NULL;
@@ -141,25 +141,25 @@ static void committed(struct sti_group_call *commit)
 }
 
 /* Queue the commit of a state, if the limits allow it. @param state  the encoding of `record` */
-static int commit_state(struct grp_shard *shard, struct store *store, struct grp_topic *topic,
-                        const struct grp_queue_record *record, ProtobufCBinaryData state,
+static int commit_state(struct group_shard *shard, struct store *store, struct group_topic *topic,
+                        const struct group_queue_record *record, ProtobufCBinaryData state,
                         struct sti_err *err)
 {
     const char *group = store->request->group;
     struct pool_account *payer = NULL;
     struct sti_request request = store->payer;
     struct sti_group_call *commit =
-        grp_internal_call(group, topic->name, topic->id, 1, state.len, committed);
+        group_internal_call(group, topic->name, topic->id, 1, state.len, committed);
     if (commit == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
     if (request.principal[0] == '\0') {
-        request.principal = grp_owner(&topic->charge);
+        request.principal = group_owner(&topic->charge);
     }
-    int rc = grp_payer_open(shard->broker, &request, &payer, err);
+    int rc = group_payer_open(shard->broker, &request, &payer, err);
     if (rc == STI_OK) {
-        rc = grp_admit_queue_state(shard, &topic->partitions[store->request->partition], state.len,
-                                   &request, payer, err);
+        rc = group_admit_queue_state(shard, &topic->partitions[store->request->partition],
+                                     state.len, &request, payer, err);
     }
     pool_close(payer);
     if (rc != STI_OK) {
@@ -176,27 +176,27 @@ static int commit_state(struct grp_shard *shard, struct store *store, struct grp
     list_push_back(&shard->stores, &store->node);
     commit->user = store;
     commit->request = &request;
-    grp_commit_rows(shard, commit, grp_offset_len(group, topic->name) + state.len);
+    group_commit_rows(shard, commit, group_offset_len(group, topic->name) + state.len);
     commit->request = NULL;
     return STI_OK;
 }
 
 /* Check a call, and queue its commit. After STI_OK that commit owns the call. */
-static int store_begin(struct grp_shard *shard, struct store *store, struct sti_err *err)
+static int store_begin(struct group_shard *shard, struct store *store, struct sti_err *err)
 {
     const Streamit__Internal__QueueStoreRequest *request = store->request;
     ProtobufCBinaryData state = request->state;
-    struct grp_queue_record record;
+    struct group_queue_record record;
     struct buffer loaded = {.len = 0};
     if (request->topic_id.len != 16 || request->partition < 0 ||
-        grp_queue_decode(state.data, state.len, &record, NULL) != STI_OK) {
+        group_queue_decode(state.data, state.len, &record, NULL) != STI_OK) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the state of the queue is malformed");
     }
-    struct grp_topic *topic = topic_find(shard, request, record.leader_epoch, err);
+    struct group_topic *topic = topic_find(shard, request, record.leader_epoch, err);
     if (topic == NULL) {
         return err->code;
     }
-    const struct grp_partition *p = &topic->partitions[request->partition];
+    const struct group_partition *p = &topic->partitions[request->partition];
     int rc = request->loads ? take_over(shard->broker->host, p, &record, &loaded, err)
                             : check_writer(p, &record, err);
     if (loaded.data != NULL) {
@@ -214,9 +214,9 @@ static void store_run(struct sti_task *task)
     struct store *store = STI_CONTAINER_OF(task, struct store, task);
     struct sti_err err;
     int32_t leader;
-    brk_journal_measure(&store->shard->calls, &store->payer);
+    broker_journal_measure(&store->shard->calls, &store->payer);
     if (coordinator_check_serving(store->shard, &leader, &err) != STI_OK ||
-        store_begin(grp_shard_of(store->shard), store, &err) != STI_OK) {
+        store_begin(group_shard_of(store->shard), store, &err) != STI_OK) {
         store->answer(store, &err, no_state);
         free(store);
     }
@@ -225,11 +225,11 @@ static void store_run(struct sti_task *task)
 /* Give a call to the shard with this index. @thread any */
 static void store_submit(struct store *store, int32_t index)
 {
-    struct brk_groups *groups = store->broker->groups;
+    struct broker_groups *groups = store->broker->groups;
     const Streamit__Internal__QueueStoreRequest *request = store->request;
     struct sti_err err;
     store->task.run = store_run;
-    store->payer = brk_internal_request;
+    store->payer = broker_internal_request;
     store->payer.principal = request->principal;
     store->payer.client_id = request->client_id;
     store->payer.peer = request->peer;
@@ -245,7 +245,7 @@ static void store_submit(struct store *store, int32_t index)
     }
 }
 
-void grp_queue_stores_expire(struct grp_shard *shard, uint64_t now)
+void group_queue_stores_expire(struct group_shard *shard, uint64_t now)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct sti_err err;
@@ -255,7 +255,7 @@ void grp_queue_stores_expire(struct grp_shard *shard, uint64_t now)
         }
         list_remove(&store->node);
         sti_err_set(&err, STI_E_TIMED_OUT,
-                    BRK_OFFSETS_TOPIC "-%d has not acknowledged the state: check its replicas",
+                    BROKER_OFFSETS_TOPIC "-%d has not acknowledged the state: check its replicas",
                     shard->base.index);
         store->answer(store, &err, no_state);
     }
@@ -269,19 +269,19 @@ static void answer_peer(struct store *store, const struct sti_err *err, Protobuf
     m.state = state;
     streamit__internal__queue_store_request__free_unpacked(store->request, NULL);
     if (err->code == STI_OK) {
-        brk_peer_reply(store->broker, store->caller, &m.base);
+        broker_peer_reply(store->broker, store->caller, &m.base);
     } else {
         sti_peer_of(&store->broker->cluster->peer)->respond(store->caller, err->code, err, NULL, 0);
     }
 }
 
-void brk_groups_serve_queue_store(struct broker *broker, struct sti_peer_incoming *incoming)
+void broker_groups_serve_queue_store(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     struct store wanted = {.broker = broker, .answer = answer_peer, .caller = incoming};
     struct sti_err err;
     int32_t index, leader;
-    wanted.request = brk_peer_unpack(&streamit__internal__queue_store_request__descriptor,
-                                     incoming->request, incoming->request_count);
+    wanted.request = broker_peer_unpack(&streamit__internal__queue_store_request__descriptor,
+                                        incoming->request, incoming->request_count);
     struct store *store = wanted.request == NULL ? NULL : malloc(sizeof *store);
     if (store == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "the request is malformed, or memory has run out");
@@ -298,13 +298,13 @@ void brk_groups_serve_queue_store(struct broker *broker, struct sti_peer_incomin
 /* ---- at the leader -------------------------------------------------------------------------- */
 
 /* Complete a call. @param reason  of an error; may be NULL */
-static void complete(struct grp_queue_store *call, int status, const struct sti_err *reason,
+static void complete(struct group_queue_store *call, int status, const struct sti_err *reason,
                      ProtobufCBinaryData state)
 {
-    struct grp_queue_range *ranges = NULL;
-    struct grp_queue_record record;
-    if (status == STI_OK && call->operation == GRP_QUEUE_LOAD &&
-        (status = grp_queue_decode(state.data, state.len, &record, &ranges)) == STI_OK) {
+    struct group_queue_range *ranges = NULL;
+    struct group_queue_record record;
+    if (status == STI_OK && call->operation == GROUP_QUEUE_LOAD &&
+        (status = group_queue_decode(state.data, state.len, &record, &ranges)) == STI_OK) {
         call->version = record.version;
         call->state = record.state;
     }
@@ -325,7 +325,7 @@ static void answered_here(struct store *store, const struct sti_err *err, Protob
 }
 
 /* @return false if memory has run out */
-static bool ask_here(struct broker *broker, struct grp_queue_store *call,
+static bool ask_here(struct broker *broker, struct group_queue_store *call,
                      const Streamit__Internal__QueueStoreRequest *request, int32_t index)
 {
     struct {
@@ -348,15 +348,15 @@ static void answered_there(struct sti_peer_call *sent, int status, const struct 
 {
     Streamit__Internal__QueueStoreAnswer *m =
         status != STI_OK ? NULL
-                         : brk_peer_unpack(&streamit__internal__queue_store_answer__descriptor,
-                                           sent->response, sent->response_count);
+                         : broker_peer_unpack(&streamit__internal__queue_store_answer__descriptor,
+                                              sent->response, sent->response_count);
     complete(sent->user, status, err, m == NULL ? no_state : m->state);
     streamit__internal__queue_store_answer__free_unpacked(m, NULL);
     free(sent);
 }
 
 /* @return false if memory has run out, or the node is stopping */
-static bool ask_there(struct broker *broker, struct grp_queue_store *call,
+static bool ask_there(struct broker *broker, struct group_queue_store *call,
                       const Streamit__Internal__QueueStoreRequest *request, int32_t node)
 {
     struct sti_peer_call *sent = malloc(sizeof *sent);
@@ -373,30 +373,30 @@ static bool ask_there(struct broker *broker, struct grp_queue_store *call,
     return true;
 }
 
-void grp_queue_store(struct broker *broker, struct grp_queue_store *call)
+void group_queue_store(struct broker *broker, struct group_queue_store *call)
 {
     Streamit__Internal__QueueStoreRequest m = STREAMIT__INTERNAL__QUEUE_STORE_REQUEST__INIT;
-    struct grp_queue_record record = {.leader_epoch = call->leader_epoch};
+    struct group_queue_record record = {.leader_epoch = call->leader_epoch};
     struct buffer state = {.len = 0};
     struct sti_err err;
     int32_t index, node;
-    if (brk_journal_find(&broker->groups->coordinator.topic, call->group, &index, &node, &err) !=
+    if (broker_journal_find(&broker->groups->coordinator.topic, call->group, &index, &node, &err) !=
         STI_OK) {
         complete(call, STI_E_UNAVAILABLE, &err, no_state);
         return;
     }
-    if (call->operation == GRP_QUEUE_WRITE) {
+    if (call->operation == GROUP_QUEUE_WRITE) {
         record.version = call->version;
         record.sequence = call->sequence;
         record.state = call->state;
     }
-    grp_queue_encode(&state, &record);
+    group_queue_encode(&state, &record);
     m.group = (char *)(uintptr_t)call->group;
     m.topic_id = (ProtobufCBinaryData){.len = sizeof call->topic_id, .data = call->topic_id};
     m.partition = call->partition;
-    m.loads = call->operation == GRP_QUEUE_LOAD;
+    m.loads = call->operation == GROUP_QUEUE_LOAD;
     m.state = (ProtobufCBinaryData){.len = state.len, .data = state.data};
-    if (call->payer != NULL && call->payer != &brk_internal_request) {
+    if (call->payer != NULL && call->payer != &broker_internal_request) {
         m.principal = (char *)(uintptr_t)call->payer->principal;
         m.client_id = (char *)(uintptr_t)call->payer->client_id;
         m.peer = (char *)(uintptr_t)call->payer->peer;

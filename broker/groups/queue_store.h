@@ -10,10 +10,10 @@
 #include "broker/groups/state/queue.h"
 #include "streamit/request.h"
 
-enum grp_queue_operation {
+enum group_queue_operation {
     /* Store leader_epoch and a new version, which fences all earlier writers, and return the state. */
-    GRP_QUEUE_LOAD = 1,
-    GRP_QUEUE_WRITE = 2 /* replace the state, if leader_epoch and `version` are the stored ones */
+    GROUP_QUEUE_LOAD = 1,
+    GROUP_QUEUE_WRITE = 2 /* replace the state, if leader_epoch and `version` are the stored ones */
 };
 
 /* Caller's memory until `done`, with all that it points to.
@@ -22,8 +22,8 @@ enum grp_queue_operation {
  * NOT_FOUND (the group has no state for the partition: no member has it yet, or it was deleted),
  * PRECONDITION (the name is that of a consumer group). After any other error the outcome is
  * unknown, and the caller repeats the call after a pause. A repeated WRITE may have a newer state. */
-struct grp_queue_store {
-    enum grp_queue_operation operation;
+struct group_queue_store {
+    enum group_queue_operation operation;
     const char *group;
     uint8_t topic_id[16];
     int32_t partition, leader_epoch;
@@ -34,15 +34,15 @@ struct grp_queue_store {
     uint64_t sequence;
     const struct sti_request *payer; /* the worker whose quota pays for the write, or NULL */
     /* The input of WRITE, and the result of LOAD, whose ranges are valid while `done` runs. */
-    struct grp_queue_state state;
+    struct group_queue_state state;
     int status;
     struct sti_err err;
-    void (*done)(struct grp_queue_store *call);
+    void (*done)(struct group_queue_store *call);
 };
 
 /* Run a call. Any thread, without a lock. `done` runs once, on any thread and possibly before this
  * returns: when the result is stored with acks=quorum, or with an error. It runs after at most 5 s,
  * and at once if the coordinator resigns, drains or is killed. */
-void grp_queue_store(struct broker *broker, struct grp_queue_store *call);
+void group_queue_store(struct broker *broker, struct group_queue_store *call);
 
 #endif /* STREAMIT_BROKER_GROUPS_QUEUE_STORE_H */

@@ -12,16 +12,16 @@ static uint32_t retry_after(int status, uint32_t own_ms)
 {
     return status == STI_E_UNAVAILABLE || status == STI_E_CONCURRENT_TRANSACTIONS ||
                    status == STI_E_UNSTABLE_OFFSET
-               ? BRK_RETRY_AFTER_MS
+               ? BROKER_RETRY_AFTER_MS
            : status == STI_E_THROTTLED ? own_ms
                                        : 0;
 }
 
-void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
-                       const struct sti_err *err)
+void group_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
+                         const struct sti_err *err)
 {
     pthread_mutex_lock(&broker->groups->coordinator.mu);
-    grp_poll_state(call)->shard = NULL;
+    group_poll_state(call)->shard = NULL;
     pthread_mutex_unlock(&broker->groups->coordinator.mu);
     call->status = status;
     if (status != STI_OK) {
@@ -31,13 +31,13 @@ void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int s
     call->done(call);
 }
 
-void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status,
-                  const struct sti_err *err)
+void group_poll_end(struct group_shard *shard, struct group_member *member, int status,
+                    const struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct sti_group_poll *call = member->poll;
     struct sti_err unstored;
-    if (status == STI_OK && grp_is_heartbeat(call)) {
+    if (status == STI_OK && group_is_heartbeat(call)) {
         status =
             sti_err_set(&unstored, STI_E_UNAVAILABLE, "the group is not stored yet; try again");
         err = &unstored;
@@ -46,12 +46,12 @@ void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status
     call->unchanged = status == STI_OK;
     call->epoch = call->member_epoch;
     call->member = member->id;
-    grp_poll_complete(shard->broker, call, status, err);
+    group_poll_complete(shard->broker, call, status, err);
 }
 
 /* Answer the waiting poll of a member with its complete assignment. */
-static void send_assignment(struct grp_shard *shard, const struct grp_group *group,
-                            struct grp_member *member)
+static void send_assignment(struct group_shard *shard, const struct consumer_group *group,
+                            struct group_member *member)
 {
     STI_ASSERT(member->epoch <= group->stored_epoch);
     struct sti_group_poll *call = member->poll;
@@ -59,31 +59,32 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
     uint32_t count = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            const struct group_partition *p = &group->topics[t]->partitions[i];
             count += p->assignee == member && p->revoke_epoch == 0;
         }
     }
     struct sti_group_row *rows = calloc(count + 1u, sizeof *rows + sizeof(struct sti_group_row *));
     if (rows == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
-        grp_poll_end(shard, member, STI_E_UNAVAILABLE, &err);
+        group_poll_end(shard, member, STI_E_UNAVAILABLE, &err);
         return;
     }
     const struct sti_group_row **pointers =
         (const struct sti_group_row **)(void *)(rows + count + 1);
     count = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        const struct grp_topic *topic = group->topics[t];
+        const struct group_topic *topic = group->topics[t];
         bool holds = false;
         for (int32_t i = 0; !holds && i < topic->count; i++) {
             holds = topic->partitions[i].assignee == member;
         }
         /* A static member may have replaced one with other permissions. */
-        bool authorized = holds && brk_is_authorized(shard->broker, call->request,
-                                                     member->kafka ? STI_OP_DESCRIBE : STI_OP_READ,
-                                                     STI_RESOURCE_TOPIC, topic->name);
+        bool authorized =
+            holds && broker_is_authorized(shard->broker, call->request,
+                                          member->kafka ? STI_OP_DESCRIBE : STI_OP_READ,
+                                          STI_RESOURCE_TOPIC, topic->name);
         for (int32_t i = 0; authorized && i < topic->count; i++) {
-            const struct grp_partition *p = &topic->partitions[i];
+            const struct group_partition *p = &topic->partitions[i];
             if (p->assignee == member && p->revoke_epoch == 0) {
                 rows[count] = (struct sti_group_row){.struct_size = sizeof rows[count],
                                                      .partition = i,
@@ -100,26 +101,27 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
             }
         }
     }
-    shard->steps += grp_scan_steps(group);
+    shard->steps += group_scan_steps(group);
     member->poll = NULL;
     member->notified_epoch = member->epoch;
     call->epoch = member->epoch;
     call->member = member->id;
     call->assigned = pointers;
     call->assigned_count = count;
-    grp_poll_complete(shard->broker, call, STI_OK, NULL);
+    group_poll_complete(shard->broker, call, STI_OK, NULL);
     free(rows);
 }
 
 /* True if a member would get a topic with the name of one that it still takes for its own. Clients
  * compare assignments by name, so it would keep its offsets and skip the first records. */
-static bool gets_recreated_topic(const struct grp_group *group, const struct grp_member *member)
+static bool gets_recreated_topic(const struct consumer_group *group,
+                                 const struct group_member *member)
 {
     for (uint32_t t = 0; member->dropped != 0 && t < group->topic_count; t++) {
-        const struct grp_topic *topic = group->topics[t];
-        int32_t count = (member->dropped & grp_name_bit(topic->name)) != 0 ? topic->count : 0;
+        const struct group_topic *topic = group->topics[t];
+        int32_t count = (member->dropped & group_name_bit(topic->name)) != 0 ? topic->count : 0;
         for (int32_t i = 0; i < count; i++) {
-            const struct grp_partition *p = &topic->partitions[i];
+            const struct group_partition *p = &topic->partitions[i];
             if (p->assignee == member && p->assign_epoch > member->poll->member_epoch) {
                 return true;
             }
@@ -130,8 +132,8 @@ static bool gets_recreated_topic(const struct grp_group *group, const struct grp
 
 /* Answer a heartbeat if its changes are stored. An assignment that is not stored yet is left to
  * the next one. */
-static void notify_heartbeat(struct grp_shard *shard, const struct grp_group *group,
-                             struct grp_member *member)
+static void notify_heartbeat(struct group_shard *shard, const struct consumer_group *group,
+                             struct group_member *member)
 {
     struct sti_group_poll *call = member->poll;
     bool stored = member->epoch <= group->stored_epoch;
@@ -142,7 +144,7 @@ static void notify_heartbeat(struct grp_shard *shard, const struct grp_group *gr
         struct sti_err err;
         sti_err_set(&err, STI_E_UNKNOWN_EPOCH,
                     "a topic was deleted and created again: give up all partitions and join again");
-        grp_poll_end(shard, member, err.code, &err);
+        group_poll_end(shard, member, err.code, &err);
         return;
     }
     bool moving = group->moving > 0 || group->stale || !stored;
@@ -158,13 +160,13 @@ static void notify_heartbeat(struct grp_shard *shard, const struct grp_group *gr
     call->unchanged = true;
     call->epoch = call->member_epoch;
     call->member = member->id;
-    grp_poll_complete(shard->broker, call, STI_OK, NULL);
+    group_poll_complete(shard->broker, call, STI_OK, NULL);
 }
 
-void grp_notify_member(struct grp_shard *shard, const struct grp_group *group,
-                       struct grp_member *member)
+void group_notify_member(struct group_shard *shard, const struct consumer_group *group,
+                         struct group_member *member)
 {
-    if (grp_is_heartbeat(member->poll)) {
+    if (group_is_heartbeat(member->poll)) {
         notify_heartbeat(shard, group, member);
     } else if (member->epoch != member->poll->member_epoch &&
                member->epoch <= group->stored_epoch) {
@@ -172,16 +174,16 @@ void grp_notify_member(struct grp_shard *shard, const struct grp_group *group,
     }
 }
 
-uint64_t grp_answer_due(const struct sti_request *request, uint64_t now_us, uint64_t wait_us)
+uint64_t group_answer_due(const struct sti_request *request, uint64_t now_us, uint64_t wait_us)
 {
-    uint64_t deadline = brk_deadline_us(request);
+    uint64_t deadline = broker_deadline_us(request);
     return now_us + wait_us <= deadline ? now_us + wait_us
            : deadline > now_us          ? deadline - (deadline - now_us) / 8
                                         : now_us;
 }
 
-void grp_call_end(struct sti_group_call *call, int status, int32_t leader,
-                  const struct sti_err *err)
+void group_call_end(struct sti_group_call *call, int status, int32_t leader,
+                    const struct sti_err *err)
 {
     call->status = status;
     call->leader_hint = leader;

@@ -24,9 +24,9 @@ enum {
 
 /* ---- routing -------------------------------------------------------------------------------- */
 
-int grp_dispatch(struct broker *broker, const struct sti_request *request, const char *group,
-                 struct sti_task *task, bool quick, struct coordinator_shard **shard,
-                 int32_t *leader, struct sti_err *err)
+int group_dispatch(struct broker *broker, const struct sti_request *request, const char *group,
+                   struct sti_task *task, bool quick, struct coordinator_shard **shard,
+                   int32_t *leader, struct sti_err *err)
 {
     struct coordinator *coordinator = &broker->groups->coordinator;
     int32_t index;
@@ -50,27 +50,27 @@ static uint32_t timeout_of(uint32_t requested, int64_t normal, int64_t min, int6
 
 /* Park a poll until the assignment changes or the wait ends. An earlier poll of the member, or of
  * its predecessor, is answered first. */
-static void poll_wait(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
-                      struct sti_group_poll *call, uint64_t now)
+static void poll_wait(struct group_shard *shard, struct consumer_group *group,
+                      struct group_member *member, struct sti_group_poll *call, uint64_t now)
 {
     struct sti_err err;
     if (member->poll != NULL && call->member_id[0] != '\0') {
-        grp_poll_end(shard, member, STI_OK, NULL);
+        group_poll_end(shard, member, STI_OK, NULL);
     } else if (member->poll != NULL) { /* the poll of the replaced static member */
         sti_err_set(&err, STI_E_FENCED, "group %s: another member has taken over the instance id",
                     group->name);
-        grp_poll_end(shard, member, STI_E_FENCED, &err);
+        group_poll_end(shard, member, STI_E_FENCED, &err);
     }
     uint32_t wait_ms = member->session_ms / 3;
     if (member->revoking > 0 && wait_ms > FINISHING_MS) {
         wait_ms = FINISHING_MS;
     }
     member->poll = call;
-    member->poll_due_us = grp_answer_due(call->request, now, wait_ms * UINT64_C(1000));
+    member->poll_due_us = group_answer_due(call->request, now, wait_ms * UINT64_C(1000));
     coordinator_schedule(&shard->base, member->poll_due_us);
-    grp_mark_dirty(shard, group);
-    if (atomic_load(&grp_poll_state(call)->cancelled)) {
-        grp_end_cancelled_polls(shard);
+    group_mark_dirty(shard, group);
+    if (atomic_load(&group_poll_state(call)->cancelled)) {
+        group_end_cancelled_polls(shard);
     }
 }
 
@@ -85,10 +85,10 @@ static void new_id(const struct broker *broker, char id[33])
 
 /* A throttled poll shows that its member is alive. Renew the session, and have the client retry
  * well before that ends. */
-static void keep_session(struct grp_shard *shard, struct sti_group_poll *call, uint64_t now)
+static void keep_session(struct group_shard *shard, struct sti_group_poll *call, uint64_t now)
 {
-    const struct grp_group *group = grp_find(&shard->groups, call->group);
-    struct grp_member *member = group == NULL ? NULL : grp_find_caller(group, call);
+    const struct consumer_group *group = group_find(&shard->groups, call->group);
+    struct group_member *member = group == NULL ? NULL : group_find_caller(group, call);
     if (member != NULL) {
         member->session_due_us = now + member->session_ms * UINT64_C(1000);
         call->retry_after_ms = MIN(call->retry_after_ms, member->session_ms / 3 + 1);
@@ -96,28 +96,28 @@ static void keep_session(struct grp_shard *shard, struct sti_group_poll *call, u
 }
 
 /* Apply a poll to its group. After STI_OK it is answered or waits. */
-static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
-                      const struct grp_times *times, struct pool_account *payer,
-                      struct sti_err *err)
+static int poll_apply(struct group_shard *shard, struct consumer_group *group,
+                      struct sti_group_poll *call, const struct group_times *times,
+                      struct pool_account *payer, struct sti_err *err)
 {
-    struct grp_member *member = NULL;
+    struct group_member *member = NULL;
     char id[33];
     new_id(shard->broker, id);
-    int rc = grp_check_kind(group, grp_is_queue_heartbeat(call), STI_E_PRECONDITION, err);
+    int rc = group_check_kind(group, group_is_queue_heartbeat(call), STI_E_PRECONDITION, err);
     if (rc != STI_OK) { /* librdkafka shows only "The group id does not exist" */
         sti_log(shard->broker->host, STI_LOG_WARN, "group_type_mismatch", err->msg,
                 STI_F_STR("group", group->name));
         return rc;
     }
-    if (grp_is_queue_heartbeat(call)) {
-        return grp_queue_heartbeat(shard, group, call, id, payer, err);
+    if (group_is_queue_heartbeat(call)) {
+        return group_queue_heartbeat(shard, group, call, id, payer, err);
     }
-    if (grp_is_heartbeat(call)) {
-        return grp_heartbeat(shard, group, call, times, id, payer, err);
+    if (group_is_heartbeat(call)) {
+        return group_heartbeat(shard, group, call, times, id, payer, err);
     }
-    rc = grp_admit_poll(shard, group, call, false, payer, err);
+    rc = group_admit_poll(shard, group, call, false, payer, err);
     if (rc == STI_OK) {
-        rc = grp_run_poll(shard->broker, group, call, times, id, payer, &member, err);
+        rc = group_run_poll(shard->broker, group, call, times, id, payer, &member, err);
     }
     if (rc == STI_OK) {
         poll_wait(shard, group, member, call, times->now_us);
@@ -128,35 +128,35 @@ static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct s
 static void poll_run(struct sti_task *task)
 {
     struct sti_group_poll *call = STI_CONTAINER_OF(task, struct sti_group_poll, state);
-    struct grp_shard *shard = grp_shard_of(grp_poll_state(call)->shard);
-    brk_journal_measure(&shard->base.calls, call->request);
-    const struct brk_groups_conf *conf = shard->broker->groups->conf;
+    struct group_shard *shard = group_shard_of(group_poll_state(call)->shard);
+    broker_journal_measure(&shard->base.calls, call->request);
+    const struct broker_groups_conf *conf = shard->broker->groups->conf;
     uint64_t now = sti_now_us(shard->broker->host);
     int64_t session_ms = conf->session_timeout_ms != 0 ? conf->session_timeout_ms
-                         : grp_is_heartbeat(call)      ? HEARTBEAT_SESSION_MS
+                         : group_is_heartbeat(call)    ? HEARTBEAT_SESSION_MS
                                                        : SESSION_MS;
-    const struct grp_times times = {
+    const struct group_times times = {
         .now_us = now,
         .session_ms = timeout_of(call->session_timeout_ms, session_ms, conf->session_timeout_min_ms,
                                  conf->session_timeout_max_ms),
         .rebalance_ms =
             timeout_of(call->rebalance_timeout_ms, conf->rebalance_timeout_ms, 1, INT32_MAX)};
-    struct grp_group *group = NULL;
+    struct consumer_group *group = NULL;
     struct sti_err err;
     struct pool_account *payer = NULL;
     int rc = coordinator_check_serving(&shard->base, &call->leader_hint, &err);
-    if (rc == STI_OK && call->err.code != STI_OK) { /* throttled by brk_group_poll */
+    if (rc == STI_OK && call->err.code != STI_OK) { /* throttled by broker_group_poll */
         err = call->err;
         rc = err.code;
     }
     if (rc == STI_OK) {
-        rc = grp_payer_open(shard->broker, call->request, &payer, &err);
+        rc = group_payer_open(shard->broker, call->request, &payer, &err);
     }
-    bool joins = grp_is_heartbeat(call) ? call->member_epoch == 0 : call->member_id[0] == '\0';
+    bool joins = group_is_heartbeat(call) ? call->member_epoch == 0 : call->member_id[0] == '\0';
     if (rc == STI_OK && joins) {
-        rc = grp_admit_group(shard, call->group, payer, &group, &err);
-    } else if (rc == STI_OK && (group = grp_find(&shard->groups, call->group)) == NULL) {
-        bool is_fatal = grp_is_heartbeat(call) && !grp_is_queue_heartbeat(call);
+        rc = group_admit_group(shard, call->group, payer, &group, &err);
+    } else if (rc == STI_OK && (group = group_find(&shard->groups, call->group)) == NULL) {
+        bool is_fatal = group_is_heartbeat(call) && !group_is_queue_heartbeat(call);
         rc = sti_err_set(&err, is_fatal ? STI_E_PRECONDITION : STI_E_UNKNOWN_MEMBER,
                          "there is no group %.80s", call->group);
     }
@@ -171,7 +171,7 @@ static void poll_run(struct sti_task *task)
         keep_session(shard, call, now);
     }
     if (rc != STI_OK) {
-        grp_poll_complete(shard->broker, call, rc, &err);
+        group_poll_complete(shard->broker, call, rc, &err);
     }
 }
 
@@ -181,22 +181,22 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
     int rc = STI_OK;
     size_t len = 0; /* total length of the patterns */
     for (uint32_t i = 0; rc == STI_OK && i < call->topic_count; i++) {
-        if (!brk_is_text(call->topics[i], STI_TOPIC_NAME_MAX) || call->topics[i][0] == '\0') {
+        if (!broker_is_text(call->topics[i], STI_TOPIC_NAME_MAX) || call->topics[i][0] == '\0') {
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "a subscription is the name of a topic or a pattern, of at most %u "
                              "characters",
                              STI_TOPIC_NAME_MAX);
-        } else if (!grp_is_pattern(call->topics[i])) {
-            rc = brk_authorize(broker, call->request, STI_OP_READ, call->topics[i], err);
-        } else if ((len += strlen(call->topics[i])) > GRP_PATTERNS_LEN_MAX) {
+        } else if (!group_is_pattern(call->topics[i])) {
+            rc = broker_authorize(broker, call->request, STI_OP_READ, call->topics[i], err);
+        } else if ((len += strlen(call->topics[i])) > GROUP_PATTERNS_LEN_MAX) {
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "the patterns of a member have at most %d characters together",
-                             GRP_PATTERNS_LEN_MAX);
+                             GROUP_PATTERNS_LEN_MAX);
         } else { /* authorize all topics with the prefix before the first wildcard */
             char prefix[STI_TOPIC_NAME_MAX + 1] = "";
             memcpy(prefix, call->topics[i], strcspn(call->topics[i], "*?"));
-            rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX,
-                                      prefix, NULL, err);
+            rc = broker_authorize_action(broker, call->request, STI_OP_READ,
+                                         STI_RESOURCE_TOPIC_PREFIX, prefix, NULL, err);
         }
     }
     return rc;
@@ -205,21 +205,22 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
 static int heartbeat_check(struct broker *broker, const struct sti_group_poll *call,
                            struct sti_err *err)
 {
-    bool of_queue = grp_is_queue_heartbeat(call);
+    bool of_queue = group_is_queue_heartbeat(call);
     if (call->member_epoch < (of_queue ? STI_MEMBER_LEAVES : STI_MEMBER_PAUSES) ||
         (call->member_epoch == STI_MEMBER_PAUSES && !is_set(call->instance_id))) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "member epoch %d is not valid; -2 needs an instance id",
                            call->member_epoch);
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    int rc = of_queue ? cat_level_require(image, CAT_LEVEL_QUEUES, "queue groups", err)
-                      : cat_level_require(image, CAT_LEVEL_SPLIT_GROUPS,
-                                          "groups with the protocol \"consumer\"", err);
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    int rc = of_queue ? catalog_level_require(image, CATALOG_LEVEL_QUEUES, "queue groups", err)
+                      : catalog_level_require(image, CATALOG_LEVEL_SPLIT_GROUPS,
+                                              "groups with the protocol \"consumer\"", err);
+    catalog_unref(image);
     for (uint32_t i = 0; rc == STI_OK && i < call->topic_count; i++) {
-        rc = brk_authorize_action(broker, call->request, of_queue ? STI_OP_READ : STI_OP_DESCRIBE,
-                                  STI_RESOURCE_TOPIC, call->topics[i], NULL, err);
+        rc =
+            broker_authorize_action(broker, call->request, of_queue ? STI_OP_READ : STI_OP_DESCRIBE,
+                                    STI_RESOURCE_TOPIC, call->topics[i], NULL, err);
     }
     call->heartbeat->topic_denied = rc == STI_E_PERMISSION_DENIED;
     return rc;
@@ -242,34 +243,34 @@ static int refuse_without_assignment(struct broker *broker, struct sti_group_pol
 
 static int poll_check(struct broker *broker, const struct sti_group_poll *call, struct sti_err *err)
 {
-    bool idle = call->topic_count == 0 && !grp_is_heartbeat(call);
-    int rc = brk_group_name_check(call->group, err);
+    bool idle = call->topic_count == 0 && !group_is_heartbeat(call);
+    int rc = broker_group_name_check(call->group, err);
     if (rc == STI_OK && (idle || call->member_id == NULL || call->instance_id == NULL ||
-                         !brk_is_text(call->member_id, GRP_NAME_MAX) ||
-                         !brk_is_text(call->instance_id, GRP_NAME_MAX))) {
+                         !broker_is_text(call->member_id, GROUP_NAME_MAX) ||
+                         !broker_is_text(call->instance_id, GROUP_NAME_MAX))) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                          idle ? "a member must subscribe to at least one topic"
                               : "the id of a member has at most 255 bytes");
     }
-    if (rc == STI_OK && call->topic_count > grp_names_max(broker)) {
+    if (rc == STI_OK && call->topic_count > group_names_max(broker)) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                          "a member subscribes to at most %u topics by name: use a pattern",
-                         grp_names_max(broker));
+                         group_names_max(broker));
     }
     if (rc == STI_OK) {
-        rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
-                                  call->group, NULL, err);
+        rc = broker_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
+                                     call->group, NULL, err);
     }
-    return rc != STI_OK             ? rc
-           : grp_is_heartbeat(call) ? heartbeat_check(broker, call, err)
-                                    : topics_check(broker, call, err);
+    return rc != STI_OK               ? rc
+           : group_is_heartbeat(call) ? heartbeat_check(broker, call, err)
+                                      : topics_check(broker, call, err);
 }
 
-int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
+int broker_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
 {
     struct broker *broker = self;
     struct sti_err reason;
-    struct grp_poll_state *state = grp_poll_state(call);
+    struct group_poll_state *state = group_poll_state(call);
     sti_err_clear(&reason);
     call->status = STI_OK;
     call->epoch = 0;
@@ -279,10 +280,10 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
     call->unchanged = false;
     call->leader_hint = -1;
     call->retry_after_ms = 0;
-    *state = (struct grp_poll_state){.task.run = poll_run};
+    *state = (struct group_poll_state){.task.run = poll_run};
     sti_err_clear(&call->err);
-    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
-                               &call->retry_after_ms, &reason);
+    int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
+                                  &call->retry_after_ms, &reason);
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", reason.msg);
     }
@@ -293,26 +294,26 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
     if (rc == STI_OK) {
         rc = poll_check(broker, call, &reason);
     }
-    if (rc == STI_OK && !grp_is_queue_heartbeat(call) &&
-        broker->groups->assignors->of[GRP_ASSIGNOR_DEFAULT].vtable == NULL) {
+    if (rc == STI_OK && !group_is_queue_heartbeat(call) &&
+        broker->groups->assignors->of[GROUP_ASSIGNOR_DEFAULT].vtable == NULL) {
         rc = refuse_without_assignment(broker, call, &reason);
     }
     if (rc == STI_OK) {
         bool quick = call->topic_count <= QUICK_TOPICS_MAX &&
-                     (!grp_is_heartbeat(call) || call->heartbeat->regex == NULL);
-        rc = grp_dispatch(broker, call->request, call->group, &state->task, quick, &state->shard,
-                          &call->leader_hint, &reason);
+                     (!group_is_heartbeat(call) || call->heartbeat->regex == NULL);
+        rc = group_dispatch(broker, call->request, call->group, &state->task, quick, &state->shard,
+                            &call->leader_hint, &reason);
     }
     if (rc != STI_OK) {
-        grp_poll_complete(broker, call, rc, &reason);
+        group_poll_complete(broker, call, rc, &reason);
     }
     return STI_OK;
 }
 
-void grp_cancel(struct broker *broker, struct grp_poll_state *state)
+void group_cancel(struct broker *broker, struct group_poll_state *state)
 {
     pthread_mutex_lock(&broker->groups->coordinator.mu);
-    struct grp_shard *shard = grp_shard_of(state->shard);
+    struct group_shard *shard = group_shard_of(state->shard);
     atomic_store(&state->cancelled, true);
     if (shard != NULL) {
         atomic_store(&shard->cancels, true);
@@ -321,10 +322,10 @@ void grp_cancel(struct broker *broker, struct grp_poll_state *state)
     pthread_mutex_unlock(&broker->groups->coordinator.mu);
 }
 
-void brk_group_poll_cancel(void *self, struct sti_group_poll *call, bool client_gone)
+void broker_group_poll_cancel(void *self, struct sti_group_poll *call, bool client_gone)
 {
-    atomic_store(&grp_poll_state(call)->client_gone, client_gone);
-    grp_cancel(self, grp_poll_state(call));
+    atomic_store(&group_poll_state(call)->client_gone, client_gone);
+    group_cancel(self, group_poll_state(call));
 }
 
 /* ---- other calls --------------------------------------------------------------------------- */
@@ -337,82 +338,83 @@ static bool is_kafka(const struct sti_group_call *call)
 /* Find the partition of a valid row, and charge what the commit adds. With a `member`, the
  * partition must be assigned to it; only other commits add partitions.
  * @return STI_OK, STI_E_FENCED, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
-static int row_admit(struct grp_group *group, const struct grp_member *member, int32_t epoch,
+static int row_admit(struct consumer_group *group, const struct group_member *member, int32_t epoch,
                      const struct sti_group_row *row, struct pool_account *payer,
                      struct sti_err *err)
 {
     int rc = member != NULL ? STI_OK
-                            : grp_topic_check(group, row->topic, row->partition + 1, payer, err);
+                            : group_topic_check(group, row->topic, row->partition + 1, payer, err);
     if (rc != STI_OK) {
         return rc;
     }
     if (member == NULL) {
-        (void)grp_topic_put(group, row->topic, row->topic_id, row->partition + 1, payer);
+        (void)group_topic_put(group, row->topic, row->topic_id, row->partition + 1, payer);
     }
-    struct grp_partition *p = grp_find_partition(group, row->topic, row->topic_id, row->partition);
-    if (member != NULL && (p == NULL || !grp_is_assignee(p, member, epoch))) {
+    struct group_partition *p =
+        group_find_partition(group, row->topic, row->topic_id, row->partition);
+    if (member != NULL && (p == NULL || !group_is_assignee(p, member, epoch))) {
         return STI_E_FENCED;
     }
-    size_t cost = grp_metadata_cost(grp_metadata_len(row));
+    size_t cost = group_metadata_cost(group_metadata_len(row));
     if (p == NULL || cost == 0) {
         return p == NULL ? STI_E_NO_MEMORY : STI_OK;
     }
     cost = MAX(cost, p->charge.bytes); /* until no commit is pending */
-    rc = grp_check_retained(&p->charge, payer, cost, group->member_count > 0, err);
+    rc = group_check_retained(&p->charge, payer, cost, group->member_count > 0, err);
     if (rc == STI_OK) {
-        grp_charge_retained(&p->charge, payer, cost);
+        group_charge_retained(&p->charge, payer, cost);
     }
     return rc;
 }
 
 /* Set the status of the rows of a commit. The text of a refusal by a limit is kept in call->err.
  * @return the bytes that the valid rows will write */
-static size_t rows_admit(struct grp_shard *shard, struct grp_group *group,
-                         const struct grp_member *member, struct sti_group_call *call,
+static size_t rows_admit(struct group_shard *shard, struct consumer_group *group,
+                         const struct group_member *member, struct sti_group_call *call,
                          struct pool_account *payer)
 {
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     size_t len = 0, owner_len = strlen(payer->owner);
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
-        if (row->status != STI_OK || !grp_row_check(group, image, row)) {
+        if (row->status != STI_OK || !group_row_check(group, image, row)) {
             continue;
         }
-        if (len > GRP_WRITE_MAX) {
-            grp_row_fail(row, STI_E_RESOURCE_EXHAUSTED,
-                         "a commit stores at most 8 MiB: commit fewer partitions at once");
+        if (len > GROUP_WRITE_MAX) {
+            group_row_fail(row, STI_E_RESOURCE_EXHAUSTED,
+                           "a commit stores at most 8 MiB: commit fewer partitions at once");
             continue;
         }
         int rc = row_admit(group, member, call->member_epoch, row, payer, &call->err);
         if (rc == STI_OK) {
-            len += grp_offset_len(group->name, row->topic) + owner_len + grp_metadata_len(row);
+            len += group_offset_len(group->name, row->topic) + owner_len + group_metadata_len(row);
         } else if (rc == STI_E_FENCED && member != NULL && member->dropped != 0) {
             /* librdkafka would repeat a stale commit forever, and not join again meanwhile. */
-            grp_row_fail(row, STI_E_UNKNOWN_TOPIC,
-                         "the topic of this offset may have been deleted");
+            group_row_fail(row, STI_E_UNKNOWN_TOPIC,
+                           "the topic of this offset may have been deleted");
         } else {
-            grp_row_fail(row, rc == STI_E_FENCED && is_kafka(call) ? STI_E_STALE_EPOCH : rc,
-                         rc == STI_E_FENCED      ? "the partition is not this member's"
-                         : rc == STI_E_NO_MEMORY ? "out of memory"
-                                                 : call->err.msg);
+            group_row_fail(row, rc == STI_E_FENCED && is_kafka(call) ? STI_E_STALE_EPOCH : rc,
+                           rc == STI_E_FENCED      ? "the partition is not this member's"
+                           : rc == STI_E_NO_MEMORY ? "out of memory"
+                                                   : call->err.msg);
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     return len;
 }
 
 /* Check that the caller may commit. @param member  out: its member, or NULL */
-static int committer_check(const struct grp_group *group, const struct sti_group_call *call,
-                           const struct grp_member **member, struct sti_err *err)
+static int committer_check(const struct consumer_group *group, const struct sti_group_call *call,
+                           const struct group_member **member, struct sti_err *err)
 {
     bool of_member = is_set(call->member_id);
-    *member = group == NULL || !of_member ? NULL : grp_find_member(group, call->member_id);
+    *member = group == NULL || !of_member ? NULL : group_find_member(group, call->member_id);
     if (of_member && *member == NULL) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
     }
     if (group != NULL && !of_member && group->member_count > 0 &&
-        grp_transaction_of(call) == NULL) {
+        group_transaction_of(call) == NULL) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "group %.80s has members: only they commit offsets", call->group);
     }
@@ -420,7 +422,7 @@ static int committer_check(const struct grp_group *group, const struct sti_group
 }
 
 /* Queue all rows of a commit in a transaction, or none. @param len  of the valid rows */
-static int commit_in_transaction(struct grp_shard *shard, struct grp_group *group,
+static int commit_in_transaction(struct group_shard *shard, struct consumer_group *group,
                                  struct sti_group_call *call, size_t len,
                                  struct pool_account *payer, struct sti_err *err)
 {
@@ -428,7 +430,7 @@ static int commit_in_transaction(struct grp_shard *shard, struct grp_group *grou
     for (uint32_t i = 0; i < call->row_count; i++) {
         valid = valid && call->rows[i]->status == STI_OK;
     }
-    int rc = valid ? grp_txn_commit_rows(shard, group, call, len, payer, err) : STI_OK;
+    int rc = valid ? group_txn_commit_rows(shard, group, call, len, payer, err) : STI_OK;
     if (valid && rc == STI_OK) {
         return STI_OK;
     }
@@ -437,48 +439,49 @@ static int commit_in_transaction(struct grp_shard *shard, struct grp_group *grou
         if (row->status != STI_OK) {
             continue;
         }
-        struct grp_partition *p =
-            grp_find_partition(group, row->topic, row->topic_id, row->partition);
+        struct group_partition *p =
+            group_find_partition(group, row->topic, row->topic_id, row->partition);
         if (p->commits_pending == 0) {
-            grp_charge_metadata(p, p->charge.account);
+            group_charge_metadata(p, p->charge.account);
         }
         if (!valid) {
-            grp_row_fail(row, STI_E_CANCELLED, "another partition of the commit was refused");
+            group_row_fail(row, STI_E_CANCELLED, "another partition of the commit was refused");
         }
     }
     if (!valid) {
-        grp_call_end(call, STI_OK, -1, NULL);
+        group_call_end(call, STI_OK, -1, NULL);
     }
     return rc;
 }
 
 /* Give each partition of a refused commit that does not exist its own error. */
-static void report_unknown_partitions(const struct grp_shard *shard, struct sti_group_call *call)
+static void report_unknown_partitions(const struct group_shard *shard, struct sti_group_call *call)
 {
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     for (uint32_t i = 0; i < call->row_count; i++) {
         if (call->rows[i]->status == STI_OK) {
-            (void)grp_row_check(NULL, image, call->rows[i]);
+            (void)group_row_check(NULL, image, call->rows[i]);
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
 }
 
 /* Validate a commit and queue it. After STI_OK the call completes when the batch is written.
  * @param leader  out: the hint of a refusal, if it has one */
-static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, int32_t *leader,
+static int commit_begin(struct group_shard *shard, struct sti_group_call *call, int32_t *leader,
                         struct sti_err *err)
 {
-    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct consumer_group *group = group_find(&shard->groups, call->group);
     struct pool_account *payer = NULL;
-    const struct grp_member *member = NULL;
-    const struct sti_transaction *transaction = grp_transaction_of(call);
+    const struct group_member *member = NULL;
+    const struct sti_transaction *transaction = group_transaction_of(call);
 
     int rc;
-    if (grp_is_of_queue(call)) {
-        rc = STI_OK; /* see grp_queue_check_call */
+    if (group_is_of_queue(call)) {
+        rc = STI_OK; /* see group_queue_check_call */
     } else if (is_kafka(call)) {
-        rc = grp_kafka_committer_check(group, call, sti_now_us(shard->broker->host), &member, err);
+        rc =
+            group_kafka_committer_check(group, call, sti_now_us(shard->broker->host), &member, err);
         if (rc != STI_OK) { /* Kafka checks the partitions before the member */
             report_unknown_partitions(shard, call);
         }
@@ -490,58 +493,58 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, in
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
     if (rc == STI_OK) {
-        rc = grp_admit_commit(shard, call, err);
+        rc = group_admit_commit(shard, call, err);
     }
     if (rc == STI_OK) {
-        rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
+        rc = group_quota_check(shard, call->request, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
-        rc = grp_payer_open(shard->broker, call->request, &payer, err);
+        rc = group_payer_open(shard->broker, call->request, &payer, err);
     }
     if (rc == STI_OK) {
-        rc = grp_admit_group(shard, call->group, payer, &group, err);
+        rc = group_admit_group(shard, call->group, payer, &group, err);
     }
     if (rc == STI_OK && transaction != NULL &&
         (transaction->flags & STI_TRANSACTION_SAME_CONNECTION) != 0) {
-        rc = grp_admit_caller(shard, group, call, payer, leader, err);
+        rc = group_admit_caller(shard, group, call, payer, leader, err);
     }
     if (rc == STI_OK && group != NULL && payer != NULL) {
         size_t len = rows_admit(shard, group, member, call, payer);
-        group->active_ms = brk_clock_stamp(shard->broker);
-        if (len > 0 && grp_is_of_queue(call)) {
-            grp_make_queue(shard, group);
+        group->active_ms = broker_clock_stamp(shard->broker);
+        if (len > 0 && group_is_of_queue(call)) {
+            group_make_queue(shard, group);
         }
         if (transaction != NULL) {
             rc = commit_in_transaction(shard, group, call, len, payer, err);
         } else {
-            grp_commit_rows(shard, call, len);
+            group_commit_rows(shard, call, len);
         }
     }
     pool_close(payer);
     return rc;
 }
 
-static int leave(struct grp_shard *shard, const struct sti_group_call *call, struct sti_err *err)
+static int leave(struct group_shard *shard, const struct sti_group_call *call, struct sti_err *err)
 {
-    struct grp_group *group = grp_find(&shard->groups, call->group);
-    struct grp_member *member = group == NULL ? NULL : grp_find_member(group, call->member_id);
+    struct consumer_group *group = group_find(&shard->groups, call->group);
+    struct group_member *member = group == NULL ? NULL : group_find_member(group, call->member_id);
     if (member == NULL) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
     }
-    grp_set_cause(group, call->request);
-    grp_evict(shard, group, member, NULL);
+    group_set_cause(group, call->request);
+    group_evict(shard, group, member, NULL);
     return STI_OK;
 }
 
 /* The last response to a member was lost. Unless it is static, it must poll again within a
  * second. */
-static void connection_lost(struct grp_shard *shard, const struct sti_group_call *call)
+static void connection_lost(struct group_shard *shard, const struct sti_group_call *call)
 {
-    struct grp_group *group = grp_find(&shard->groups, call->group);
-    struct grp_member *member = group == NULL ? NULL : grp_find_member(group, call->member_id);
-    uint64_t due_us = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
-    if (member != NULL && group->kind == GRP_SERVER_DRIVEN && member->poll == NULL &&
+    struct consumer_group *group = group_find(&shard->groups, call->group);
+    struct group_member *member = group == NULL ? NULL : group_find_member(group, call->member_id);
+    uint64_t due_us = sti_now_us(shard->broker->host) + GROUP_RECONNECT_US;
+    if (member != NULL && group->kind == GROUP_SERVER_DRIVEN && member->poll == NULL &&
         member->instance_id[0] == '\0' && !member->kafka && member->session_due_us > due_us) {
         member->session_due_us = due_us;
         coordinator_schedule(&shard->base, due_us);
@@ -549,20 +552,20 @@ static void connection_lost(struct grp_shard *shard, const struct sti_group_call
 }
 
 /* Charge the tombstones of a topic to the caller's quota. That never refuses the deletion. */
-static void charge_tombstones(struct grp_shard *shard, const struct sti_group_call *call,
-                              const struct grp_topic *topic)
+static void charge_tombstones(struct group_shard *shard, const struct sti_group_call *call,
+                              const struct group_topic *topic)
 {
     size_t count = 0;
     for (int32_t i = 0; i < topic->count; i++) {
         count += topic->partitions[i].offset >= 0;
     }
-    brk_write_quota_charge(shard->broker, call->request,
-                           count * grp_offset_len(call->group, topic->name));
+    broker_write_quota_charge(shard->broker, call->request,
+                              count * group_offset_len(call->group, topic->name));
 }
 
-static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
+static int delete_begin(struct group_shard *shard, struct sti_group_call *call, struct sti_err *err)
 {
-    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct consumer_group *group = group_find(&shard->groups, call->group);
     if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
@@ -570,12 +573,12 @@ static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, st
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has %u members: stop them first",
                            call->group, group->member_count);
     }
-    if (grp_check_stable(group, err) != STI_OK) {
+    if (group_check_stable(group, err) != STI_OK) {
         return err->code;
     }
     /* Even a refused call can leave an empty group, so its tombstone was never paid for. */
-    if (grp_is_empty(group) &&
-        grp_quota_check(shard, call->request, &call->retry_after_ms, err) != STI_OK) {
+    if (group_is_empty(group) &&
+        group_quota_check(shard, call->request, &call->retry_after_ms, err) != STI_OK) {
         return err->code;
     }
     sti_log(shard->broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_deleted",
@@ -585,41 +588,41 @@ static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, st
     for (uint32_t t = 0; t < group->topic_count; t++) {
         charge_tombstones(shard, call, group->topics[t]);
     }
-    brk_write_quota_charge(shard->broker, call->request, grp_offset_len(call->group, ""));
+    broker_write_quota_charge(shard->broker, call->request, group_offset_len(call->group, ""));
     call->row_count = 0;
-    grp_delete(shard, group, call);
+    group_delete(shard, group, call);
     return STI_OK;
 }
 
 static void offsets_deleted(struct sti_group_call *tombstones)
 {
-    grp_call_end(tombstones->user, tombstones->status, tombstones->leader_hint, &tombstones->err);
+    group_call_end(tombstones->user, tombstones->status, tombstones->leader_hint, &tombstones->err);
     free(tombstones);
 }
 
-static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *call,
+static int delete_offsets_begin(struct group_shard *shard, struct sti_group_call *call,
                                 struct sti_err *err)
 {
     const char *name = call->rows[0]->topic;
-    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct consumer_group *group = group_find(&shard->groups, call->group);
     if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
-    const struct grp_topic *topic = grp_find_topic(group, name);
-    if (topic != NULL && grp_is_read(topic)) {
+    const struct group_topic *topic = group_find_topic(group, name);
+    if (topic != NULL && group_is_read(topic)) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "members of group %.80s read topic %.80s: stop them first", call->group,
                            name);
     }
-    if (topic == NULL || !grp_has_offsets(topic)) {
+    if (topic == NULL || !group_has_offsets(topic)) {
         return sti_err_set(err, STI_E_NOT_FOUND,
                            "group %.80s has no offsets in topic %.80s, or they have expired",
                            call->group, name);
     }
-    if (grp_has_pending_commits(topic)) { /* or each repeated call would queue all tombstones */
+    if (group_has_pending_commits(topic)) { /* or each repeated call would queue all tombstones */
         return sti_err_set(err, STI_E_UNAVAILABLE, "the offsets are being written; try again");
     }
-    struct sti_group_call *tombstones = grp_tombstones(group, topic, offsets_deleted);
+    struct sti_group_call *tombstones = group_tombstones(group, topic, offsets_deleted);
     if (tombstones == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
@@ -630,45 +633,45 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
             STI_F_STR("peer", call->request == NULL ? "" : call->request->peer));
     charge_tombstones(shard, call, topic);
     tombstones->user = call;
-    grp_call_state(tombstones)->shard = &shard->base; /* a client waits for this commit */
-    grp_commit(shard, tombstones);
+    group_call_state(tombstones)->shard = &shard->base; /* a client waits for this commit */
+    group_commit(shard, tombstones);
     return STI_OK;
 }
 
-static void call_execute(struct grp_shard *shard, struct sti_group_call *call, bool stable)
+static void call_execute(struct group_shard *shard, struct sti_group_call *call, bool stable)
 {
     struct sti_err err;
     int32_t leader;
     int rc = coordinator_check_serving(&shard->base, &leader, &err);
     bool reads = call->operation == STI_GROUP_DESCRIBE || call->operation == STI_GROUP_OFFSETS;
     if (rc == STI_OK && reads &&
-        (rc = brk_request_check_alive(shard->broker, call->request)) != STI_OK) {
+        (rc = broker_request_check_alive(shard->broker, call->request)) != STI_OK) {
         sti_err_set(&err, rc, "the call waited too long for its turn");
     }
     int operation = rc == STI_OK ? call->operation : 0;
     bool ends = false; /* otherwise a successful operation completes the call itself */
     bool counts_members = operation == STI_GROUP_DESCRIBE || operation == STI_GROUP_RESET ||
                           operation == STI_GROUP_DELETE;
-    struct grp_group *group = counts_members ? grp_find(&shard->groups, call->group) : NULL;
+    struct consumer_group *group = counts_members ? group_find(&shard->groups, call->group) : NULL;
     if (group != NULL) {
-        grp_evict_denied(shard, group); /* do not wait for the next tick */
+        group_evict_denied(shard, group); /* do not wait for the next tick */
     }
-    if (rc != STI_OK || (rc = grp_queue_check_call(shard, call, &err)) != STI_OK) {
+    if (rc != STI_OK || (rc = group_queue_check_call(shard, call, &err)) != STI_OK) {
         ends = true;
     } else if (operation == STI_GROUP_COMMIT) {
         rc = commit_begin(shard, call, &leader, &err);
     } else if (operation == STI_GROUP_DELETE) {
         rc = delete_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DELETE_OFFSETS) {
-        rc = grp_is_of_queue(call) ? grp_queue_delete_offsets(shard, call, &err)
-             : is_kafka(call)      ? grp_delete_partitions(shard, call, &err)
-                                   : delete_offsets_begin(shard, call, &err);
+        rc = group_is_of_queue(call) ? group_queue_delete_offsets(shard, call, &err)
+             : is_kafka(call)        ? group_delete_partitions(shard, call, &err)
+                                     : delete_offsets_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DESCRIBE) {
-        grp_describe(shard, call);
+        group_describe(shard, call);
     } else if (operation == STI_GROUP_RESET) {
-        grp_reset(shard, call);
+        group_reset(shard, call);
     } else if (operation == STI_GROUP_OFFSETS) {
-        rc = grp_fetch_offsets(shard, call, stable, &err);
+        rc = group_fetch_offsets(shard, call, stable, &err);
     } else if (operation == STI_GROUP_LEAVE) {
         rc = leave(shard, call, &err);
         ends = true;
@@ -677,59 +680,59 @@ static void call_execute(struct grp_shard *shard, struct sti_group_call *call, b
         ends = true;
     }
     if (ends || rc != STI_OK) {
-        grp_call_end(call, rc, leader, &err);
+        group_call_end(call, rc, leader, &err);
     }
 }
 
 /* Continue a call that has waited for a refresh. It does not wait for topics that were created since,
  * because other clients could starve it. A stale classic group has forgotten its subscriptions. */
-static void call_refreshed(struct grp_shard *shard, struct sti_group_call *call, bool refreshed)
+static void call_refreshed(struct group_shard *shard, struct sti_group_call *call, bool refreshed)
 {
-    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    const struct consumer_group *group = group_find(&shard->groups, call->group);
     struct sti_err err;
     if (shard->base.state != COORDINATOR_SERVING || group == NULL ||
         (refreshed && (group->classic == NULL || !group->stale))) {
         call_execute(shard, call, false);
     } else {
         sti_err_set(&err, STI_E_UNAVAILABLE, "the group's topics are not known yet; try again");
-        grp_call_end(call, err.code, -1, &err);
+        group_call_end(call, err.code, -1, &err);
     }
 }
 
 /* Execute a call. One that deletes or resets offsets needs the group's topics first. */
-static void call_prepare(struct grp_shard *shard, struct sti_group_call *call, bool stable)
+static void call_prepare(struct group_shard *shard, struct sti_group_call *call, bool stable)
 {
     bool deletes = call->operation == STI_GROUP_DELETE_OFFSETS, refreshed = true;
-    struct grp_group *group =
+    struct consumer_group *group =
         shard->base.state == COORDINATOR_SERVING && (deletes || call->operation == STI_GROUP_RESET)
-            ? grp_find(&shard->groups, call->group)
+            ? group_find(&shard->groups, call->group)
             : NULL;
     if (group != NULL && !group->deleting && (deletes || group->member_count == 0)) {
-        shard->on_executor = deletes; /* see brk_group_call */
+        shard->on_executor = deletes; /* see broker_group_call */
         /* Work that other clients have caused stays in its own tasks, or the caller would pay. */
-        bool is_following = group->refresh == GRP_REFRESH_UNFINISHED_TOPICS && group->stale;
-        refreshed = is_following ? false : grp_refresh(shard, group);
+        bool is_following = group->refresh == GROUP_REFRESH_UNFINISHED_TOPICS && group->stale;
+        refreshed = is_following ? false : group_refresh(shard, group);
         shard->on_executor = false;
-        grp_mark_dirty(shard, group);
+        group_mark_dirty(shard, group);
     }
     if (refreshed) {
         call_execute(shard, call, stable);
     } else {
-        grp_await_refresh(shard, call, call_refreshed);
+        group_await_refresh(shard, call, call_refreshed);
     }
 }
 
 static void call_run(struct sti_task *task)
 {
     struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
-    struct grp_shard *shard = grp_shard_of(grp_call_state(call)->shard);
-    brk_journal_measure(&shard->base.calls, call->request);
+    struct group_shard *shard = group_shard_of(group_call_state(call)->shard);
+    broker_journal_measure(&shard->base.calls, call->request);
     int operation = call->operation;
     bool awaits = operation == STI_GROUP_RESET || operation == STI_GROUP_DELETE ||
                   (operation == STI_GROUP_DELETE_OFFSETS && !is_kafka(call)) ||
                   (operation == STI_GROUP_OFFSETS && (call->flags & STI_GROUP_AWAIT_STABLE) != 0);
     if (awaits && shard->base.state == COORDINATOR_SERVING) {
-        grp_await_stable(shard, call, call_prepare);
+        group_await_stable(shard, call, call_prepare);
     } else {
         call_prepare(shard, call, false);
     }
@@ -741,9 +744,9 @@ static bool is_storable(struct broker *broker, const struct sti_group_row *row)
     if (row->metadata == NULL || memchr(row->metadata, 0, row->metadata_len) == NULL) {
         return true;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    bool storable = cat_level_finalized(image, CAT_LEVEL_SPLIT_GROUPS);
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    bool storable = catalog_level_finalized(image, CATALOG_LEVEL_SPLIT_GROUPS);
+    catalog_unref(image);
     return storable;
 }
 
@@ -751,21 +754,21 @@ static bool is_storable(struct broker *broker, const struct sti_group_row *row)
 static void value_check(struct broker *broker, const struct sti_group_call *call,
                         struct sti_group_row *row)
 {
-    if (grp_is_of_queue(call) && (row->offset < 0 || grp_metadata_len(row) > 0)) {
-        grp_row_fail(row, STI_E_INVALID_ARGUMENT,
-                     "the offset of a queue group cannot be negative, and has no metadata");
-    } else if (is_kafka(call) && grp_metadata_len(row) > GRP_METADATA_MAX) {
-        grp_row_fail(row, STI_E_MESSAGE_TOO_LARGE, "metadata can have at most 4096 bytes");
+    if (group_is_of_queue(call) && (row->offset < 0 || group_metadata_len(row) > 0)) {
+        group_row_fail(row, STI_E_INVALID_ARGUMENT,
+                       "the offset of a queue group cannot be negative, and has no metadata");
+    } else if (is_kafka(call) && group_metadata_len(row) > GROUP_METADATA_MAX) {
+        group_row_fail(row, STI_E_MESSAGE_TOO_LARGE, "metadata can have at most 4096 bytes");
     } else if (is_kafka(call) && row->offset < 0) {
-        grp_row_clear(row);
+        group_row_clear(row);
     } else if (row->offset < 0) {
-        grp_row_fail(row, STI_E_INVALID_ARGUMENT, "an offset cannot be negative");
+        group_row_fail(row, STI_E_INVALID_ARGUMENT, "an offset cannot be negative");
     } else if (!is_kafka(call) && row->metadata != NULL &&
-               !brk_is_text(row->metadata, GRP_METADATA_MAX)) {
-        grp_row_fail(row, STI_E_INVALID_ARGUMENT,
-                     "metadata can have at most 4096 bytes and no control characters");
+               !broker_is_text(row->metadata, GROUP_METADATA_MAX)) {
+        group_row_fail(row, STI_E_INVALID_ARGUMENT,
+                       "metadata can have at most 4096 bytes and no control characters");
     } else if (!is_storable(broker, row)) {
-        grp_row_fail(row, STI_E_UNSUPPORTED, "metadata with a zero byte needs feature level 3");
+        group_row_fail(row, STI_E_UNSUPPORTED, "metadata with a zero byte needs feature level 3");
     }
 }
 
@@ -774,10 +777,10 @@ static int transaction_check(struct broker *broker, struct sti_group_call *call,
                              struct sti_err *err)
 {
     const struct sti_transaction *t = call->transaction;
-    int rc = brk_transactional_id_check(t->id, err);
+    int rc = broker_transactional_id_check(t->id, err);
     if (rc == STI_OK) {
-        rc = brk_authorize_action(broker, call->request, STI_OP_WRITE,
-                                  STI_RESOURCE_TRANSACTIONAL_ID, t->id, NULL, err);
+        rc = broker_authorize_action(broker, call->request, STI_OP_WRITE,
+                                     STI_RESOURCE_TRANSACTIONAL_ID, t->id, NULL, err);
     }
     if (rc == STI_OK && !producer_id_is_transactional(t->producer_id)) {
         rc = sti_err_set(err, STI_E_UNKNOWN_PRODUCER,
@@ -800,27 +803,27 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
     }
     if (call->operation == STI_GROUP_LIST) {
-        return brk_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_GROUP, err);
+        return broker_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_GROUP, err);
     }
     if (call->operation == STI_GROUP_FIND) { /* the coordinator checks the name */
-        return brk_authorize_action(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
-                                    call->group, NULL, err);
+        return broker_authorize_action(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
+                                       call->group, NULL, err);
     }
     bool deletes = call->operation == STI_GROUP_DELETE_OFFSETS;
-    int rc = grp_transaction_of(call) == NULL ? STI_OK : transaction_check(broker, call, err);
+    int rc = group_transaction_of(call) == NULL ? STI_OK : transaction_check(broker, call, err);
     if (rc == STI_OK) {
-        rc = brk_group_name_check(call->group, err);
+        rc = broker_group_name_check(call->group, err);
     }
     if (rc == STI_OK) {
-        rc = brk_authorize_action(broker, call->request, operations[call->operation],
-                                  STI_RESOURCE_GROUP, call->group,
-                                  call->operation == STI_GROUP_RESET ? "reset offsets" : NULL, err);
+        rc = broker_authorize_action(
+            broker, call->request, operations[call->operation], STI_RESOURCE_GROUP, call->group,
+            call->operation == STI_GROUP_RESET ? "reset offsets" : NULL, err);
     }
-    if (rc == STI_OK && deletes && !is_kafka(call) && !grp_is_of_queue(call)) {
+    if (rc == STI_OK && deletes && !is_kafka(call) && !group_is_of_queue(call)) {
         /* The result tells whether the group uses the topic, and so that it exists. */
         return call->row_count == 1
-                   ? brk_authorize_action(broker, call->request, STI_OP_DESCRIBE,
-                                          STI_RESOURCE_TOPIC, call->rows[0]->topic, NULL, err)
+                   ? broker_authorize_action(broker, call->request, STI_OP_DESCRIBE,
+                                             STI_RESOURCE_TOPIC, call->rows[0]->topic, NULL, err)
                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                  "offsets are deleted in one topic at a time");
     }
@@ -831,9 +834,9 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         row->message = NULL;
         row->status = allowed != NULL && row->topic == allowed
                           ? STI_OK
-                          : brk_authorize(broker, call->request,
-                                          deletes ? STI_OP_READ : operations[call->operation],
-                                          row->topic, &reason);
+                          : broker_authorize(broker, call->request,
+                                             deletes ? STI_OP_READ : operations[call->operation],
+                                             row->topic, &reason);
         allowed = row->status == STI_OK ? row->topic : NULL;
         if (row->status != STI_OK && call->operation == STI_GROUP_RESET) {
             rc = sti_err_set(err, row->status, "%s", reason.msg);
@@ -847,10 +850,10 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
     return rc;
 }
 
-int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
+int broker_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    struct grp_call_state *state = grp_call_state(call);
+    struct group_call_state *state = group_call_state(call);
     struct sti_err reason;
     int32_t leader = -1;
     sti_err_clear(&reason);
@@ -858,11 +861,11 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
     call->retry_after_ms = 0;
     call->group_count = 0;
     call->groups = NULL;
-    if (grp_transaction_of(call) != NULL) {
+    if (group_transaction_of(call) != NULL) {
         call->transaction_refused = false;
     }
-    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
-                               &call->retry_after_ms, &reason);
+    int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
+                                  &call->retry_after_ms, &reason);
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", reason.msg);
     }
@@ -871,25 +874,25 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
     }
     state->task.run = call_run;
     if (rc == STI_OK && call->operation == STI_GROUP_LIST) {
-        grp_list(broker, call);
+        group_list(broker, call);
         return STI_OK;
     }
     if (rc == STI_OK && call->operation == STI_GROUP_FIND) {
         int32_t index;
-        rc = brk_journal_find(&broker->groups->coordinator.topic, call->group, &index, &leader,
-                              &reason);
-        grp_call_end(call, rc, leader, &reason);
+        rc = broker_journal_find(&broker->groups->coordinator.topic, call->group, &index, &leader,
+                                 &reason);
+        group_call_end(call, rc, leader, &reason);
         return STI_OK;
     }
     if (rc == STI_OK) {
         /* A deletion of offsets may have to match a regular expression. */
         bool quick =
             call->row_count <= QUICK_ROWS_MAX && call->operation != STI_GROUP_DELETE_OFFSETS;
-        rc = grp_dispatch(broker, call->request, call->group, &state->task, quick, &state->shard,
-                          &leader, &reason);
+        rc = group_dispatch(broker, call->request, call->group, &state->task, quick, &state->shard,
+                            &leader, &reason);
     }
     if (rc != STI_OK) {
-        grp_call_end(call, rc, leader, &reason);
+        group_call_end(call, rc, leader, &reason);
     }
     return STI_OK;
 }

@@ -20,10 +20,10 @@ enum { CHANGE_COST_BYTES = 1 << 20 };
 
 /* A change that is being committed. */
 struct alteration {
-    struct brk_proposal proposal;
+    struct broker_proposal proposal;
     struct sti_group_settings *call;
     bool limited; /* the client may not alter the cluster, and holds `claim` */
-    struct brk_claim claim;
+    struct broker_claim claim;
 };
 
 static const char *principal_of(const struct sti_request *request)
@@ -34,17 +34,18 @@ static const char *principal_of(const struct sti_request *request)
 
 static int group_authorize(struct broker *broker, struct sti_group_settings *call, int operation)
 {
-    int rc = brk_group_name_check(call->group, &call->err);
+    int rc = broker_group_name_check(call->group, &call->err);
     return rc != STI_OK ? rc
-                        : brk_authorize_resource(broker, call->request, operation,
-                                                 STI_RESOURCE_GROUP, call->group, &call->err);
+                        : broker_authorize_resource(broker, call->request, operation,
+                                                    STI_RESOURCE_GROUP, call->group, &call->err);
 }
 
-static int settings_describe(struct broker *broker, const struct cat_image *image,
+static int settings_describe(struct broker *broker, const struct catalog_image *image,
                              struct sti_group_settings *call)
 {
     int rc = group_authorize(broker, call, STI_OP_DESCRIBE_CONFIGS);
-    const struct cat_group *group = rc == STI_OK ? cat_group_find(image, call->group) : NULL;
+    const struct catalog_group *group =
+        rc == STI_OK ? catalog_group_find(image, call->group) : NULL;
     for (int i = 0; rc == STI_OK && i < GROUP_SETTING_COUNT; i++) {
         const struct group_setting *row = &group_settings[i];
         const char *own = group == NULL ? NULL : group->values[i];
@@ -60,15 +61,16 @@ static int settings_describe(struct broker *broker, const struct cat_image *imag
     return rc;
 }
 
-static int settings_list(struct broker *broker, const struct cat_image *image,
+static int settings_list(struct broker *broker, const struct catalog_image *image,
                          struct sti_group_settings *call)
 {
-    struct cat_cursor at = {0};
-    int rc = brk_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_GROUP, &call->err);
-    for (const struct cat_group *group;
-         rc == STI_OK && (group = cat_group_next(image, &at)) != NULL;) {
-        if (brk_is_authorized(broker, call->request, STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_GROUP,
-                              group->name)) {
+    struct catalog_cursor at = {0};
+    int rc =
+        broker_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_GROUP, &call->err);
+    for (const struct catalog_group *group;
+         rc == STI_OK && (group = catalog_group_next(image, &at)) != NULL;) {
+        if (broker_is_authorized(broker, call->request, STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_GROUP,
+                                 group->name)) {
             call->visit_group(call->user, group->name);
         }
     }
@@ -76,7 +78,7 @@ static int settings_list(struct broker *broker, const struct cat_image *image,
 }
 
 /* Add the entries of a call to `change` in their stored form, for which it borrows `numbers`. */
-static int entries_read(struct sti_group_settings *call, struct cat_group_change *change,
+static int entries_read(struct sti_group_settings *call, struct catalog_group_change *change,
                         char numbers[GROUP_SETTING_COUNT][UNITS_TEXT_MAX])
 {
     bool given[GROUP_SETTING_COUNT] = {false};
@@ -92,10 +94,10 @@ static int entries_read(struct sti_group_settings *call, struct cat_group_change
         }
         given[index] = true;
         if (index == GROUP_DEAD_LETTER_TOPIC && value != NULL && value[0] != '\0' &&
-            brk_topic_name_check(value, &cause) != STI_OK) {
+            broker_topic_name_check(value, &cause) != STI_OK) {
             return sti_err_set(&call->err, STI_E_CONFIG, "%s: %.200s", key, cause.msg);
         }
-        change->settings[change->setting_count++] = (struct cat_setting){
+        change->settings[change->setting_count++] = (struct catalog_setting){
             .key = key,
             .value = value == NULL ? NULL : group_setting_stored(index, value, numbers[index])};
     }
@@ -107,9 +109,9 @@ static void alteration_end(struct alteration *alteration, const struct sti_err *
     struct sti_group_settings *call = alteration->call;
     call->status = err->code;
     call->err = *err;
-    call->retry_after_ms = err->code == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0;
+    call->retry_after_ms = err->code == STI_E_UNAVAILABLE ? BROKER_RETRY_AFTER_MS : 0;
     if (alteration->limited) {
-        brk_admission_leave(alteration->proposal.broker, &alteration->claim);
+        broker_admission_leave(alteration->proposal.broker, &alteration->claim);
     }
     free(alteration);
     call->done(call);
@@ -126,7 +128,7 @@ static void on_applied_everywhere(void *alteration, bool confirmed)
     alteration_end(alteration, &err);
 }
 
-static void on_committed(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void on_committed(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
     struct alteration *alteration = STI_CONTAINER_OF(proposal, struct alteration, proposal);
     const struct sti_group_settings *call = alteration->call;
@@ -135,23 +137,23 @@ static void on_committed(struct brk_proposal *proposal, int status, const struct
         alteration_end(alteration, err);
         return;
     }
-    brk_audit_done(broker, call->request, STI_OP_ALTER_CONFIGS, STI_RESOURCE_GROUP, call->group);
+    broker_audit_done(broker, call->request, STI_OP_ALTER_CONFIGS, STI_RESOURCE_GROUP, call->group);
     sti_log(broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_altered",
             "changed the settings of a group", STI_F_STR("group", call->group),
             STI_F_STR("principal", principal_of(call->request)));
-    brk_barrier(broker, on_applied_everywhere, alteration);
+    broker_barrier(broker, on_applied_everywhere, alteration);
 }
 
 /* Charge and propose a checked change. After STI_OK, alteration_end answers the call. */
 static int change_propose(struct broker *broker, struct sti_group_settings *call,
-                          const struct cat_group_change *change)
+                          const struct catalog_group_change *change)
 {
     struct quota_refusal refusal;
     size_t len = 0;
     if (call->request != NULL && !quota_take(&broker->limits->quota, call->request, QUOTA_MUTATIONS,
                                              1, sti_now_us(broker->host), &refusal)) {
         call->retry_after_ms = refusal.retry_after_ms;
-        return brk_quota_refused(call->request, &refusal, &call->err);
+        return broker_quota_refused(call->request, &refusal, &call->err);
     }
     struct alteration *alteration = malloc(sizeof *alteration);
     if (alteration == NULL) {
@@ -160,37 +162,37 @@ static int change_propose(struct broker *broker, struct sti_group_settings *call
     *alteration = (struct alteration){
         .proposal.done = on_committed, .call = call, .limited = change->owner[0] != '\0'};
     int rc = alteration->limited
-                 ? brk_budget_enter(&broker->limits->produce_budget, call->request,
-                                    CHANGE_COST_BYTES, &alteration->claim, &call->err)
+                 ? broker_budget_enter(&broker->limits->produce_budget, call->request,
+                                       CHANGE_COST_BYTES, &alteration->claim, &call->err)
                  : STI_OK;
     if (rc != STI_OK) {
-        call->retry_after_ms = BRK_RETRY_AFTER_MS;
+        call->retry_after_ms = BROKER_RETRY_AFTER_MS;
         free(alteration);
         return rc;
     }
-    uint8_t *command = cat_encode_group(change, &len);
-    brk_propose(broker, &alteration->proposal, 0, command, len);
+    uint8_t *command = catalog_encode_group(change, &len);
+    broker_propose(broker, &alteration->proposal, 0, command, len);
     return STI_OK;
 }
 
 /* @param proposed  out: the call is answered later, or has been answered */
-static int settings_alter(struct broker *broker, const struct cat_image *image,
+static int settings_alter(struct broker *broker, const struct catalog_image *image,
                           struct sti_group_settings *call, bool *proposed)
 {
     char owner[CLIENT_NAME_SIZE], numbers[GROUP_SETTING_COUNT][UNITS_TEXT_MAX];
-    struct cat_group_change change = {
+    struct catalog_group_change change = {
         .name = call->group, .owner = owner, .principal = principal_of(call->request)};
     int rc = group_authorize(broker, call, STI_OP_ALTER_CONFIGS);
     if (rc == STI_OK) {
-        rc = cat_level_require(image, CAT_LEVEL_QUEUES, "settings of groups", &call->err);
-        call->retry_after_ms = rc == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0;
+        rc = catalog_level_require(image, CATALOG_LEVEL_QUEUES, "settings of groups", &call->err);
+        call->retry_after_ms = rc == STI_E_UNAVAILABLE ? BROKER_RETRY_AFTER_MS : 0;
     }
     if (rc == STI_OK) {
         rc = entries_read(call, &change, numbers);
     }
     if (rc == STI_OK) {
-        brk_owner_of(broker, call->request, owner);
-        rc = cat_check_group(image, &change, &call->err);
+        broker_owner_of(broker, call->request, owner);
+        rc = catalog_check_group(image, &change, &call->err);
     }
     if (rc == STI_OK && change.setting_count > 0 &&
         (call->flags & STI_GROUP_SETTINGS_VALIDATE_ONLY) == 0) {
@@ -200,7 +202,7 @@ static int settings_alter(struct broker *broker, const struct cat_image *image,
     return rc;
 }
 
-static int settings_run(struct broker *broker, const struct cat_image *image,
+static int settings_run(struct broker *broker, const struct catalog_image *image,
                         struct sti_group_settings *call, bool *proposed)
 {
     switch (call->operation) {
@@ -216,11 +218,11 @@ static int settings_run(struct broker *broker, const struct cat_image *image,
     }
 }
 
-int brk_group_settings(void *self, struct sti_group_settings *call, struct sti_err *err)
+int broker_group_settings(void *self, struct sti_group_settings *call, struct sti_err *err)
 {
     struct broker *broker = self;
     bool proposed = false;
-    int rc = brk_node_check_serving(broker, err);
+    int rc = broker_node_check_serving(broker, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -228,13 +230,13 @@ int brk_group_settings(void *self, struct sti_group_settings *call, struct sti_e
     /* A description is small, and often follows that of its group in one request. If both counted,
      * a client at its quota of requests would be refused the second one at every attempt. */
     if (call->operation != STI_GROUP_SETTINGS_DESCRIBE) {
-        rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
-                               &call->retry_after_ms, &call->err);
+        rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
+                                  &call->retry_after_ms, &call->err);
     }
     if (rc == STI_OK) {
-        const struct cat_image *image = cat_get(broker->catalog);
+        const struct catalog_image *image = catalog_get(broker->catalog);
         rc = settings_run(broker, image, call, &proposed);
-        cat_unref(image);
+        catalog_unref(image);
     }
     if (!proposed) {
         call->status = rc;

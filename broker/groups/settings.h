@@ -5,6 +5,6 @@
 #include "streamit/broker_queues.h"
 
 /* Implements sti_broker.group_settings, which documents it. */
-int brk_group_settings(void *self, struct sti_group_settings *call, struct sti_err *err);
+int broker_group_settings(void *self, struct sti_group_settings *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_GROUPS_SETTINGS_H */

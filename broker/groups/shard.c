@@ -5,36 +5,37 @@
 #include <stdlib.h>
 #include <string.h>
 
-uint64_t grp_session_due(struct grp_shard *shard, const struct grp_member *member, uint64_t now)
+uint64_t group_session_due(struct group_shard *shard, const struct group_member *member,
+                           uint64_t now)
 {
     uint64_t due_us = member->session_due_us;
     if (due_us > now) {
         return due_us;
     }
-    const struct sti_request client = {.principal = grp_owner(&member->charge)};
-    return brk_journal_is_behind(&shard->base.calls, client_key_of(&client), due_us)
-               ? now + GRP_RETRY_US
+    const struct sti_request client = {.principal = group_owner(&member->charge)};
+    return broker_journal_is_behind(&shard->base.calls, client_key_of(&client), due_us)
+               ? now + GROUP_RETRY_US
                : due_us;
 }
 
-void grp_await_turn(struct grp_shard *shard, struct grp_group *group)
+void group_await_turn(struct group_shard *shard, struct consumer_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     if (list_is_linked(&group->turn)) {
         return;
     }
-    const struct grp_charge *payer =
+    const struct group_charge *payer =
         group->member_count > 0 ? &group->members[0]->charge : &group->charge;
-    if (group->calls != NULL && grp_call_state(group->calls)->queued.account != NULL) {
-        payer = &grp_call_state(group->calls)->queued;
+    if (group->calls != NULL && group_call_state(group->calls)->queued.account != NULL) {
+        payer = &group_call_state(group->calls)->queued;
     }
-    brk_backlog_add(&shard->base.backlog, grp_owner(payer), &group->turn);
+    broker_backlog_add(&shard->base.backlog, group_owner(payer), &group->turn);
 }
 
-void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group)
+void group_mark_dirty(struct group_shard *shard, struct consumer_group *group)
 {
     group->dirty = true;
-    grp_await_turn(shard, group);
+    group_await_turn(shard, group);
 }
 
 /* The name under which work of an owner waits if other clients have caused it by changing topics.
@@ -47,19 +48,20 @@ static const char *second_account(const char *owner, char name[CLIENT_NAME_SIZE]
     return name;
 }
 
-/* The task of grp_refresh_later. Its group may be gone. */
+/* The task of group_refresh_later. Its group may be gone. */
 struct refresh {
     struct sti_task task;
-    struct grp_shard *shard;
+    struct group_shard *shard;
     char group[];
 };
 
 static void refresh_run(struct sti_task *task)
 {
     struct refresh *refresh = STI_CONTAINER_OF(task, struct refresh, task);
-    struct grp_shard *shard = refresh->shard;
-    struct grp_group *group =
-        shard->base.state == COORDINATOR_SERVING ? grp_find(&shard->groups, refresh->group) : NULL;
+    struct group_shard *shard = refresh->shard;
+    struct consumer_group *group = shard->base.state == COORDINATOR_SERVING
+                                       ? group_find(&shard->groups, refresh->group)
+                                       : NULL;
     free(refresh);
     if (group != NULL) {
         group->refresh_queued = false;
@@ -67,7 +69,7 @@ static void refresh_run(struct sti_task *task)
     }
 }
 
-void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const char *owner)
+void group_refresh_later(struct group_shard *shard, struct consumer_group *group, const char *owner)
 {
     if (group->refresh_queued) {
         return;
@@ -75,17 +77,17 @@ void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const c
     size_t len = strlen(group->name) + 1;
     struct refresh *refresh = malloc(sizeof *refresh + len);
     if (refresh == NULL) {
-        grp_set_unfinished(group);
+        group_set_unfinished(group);
         return;
     }
     *refresh = (struct refresh){.task.run = refresh_run, .shard = shard};
     memcpy(refresh->group, group->name, len);
     group->refresh_queued = true;
-    const struct grp_charge *payer =
+    const struct group_charge *payer =
         group->member_count > 0 ? &group->members[0]->charge : &group->charge;
     char name[CLIENT_NAME_SIZE];
-    owner = owner[0] != '\0' ? owner : grp_owner(payer);
+    owner = owner[0] != '\0' ? owner : group_owner(payer);
     const struct sti_request request = {
-        .principal = grp_follows_topics(group) ? second_account(owner, name) : owner};
+        .principal = group_follows_topics(group) ? second_account(owner, name) : owner};
     coordinator_enqueue(&shard->base, &request, &refresh->task);
 }

@@ -11,7 +11,7 @@
  *
  * Nothing here depends on the last stable offset, which the transactions of other groups hold back.
  * But compaction ends at that offset, and a load reads all records after it. So a transaction is
- * aborted if it stays open for BRK_EVICT_US, and broker.coordinator_log_bytes_max are written meanwhile.
+ * aborted if it stays open for BROKER_EVICT_US, and broker.coordinator_log_bytes_max are written meanwhile.
  */
 #include "broker/groups/admission.h"
 #include "broker/groups/commits.h"
@@ -31,12 +31,12 @@ enum {
     CALLER_IDLE_S = 3600
 };
 
-struct grp_txn_commit {
+struct group_txn_commit {
     struct list_node node;     /* in a list of the shard, or in `later` of another one */
     struct list_node in_group; /* in group->txn_commits */
     struct list_node in_slot;  /* while it is in shard->unmarked: in shard->txn_slots */
     struct list later;         /* while it is in shard->unmarked: the others of its producer */
-    struct grp_shard *shard;
+    struct group_shard *shard;
     uint32_t generation;
     uint64_t serial;
     uint64_t created_us;
@@ -46,22 +46,23 @@ struct grp_txn_commit {
     char *text, *text_end;              /* during a load: free space for the strings of rows */
     int64_t offset;                     /* of its batch in the log */
     int64_t since;                      /* its marker is not below this offset */
-    struct grp_charge charge;
-    struct brk_journal_writer writer;
+    struct group_charge charge;
+    struct broker_journal_writer writer;
 };
 
-_Static_assert(sizeof(struct grp_txn_commit) + sizeof(struct sti_group_call) <=
-                   GRP_TXN_COMMIT_BYTES,
+_Static_assert(sizeof(struct group_txn_commit) + sizeof(struct sti_group_call) <=
+                   GROUP_TXN_COMMIT_BYTES,
                "the cost covers the memory");
 
 /* The cost of a commit whose records take `len` bytes. They are in its copy and its batch. */
 static size_t cost_of(uint32_t rows, size_t len)
 {
-    return GRP_TXN_COMMIT_BYTES + rows * (sizeof(struct sti_group_row) + sizeof(void *)) + 2 * len;
+    return GROUP_TXN_COMMIT_BYTES + rows * (sizeof(struct sti_group_row) + sizeof(void *)) +
+           2 * len;
 }
 
 /* Queue the waiting calls of a group for a check. A long list is left to the timer, which rests. */
-static void wake_waiters(struct grp_shard *shard, struct grp_group *group)
+static void wake_waiters(struct group_shard *shard, struct consumer_group *group)
 {
     const struct list_node *node = list_first(&group->waiters);
     for (int i = 0; node != NULL && i < WAKE_MAX; i++) {
@@ -74,16 +75,16 @@ static void wake_waiters(struct grp_shard *shard, struct grp_group *group)
     }
 }
 
-static void commit_free(struct grp_txn_commit *commit)
+static void commit_free(struct group_txn_commit *commit)
 {
-    struct grp_group *group = grp_find(&commit->shard->groups, commit->copy->group);
+    struct consumer_group *group = group_find(&commit->shard->groups, commit->copy->group);
     if (group != NULL) {
         wake_waiters(commit->shard, group);
     }
     list_remove(&commit->node);
     list_remove(&commit->in_group);
     list_remove(&commit->in_slot);
-    grp_charge_end(&commit->charge);
+    group_charge_end(&commit->charge);
     free(commit->copy);
     free(commit);
 }
@@ -91,16 +92,16 @@ static void commit_free(struct grp_txn_commit *commit)
 /* The queue of commits has failed the copy. */
 static void on_refused(struct sti_group_call *copy)
 {
-    struct grp_txn_commit *commit = copy->user;
-    grp_call_end(commit->client, copy->status, copy->leader_hint, &copy->err);
+    struct group_txn_commit *commit = copy->user;
+    group_call_end(commit->client, copy->status, copy->leader_hint, &copy->err);
     commit_free(commit);
 }
 
 /* @param copy  given; may be NULL @return NULL if memory has run out */
-static struct grp_txn_commit *commit_new(struct grp_shard *shard, struct grp_group *group,
-                                         struct sti_group_call *copy)
+static struct group_txn_commit *commit_new(struct group_shard *shard, struct consumer_group *group,
+                                           struct sti_group_call *copy)
 {
-    struct grp_txn_commit *commit = copy == NULL ? NULL : calloc(1, sizeof *commit);
+    struct group_txn_commit *commit = copy == NULL ? NULL : calloc(1, sizeof *commit);
     if (commit == NULL) {
         free(copy);
         return NULL;
@@ -119,16 +120,16 @@ static struct grp_txn_commit *commit_new(struct grp_shard *shard, struct grp_gro
 
 /* ---- outcomes ------------------------------------------------------------------------------ */
 
-static struct list *slot_of(struct grp_shard *shard, int64_t producer_id)
+static struct list *slot_of(struct group_shard *shard, int64_t producer_id)
 {
-    return &shard->txn_slots[siphash_slot((uint64_t)producer_id, "", 0) % GRP_TXN_SLOTS];
+    return &shard->txn_slots[siphash_slot((uint64_t)producer_id, "", 0) % GROUP_TXN_SLOTS];
 }
 
 /* Return the first transactional commit of a producer that is in the log, or NULL. */
-static struct grp_txn_commit *first_of(struct grp_shard *shard, int64_t producer_id)
+static struct group_txn_commit *first_of(struct group_shard *shard, int64_t producer_id)
 {
     struct list *slot = slot_of(shard, producer_id);
-    LIST_FOR_EACH (first, slot, struct grp_txn_commit, in_slot) {
+    LIST_FOR_EACH (first, slot, struct group_txn_commit, in_slot) {
         if (first->transaction.producer_id == producer_id) {
             return first;
         }
@@ -137,9 +138,9 @@ static struct grp_txn_commit *first_of(struct grp_shard *shard, int64_t producer
 }
 
 /* Let a commit that is in the log wait for its marker. @return the first one of its producer */
-static struct grp_txn_commit *await_marker(struct grp_txn_commit *commit, int64_t offset)
+static struct group_txn_commit *await_marker(struct group_txn_commit *commit, int64_t offset)
 {
-    struct grp_txn_commit *first = first_of(commit->shard, commit->transaction.producer_id);
+    struct group_txn_commit *first = first_of(commit->shard, commit->transaction.producer_id);
     commit->offset = offset;
     if (first != NULL) {
         list_push_back(&first->later, &commit->node);
@@ -151,67 +152,68 @@ static struct grp_txn_commit *await_marker(struct grp_txn_commit *commit, int64_
 }
 
 /* Apply or discard a commit, and free it. @return the next one of its producer, or NULL */
-static struct grp_txn_commit *finish(struct grp_txn_commit *commit, bool applies, int64_t now_ms)
+static struct group_txn_commit *finish(struct group_txn_commit *commit, bool applies,
+                                       int64_t now_ms)
 {
-    struct grp_txn_commit *next =
-        LIST_OBJECT(list_pop_front(&commit->later), struct grp_txn_commit, node);
+    struct group_txn_commit *next =
+        LIST_OBJECT(list_pop_front(&commit->later), struct group_txn_commit, node);
     if (next != NULL) {
         next->since = commit->since;
         list_move_all(&next->later, &commit->later);
         list_insert_after(&commit->node, &next->node);
         list_insert_after(&commit->in_slot, &next->in_slot);
     }
-    grp_apply_call(commit->shard, commit->copy, applies ? commit->offset : -1, now_ms);
+    group_apply_call(commit->shard, commit->copy, applies ? commit->offset : -1, now_ms);
     commit_free(commit);
     return next;
 }
 
 /* Finish those commits of a producer whose transactions have ended.
- * @param log  as with brk_transaction_outcome */
-static void settle(struct grp_txn_commit *first, struct brk_log *log)
+ * @param log  as with broker_transaction_outcome */
+static void settle(struct group_txn_commit *first, struct broker_log *log)
 {
-    struct grp_shard *shard = first == NULL ? NULL : first->shard;
+    struct group_shard *shard = first == NULL ? NULL : first->shard;
     enum sti_outcome outcome;
     /* In a later leader epoch, the log may have another batch at that offset. */
-    while (first != NULL && brk_has_transactions(shard->broker) &&
-           brk_transaction_outcome(shard->base.part, log, first->transaction.producer_id,
-                                   first->offset, &first->since, &outcome) == STI_OK &&
+    while (first != NULL && broker_has_transactions(shard->broker) &&
+           broker_transaction_outcome(shard->base.part, log, first->transaction.producer_id,
+                                      first->offset, &first->since, &outcome) == STI_OK &&
            outcome != STI_OUTCOME_NONE &&
-           brk_partition_snapshot(shard->base.part).leader_epoch == shard->base.leader_epoch) {
-        first = finish(first, outcome == STI_OUTCOME_COMMIT, brk_clock_stamp(shard->broker));
+           broker_partition_snapshot(shard->base.part).leader_epoch == shard->base.leader_epoch) {
+        first = finish(first, outcome == STI_OUTCOME_COMMIT, broker_clock_stamp(shard->broker));
     }
 }
 
 /* ---- writing ------------------------------------------------------------------------------- */
 
-int grp_txn_commit_rows(struct grp_shard *shard, struct grp_group *group,
-                        struct sti_group_call *call, size_t len, struct pool_account *payer,
-                        struct sti_err *err)
+int group_txn_commit_rows(struct group_shard *shard, struct consumer_group *group,
+                          struct sti_group_call *call, size_t len, struct pool_account *payer,
+                          struct sti_err *err)
 {
     size_t cost = cost_of(call->row_count, len) + WRITER_BYTES;
-    int rc = grp_check_room(NULL, payer, cost, err);
-    struct grp_txn_commit *commit =
-        rc == STI_OK ? commit_new(shard, group, grp_call_copy(call)) : NULL;
+    int rc = group_check_room(NULL, payer, cost, err);
+    struct group_txn_commit *commit =
+        rc == STI_OK ? commit_new(shard, group, group_call_copy(call)) : NULL;
     if (commit == NULL) {
         return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
-    grp_charge_set(&commit->charge, payer, cost);
+    group_charge_set(&commit->charge, payer, cost);
     commit->transaction = *call->transaction;
     commit->client = call;
     commit->copy->request = call->request;
     commit->copy->done = on_refused;
-    grp_call_state(commit->copy)->shard = &shard->base; /* a client waits for this commit */
-    grp_commit_rows(shard, commit->copy, len);
+    group_call_state(commit->copy)->shard = &shard->base; /* a client waits for this commit */
+    group_commit_rows(shard, commit->copy, len);
     return STI_OK;
 }
 
-void grp_txn_dequeue(struct grp_shard *shard, struct sti_group_call *copy)
+void group_txn_dequeue(struct group_shard *shard, struct sti_group_call *copy)
 {
-    struct grp_txn_commit *commit = copy->user;
+    struct group_txn_commit *commit = copy->user;
     list_push_back(&shard->unwritten, &commit->node);
 }
 
-static void answer(struct grp_txn_commit *commit)
+static void answer(struct group_txn_commit *commit)
 {
     struct sti_group_call *call = commit->client;
     struct sti_err err = commit->writer.err;
@@ -222,27 +224,27 @@ static void answer(struct grp_txn_commit *commit)
                                 rc == STI_E_CONCURRENT_TRANSACTIONS ||
                                 rc == STI_E_RESOURCE_EXHAUSTED;
     if (rc == STI_E_THROTTLED) {
-        call->retry_after_ms = GRP_RETRY_US / 1000;
+        call->retry_after_ms = GROUP_RETRY_US / 1000;
     } else if (rc != STI_OK && !call->transaction_refused) {
-        rc = grp_write_error(commit->shard, &commit->writer, &leader, &err);
+        rc = group_write_error(commit->shard, &commit->writer, &leader, &err);
     }
     commit->client = NULL;
     commit->transaction.id = NULL;
     commit->copy->request = NULL;
-    grp_call_end(call, rc, leader, &err);
+    group_call_end(call, rc, leader, &err);
 }
 
 /* A batch in the log shares the outcome of its transaction, even if its client got an error.
  * @return the first commit of its producer that awaits a marker, if this one now does; else NULL */
-static struct grp_txn_commit *write_ended(struct grp_txn_commit *commit)
+static struct group_txn_commit *write_ended(struct group_txn_commit *commit)
 {
     list_remove(&commit->node);
-    brk_journal_writer_fini(&commit->writer);
-    grp_charge_set(&commit->charge, commit->charge.account, commit->charge.bytes - WRITER_BYTES);
+    broker_journal_writer_fini(&commit->writer);
+    group_charge_set(&commit->charge, commit->charge.account, commit->charge.bytes - WRITER_BYTES);
     answer(commit);
     if (commit->generation != commit->shard->base.generation) {
         commit_free(commit);
-    } else if (brk_journal_is_appended(&commit->writer)) {
+    } else if (broker_journal_is_appended(&commit->writer)) {
         return await_marker(commit, commit->writer.batch.entry.base_offset);
     } else {
         (void)finish(commit, false, 0);
@@ -250,40 +252,40 @@ static struct grp_txn_commit *write_ended(struct grp_txn_commit *commit)
     return NULL;
 }
 
-static void on_written(struct brk_journal_writer *writer)
+static void on_written(struct broker_journal_writer *writer)
 {
-    settle(write_ended(STI_CONTAINER_OF(writer, struct grp_txn_commit, writer)), NULL);
+    settle(write_ended(STI_CONTAINER_OF(writer, struct group_txn_commit, writer)), NULL);
 }
 
-static int fill_batch(struct grp_txn_commit *commit, int64_t now_ms, struct sti_err *err)
+static int fill_batch(struct group_txn_commit *commit, int64_t now_ms, struct sti_err *err)
 {
     const struct sti_group_call *copy = commit->copy;
-    const struct grp_group *group = grp_find(&commit->shard->groups, copy->group);
+    const struct consumer_group *group = group_find(&commit->shard->groups, copy->group);
     int rc = coordinator_writer_init(&commit->shard->base, &commit->writer, on_written)
                  ? STI_OK
                  : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     for (uint32_t i = 0; rc == STI_OK && i < copy->row_count; i++) {
         const struct sti_group_row *row = copy->rows[i];
         /* The tombstones of a deleted topic may already be in the log. */
-        if (grp_find_partition(group, row->topic, row->topic_id, row->partition) != NULL) {
-            rc = grp_write_offset(commit->writer.builder, copy->group, group, row, &commit->charge,
-                                  now_ms, err);
+        if (group_find_partition(group, row->topic, row->topic_id, row->partition) != NULL) {
+            rc = group_write_offset(commit->writer.builder, copy->group, group, row,
+                                    &commit->charge, now_ms, err);
         }
     }
     return rc;
 }
 
-void grp_txn_write(struct coordinator_shard *base)
+void group_txn_write(struct coordinator_shard *base)
 {
-    struct grp_shard *shard = grp_shard_of(base);
+    struct group_shard *shard = group_shard_of(base);
     for (struct list_node *node; (node = list_pop_front(&shard->unwritten)) != NULL;) {
-        struct grp_txn_commit *commit = STI_CONTAINER_OF(node, struct grp_txn_commit, node);
+        struct group_txn_commit *commit = STI_CONTAINER_OF(node, struct group_txn_commit, node);
         list_push_back(&shard->writing, node);
         commit->writer.status =
-            fill_batch(commit, brk_clock_stamp(shard->broker), &commit->writer.err);
+            fill_batch(commit, broker_clock_stamp(shard->broker), &commit->writer.err);
         if (commit->writer.status != STI_OK ||
-            brk_journal_write(&commit->writer, base->part, &commit->transaction,
-                              commit->client->request)) {
+            broker_journal_write(&commit->writer, base->part, &commit->transaction,
+                                 commit->client->request)) {
             settle(write_ended(commit), NULL);
         }
     }
@@ -291,17 +293,17 @@ void grp_txn_write(struct coordinator_shard *base)
 
 /* This can run while a batch is filled. So it settles nothing: that could queue a group again which
  * the batch already has. The marker of an unacknowledged write is still to come anyway. */
-static void cancel(struct grp_txn_commit *commit)
+static void cancel(struct group_txn_commit *commit)
 {
-    if (brk_journal_cancel(&commit->writer)) {
+    if (broker_journal_cancel(&commit->writer)) {
         (void)write_ended(commit);
     }
 }
 
-uint32_t grp_txn_cancel(struct grp_group *group)
+uint32_t group_txn_cancel(struct consumer_group *group)
 {
     uint32_t count = 0;
-    LIST_FOR_EACH_SAFE (commit, &group->txn_commits, struct grp_txn_commit, in_group) {
+    LIST_FOR_EACH_SAFE (commit, &group->txn_commits, struct group_txn_commit, in_group) {
         cancel(commit); /* has no effect before and after the write */
         count++;
     }
@@ -311,25 +313,25 @@ uint32_t grp_txn_cancel(struct grp_group *group)
 /* ---- loading ------------------------------------------------------------------------------- */
 
 /* Find or add the transactional commit of a batch. @return NULL if memory has run out */
-static struct grp_txn_commit *commit_of(struct grp_shard *shard,
-                                        const struct sti_batch_header *header,
-                                        const struct grp_txn_offset *from)
+static struct group_txn_commit *commit_of(struct group_shard *shard,
+                                          const struct sti_batch_header *header,
+                                          const struct group_txn_offset *from)
 {
     static const uint8_t any[16];
-    struct grp_txn_commit *commit = first_of(shard, header->producer_id);
+    struct group_txn_commit *commit = first_of(shard, header->producer_id);
     if (commit != NULL && !list_is_empty(&commit->later)) {
-        commit = LIST_OBJECT(list_last(&commit->later), struct grp_txn_commit, node);
+        commit = LIST_OBJECT(list_last(&commit->later), struct group_txn_commit, node);
     }
     if (commit != NULL && commit->offset == header->base_offset) {
         return commit;
     }
     size_t len = (size_t)header->total_len;
-    commit =
-        commit_new(shard, from->group,
-                   grp_internal_call(from->group->name, "", any, header->record_count, len, NULL));
+    commit = commit_new(
+        shard, from->group,
+        group_internal_call(from->group->name, "", any, header->record_count, len, NULL));
     if (commit != NULL) {
         struct pool_account *payer = pool_open(shard->groups.pool, from->owner);
-        grp_charge_set(&commit->charge, payer, cost_of(commit->copy->row_count, len));
+        group_charge_set(&commit->charge, payer, cost_of(commit->copy->row_count, len));
         pool_close(payer);
         commit->transaction.producer_id = header->producer_id;
         commit->since =
@@ -341,41 +343,42 @@ static struct grp_txn_commit *commit_of(struct grp_shard *shard,
     return commit;
 }
 
-static int replay_offset(struct grp_shard *shard, const struct sti_batch_header *header,
+static int replay_offset(struct group_shard *shard, const struct sti_batch_header *header,
                          const struct sti_record *record, struct sti_err *err)
 {
-    struct grp_txn_offset from;
-    int rc = grp_read_txn_offset(&shard->groups, record, &from, err);
+    struct group_txn_offset from;
+    int rc = group_read_txn_offset(&shard->groups, record, &from, err);
     if (rc != STI_OK || from.group == NULL) {
         return rc;
     }
-    struct grp_txn_commit *commit = commit_of(shard, header, &from);
+    struct group_txn_commit *commit = commit_of(shard, header, &from);
     if (commit == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     struct sti_group_call *copy = commit->copy;
     if (strcmp(copy->group, from.group->name) != 0 ||
-        grp_row_text_len(&from.row) > (size_t)(commit->text_end - commit->text)) {
+        group_row_text_len(&from.row) > (size_t)(commit->text_end - commit->text)) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "a transactional batch is compressed, or has several groups");
     }
-    grp_row_copy(copy->rows[copy->row_count++], &from.row, &commit->text);
-    grp_hold_row(from.group, &from.row, true);
+    group_row_copy(copy->rows[copy->row_count++], &from.row, &commit->text);
+    group_hold_row(from.group, &from.row, true);
     return STI_OK;
 }
 
-int grp_replay(struct grp_shard *shard, const struct sti_batch_header *header,
-               const struct sti_record *record, struct sti_err *err)
+int group_replay(struct group_shard *shard, const struct sti_batch_header *header,
+                 const struct sti_record *record, struct sti_err *err)
 {
     if ((header->attributes & STI_BATCH_CONTROL) != 0) {
-        for (struct grp_txn_commit *first = first_of(shard, header->producer_id); first != NULL;) {
+        for (struct group_txn_commit *first = first_of(shard, header->producer_id);
+             first != NULL;) {
             first = finish(first, header->base_sequence != 0, header->max_timestamp);
         }
         return STI_OK;
     }
     return (header->attributes & STI_BATCH_TRANSACTIONAL) != 0
                ? replay_offset(shard, header, record, err)
-               : grp_read_record(&shard->groups, record, err);
+               : group_read_record(&shard->groups, record, err);
 }
 
 /* ---- calls that wait ----------------------------------------------------------------------- */
@@ -386,20 +389,20 @@ struct waiter {
     struct list_node node;     /* in shard->waiters */
     struct list_node in_group; /* in group->waiters or shard->woken */
     struct sti_group_call *call;
-    grp_resume_fn *resume;
+    group_resume_fn *resume;
     uint64_t serial, due_us;
     uint32_t row; /* each row before this one was stable at some time */
-    struct grp_charge charge;
+    struct group_charge charge;
     struct sti_task task; /* resumes the call in a turn of its client */
     uint32_t generation;  /* of the shard, at the end of the wait */
     bool stable, refreshes;
 };
 
-struct brk_open_transaction grp_txn_oldest(const struct grp_group *group, uint64_t now_us)
+struct broker_open_transaction group_txn_oldest(const struct consumer_group *group, uint64_t now_us)
 {
-    const struct grp_txn_commit *commit =
-        LIST_OBJECT(list_first(&group->txn_commits), struct grp_txn_commit, in_group);
-    struct brk_open_transaction oldest = {.age_ms = 0};
+    const struct group_txn_commit *commit =
+        LIST_OBJECT(list_first(&group->txn_commits), struct group_txn_commit, in_group);
+    struct broker_open_transaction oldest = {.age_ms = 0};
     if (commit != NULL) {
         oldest.producer_id = commit->transaction.producer_id;
         oldest.age_ms = (int64_t)(now_us - commit->created_us) / 1000;
@@ -407,24 +410,24 @@ struct brk_open_transaction grp_txn_oldest(const struct grp_group *group, uint64
     return oldest;
 }
 
-static bool is_pending(const struct grp_group *group, const struct sti_group_row *row)
+static bool is_pending(const struct consumer_group *group, const struct sti_group_row *row)
 {
-    const struct grp_topic *topic = grp_find_topic(group, row->topic);
+    const struct group_topic *topic = group_find_topic(group, row->topic);
     return row->status == STI_OK && topic != NULL && row->partition >= 0 &&
            row->partition < topic->count && topic->partitions[row->partition].txn_pending > 0;
 }
 
 /* @param group  of the call; may be NULL */
-static bool must_wait(const struct grp_group *group, struct waiter *w)
+static bool must_wait(const struct consumer_group *group, struct waiter *w)
 {
     const struct sti_group_call *call = w->call;
     if (w->refreshes) {
         return group != NULL && group->stale && group->refresh_serial <= w->serial;
     }
-    const struct grp_txn_commit *oldest =
+    const struct group_txn_commit *oldest =
         group == NULL
             ? NULL
-            : LIST_OBJECT(list_first(&group->txn_commits), struct grp_txn_commit, in_group);
+            : LIST_OBJECT(list_first(&group->txn_commits), struct group_txn_commit, in_group);
     if (oldest == NULL || oldest->serial > w->serial) {
         return false;
     }
@@ -438,48 +441,50 @@ static bool must_wait(const struct grp_group *group, struct waiter *w)
     return call->rows == NULL || w->row < call->row_count;
 }
 
-static void waiter_park(struct grp_shard *shard, struct grp_group *group, struct waiter *w)
+static void waiter_park(struct group_shard *shard, struct consumer_group *group, struct waiter *w)
 {
     if (w->refreshes) {
-        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GROUP_RETRY_US);
     } else {
         list_push_back(&group->waiters, &w->in_group);
     }
     coordinator_schedule(&shard->base, w->due_us);
 }
 
-static void wait_begin(struct grp_shard *shard, struct waiter wanted)
+static void wait_begin(struct group_shard *shard, struct waiter wanted)
 {
     struct sti_group_call *call = wanted.call;
-    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct consumer_group *group = group_find(&shard->groups, call->group);
     struct sti_err err;
     if (!must_wait(group, &wanted)) {
         wanted.resume(shard, call, true);
         return;
     }
-    if (grp_admit_query(shard->broker, call->request, WAITER_BYTES, &wanted.charge,
-                        &call->retry_after_ms, &err) != STI_OK) {
-        grp_call_end(call, err.code, -1, &err);
+    if (group_admit_query(shard->broker, call->request, WAITER_BYTES, &wanted.charge,
+                          &call->retry_after_ms, &err) != STI_OK) {
+        group_call_end(call, err.code, -1, &err);
         return;
     }
     struct waiter *w = malloc(sizeof *w);
     if (w == NULL) {
-        grp_charge_end(&wanted.charge);
+        group_charge_end(&wanted.charge);
         wanted.resume(shard, call, false);
         return;
     }
     *w = wanted;
-    w->due_us = grp_answer_due(call->request, sti_now_us(shard->broker->host), WAIT_US);
+    w->due_us = group_answer_due(call->request, sti_now_us(shard->broker->host), WAIT_US);
     list_push_back(&shard->waiters, &w->node);
     waiter_park(shard, group, w);
 }
 
-void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume)
+void group_await_stable(struct group_shard *shard, struct sti_group_call *call,
+                        group_resume_fn *resume)
 {
     wait_begin(shard, (struct waiter){.call = call, .resume = resume, .serial = shard->txn_serial});
 }
 
-void grp_await_refresh(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume)
+void group_await_refresh(struct group_shard *shard, struct sti_group_call *call,
+                         group_resume_fn *resume)
 {
     wait_begin(shard, (struct waiter){.call = call,
                                       .resume = resume,
@@ -490,21 +495,21 @@ void grp_await_refresh(struct grp_shard *shard, struct sti_group_call *call, grp
 static void waiter_run(struct sti_task *task)
 {
     struct waiter *w = STI_CONTAINER_OF(task, struct waiter, task);
-    struct grp_shard *shard = grp_shard_of(grp_call_state(w->call)->shard);
-    brk_journal_measure(&shard->base.calls, w->call->request);
-    grp_charge_end(&w->charge);
+    struct group_shard *shard = group_shard_of(group_call_state(w->call)->shard);
+    broker_journal_measure(&shard->base.calls, w->call->request);
+    group_charge_end(&w->charge);
     w->resume(shard, w->call, w->stable && w->generation == shard->base.generation);
     free(w);
 }
 
 /* End the wait of a call, or let it wait until the next check. */
-static void waiter_check(struct grp_shard *shard, struct waiter *w, uint64_t now)
+static void waiter_check(struct group_shard *shard, struct waiter *w, uint64_t now)
 {
-    struct grp_group *group = grp_find(&shard->groups, w->call->group);
+    struct consumer_group *group = group_find(&shard->groups, w->call->group);
     bool stable = !must_wait(group, w);
     list_remove(&w->in_group);
     if (!stable && now < w->due_us &&
-        brk_request_check_alive(shard->broker, w->call->request) == STI_OK) {
+        broker_request_check_alive(shard->broker, w->call->request) == STI_OK) {
         waiter_park(shard, group, w);
         return;
     }
@@ -517,7 +522,7 @@ static void waiter_check(struct grp_shard *shard, struct waiter *w, uint64_t now
 }
 
 /* @param all  false: only those in shard->woken */
-static void resume_waiters(struct grp_shard *shard, bool all, uint64_t now)
+static void resume_waiters(struct group_shard *shard, bool all, uint64_t now)
 {
     if (all) {
         LIST_FOR_EACH_SAFE (w, &shard->waiters, struct waiter, node) {
@@ -529,7 +534,7 @@ static void resume_waiters(struct grp_shard *shard, bool all, uint64_t now)
     }
 }
 
-int grp_check_stable(const struct grp_group *group, struct sti_err *err)
+int group_check_stable(const struct consumer_group *group, struct sti_err *err)
 {
     return group == NULL || list_is_empty(&group->txn_commits)
                ? STI_OK
@@ -541,34 +546,35 @@ int grp_check_stable(const struct grp_group *group, struct sti_err *err)
 
 /* ---- time and roles ------------------------------------------------------------------------ */
 
-void grp_evict_transactions(struct grp_shard *shard, uint64_t now)
+void group_evict_transactions(struct group_shard *shard, uint64_t now)
 {
     int64_t max = shard->broker->partitions->conf->coordinator_log_bytes_max;
     if (max > 0 && now >= shard->evict_us) {
-        brk_transactions_evict(shard->base.part, shard->evict_end, (uint64_t)max);
-        shard->evict_end = brk_partition_snapshot(shard->base.part).high_watermark;
-        shard->evict_us = now + BRK_EVICT_US;
+        broker_transactions_evict(shard->base.part, shard->evict_end, (uint64_t)max);
+        shard->evict_end = broker_partition_snapshot(shard->base.part).high_watermark;
+        shard->evict_us = now + BROKER_EVICT_US;
     }
 }
 
-void grp_txn_settle(struct grp_shard *shard, bool all)
+void group_txn_settle(struct group_shard *shard, bool all)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     uint64_t now = sti_now_us(shard->broker->host);
-    LIST_FOR_EACH_SAFE (commit, &shard->writing, struct grp_txn_commit, node) {
+    LIST_FOR_EACH_SAFE (commit, &shard->writing, struct group_txn_commit, node) {
         if (now < commit->writer.batch.started_us + WAIT_US) {
             break;
         }
         cancel(commit);
     }
     pthread_mutex_lock(&shard->broker->groups->coordinator.mu);
-    const struct grp_ended ended = shard->ended;
+    const struct group_ended ended = shard->ended;
     shard->ended.all = false;
     shard->ended.count = 0;
     pthread_mutex_unlock(&shard->broker->groups->coordinator.mu);
-    struct brk_log *log = list_is_empty(&shard->unmarked) ? NULL : brk_log_get(shard->base.part);
+    struct broker_log *log =
+        list_is_empty(&shard->unmarked) ? NULL : broker_log_get(shard->base.part);
     if (all || ended.all) {
-        LIST_FOR_EACH_SAFE (first, &shard->unmarked, struct grp_txn_commit, node) {
+        LIST_FOR_EACH_SAFE (first, &shard->unmarked, struct group_txn_commit, node) {
             settle(first, log);
         }
     }
@@ -576,55 +582,55 @@ void grp_txn_settle(struct grp_shard *shard, bool all)
         settle(first_of(shard, ended.producer_ids[i]), log);
     }
     if (log != NULL) {
-        brk_log_put(log);
+        broker_log_put(log);
     }
     resume_waiters(shard, all, now);
 }
 
-void grp_txn_clear(struct grp_shard *shard)
+void group_txn_clear(struct group_shard *shard)
 {
-    LIST_FOR_EACH_SAFE (commit, &shard->writing, struct grp_txn_commit, node) {
+    LIST_FOR_EACH_SAFE (commit, &shard->writing, struct group_txn_commit, node) {
         cancel(commit);
     }
     for (struct list_node *node; (node = list_first(&shard->unmarked)) != NULL;) {
-        (void)finish(STI_CONTAINER_OF(node, struct grp_txn_commit, node), false, 0);
+        (void)finish(STI_CONTAINER_OF(node, struct group_txn_commit, node), false, 0);
     }
-    resume_waiters(shard, true, GRP_NEVER);
+    resume_waiters(shard, true, GROUP_NEVER);
 }
 
 /* ---- delayed commits ----------------------------------------------------------------------- */
 
-struct grp_caller {
+struct group_caller {
     int64_t producer_id;
     uint64_t used_us;
-    struct brk_caller connection;
+    struct broker_caller connection;
 };
 
-static bool is_idle(const struct grp_caller *caller, uint64_t now)
+static bool is_idle(const struct group_caller *caller, uint64_t now)
 {
     return now > caller->used_us + CALLER_IDLE_S * UINT64_C(1000000);
 }
 
 /* Find or add the entry of a producer, and make it the last one. A producer whose entry was
  * replaced only has to repeat one call. @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
-static int caller_touch(struct grp_group *group, int64_t producer_id, uint64_t now,
+static int caller_touch(struct consumer_group *group, int64_t producer_id, uint64_t now,
                         struct pool_account *payer, struct sti_err *err)
 {
     uint32_t count = group->caller_count, at = 0;
     while (at < count && group->callers[at].producer_id != producer_id) {
         at++;
     }
-    struct grp_caller caller = at < count ? group->callers[at] : (struct grp_caller){0};
+    struct group_caller caller = at < count ? group->callers[at] : (struct group_caller){0};
     if (at == count && count > 0 && (count == CALLERS_MAX || is_idle(group->callers, now))) {
         at = 0;
     } else if (at == count) {
         size_t bytes = ++count * sizeof caller;
-        int rc = grp_check_room(&group->callers_charge, payer, bytes, err);
-        struct grp_caller *callers = rc == STI_OK ? realloc(group->callers, bytes) : NULL;
+        int rc = group_check_room(&group->callers_charge, payer, bytes, err);
+        struct group_caller *callers = rc == STI_OK ? realloc(group->callers, bytes) : NULL;
         if (callers == NULL) {
             return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
         }
-        grp_charge_set(&group->callers_charge, payer, bytes);
+        group_charge_set(&group->callers_charge, payer, bytes);
         group->callers = callers;
         group->caller_count = count;
     }
@@ -635,17 +641,17 @@ static int caller_touch(struct grp_group *group, int64_t producer_id, uint64_t n
     return STI_OK;
 }
 
-int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,
-                     const struct sti_group_call *call, struct pool_account *payer, int32_t *leader,
-                     struct sti_err *err)
+int group_admit_caller(struct group_shard *shard, struct consumer_group *group,
+                       const struct sti_group_call *call, struct pool_account *payer,
+                       int32_t *leader, struct sti_err *err)
 {
     const struct sti_host *host = shard->broker->host;
     uint64_t now = sti_now_us(host);
     /* A new group must not expire before the retry. */
-    group->active_ms = brk_clock_stamp(shard->broker);
+    group->active_ms = broker_clock_stamp(shard->broker);
     int rc = caller_touch(group, call->transaction->producer_id, now, payer, err);
-    if (rc != STI_OK ||
-        brk_caller_admit(&group->callers[group->caller_count - 1].connection, call->request, now)) {
+    if (rc != STI_OK || broker_caller_admit(&group->callers[group->caller_count - 1].connection,
+                                            call->request, now)) {
         return rc;
     }
     *leader = host->node->node_id;
@@ -653,9 +659,9 @@ int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,
                        "the call came on another connection, and may be a delayed one; try again");
 }
 
-void grp_expire_callers(struct grp_group *group, uint64_t now_us)
+void group_expire_callers(struct consumer_group *group, uint64_t now_us)
 {
     if (group->caller_count > 0 && is_idle(&group->callers[group->caller_count - 1], now_us)) {
-        grp_forget_callers(group);
+        group_forget_callers(group);
     }
 }

@@ -16,59 +16,59 @@
 /* ---- writing ------------------------------------------------------------------------------- */
 
 /* Add a changed group to the batch, and charge the client that has caused the change. */
-static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t now_ms,
+static int write_group(struct group_shard *shard, struct consumer_group *group, int64_t now_ms,
                        struct sti_err *err)
 {
     size_t paid = sti_batch_builder_len(shard->base.writer.builder);
     if (group->cause != NULL) {
-        paid += grp_unstored_len(group); /* each poll has paid for its subscription */
+        paid += group_unstored_len(group); /* each poll has paid for its subscription */
     }
-    int rc = grp_write_group(shard->base.writer.builder, group, now_ms, err);
+    int rc = group_write_group(shard->base.writer.builder, group, now_ms, err);
     size_t len = sti_batch_builder_len(shard->base.writer.builder);
     if (group->sent_epoch != group->epoch && len > paid) { /* a repeated write is free */
-        grp_charge_change(shard->broker, group, len - paid);
+        group_charge_change(shard->broker, group, len - paid);
     }
     if (group->member_count == 0 || (group->moving == 0 && !group->stale)) {
-        grp_set_cause(group, NULL);
+        group_set_cause(group, NULL);
     }
     return rc;
 }
 
 /* Epochs have 31 bits in both protocols, and members compare them. So all members must join again
  * when the epochs restart. */
-static void restart_epochs(struct grp_shard *shard, struct grp_group *group)
+static void restart_epochs(struct group_shard *shard, struct consumer_group *group)
 {
     while (group->member_count > 0) {
-        grp_evict(shard, group, group->members[group->member_count - 1],
-                  "the group has reached its last epoch: all members must join again");
+        group_evict(shard, group, group->members[group->member_count - 1],
+                    "the group has reached its last epoch: all members must join again");
     }
-    grp_restart_epochs(group);
+    group_restart_epochs(group);
 }
 
 /* Refresh a stale group if that is cheap. Otherwise the timer does it: not on a network thread, and
  * once for many changes. */
-static void refresh(struct grp_shard *shard, struct grp_group *group, uint64_t now)
+static void refresh(struct group_shard *shard, struct consumer_group *group, uint64_t now)
 {
-    if (!grp_is_unfinished(group) && !grp_slice_is_over(shard) && !grp_is_large(group)) {
-        grp_refresh(shard, group);
-        shard->steps += GRP_FIND_STEPS * (uint64_t)group->topic_count + grp_scan_steps(group);
+    if (!group_is_unfinished(group) && !group_slice_is_over(shard) && !group_is_large(group)) {
+        group_refresh(shard, group);
+        shard->steps += GROUP_FIND_STEPS * (uint64_t)group->topic_count + group_scan_steps(group);
     } else if (!group->refresh_queued) {
         coordinator_schedule(&shard->base,
-                             grp_is_unfinished(group) ? MAX(now, shard->round_us) : now);
+                             group_is_unfinished(group) ? MAX(now, shard->round_us) : now);
     }
 }
 
 /* Reconcile a group. Add it to the batch if it has changed, or else notify its members. */
-static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t now_ms,
+static int send_change(struct group_shard *shard, struct consumer_group *group, int64_t now_ms,
                        struct sti_err *err)
 {
     uint64_t now = sti_now_us(shard->broker->host);
-    const struct grp_kind *kind = shard->kinds[group->kind];
+    const struct group_kind *kind = shard->kinds[group->kind];
     group->dirty = false;
     if (group->deleting) {
         return STI_OK;
     }
-    if (group->epoch > GRP_EPOCH_MAX) {
+    if (group->epoch > GROUP_EPOCH_MAX) {
         restart_epochs(shard, group);
     }
     if (kind->advance != NULL) {
@@ -84,7 +84,7 @@ static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t
         kind->reconcile(group, now);
     }
     if (kind->rebalances) {
-        grp_track_rebalance(shard, group, now);
+        group_track_rebalance(shard, group, now);
     }
     if (group->epoch == group->stored_epoch) {
         kind->notify(shard, group);
@@ -92,7 +92,7 @@ static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t
     }
     int rc = write_group(shard, group, now_ms, err);
     if (rc != STI_OK) {
-        grp_mark_dirty(shard, group);
+        group_mark_dirty(shard, group);
         return rc;
     }
     group->sent_epoch = group->epoch;
@@ -103,34 +103,34 @@ static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t
 
 /* Move the first call of a group into the batch.
  * @param sent_end  points to the last link of shard->sent */
-static int send_call(struct grp_shard *shard, struct grp_group *group,
+static int send_call(struct group_shard *shard, struct consumer_group *group,
                      struct sti_group_call ***sent_end, int64_t now_ms, struct sti_err *err)
 {
-    struct sti_group_call *call = grp_calls_pop(group);
-    struct grp_call_state *state = grp_call_state(call);
+    struct sti_group_call *call = group_calls_pop(group);
+    struct group_call_state *state = group_call_state(call);
     size_t len = state->queued.bytes;
     int rc = STI_OK;
-    grp_charge_end(&state->queued);
-    if (grp_transaction_of(call) != NULL) {
-        brk_backlog_charge(&shard->base.backlog, len);
-        grp_txn_dequeue(shard, call);
+    group_charge_end(&state->queued);
+    if (group_transaction_of(call) != NULL) {
+        broker_backlog_charge(&shard->base.backlog, len);
+        group_txn_dequeue(shard, call);
         return STI_OK;
     }
     /* Clients write to a queue group only to reset or delete its state. */
     state->drops_queue =
-        group->kind == GRP_QUEUE && (state->shard != NULL || call->operation == STI_GROUP_DELETE);
+        group->kind == GROUP_QUEUE && (state->shard != NULL || call->operation == STI_GROUP_DELETE);
     state->next = NULL;
     **sent_end = call;
     *sent_end = &state->next;
     if (call->operation == STI_GROUP_DELETE) {
-        rc = grp_write_tombstone(shard->base.writer.builder, group, now_ms, err);
+        rc = group_write_tombstone(shard->base.writer.builder, group, now_ms, err);
     }
     for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
         const struct sti_group_row *row = call->rows[i];
         /* In a load, an offset of a deleted topic would replace the new topic of that name. */
-        if (row->status == STI_OK && (row->offset < 0 || grp_row_partition(group, row) != NULL)) {
-            rc = grp_write_offset(shard->base.writer.builder, call->group, group, row, NULL, now_ms,
-                                  err);
+        if (row->status == STI_OK && (row->offset < 0 || group_row_partition(group, row) != NULL)) {
+            rc = group_write_offset(shard->base.writer.builder, call->group, group, row, NULL,
+                                    now_ms, err);
         }
     }
     return rc;
@@ -138,14 +138,14 @@ static int send_call(struct grp_shard *shard, struct grp_group *group,
 
 /* Fill the batch, with one change or one call of a group at a time. The calls that wait when a change
  * is written go before the next change, so that a group which keeps changing cannot starve them. */
-static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *err)
+static int fill_batch(struct group_shard *shard, int64_t now_ms, struct sti_err *err)
 {
     struct sti_group_call **sent_end = &shard->sent;
     struct list_node *node;
     int rc = STI_OK;
-    while (rc == STI_OK && brk_journal_has_room(&shard->base.writer) &&
-           (node = brk_backlog_next(&shard->base.backlog)) != NULL) {
-        struct grp_group *group = STI_CONTAINER_OF(node, struct grp_group, turn);
+    while (rc == STI_OK && broker_journal_has_room(&shard->base.writer) &&
+           (node = broker_backlog_next(&shard->base.backlog)) != NULL) {
+        struct consumer_group *group = STI_CONTAINER_OF(node, struct consumer_group, turn);
         size_t len = sti_batch_builder_len(shard->base.writer.builder);
         if (group->cleared != NULL) {
             rc = send_call(shard, group, &sent_end, now_ms, err);
@@ -155,41 +155,41 @@ static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *e
         }
         len = sti_batch_builder_len(shard->base.writer.builder) - len;
         if (len > 0) { /* a commit in a transaction has a batch of its own */
-            brk_backlog_charge(&shard->base.backlog, len);
+            broker_backlog_charge(&shard->base.backlog, len);
         }
         if (group->dirty || group->calls != NULL) {
-            grp_await_turn(shard, group);
+            group_await_turn(shard, group);
         }
     }
     return rc;
 }
 
-bool grp_fill_batch(struct coordinator_shard *base)
+bool group_fill_batch(struct coordinator_shard *base)
 {
-    struct grp_shard *shard = grp_shard_of(base);
+    struct group_shard *shard = group_shard_of(base);
     if (sti_now_us(shard->broker->host) < shard->retry_us) {
         return false;
     }
-    brk_backlog_watch(&base->backlog, base->part);
-    if (!brk_backlog_begin(&base->backlog)) {
+    broker_backlog_watch(&base->backlog, base->part);
+    if (!broker_backlog_begin(&base->backlog)) {
         return false;
     }
     sti_batch_builder_reset(base->writer.builder);
-    base->writer.status = fill_batch(shard, brk_clock_stamp(shard->broker), &base->writer.err);
+    base->writer.status = fill_batch(shard, broker_clock_stamp(shard->broker), &base->writer.err);
     return true;
 }
 
 /* ---- too few replicas ---------------------------------------------------------------------- */
 
 /* True if a write is in progress and fewer than min.insync.replicas replicas are in sync. */
-static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
+static bool is_stuck(const struct group_shard *shard, struct sti_err *err)
 {
-    struct brk_partition *part = shard->base.part;
+    struct broker_partition *part = shard->base.part;
     if (!shard->base.writer.busy || part == NULL ||
         shard->base.write_generation != shard->base.generation) {
         return false;
     }
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     uint32_t synced = snapshot.isr_count_min;
     int32_t min = snapshot.min_insync;
     if (min <= 0 || synced >= (uint32_t)min) {
@@ -202,32 +202,33 @@ static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
 }
 
 /* Fail the calls of clients, both in the stuck batch and in the queue. */
-static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
+static void fail_stuck_calls(struct group_shard *shard, const struct sti_err *err)
 {
-    for (struct sti_group_call **at = &shard->sent; *at != NULL; at = &grp_call_state(*at)->next) {
+    for (struct sti_group_call **at = &shard->sent; *at != NULL;
+         at = &group_call_state(*at)->next) {
         struct sti_group_call *call = *at;
         struct sti_group_call *copy =
-            grp_call_state(call)->shard == NULL ? NULL : grp_call_copy(call);
+            group_call_state(call)->shard == NULL ? NULL : group_call_copy(call);
         if (copy != NULL) { /* the copy waits for the write instead */
-            grp_call_state(copy)->next = grp_call_state(call)->next;
-            grp_call_state(copy)->drops_queue = grp_call_state(call)->drops_queue;
+            group_call_state(copy)->next = group_call_state(call)->next;
+            group_call_state(copy)->drops_queue = group_call_state(call)->drops_queue;
             *at = copy;
-            grp_call_end(call, err->code, -1, err);
+            group_call_end(call, err->code, -1, err);
         }
     }
     struct list groups = {0};
     list_move_all(&groups, &shard->committing);
     for (struct list_node *node; (node = list_first(&groups)) != NULL;) {
-        grp_refuse_calls(shard, STI_CONTAINER_OF(node, struct grp_group, committing), err);
+        group_refuse_calls(shard, STI_CONTAINER_OF(node, struct consumer_group, committing), err);
     }
 }
 
-void grp_task_ended(struct coordinator_shard *base)
+void group_task_ended(struct coordinator_shard *base)
 {
-    struct grp_shard *shard = grp_shard_of(base);
+    struct group_shard *shard = group_shard_of(base);
     struct sti_err stuck;
     bool waits = !list_is_empty(&shard->committing) || shard->sent != NULL;
-    if (waits && sti_now_us(shard->broker->host) > base->writer.batch.started_us + GRP_RETRY_US &&
+    if (waits && sti_now_us(shard->broker->host) > base->writer.batch.started_us + GROUP_RETRY_US &&
         is_stuck(shard, &stuck)) {
         fail_stuck_calls(shard, &stuck);
     }
@@ -236,11 +237,11 @@ void grp_task_ended(struct coordinator_shard *base)
 
 /* ---- the outcome of a batch ---------------------------------------------------------------- */
 
-void grp_written(struct coordinator_shard *base)
+void group_written(struct coordinator_shard *base)
 {
-    struct grp_shard *shard = grp_shard_of(base);
+    struct group_shard *shard = group_shard_of(base);
     struct sti_group_call *call = shard->sent, *next;
-    struct grp_group *groups = shard->sent_groups, *next_group;
+    struct consumer_group *groups = shard->sent_groups, *next_group;
     bool current = base->write_generation == base->generation, stored;
     struct sti_err err = base->writer.err;
     int32_t leader = -1;
@@ -253,32 +254,32 @@ void grp_written(struct coordinator_shard *base)
         sti_err_set(&shard->failure, STI_E_UNAVAILABLE, "not stored: %.200s", err.msg);
         sti_log(shard->broker->host, STI_LOG_WARN, "group_write_failed", err.msg,
                 STI_F_INT("partition", base->index), STI_F_STR("code", sti_status_name(rc)));
-        shard->retry_us = sti_now_us(shard->broker->host) + GRP_RETRY_US;
+        shard->retry_us = sti_now_us(shard->broker->host) + GROUP_RETRY_US;
         coordinator_schedule(base, shard->retry_us);
-        rc = grp_write_error(shard, &base->writer, &leader, &err);
+        rc = group_write_error(shard, &base->writer, &leader, &err);
     }
     for (; call != NULL; call = next) {
-        next = grp_call_state(call)->next;
+        next = group_call_state(call)->next;
         if (current) {
-            grp_apply_call(shard, call, stored ? base->writer.batch.entry.base_offset : -1,
-                           brk_clock_stamp(shard->broker));
+            group_apply_call(shard, call, stored ? base->writer.batch.entry.base_offset : -1,
+                             broker_clock_stamp(shard->broker));
         }
-        if (stored && grp_call_state(call)->drops_queue) {
-            grp_queue_drop(shard, call);
+        if (stored && group_call_state(call)->drops_queue) {
+            group_queue_drop(shard, call);
         } else {
-            grp_call_end(call, rc, leader, &err);
+            group_call_end(call, rc, leader, &err);
         }
     }
     for (; groups != NULL; groups = next_group) { /* the list is empty after an unload */
         next_group = groups->sent_next;
         if (stored) {
-            grp_set_stored(groups, groups->sent_epoch);
+            group_set_stored(groups, groups->sent_epoch);
             shard->kinds[groups->kind]->notify(shard, groups);
         } else {
             groups->cleared = NULL; /* the change must go first again */
         }
         if (!stored || groups->moving > 0 || groups->epoch != groups->stored_epoch) {
-            grp_mark_dirty(shard, groups);
+            group_mark_dirty(shard, groups);
         }
     }
 }

@@ -15,9 +15,9 @@
 #include "broker/limits/limits.h"
 #include "lib/limits/client_key.h"
 
-void brk_budget_fini(struct brk_budget *budget)
+void broker_budget_fini(struct broker_budget *budget)
 {
-    for (size_t i = 0; i < BRK_CACHED_ACCOUNTS; i++) {
+    for (size_t i = 0; i < BROKER_CACHED_ACCOUNTS; i++) {
         pool_close(budget->accounts[i]);
     }
     pool_fini(&budget->pool);
@@ -25,9 +25,9 @@ void brk_budget_fini(struct brk_budget *budget)
 
 /* Look up the account of a claim by name, and leave it in the cache if that has room. This is not
  * inlined, so that other requests need no buffer for the name. */
-__attribute__((noinline)) static void account_open(struct brk_budget *budget, size_t slot,
+__attribute__((noinline)) static void account_open(struct broker_budget *budget, size_t slot,
                                                    const struct sti_request *request,
-                                                   struct brk_claim *claim)
+                                                   struct broker_claim *claim)
 {
     char owner[CLIENT_NAME_SIZE];
     struct pool_account *none = NULL;
@@ -39,22 +39,22 @@ __attribute__((noinline)) static void account_open(struct brk_budget *budget, si
 }
 
 /* Fill a claim, and charge nothing. @return false if memory has run out */
-static inline bool claim_open(struct brk_budget *budget, const struct sti_request *request,
-                              uint64_t amount, struct brk_claim *claim)
+static inline bool claim_open(struct broker_budget *budget, const struct sti_request *request,
+                              uint64_t amount, struct broker_claim *claim)
 {
     uint64_t owner = client_key_of(request);
-    size_t slot = client_key_slot(budget->keys, BRK_CACHED_ACCOUNTS, owner);
-    *claim = (struct brk_claim){.amount = MIN(amount, (budget->pool.limits.per_client + 1) / 2),
-                                .connection = request == NULL ? 0 : request->connection,
-                                .owner = owner,
-                                .account = budget->accounts[slot]};
+    size_t slot = client_key_slot(budget->keys, BROKER_CACHED_ACCOUNTS, owner);
+    *claim = (struct broker_claim){.amount = MIN(amount, (budget->pool.limits.per_client + 1) / 2),
+                                   .connection = request == NULL ? 0 : request->connection,
+                                   .owner = owner,
+                                   .account = budget->accounts[slot]};
     if (claim->account == NULL || budget->keys[slot] != owner) {
         account_open(budget, slot, request, claim);
     }
     return claim->account != NULL;
 }
 
-static void claim_close(const struct brk_claim *claim)
+static void claim_close(const struct broker_claim *claim)
 {
     if (claim->has_ref) {
         pool_close(claim->account);
@@ -67,7 +67,7 @@ static bool fits_anybody(const struct resource_pool *pool, uint64_t amount)
     return atomic_load(&pool->used) + amount <= pool->limits.per_client / 2;
 }
 
-static enum pool_verdict verdict_of(const struct brk_claim *claim)
+static enum pool_verdict verdict_of(const struct broker_claim *claim)
 {
     uint64_t limit = claim->account->pool->limits.per_client;
     uint64_t spare = MIN(claim->amount, limit / POOL_SMALL_PART);
@@ -76,8 +76,8 @@ static enum pool_verdict verdict_of(const struct brk_claim *claim)
                : pool_fits(claim->account, claim->amount);
 }
 
-int brk_budget_enter(struct brk_budget *budget, const struct sti_request *request, uint64_t amount,
-                     struct brk_claim *claim, struct sti_err *err)
+int broker_budget_enter(struct broker_budget *budget, const struct sti_request *request,
+                        uint64_t amount, struct broker_claim *claim, struct sti_err *err)
 {
     if (!claim_open(budget, request, amount, claim)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a request");
@@ -95,7 +95,7 @@ int brk_budget_enter(struct brk_budget *budget, const struct sti_request *reques
     return STI_OK;
 }
 
-void brk_budget_leave(struct brk_budget *budget, const struct brk_claim *claim)
+void broker_budget_leave(struct broker_budget *budget, const struct broker_claim *claim)
 {
     pool_give(claim->account, claim->amount);
     sti_metric_sub(budget->gauge, claim->amount);
@@ -112,11 +112,11 @@ struct waiter {
     struct list_node node; /* in admit_clients, or in `later` of its client's oldest waiter */
     struct list later;
     struct sti_admit *admit;
-    struct brk_claim claim;
+    struct broker_claim claim;
 };
 
 /* The list for a new waiter of a client. @locks admit_mu held */
-static struct list *queue_of(struct brk_limits *limits, const struct pool_account *account)
+static struct list *queue_of(struct broker_limits *limits, const struct pool_account *account)
 {
     LIST_FOR_EACH (oldest, &limits->admit_clients, struct waiter, node) {
         if (oldest->claim.account == account) {
@@ -126,7 +126,7 @@ static struct list *queue_of(struct brk_limits *limits, const struct pool_accoun
     return &limits->admit_clients;
 }
 
-static void resume_waiters(struct brk_limits *limits)
+static void resume_waiters(struct broker_limits *limits)
 {
     struct list ready = {0}, served = {0};
     pthread_mutex_lock(&limits->admit_mu);
@@ -153,19 +153,19 @@ static void resume_waiters(struct brk_limits *limits)
     }
 }
 
-void brk_admission_leave(struct broker *broker, const struct brk_claim *claim)
+void broker_admission_leave(struct broker *broker, const struct broker_claim *claim)
 {
-    brk_budget_leave(&broker->limits->produce_budget, claim);
+    broker_budget_leave(&broker->limits->produce_budget, claim);
     if (atomic_fetch_add(&broker->limits->admit_waiting, 0) > 0) { /* see waiter_add */
         resume_waiters(broker->limits);
     }
 }
 
 /* Queue a transport, which takes over the claim. admit_waiting is written before the check here,
- * and after the return of a claim in brk_admission_leave. So one of the two sees the other.
+ * and after the return of a claim in broker_admission_leave. So one of the two sees the other.
  * @return false if the claim fits now, or memory has run out */
-static bool waiter_add(struct brk_limits *limits, struct sti_admit *admit,
-                       const struct brk_claim *claim)
+static bool waiter_add(struct broker_limits *limits, struct sti_admit *admit,
+                       const struct broker_claim *claim)
 {
     pthread_mutex_lock(&limits->admit_mu);
     atomic_fetch_add(&limits->admit_waiting, 1);
@@ -181,12 +181,12 @@ static bool waiter_add(struct brk_limits *limits, struct sti_admit *admit,
     return waits;
 }
 
-/* Without memory to wait, the request goes on, and brk_budget_enter refuses it. */
-int brk_admit(void *self, struct sti_admit *admit)
+/* Without memory to wait, the request goes on, and broker_budget_enter refuses it. */
+int broker_admit(void *self, struct sti_admit *admit)
 {
-    struct brk_limits *limits = ((struct broker *)self)->limits;
-    struct brk_budget *budget = &limits->produce_budget;
-    struct brk_claim claim;
+    struct broker_limits *limits = ((struct broker *)self)->limits;
+    struct broker_budget *budget = &limits->produce_budget;
+    struct broker_claim claim;
     if (atomic_load(&limits->admit_waiting) > 0) {
         resume_waiters(limits);
     }

@@ -16,10 +16,10 @@
         .struct_size = sizeof(struct sti_request), .principal = (who), .client_id = "",            \
         .peer = "", .listener = "", .trace_id = ""                                                 \
     }
-const struct sti_request brk_internal_request = REQUEST_OF("");
+const struct sti_request broker_internal_request = REQUEST_OF("");
 static const struct sti_request anonymous_request = REQUEST_OF(STI_PRINCIPAL_ANONYMOUS);
 
-int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err)
+int broker_audit(struct broker *broker, struct sti_audit event, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     event.struct_size = sizeof event;
@@ -32,7 +32,7 @@ int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err
                      event.principal == NULL ? "a client" : event.principal);
 }
 
-int brk_check_auth_plugin(const struct broker *broker, struct sti_err *err)
+int broker_check_auth_plugin(const struct broker *broker, struct sti_err *err)
 {
     int32_t other = atomic_load(&broker->limits->secured_node);
     return other < 0
@@ -44,7 +44,7 @@ int brk_check_auth_plugin(const struct broker *broker, struct sti_err *err)
                              broker->host->node->node_id, other);
 }
 
-void brk_set_secured_node(struct broker *broker, int32_t secured_node)
+void broker_set_secured_node(struct broker *broker, int32_t secured_node)
 {
     const struct sti_host *host = broker->host;
     struct sti_err cause = {0};
@@ -52,15 +52,15 @@ void brk_set_secured_node(struct broker *broker, int32_t secured_node)
         atomic_exchange(&broker->limits->secured_node, secured_node) == secured_node) {
         return;
     }
-    bool open = brk_check_auth_plugin(broker, &cause) == STI_OK;
+    bool open = broker_check_auth_plugin(broker, &cause) == STI_OK;
     host->health(host->ctx, "auth_missing", open ? STI_HEALTH_OK : STI_HEALTH_NOT_READY, cause.msg);
     if (!open) {
         sti_log(host, STI_LOG_ERROR, "auth_missing", cause.msg);
     }
 }
 
-int brk_authenticate(void *self, const struct sti_credentials *credentials, char *principal,
-                     size_t principal_max, struct sti_err *err)
+int broker_authenticate(void *self, const struct sti_credentials *credentials, char *principal,
+                        size_t principal_max, struct sti_err *err)
 {
     struct broker *broker = self;
     const struct sti_binding *auth = &broker->limits->auth;
@@ -68,7 +68,7 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
         size_t len = sizeof STI_PRINCIPAL_ANONYMOUS;
         memcpy(principal, STI_PRINCIPAL_ANONYMOUS, len < principal_max ? len : principal_max);
         principal[principal_max - 1] = '\0';
-        return brk_check_auth_plugin(broker, err);
+        return broker_check_auth_plugin(broker, err);
     }
     struct sti_credentials from = *credentials;
     struct sti_err own;
@@ -81,7 +81,7 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
     if ((auth->vtable->caps & STI_AUTH_SCRAM) == 0 && strcmp(from.mechanism, "session") == 0) {
         from.mechanism = "bearer"; /* the session then ends when its token expires */
     }
-    bool starting = atomic_load(&broker->state) == BRK_CREATED;
+    bool starting = atomic_load(&broker->state) == BROKER_CREATED;
     int rc = sti_auth_of(auth)->authenticate(auth->self, &from, principal, principal_max, err);
     if (rc == STI_E_UNSUPPORTED && strcmp(from.mechanism, "x509") == 0) {
         from.mechanism = "none"; /* the plugin ignores certificates: try without credentials */
@@ -102,14 +102,14 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
         rc = sti_err_set(err, STI_E_UNAUTHENTICATED, "the credentials could not be checked");
     }
     sti_metric_add(broker->metrics.unauthenticated, 1);
-    (void)brk_audit(broker,
-                    (struct sti_audit){.peer = from.peer,
-                                       .listener = from.listener,
-                                       .action = "authenticate",
-                                       .resource = "call",
-                                       .name = from.target,
-                                       .reason = err->msg},
-                    NULL);
+    (void)broker_audit(broker,
+                       (struct sti_audit){.peer = from.peer,
+                                          .listener = from.listener,
+                                          .action = "authenticate",
+                                          .resource = "call",
+                                          .name = from.target,
+                                          .reason = err->msg},
+                       NULL);
     return rc;
 }
 
@@ -117,10 +117,10 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
 static const struct sti_request *request_to_check(const struct broker *broker,
                                                   const struct sti_request *request)
 {
-    bool open = !broker->limits->has_auth && brk_check_auth_plugin(broker, NULL) == STI_OK;
-    return open || request == &brk_internal_request ? NULL
-           : request == NULL                        ? &anonymous_request
-                                                    : request;
+    bool open = !broker->limits->has_auth && broker_check_auth_plugin(broker, NULL) == STI_OK;
+    return open || request == &broker_internal_request ? NULL
+           : request == NULL                           ? &anonymous_request
+                                                       : request;
 }
 
 static bool decide(struct broker *broker, const struct sti_request *request, int operation,
@@ -153,8 +153,8 @@ static struct sti_audit event_of(const struct sti_request *request, const char *
                               .name = name};
 }
 
-bool brk_is_authorized(struct broker *broker, const struct sti_request *request, int operation,
-                       int resource, const char *name)
+bool broker_is_authorized(struct broker *broker, const struct sti_request *request, int operation,
+                          int resource, const char *name)
 {
     struct sti_err cause;
     request = request_to_check(broker, request);
@@ -178,40 +178,41 @@ static bool admits_anonymous_everywhere(const struct sti_binding *auth)
     return rc == STI_OK;
 }
 
-bool brk_is_secured(struct broker *broker)
+bool broker_is_secured(struct broker *broker)
 {
     if (!broker->limits->has_auth) {
         return false;
     }
 
-    bool unrestricted = brk_is_authorized(broker, NULL, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "") &&
-                        brk_is_authorized(broker, NULL, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "");
+    bool unrestricted =
+        broker_is_authorized(broker, NULL, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "") &&
+        broker_is_authorized(broker, NULL, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "");
     return !unrestricted || !admits_anonymous_everywhere(&broker->limits->auth);
 }
 
-int brk_audit_unrestricted(struct broker *broker, const struct sti_request *request,
-                           const char *action, int resource, struct sti_err *err)
+int broker_audit_unrestricted(struct broker *broker, const struct sti_request *request,
+                              const char *action, int resource, struct sti_err *err)
 {
     request = request_to_check(broker, request);
     return request == NULL ? STI_OK
            : broker->limits->has_auth
-               ? brk_audit(broker, event_of(request, action, resource, ""), err)
-               : brk_check_auth_plugin(broker, err);
+               ? broker_audit(broker, event_of(request, action, resource, ""), err)
+               : broker_check_auth_plugin(broker, err);
 }
 
-void brk_audit_done(struct broker *broker, const struct sti_request *request, int operation,
-                    int resource, const char *name)
+void broker_audit_done(struct broker *broker, const struct sti_request *request, int operation,
+                       int resource, const char *name)
 {
     request = request_to_check(broker, request);
     if (request != NULL) {
         struct sti_audit event = event_of(request, sti_operation_word(operation), resource, name);
         event.done = true;
-        (void)brk_audit(broker, event, NULL);
+        (void)broker_audit(broker, event, NULL);
     }
 }
 
-int brk_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
-                         int resource, const char *name, const char *action, struct sti_err *err)
+int broker_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
+                            int resource, const char *name, const char *action, struct sti_err *err)
 {
     static const char *const objects[] = {[STI_RESOURCE_CLUSTER] = "the cluster",
                                           [STI_RESOURCE_TOPIC] = "topic ",
@@ -227,16 +228,16 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
     }
     /* A stream that was already open, or a call from the console of another node. */
     if (!broker->limits->has_auth) {
-        return brk_check_auth_plugin(broker, err);
+        return broker_check_auth_plugin(broker, err);
     }
     struct sti_audit event =
         event_of(request, action == NULL ? sti_operation_word(operation) : action, resource, name);
     if (decide(broker, request, operation, resource, name, &cause)) {
-        return brk_audit(broker, event, err);
+        return broker_audit(broker, event, err);
     }
     event.allowed = false;
     event.reason = cause.msg;
-    (void)brk_audit(broker, event, NULL);
+    (void)broker_audit(broker, event, NULL);
     sti_metric_add(broker->metrics.denied, 1);
     bool named = resource != STI_RESOURCE_CLUSTER && resource != STI_RESOURCE_USER &&
                  resource != STI_RESOURCE_ACL;
@@ -245,42 +246,42 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
                        named ? name : "", resource == STI_RESOURCE_TOPIC_PREFIX ? "*" : "");
 }
 
-int brk_authorize(struct broker *broker, const struct sti_request *request, int operation,
-                  const char *topic, struct sti_err *err)
+int broker_authorize(struct broker *broker, const struct sti_request *request, int operation,
+                     const char *topic, struct sti_err *err)
 {
-    return brk_authorize_action(broker, request, operation,
-                                topic[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC, topic,
-                                NULL, err);
+    return broker_authorize_action(broker, request, operation,
+                                   topic[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC,
+                                   topic, NULL, err);
 }
 
-int brk_authorize_row(struct broker *broker, const struct sti_request *request, int operation,
-                      const char *action, const char **name, const uint8_t id[16],
-                      char buffer[STI_TOPIC_NAME_MAX + 1], struct sti_err *err)
+int broker_authorize_row(struct broker *broker, const struct sti_request *request, int operation,
+                         const char *action, const char **name, const uint8_t id[16],
+                         char buffer[STI_TOPIC_NAME_MAX + 1], struct sti_err *err)
 {
-    bool by_id = (*name)[0] == '\0' && !brk_id_is_zero(id);
+    bool by_id = (*name)[0] == '\0' && !broker_id_is_zero(id);
     if (by_id) {
-        const struct cat_image *image = cat_get(broker->catalog);
-        const struct cat_topic *topic = cat_find_id(image, id);
+        const struct catalog_image *image = catalog_get(broker->catalog);
+        const struct catalog_topic *topic = catalog_find_id(image, id);
         size_t len = topic == NULL ? 0 : strnlen(topic->name, STI_TOPIC_NAME_MAX);
         *name = memcpy(buffer, topic == NULL ? "" : topic->name, len);
         buffer[len] = '\0';
-        cat_unref(image);
+        catalog_unref(image);
         if (len == 0) {
             return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "no topic has this ID");
         }
     }
     int rc =
-        brk_authorize_action(broker, request, operation, STI_RESOURCE_TOPIC, *name, action, err);
+        broker_authorize_action(broker, request, operation, STI_RESOURCE_TOPIC, *name, action, err);
     return by_id && rc == STI_E_PERMISSION_DENIED
                ? sti_err_set(err, rc, "the client may not %s the topic with this ID",
                              sti_operation_name(operation))
                : rc;
 }
 
-int brk_authorize_resource(void *self, const struct sti_request *request, int operation,
-                           int resource, const char *name, struct sti_err *err)
+int broker_authorize_resource(void *self, const struct sti_request *request, int operation,
+                              int resource, const char *name, struct sti_err *err)
 {
     return resource < STI_RESOURCE_CLUSTER || resource > STI_RESOURCE_TRANSACTIONAL_ID
                ? sti_err_set(err, STI_E_PERMISSION_DENIED, "unknown resource %d", resource)
-               : brk_authorize_action(self, request, operation, resource, name, NULL, err);
+               : broker_authorize_action(self, request, operation, resource, name, NULL, err);
 }

@@ -30,7 +30,7 @@ enum {
     CHECK_PART = 8,
     CHECK_BYTES_MIN = 64 * 1024,
     FAST_CHECKS = 4,
-    RESERVE_FLOOR_MAX = 4 << 20, /* see brk_disk_has_reserve */
+    RESERVE_FLOOR_MAX = 4 << 20, /* see broker_disk_has_reserve */
     RESERVE_PART = 16,           /* each client may write at least this part of a low reserve */
     RESERVE_RETRY_MS = 1000,
     RETRY_MS_MIN = 20,
@@ -46,70 +46,72 @@ static uint64_t threshold(int64_t percent, int64_t bytes, uint64_t total)
     return MIN(share, (uint64_t)bytes);
 }
 
-void brk_disk_limits(const struct brk_disk_options *options, uint64_t total_bytes,
-                     struct brk_disk_limits *out)
+void broker_disk_limits(const struct broker_disk_options *options, uint64_t total_bytes,
+                        struct broker_disk_limits *out)
 {
     uint64_t refuse = threshold(options->refuse_percent, options->refuse_bytes, total_bytes);
     uint64_t throttle = threshold(options->throttle_percent, options->throttle_bytes, total_bytes);
     throttle = MAX(throttle, refuse);
     uint64_t step = throttle > refuse ? (throttle - refuse) / 4 : refuse / 8;
-    *out = (struct brk_disk_limits){.throttle_below = throttle,
-                                    .throttle_until = throttle + step,
-                                    .refuse_below = refuse,
-                                    .refuse_until = refuse + step};
+    *out = (struct broker_disk_limits){.throttle_below = throttle,
+                                       .throttle_until = throttle + step,
+                                       .refuse_below = refuse,
+                                       .refuse_until = refuse + step};
 }
 
-int brk_disk_next_level(int level, uint64_t free_bytes, const struct brk_disk_limits *limits)
+int broker_disk_next_level(int level, uint64_t free_bytes, const struct broker_disk_limits *limits)
 {
     if (free_bytes < limits->refuse_below ||
-        (level == BRK_DISK_READ_ONLY && free_bytes < limits->refuse_until)) {
-        return BRK_DISK_READ_ONLY;
+        (level == BROKER_DISK_READ_ONLY && free_bytes < limits->refuse_until)) {
+        return BROKER_DISK_READ_ONLY;
     }
     if (free_bytes < limits->throttle_below ||
-        (level != BRK_DISK_NORMAL && free_bytes < limits->throttle_until)) {
-        return BRK_DISK_THROTTLED;
+        (level != BROKER_DISK_NORMAL && free_bytes < limits->throttle_until)) {
+        return BROKER_DISK_THROTTLED;
     }
-    return BRK_DISK_NORMAL;
+    return BROKER_DISK_NORMAL;
 }
 
 /* ---- checking ------------------------------------------------------------------------------- */
 
-static void health_set(const struct brk_disk *disk, int level, const char *detail)
+static void health_set(const struct broker_disk *disk, int level, const char *detail)
 {
     const struct sti_host *host = disk->broker->host;
     char low[64], full[64];
     (void)snprintf(low, sizeof low, "disk_low:%.50s", disk->storage.name);
     (void)snprintf(full, sizeof full, "disk_full:%.50s", disk->storage.name);
-    host->health(host->ctx, low, level == BRK_DISK_THROTTLED ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
-                 detail);
-    host->health(host->ctx, full, level == BRK_DISK_READ_ONLY ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
-                 detail);
+    host->health(host->ctx, low,
+                 level == BROKER_DISK_THROTTLED ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
+    host->health(host->ctx, full,
+                 level == BROKER_DISK_READ_ONLY ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
 }
 
 /* Log a change of level, and set the health conditions. Only `check` leads here. */
-static void level_report(struct brk_disk *disk, int level, uint64_t free_bytes,
-                         const struct brk_disk_limits *limits)
+static void level_report(struct broker_disk *disk, int level, uint64_t free_bytes,
+                         const struct broker_disk_limits *limits)
 {
     static const struct {
         const char *event, *msg;
         int log_level;
     } events[] = {
-        [BRK_DISK_NORMAL] = {"disk_room", "enough disk space again: appends are no longer limited",
-                             STI_LOG_INFO},
-        [BRK_DISK_THROTTLED] = {"disk_low", "disk space is low: appends are slowed", STI_LOG_WARN},
-        [BRK_DISK_READ_ONLY] = {"disk_full",
-                                "the disk is full: appends are refused; reads, "
-                                "deletions and retention continue",
-                                STI_LOG_ERROR},
+        [BROKER_DISK_NORMAL] = {"disk_room",
+                                "enough disk space again: appends are no longer limited",
+                                STI_LOG_INFO},
+        [BROKER_DISK_THROTTLED] = {"disk_low", "disk space is low: appends are slowed",
+                                   STI_LOG_WARN},
+        [BROKER_DISK_READ_ONLY] = {"disk_full",
+                                   "the disk is full: appends are refused; reads, "
+                                   "deletions and retention continue",
+                                   STI_LOG_ERROR},
     };
     const struct sti_host *host = disk->broker->host;
     const char *name = disk->storage.name;
     char detail[192];
-    uint64_t until = level == BRK_DISK_READ_ONLY ? limits->refuse_until : limits->throttle_until;
+    uint64_t until = level == BROKER_DISK_READ_ONLY ? limits->refuse_until : limits->throttle_until;
     (void)snprintf(detail, sizeof detail,
                    "storage %.50s has %" PRIu64 " bytes free; appends are %s until %" PRIu64
                    " are free",
-                   name, free_bytes, level == BRK_DISK_READ_ONLY ? "refused" : "slowed", until);
+                   name, free_bytes, level == BROKER_DISK_READ_ONLY ? "refused" : "slowed", until);
     health_set(disk, level, detail);
     sti_log(host, events[level].log_level, events[level].event, events[level].msg,
             STI_F_STR("storage", name), STI_F_UINT("free_bytes", free_bytes),
@@ -118,14 +120,14 @@ static void level_report(struct brk_disk *disk, int level, uint64_t free_bytes,
 }
 
 /* Set the level from a measurement. Returns true if the level rose. Only `check` leads here. */
-static bool level_update(struct brk_disk *disk, const struct sti_storage_space *space)
+static bool level_update(struct broker_disk *disk, const struct sti_storage_space *space)
 {
-    struct brk_disk_limits limits;
+    struct broker_disk_limits limits;
     int previous = atomic_load(&disk->level);
-    brk_disk_limits(&disk->broker->limits->conf->disk, space->total_bytes, &limits);
-    int level = disk->enforced ? brk_disk_next_level(previous, space->free_bytes, &limits)
-                               : (int)BRK_DISK_NORMAL;
-    uint64_t next = level == BRK_DISK_NORMAL ? limits.throttle_below : limits.refuse_below;
+    broker_disk_limits(&disk->broker->limits->conf->disk, space->total_bytes, &limits);
+    int level = disk->enforced ? broker_disk_next_level(previous, space->free_bytes, &limits)
+                               : (int)BROKER_DISK_NORMAL;
+    uint64_t next = level == BROKER_DISK_NORMAL ? limits.throttle_below : limits.refuse_below;
     uint64_t distance = space->free_bytes > next ? (space->free_bytes - next) / CHECK_PART : 0;
     atomic_store(&disk->total_bytes, space->total_bytes);
     atomic_store(&disk->free_bytes, space->free_bytes);
@@ -138,8 +140,8 @@ static bool level_update(struct brk_disk *disk, const struct sti_storage_space *
     uint64_t tight_below = disk->enforced ? 2 * MAX(limits.throttle_below, limits.refuse_below)
                                           : space->total_bytes / 2;
     atomic_store(&disk->tight, space->free_bytes < tight_below);
-    if (previous == BRK_DISK_READ_ONLY && !brk_disk_reserve_is_low(disk)) {
-        for (int i = 0; i < BRK_RESERVE_SLOTS; i++) {
+    if (previous == BROKER_DISK_READ_ONLY && !broker_disk_reserve_is_low(disk)) {
+        for (int i = 0; i < BROKER_RESERVE_SLOTS; i++) {
             atomic_store_explicit(&disk->reserve_used[i], 0, memory_order_relaxed);
         }
     }
@@ -153,7 +155,7 @@ static bool level_update(struct brk_disk *disk, const struct sti_storage_space *
 }
 
 /* Show that a disk is down, or works again. Only `check` leads here. */
-static void down_report(struct brk_disk *disk, bool down, const char *reason)
+static void down_report(struct broker_disk *disk, bool down, const char *reason)
 {
     const struct sti_host *host = disk->broker->host;
     if (down == disk->reported_down) {
@@ -175,9 +177,9 @@ static void down_report(struct brk_disk *disk, bool down, const char *reason)
     }
 }
 
-int brk_disk_check_usable(const struct brk_disk *disk, struct sti_err *err)
+int broker_disk_check_usable(const struct broker_disk *disk, struct sti_err *err)
 {
-    if (!brk_disk_is_down(disk) || disk->separate == NULL) {
+    if (!broker_disk_is_down(disk) || disk->separate == NULL) {
         return STI_OK;
     }
     return sti_err_set(err, STI_E_IO,
@@ -185,7 +187,7 @@ int brk_disk_check_usable(const struct brk_disk *disk, struct sti_err *err)
                        disk->separate);
 }
 
-static void check_once(struct brk_disk *disk, bool timer)
+static void check_once(struct broker_disk *disk, bool timer)
 {
     struct broker *broker = disk->broker;
     struct sti_storage_space space = {.struct_size = sizeof space};
@@ -213,7 +215,7 @@ static void check_once(struct brk_disk *disk, bool timer)
 
     /* Retention frees space, so it runs more often while the disk is low. */
     uint64_t now = sti_now_us(broker->host);
-    bool low = atomic_load(&disk->level) != BRK_DISK_NORMAL || atomic_load(&disk->trim_failed);
+    bool low = atomic_load(&disk->level) != BROKER_DISK_NORMAL || atomic_load(&disk->trim_failed);
     bool run_retention = timer && low && (level_rose || now >= disk->retention_due_us);
     if (run_retention) {
         disk->retention_due_us = now + RETENTION_EVERY_US;
@@ -221,14 +223,14 @@ static void check_once(struct brk_disk *disk, bool timer)
         broker->limits->run_retention(broker, disk);
     } else if (level_rose) { /* only the timer runs retention */
         disk->retention_due_us = 0;
-        brk_ticker_schedule(&broker->limits->disk_ticker, now);
+        broker_ticker_schedule(&broker->limits->disk_ticker, now);
     }
 }
 
 /* Measure the free space. If another thread is measuring, that thread repeats its check instead.
  * @param timer  true if the timer is the caller; only the timer runs retention
  * @thread any executor thread */
-static void check(struct brk_disk *disk, bool timer)
+static void check(struct broker_disk *disk, bool timer)
 {
     if (!disk->measured || atomic_fetch_add(&disk->checking, 1) > 0) {
         return;
@@ -239,8 +241,8 @@ static void check(struct brk_disk *disk, bool timer)
         if (!disk->dropped) {
             check_once(disk, timer);
         } else {
-            sti_metric_set(disk->level_metric, BRK_DISK_NORMAL);
-            health_set(disk, BRK_DISK_NORMAL, "");
+            sti_metric_set(disk->level_metric, BROKER_DISK_NORMAL);
+            health_set(disk, BROKER_DISK_NORMAL, "");
             down_report(disk, false, "");
         }
     } while (!atomic_compare_exchange_strong(&disk->checking, &requested, 0));
@@ -253,11 +255,11 @@ static uint64_t timer_run(void *ctx)
     struct broker *broker = ctx;
     uint64_t wait_us = (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u;
     bool low = false;
-    const struct brk_disks *disks = broker->limits->disks;
+    const struct broker_disks *disks = broker->limits->disks;
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
-        struct brk_disk *disk = disks->rows[i];
+        struct broker_disk *disk = disks->rows[i];
         check(disk, true);
-        low = low || atomic_load(&disk->level) != BRK_DISK_NORMAL;
+        low = low || atomic_load(&disk->level) != BROKER_DISK_NORMAL;
     }
     return sti_now_us(broker->host) + (low ? wait_us / FAST_CHECKS : wait_us);
 }
@@ -268,7 +270,7 @@ static void disk_count(void *arg, const struct sti_binding *binding)
     (*(uint32_t *)arg)++;
 }
 
-static void disk_init(struct broker *broker, struct brk_disk *disk,
+static void disk_init(struct broker *broker, struct broker_disk *disk,
                       const struct sti_binding *binding)
 {
     const struct sti_host *host = broker->host;
@@ -310,14 +312,14 @@ static void disk_init(struct broker *broker, struct brk_disk *disk,
 
 struct listing {
     struct broker *broker;
-    struct brk_disks *disks;
+    struct broker_disks *disks;
     bool grown, no_memory;
 };
 
 static void disk_list(void *arg, const struct sti_binding *binding)
 {
     struct listing *listing = arg;
-    struct brk_disk *disk = brk_disk_find(listing->broker, binding->name);
+    struct broker_disk *disk = broker_disk_find(listing->broker, binding->name);
     if (disk == NULL && (disk = calloc(1, sizeof *disk)) != NULL) {
         disk_init(listing->broker, disk, binding);
         listing->broker->limits->newest_disk = disk;
@@ -328,14 +330,14 @@ static void disk_list(void *arg, const struct sti_binding *binding)
     listing->disks->rows[listing->disks->count++] = disk;
 }
 
-int brk_disks_bind(struct broker *broker, struct sti_err *err)
+int broker_disks_bind(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
-    struct brk_disks *old = broker->limits->disks;
+    struct broker_disks *old = broker->limits->disks;
     uint32_t count = 0;
     host->each(host->ctx, STI_STORAGE_ID, disk_count, &count);
-    struct listing listing = {.broker = broker,
-                              .disks = calloc(1, sizeof *old + count * sizeof(struct brk_disk *))};
+    struct listing listing = {
+        .broker = broker, .disks = calloc(1, sizeof *old + count * sizeof(struct broker_disk *))};
     if (listing.disks != NULL) {
         host->each(host->ctx, STI_STORAGE_ID, disk_list, &listing);
     }
@@ -350,7 +352,7 @@ int brk_disks_bind(struct broker *broker, struct sti_err *err)
     listing.disks->older = old;
     broker->limits->disks = listing.disks;
     for (uint32_t i = 0; old != NULL && i < old->count; i++) {
-        if (brk_disk_find(broker, old->rows[i]->storage.name) == NULL) {
+        if (broker_disk_find(broker, old->rows[i]->storage.name) == NULL) {
             old->rows[i]->dropped = true;
             check(old->rows[i], false); /* ends its conditions */
         }
@@ -358,56 +360,57 @@ int brk_disks_bind(struct broker *broker, struct sti_err *err)
     return STI_OK;
 }
 
-bool brk_disk_uses(struct broker *broker, const struct sti_binding *storage)
+bool broker_disk_uses(struct broker *broker, const struct sti_binding *storage)
 {
-    bool used = brk_disk_find(broker, storage->name) != NULL;
-    for (const struct brk_disk *disk = broker->limits->newest_disk; disk != NULL;
+    bool used = broker_disk_find(broker, storage->name) != NULL;
+    for (const struct broker_disk *disk = broker->limits->newest_disk; disk != NULL;
          disk = disk->older) {
         used = used || (disk->storage.self == storage->self && disk->checking > 0);
     }
     return used;
 }
 
-int brk_disk_start(struct broker *broker, struct sti_err *err)
+int broker_disk_start(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
-    int rc = brk_disks_bind(broker, err);
+    int rc = broker_disks_bind(broker, err);
     if (rc != STI_OK) {
         return rc;
     }
-    brk_ticker_schedule(&broker->limits->disk_ticker,
-                        sti_now_us(host) +
-                            (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u);
+    broker_ticker_schedule(&broker->limits->disk_ticker,
+                           sti_now_us(host) +
+                               (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u);
     return STI_OK;
 }
 
-void brk_disk_init(struct broker *broker)
+void broker_disk_init(struct broker *broker)
 {
-    brk_ticker_init(&broker->limits->disk_ticker, broker->host, timer_run, broker);
+    broker_ticker_init(&broker->limits->disk_ticker, broker->host, timer_run, broker);
 }
 
-void brk_disk_stop(struct broker *broker)
+void broker_disk_stop(struct broker *broker)
 {
-    brk_ticker_stop(&broker->limits->disk_ticker);
+    broker_ticker_stop(&broker->limits->disk_ticker);
 }
 
-void brk_disk_fini(struct broker *broker)
+void broker_disk_fini(struct broker *broker)
 {
-    brk_ticker_fini(&broker->limits->disk_ticker);
-    for (struct brk_disks *list = broker->limits->disks, *older; list != NULL; list = older) {
+    broker_ticker_fini(&broker->limits->disk_ticker);
+    for (struct broker_disks *list = broker->limits->disks, *older; list != NULL; list = older) {
         older = list->older;
         free(list);
     }
-    for (struct brk_disk *disk = broker->limits->newest_disk, *older; disk != NULL; disk = older) {
+    for (struct broker_disk *disk = broker->limits->newest_disk, *older; disk != NULL;
+         disk = older) {
         older = disk->older;
         free(disk->separate);
         free(disk);
     }
 }
 
-struct brk_disk *brk_disk_find(struct broker *broker, const char *storage)
+struct broker_disk *broker_disk_find(struct broker *broker, const char *storage)
 {
-    const struct brk_disks *disks = broker->limits->disks;
+    const struct broker_disks *disks = broker->limits->disks;
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
         if (strcmp(disks->rows[i]->storage.name, storage) == 0) {
             return disks->rows[i];
@@ -419,7 +422,7 @@ struct brk_disk *brk_disk_find(struct broker *broker, const char *storage)
 /* ---- appends -------------------------------------------------------------------------------- */
 
 /* Estimate the free bytes: the last measurement, less what was appended since. */
-static uint64_t free_now(const struct brk_disk *disk)
+static uint64_t free_now(const struct broker_disk *disk)
 {
     uint64_t free_bytes = atomic_load_explicit(&disk->free_bytes, memory_order_relaxed);
     uint64_t appended = atomic_load_explicit(&disk->appended_bytes, memory_order_relaxed);
@@ -427,11 +430,11 @@ static uint64_t free_now(const struct brk_disk *disk)
 }
 
 /* Describe a full disk in `err`. Returns STI_E_DISK_FULL. */
-static int disk_full_error(const struct brk_disk *disk, uint64_t bytes, struct sti_err *err)
+static int disk_full_error(const struct broker_disk *disk, uint64_t bytes, struct sti_err *err)
 {
     uint64_t until = atomic_load(&disk->refuse_until);
     uint64_t needed = bytes + atomic_load(&disk->refuse_below);
-    if (atomic_load(&disk->level) != BRK_DISK_READ_ONLY && until < needed) {
+    if (atomic_load(&disk->level) != BROKER_DISK_READ_ONLY && until < needed) {
         until = needed; /* a smaller batch may fit now, but this one needs more space */
     }
     return sti_err_set(err, STI_E_DISK_FULL,
@@ -441,7 +444,7 @@ static int disk_full_error(const struct brk_disk *disk, uint64_t bytes, struct s
 }
 
 /* How long an append of `bytes` takes at the allowed rate, in microseconds. */
-static uint64_t cost_us(const struct brk_disk *disk, uint64_t bytes)
+static uint64_t cost_us(const struct broker_disk *disk, uint64_t bytes)
 {
     /* The rate is left / tau until `left` is a quarter of the gap, which takes tau * ln 4. The rest
      * passes at that rate in tau. So the slowdown lasts 2.39 tau, and tau is 0.419 of it. */
@@ -454,7 +457,7 @@ static uint64_t cost_us(const struct brk_disk *disk, uint64_t bytes)
 
 /* Returns true if an append is allowed now. It is then allowed whole and delays the next append, so
  * no batch is too large. */
-static bool rate_take(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_after_ms)
+static bool rate_take(struct broker_disk *disk, uint64_t bytes, uint32_t *retry_after_ms)
 {
     uint64_t now = sti_now_us(disk->broker->host), cost = cost_us(disk, bytes);
     uint64_t next = atomic_load(&disk->next_us);
@@ -468,15 +471,15 @@ static bool rate_take(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_aft
     return true;
 }
 
-int brk_disk_admit(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_after_ms,
-                   struct sti_err *err)
+int broker_disk_admit(struct broker_disk *disk, uint64_t bytes, uint32_t *retry_after_ms,
+                      struct sti_err *err)
 {
-    int level = disk == NULL ? (int)BRK_DISK_NORMAL
+    int level = disk == NULL ? (int)BROKER_DISK_NORMAL
                              : atomic_load_explicit(&disk->level, memory_order_relaxed);
-    if (level == BRK_DISK_NORMAL) {
+    if (level == BROKER_DISK_NORMAL) {
         return STI_OK;
     }
-    if (level == BRK_DISK_READ_ONLY) {
+    if (level == BROKER_DISK_READ_ONLY) {
         sti_metric_add(disk->refused, 1);
         return disk_full_error(disk, bytes, err);
     }
@@ -491,16 +494,16 @@ int brk_disk_admit(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_after_
 }
 
 /* True if appending `bytes` more requires another check of the disk. */
-static bool check_due(const struct brk_disk *disk, uint64_t bytes)
+static bool check_due(const struct broker_disk *disk, uint64_t bytes)
 {
     return atomic_load_explicit(&disk->appended_bytes, memory_order_relaxed) + bytes >=
            atomic_load_explicit(&disk->check_after_bytes, memory_order_relaxed);
 }
 
 /* True if the node has another durable storage instance. */
-static bool has_other_disk(const struct brk_disk *disk)
+static bool has_other_disk(const struct broker_disk *disk)
 {
-    const struct brk_disks *disks = disk->broker->limits->disks;
+    const struct broker_disks *disks = disk->broker->limits->disks;
 
     for (uint32_t i = 0; i < disks->count; i++) {
         if (disks->rows[i] != disk && disks->rows[i]->enforced) {
@@ -510,14 +513,14 @@ static bool has_other_disk(const struct brk_disk *disk)
     return false;
 }
 
-bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes)
+bool broker_disk_may_inline(const struct broker_disk *disk, uint64_t bytes)
 {
     if (disk == NULL) {
         return false;
     }
 
     /* A network thread that hangs there would stop the clients of all other disks. */
-    if (disk->separate != NULL && (brk_disk_is_down(disk) || has_other_disk(disk))) {
+    if (disk->separate != NULL && (broker_disk_is_down(disk) || has_other_disk(disk))) {
         return false;
     }
 
@@ -526,12 +529,12 @@ bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes)
            !(disk->enforced && check_due(disk, bytes));
 }
 
-void brk_disk_inline_done(struct brk_disk *disk, bool slow)
+void broker_disk_inline_done(struct broker_disk *disk, bool slow)
 {
     _Atomic uint64_t *until = &disk->slow_until_us;
     uint64_t previous = atomic_load_explicit(until, memory_order_relaxed);
     if (slow) {
-        atomic_store_explicit(until, sti_now_us(disk->broker->host) + BRK_INLINE_PAUSE_US,
+        atomic_store_explicit(until, sti_now_us(disk->broker->host) + BROKER_INLINE_PAUSE_US,
                               memory_order_relaxed);
     } else if (previous != 0 && sti_now_us(disk->broker->host) >= previous) {
         /* The pause is over. A fast append that ends during the pause does not shorten it. */
@@ -539,7 +542,7 @@ void brk_disk_inline_done(struct brk_disk *disk, bool slow)
     }
 }
 
-int brk_disk_check_append(struct brk_disk *disk, uint64_t bytes, struct sti_err *err)
+int broker_disk_check_append(struct broker_disk *disk, uint64_t bytes, struct sti_err *err)
 {
     if (disk == NULL || !disk->enforced) {
         return STI_OK;
@@ -547,62 +550,63 @@ int brk_disk_check_append(struct brk_disk *disk, uint64_t bytes, struct sti_err 
     if (check_due(disk, bytes)) {
         check(disk, false);
     }
-    if (atomic_load(&disk->level) != BRK_DISK_READ_ONLY) {
+    if (atomic_load(&disk->level) != BROKER_DISK_READ_ONLY) {
         return STI_OK;
     }
     return disk_full_error(disk, bytes, err); /* the caller counts it as a failed append */
 }
 
-bool brk_disk_has_reserve(const struct brk_disk *disk, uint64_t bytes)
+bool broker_disk_has_reserve(const struct broker_disk *disk, uint64_t bytes)
 {
     uint64_t quarter = disk == NULL ? 0 : atomic_load(&disk->refuse_below) / 4;
     return disk != NULL && free_now(disk) >= bytes + MIN(quarter, (uint64_t)RESERVE_FLOOR_MAX);
 }
 
-bool brk_disk_reserve_is_low(const struct brk_disk *disk)
+bool broker_disk_reserve_is_low(const struct broker_disk *disk)
 {
-    return disk != NULL && atomic_load(&disk->level) == BRK_DISK_READ_ONLY &&
-           !brk_disk_has_reserve(disk, atomic_load(&disk->refuse_below) / 2);
+    return disk != NULL && atomic_load(&disk->level) == BROKER_DISK_READ_ONLY &&
+           !broker_disk_has_reserve(disk, atomic_load(&disk->refuse_below) / 2);
 }
 
 /* Return the disk of the internal topics if its reserve is low, or NULL. */
-static struct brk_disk *low_journal_disk(struct broker *broker)
+static struct broker_disk *low_journal_disk(struct broker *broker)
 {
-    const struct brk_disks *disks = broker->limits->disks;
+    const struct broker_disks *disks = broker->limits->disks;
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
-        struct brk_disk *disk = disks->rows[i];
-        if (atomic_load(&disk->has_journal) && brk_disk_reserve_is_low(disk)) {
+        struct broker_disk *disk = disks->rows[i];
+        if (atomic_load(&disk->has_journal) && broker_disk_reserve_is_low(disk)) {
             return disk;
         }
     }
     return NULL;
 }
 
-static _Atomic uint64_t *reserve_used_by(struct brk_disk *disk, const struct sti_request *request)
+static _Atomic uint64_t *reserve_used_by(struct broker_disk *disk,
+                                         const struct sti_request *request)
 {
     uint64_t owner = client_key_of(request);
-    return &disk->reserve_used[client_key_slot(disk->reserve_owners, BRK_RESERVE_SLOTS, owner)];
+    return &disk->reserve_used[client_key_slot(disk->reserve_owners, BROKER_RESERVE_SLOTS, owner)];
 }
 
-void brk_reserve_charge(struct broker *broker, const struct sti_request *request, uint64_t bytes)
+void broker_reserve_charge(struct broker *broker, const struct sti_request *request, uint64_t bytes)
 {
-    struct brk_disk *disk = low_journal_disk(broker);
-    if (disk != NULL && request != &brk_internal_request) {
+    struct broker_disk *disk = low_journal_disk(broker);
+    if (disk != NULL && request != &broker_internal_request) {
         atomic_fetch_add(reserve_used_by(disk, request), bytes);
     }
 }
 
-int brk_reserve_check(struct broker *broker, const struct sti_request *request,
-                      uint32_t *retry_after_ms, struct sti_err *err)
+int broker_reserve_check(struct broker *broker, const struct sti_request *request,
+                         uint32_t *retry_after_ms, struct sti_err *err)
 {
-    struct brk_disk *disk = low_journal_disk(broker);
+    struct broker_disk *disk = low_journal_disk(broker);
     char owner[CLIENT_NAME_SIZE];
-    if (disk == NULL || request == &brk_internal_request) {
+    if (disk == NULL || request == &broker_internal_request) {
         return STI_OK;
     }
     uint64_t used = atomic_load(reserve_used_by(disk, request));
     if (used <= atomic_load(&disk->refuse_below) / RESERVE_PART ||
-        brk_disk_has_reserve(disk, used)) {
+        broker_disk_has_reserve(disk, used)) {
         return STI_OK;
     }
     client_name_of(request, owner);
@@ -615,10 +619,10 @@ int brk_reserve_check(struct broker *broker, const struct sti_request *request,
 
 /* Reword a DISK_FULL error of storage. If enough bytes are free, the cause is something else, such
  * as inodes or a quota, and the original message is kept. */
-static void refused_by_storage(const struct brk_disk *disk, uint64_t bytes, struct sti_err *err)
+static void refused_by_storage(const struct broker_disk *disk, uint64_t bytes, struct sti_err *err)
 {
     char cause[sizeof err->msg];
-    if (atomic_load(&disk->level) == BRK_DISK_READ_ONLY ||
+    if (atomic_load(&disk->level) == BROKER_DISK_READ_ONLY ||
         free_now(disk) < bytes + atomic_load(&disk->refuse_below)) {
         (void)disk_full_error(disk, bytes, err);
         return;
@@ -628,7 +632,8 @@ static void refused_by_storage(const struct brk_disk *disk, uint64_t bytes, stru
                 bytes, free_now(disk), cause);
 }
 
-bool brk_disk_append_done(struct brk_disk *disk, uint64_t bytes, int status, struct sti_err *err)
+bool broker_disk_append_done(struct broker_disk *disk, uint64_t bytes, int status,
+                             struct sti_err *err)
 {
     if (disk == NULL || !disk->enforced) {
         return false;
@@ -645,11 +650,11 @@ bool brk_disk_append_done(struct brk_disk *disk, uint64_t bytes, int status, str
     return true;
 }
 
-int brk_disk_check_create(struct broker *broker, const char *storage, const char *topic,
-                          struct sti_err *err)
+int broker_disk_check_create(struct broker *broker, const char *storage, const char *topic,
+                             struct sti_err *err)
 {
-    struct brk_disk *disk = brk_disk_find(broker, storage);
-    if (disk == NULL || atomic_load(&disk->level) != BRK_DISK_READ_ONLY) {
+    struct broker_disk *disk = broker_disk_find(broker, storage);
+    if (disk == NULL || atomic_load(&disk->level) != BROKER_DISK_READ_ONLY) {
         return STI_OK;
     }
     return sti_err_set(err, STI_E_DISK_FULL,

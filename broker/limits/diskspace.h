@@ -31,29 +31,33 @@ struct broker;
 struct sti_request;
 
 enum {
-    BRK_INLINE_SLOW_US = 2000,   /* an inline append that waits longer marks the disk as slow */
-    BRK_INLINE_PAUSE_US = 200000 /* a slow disk gets no inline appends for this long */
+    BROKER_INLINE_SLOW_US = 2000,   /* an inline append that waits longer marks the disk as slow */
+    BROKER_INLINE_PAUSE_US = 200000 /* a slow disk gets no inline appends for this long */
 };
 
-enum { BRK_RESERVE_SLOTS = 2048 /* slots for the clients that use a reserve */ };
+enum { BROKER_RESERVE_SLOTS = 2048 /* slots for the clients that use a reserve */ };
 
-enum brk_disk_level { BRK_DISK_NORMAL = 0, BRK_DISK_THROTTLED = 1, BRK_DISK_READ_ONLY = 2 };
+enum broker_disk_level {
+    BROKER_DISK_NORMAL = 0,
+    BROKER_DISK_THROTTLED = 1,
+    BROKER_DISK_READ_ONLY = 2
+};
 
-struct brk_disk_options {
+struct broker_disk_options {
     int64_t throttle_percent, throttle_bytes;
     int64_t refuse_percent, refuse_bytes;
     int64_t slowdown_ms, check_interval_ms;
 };
 
 /* The free bytes below which each level begins, and at which it ends. */
-struct brk_disk_limits {
+struct broker_disk_limits {
     uint64_t throttle_below, throttle_until;
     uint64_t refuse_below, refuse_until;
 };
 
 /* The disk of one storage instance. */
-struct brk_disk {
-    struct brk_disk *older; /* links all disks that the broker has had */
+struct broker_disk {
+    struct broker_disk *older; /* links all disks that the broker has had */
     struct broker *broker;
     struct sti_binding storage;
     _Atomic bool dropped; /* a reload has removed the instance */
@@ -65,7 +69,7 @@ struct brk_disk {
     _Atomic bool hangs;  /* a separate disk has a hung partition: recovery/hung_disk.c */
     bool hang_found;     /* in the current check of that file */
     _Atomic int level;
-    _Atomic bool tight;                       /* see brk_disk_is_tight */
+    _Atomic bool tight;                       /* see broker_disk_is_tight */
     _Atomic uint32_t syncs;                   /* counts completed syncs, for recovery/handover.c */
     _Atomic uint64_t total_bytes, free_bytes; /* at the last check */
     _Atomic uint64_t appended_bytes;          /* since the last check */
@@ -78,92 +82,94 @@ struct brk_disk {
     uint64_t retention_due_us;
     _Atomic bool trim_failed; /* retention failed for lack of space, and must retry soon */
     _Atomic bool has_journal; /* an internal topic has used the reserve */
-    _Atomic uint64_t reserve_owners[BRK_RESERVE_SLOTS]; /* see client_key_slot */
-    _Atomic uint64_t reserve_used[BRK_RESERVE_SLOTS];   /* bytes, since the reserve became low */
+    _Atomic uint64_t reserve_owners[BROKER_RESERVE_SLOTS]; /* see client_key_slot */
+    _Atomic uint64_t reserve_used[BROKER_RESERVE_SLOTS];   /* bytes, since the reserve became low */
     struct sti_metric *level_metric, *failed_metric, *free_metric, *total_metric, *refused,
         *throttled;
 };
 
 /* The disks of the present storage instances, in the order of the configuration. A reload makes a
  * new list. Lists and disks are freed with the broker, so any thread may read them. */
-struct brk_disks {
-    struct brk_disks *older;
+struct broker_disks {
+    struct broker_disks *older;
     uint32_t count;
-    struct brk_disk *rows[];
+    struct broker_disk *rows[];
 };
 
 /* Compute the thresholds for a disk of `total_bytes`. */
-void brk_disk_limits(const struct brk_disk_options *options, uint64_t total_bytes,
-                     struct brk_disk_limits *out);
+void broker_disk_limits(const struct broker_disk_options *options, uint64_t total_bytes,
+                        struct broker_disk_limits *out);
 /* Returns the level that follows `level` when `free_bytes` are free. */
-int brk_disk_next_level(int level, uint64_t free_bytes, const struct brk_disk_limits *limits);
+int broker_disk_next_level(int level, uint64_t free_bytes, const struct broker_disk_limits *limits);
 
 /* Initialize the timer of the disk checks. */
-void brk_disk_init(struct broker *broker);
+void broker_disk_init(struct broker *broker);
 /* Find the storage instances and measure them. Call this before the first partition is opened.
  * @return STI_OK, STI_E_NO_MEMORY */
-int brk_disk_start(struct broker *broker, struct sti_err *err);
+int broker_disk_start(struct broker *broker, struct sti_err *err);
 /* Find the storage instances again, and measure the new ones.
  * @return STI_OK; STI_E_NO_MEMORY: nothing has changed @thread main */
-int brk_disks_bind(struct broker *broker, struct sti_err *err);
+int broker_disks_bind(struct broker *broker, struct sti_err *err);
 /* True if a storage instance is measured now, or will be. Any thread. */
-bool brk_disk_uses(struct broker *broker, const struct sti_binding *storage);
+bool broker_disk_uses(struct broker *broker, const struct sti_binding *storage);
 /* Stop the timer. May be called twice. */
-void brk_disk_stop(struct broker *broker);
-void brk_disk_fini(struct broker *broker);
-/* Returns the disk of a storage instance, or NULL. Any thread, after brk_disk_start. */
-struct brk_disk *brk_disk_find(struct broker *broker, const char *storage);
+void broker_disk_stop(struct broker *broker);
+void broker_disk_fini(struct broker *broker);
+/* Returns the disk of a storage instance, or NULL. Any thread, after broker_disk_start. */
+struct broker_disk *broker_disk_find(struct broker *broker, const char *storage);
 
 /* In the functions below, `disk` may be NULL if the partition's storage instance does not exist,
- * except in brk_disk_inline_done. The error messages do not name the partition. */
+ * except in broker_disk_inline_done. The error messages do not name the partition. */
 
 /* True if the disk has failed, is missing or hangs. Any thread. */
-static inline bool brk_disk_is_down(const struct brk_disk *disk)
+static inline bool broker_disk_is_down(const struct broker_disk *disk)
 {
     return disk != NULL && (disk->failed || disk->hangs);
 }
 /* Refuse work on a separate disk that is down, because the thread might never
  * return. Any thread. @return STI_OK, STI_E_IO */
-int brk_disk_check_usable(const struct brk_disk *disk, struct sti_err *err);
+int broker_disk_check_usable(const struct broker_disk *disk, struct sti_err *err);
 /* True if free space is below twice the threshold for slowing appends; in memory, below half of the
  * limit. Tiered topics then delete all that they have uploaded. Any thread. */
-static inline bool brk_disk_is_tight(const struct brk_disk *disk)
+static inline bool broker_disk_is_tight(const struct broker_disk *disk)
 {
     return disk != NULL && atomic_load_explicit(&disk->tight, memory_order_relaxed);
 }
 /* Check whether a batch of `bytes` may be queued. Takes no lock and does no I/O. Any thread.
  * @param retry_after_ms  out, set with STI_E_THROTTLED
  * @return STI_OK, STI_E_THROTTLED, STI_E_DISK_FULL */
-int brk_disk_admit(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_after_ms,
-                   struct sti_err *err);
+int broker_disk_admit(struct broker_disk *disk, uint64_t bytes, uint32_t *retry_after_ms,
+                      struct sti_err *err);
 /* Check whether `bytes` may be passed to storage. Measures the disk first if much was appended
  * since the last check, and may block then.
  * @return STI_OK, STI_E_DISK_FULL */
-int brk_disk_check_append(struct brk_disk *disk, uint64_t bytes, struct sti_err *err);
+int broker_disk_check_append(struct broker_disk *disk, uint64_t bytes, struct sti_err *err);
 /* True if internal topics and markers may use `bytes` of the space below the read-only
  * threshold. They leave a quarter of that space free, but at most 4 MiB. Any thread. */
-bool brk_disk_has_reserve(const struct brk_disk *disk, uint64_t bytes);
+bool broker_disk_has_reserve(const struct broker_disk *disk, uint64_t bytes);
 /* True if the disk is read-only, and half of its reserve is used. Any thread. */
-bool brk_disk_reserve_is_low(const struct brk_disk *disk);
+bool broker_disk_reserve_is_low(const struct broker_disk *disk);
 /* Count what a coordinator writes for a client, if the reserve of its disk is low. Any thread. */
-void brk_reserve_charge(struct broker *broker, const struct sti_request *request, uint64_t bytes);
+void broker_reserve_charge(struct broker *broker, const struct sti_request *request,
+                           uint64_t bytes);
 /* Check that a client has not used its share of that reserve. The share is a 16th of the reserve, or
  * as much as is still left for the others, whichever is more. Any thread.
  * @return STI_OK, STI_E_THROTTLED */
-int brk_reserve_check(struct broker *broker, const struct sti_request *request,
-                      uint32_t *retry_after_ms, struct sti_err *err);
+int broker_reserve_check(struct broker *broker, const struct sti_request *request,
+                         uint32_t *retry_after_ms, struct sti_err *err);
 /* Record that an append of `bytes` has ended with `status`. Measures the disk if it was full.
  * @return true if *err was replaced by a message that gives the needed and the free bytes
  * @thread any executor thread */
-bool brk_disk_append_done(struct brk_disk *disk, uint64_t bytes, int status, struct sti_err *err);
+bool broker_disk_append_done(struct broker_disk *disk, uint64_t bytes, int status,
+                             struct sti_err *err);
 /* True if an append of `bytes` may run inline, on the thread of its request. It may not while the
  * disk is slow, on a separate disk next to others, or when a check is due. Any thread. */
-bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes);
+bool broker_disk_may_inline(const struct broker_disk *disk, uint64_t bytes);
 /* Record whether an inline append has waited for the disk for too long. */
-void brk_disk_inline_done(struct brk_disk *disk, bool slow);
-enum { BRK_PARTITION_BYTES = 32 << 10 /* disk space for the files of an empty partition */ };
+void broker_disk_inline_done(struct broker_disk *disk, bool slow);
+enum { BROKER_PARTITION_BYTES = 32 << 10 /* disk space for the files of an empty partition */ };
 /* Check whether partitions may be created on a storage instance. @return STI_OK, STI_E_DISK_FULL */
-int brk_disk_check_create(struct broker *broker, const char *storage, const char *topic,
-                          struct sti_err *err);
+int broker_disk_check_create(struct broker *broker, const char *storage, const char *topic,
+                             struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_LIMITS_DISKSPACE_H */

@@ -7,22 +7,23 @@ static void budgets_register(struct broker *broker)
 {
     static const char produce[] = "Produce requests refused by a limit on requests in flight";
     static const char fetch[] = "Fetch requests refused by a limit on requests in flight";
-    struct brk_budget *in = &broker->limits->produce_budget, *out = &broker->limits->fetch_budget;
+    struct broker_budget *in = &broker->limits->produce_budget,
+                         *out = &broker->limits->fetch_budget;
     pool_publish(&in->pool, broker->host);
     pool_publish(&out->pool, broker->host);
-    in->gauge = brk_metric(broker, STI_METRIC_GAUGE, "streamit_produce_inflight_bytes", NULL,
-                           "Bytes of produce requests in flight, plus 1 KiB per partition");
+    in->gauge = broker_metric(broker, STI_METRIC_GAUGE, "streamit_produce_inflight_bytes", NULL,
+                              "Bytes of produce requests in flight, plus 1 KiB per partition");
     in->refused[POOL_OVER_TOTAL] =
-        brk_metric(broker, STI_METRIC_COUNTER, "streamit_produce_throttled_total",
-                   "limit=\"inflight_bytes\"", produce);
-    in->refused[POOL_OVER_CLIENT] = brk_metric(
+        broker_metric(broker, STI_METRIC_COUNTER, "streamit_produce_throttled_total",
+                      "limit=\"inflight_bytes\"", produce);
+    in->refused[POOL_OVER_CLIENT] = broker_metric(
         broker, STI_METRIC_COUNTER, "streamit_produce_throttled_total", "limit=\"share\"", produce);
-    out->gauge = brk_metric(broker, STI_METRIC_GAUGE, "streamit_fetch_partitions_in_flight", NULL,
-                            "Partitions of fetch requests in flight");
+    out->gauge = broker_metric(broker, STI_METRIC_GAUGE, "streamit_fetch_partitions_in_flight",
+                               NULL, "Partitions of fetch requests in flight");
     out->refused[POOL_OVER_TOTAL] =
-        brk_metric(broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total",
-                   "limit=\"fetch_partitions_max\"", fetch);
-    out->refused[POOL_OVER_CLIENT] = brk_metric(
+        broker_metric(broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total",
+                      "limit=\"fetch_partitions_max\"", fetch);
+    out->refused[POOL_OVER_CLIENT] = broker_metric(
         broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total", "limit=\"share\"", fetch);
 }
 
@@ -43,7 +44,7 @@ static void on_auth(void *arg, const struct sti_binding *binding)
     }
 }
 
-static bool auth_is_configured(const struct brk_limits_conf *conf)
+static bool auth_is_configured(const struct broker_limits_conf *conf)
 {
     return conf->auth != NULL && conf->auth[0] != '\0';
 }
@@ -71,10 +72,10 @@ static uint64_t fetch_partitions_max(const struct broker *broker)
     return fit > DEFAULT_MIN ? fit : DEFAULT_MIN;
 }
 
-bool brk_limits_init(struct broker *broker, const void *options)
+bool broker_limits_init(struct broker *broker, const void *options)
 {
-    const struct brk_limits_conf *conf = options;
-    struct brk_limits *limits = broker->limits;
+    const struct broker_limits_conf *conf = options;
+    struct broker_limits *limits = broker->limits;
     limits->conf = conf;
     limits->secured_node = -1;
     uint64_t bytes = pool_total(broker->host, POOL_INFLIGHT, conf->inflight_bytes_max);
@@ -90,13 +91,13 @@ bool brk_limits_init(struct broker *broker, const void *options)
                                            .total = fetch_partitions_max(broker)});
     pthread_mutex_init(&limits->admit_mu, NULL);
     quota_init(&limits->quota, broker->host);
-    brk_disk_init(broker);
+    broker_disk_init(broker);
     return true;
 }
 
-int brk_limits_check(struct broker *broker, struct sti_err *err)
+int broker_limits_check(struct broker *broker, struct sti_err *err)
 {
-    const struct brk_limits_conf *conf = broker->limits->conf;
+    const struct broker_limits_conf *conf = broker->limits->conf;
     struct auth_search search = {.chosen = auth_is_configured(conf) ? conf->auth : ""};
     broker->host->each(broker->host->ctx, STI_AUTH_ID, on_auth, &search);
     /* Listeners would offer OAUTHBEARER, and a superuser with a token could not log in. */
@@ -115,24 +116,24 @@ int brk_limits_check(struct broker *broker, struct sti_err *err)
     return quota_set(&broker->limits->quota, &conf->quota, err);
 }
 
-int brk_limits_bind(struct broker *broker, struct sti_err *err)
+int broker_limits_bind(struct broker *broker, struct sti_err *err)
 {
     budgets_register(broker);
     quota_metrics(&broker->limits->quota);
     return auth_is_configured(broker->limits->conf) ? bind_auth(broker, err) : STI_OK;
 }
 
-void brk_limits_stop(struct broker *broker)
+void broker_limits_stop(struct broker *broker)
 {
     pool_unpublish(&broker->limits->produce_budget.pool);
     pool_unpublish(&broker->limits->fetch_budget.pool);
 }
 
-void brk_limits_fini(struct broker *broker)
+void broker_limits_fini(struct broker *broker)
 {
-    brk_disk_fini(broker);
+    broker_disk_fini(broker);
     quota_fini(&broker->limits->quota);
-    brk_budget_fini(&broker->limits->produce_budget);
-    brk_budget_fini(&broker->limits->fetch_budget);
+    broker_budget_fini(&broker->limits->produce_budget);
+    broker_budget_fini(&broker->limits->fetch_budget);
     pthread_mutex_destroy(&broker->limits->admit_mu);
 }

@@ -1,8 +1,8 @@
 /* request_context.c -- the checks at the start of every request, and the log of topic changes.
  *
- * The order is fixed. brk_request_enter checks that the node is serving, that the deadline has not
+ * The order is fixed. broker_request_enter checks that the node is serving, that the deadline has not
  * passed, and the quotas of time and of requests.
- * Then brk_authorize runs for each topic. It runs before the topic
+ * Then broker_authorize runs for each topic. It runs before the topic
  * is looked up, so that a refusal does not reveal whether the topic exists.
  *
  * Without an auth plugin and quotas, the checks cost three loads and one reading of the clock.
@@ -16,58 +16,58 @@
  * again before the retry is checked. */
 enum { RETRY_MARGIN_MS = 250 };
 
-int brk_node_check_serving(struct broker *broker, struct sti_err *err)
+int broker_node_check_serving(struct broker *broker, struct sti_err *err)
 {
     int state = atomic_load_explicit(&broker->state, memory_order_relaxed);
-    if (state == BRK_SERVING) {
+    if (state == BROKER_SERVING) {
         return STI_OK;
     }
     return sti_err_set(err, STI_E_UNAVAILABLE,
-                       state == BRK_CREATED ? "the node is starting" : "the node is stopping");
+                       state == BROKER_CREATED ? "the node is starting" : "the node is stopping");
 }
 
-void brk_retry_after(const struct sti_request *request, uint32_t retry_after_ms)
+void broker_retry_after(const struct sti_request *request, uint32_t retry_after_ms)
 {
     if (request != NULL && request->retry_after_ms != NULL) {
         *request->retry_after_ms = retry_after_ms;
     }
 }
 
-int brk_request_status_at(const struct sti_request *request, uint64_t now_us)
+int broker_request_status_at(const struct sti_request *request, uint64_t now_us)
 {
     if (request != NULL && __atomic_load_n(&request->cancelled, __ATOMIC_RELAXED) != 0) {
         return STI_E_CANCELLED;
     }
-    return now_us >= brk_deadline_us(request) ? STI_E_TIMED_OUT : STI_OK;
+    return now_us >= broker_deadline_us(request) ? STI_E_TIMED_OUT : STI_OK;
 }
 
-int brk_request_check_alive(const struct broker *broker, const struct sti_request *request)
+int broker_request_check_alive(const struct broker *broker, const struct sti_request *request)
 {
-    return brk_request_status_at(request, sti_now_us(broker->host));
+    return broker_request_status_at(request, sti_now_us(broker->host));
 }
 
-int brk_request_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,
-                      uint32_t *retry_after_ms, struct sti_err *err)
+int broker_request_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,
+                         uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct quota_refusal refusal;
     *retry_after_ms = 0;
-    int rc = brk_node_check_serving(broker, err);
+    int rc = broker_node_check_serving(broker, err);
     if (rc != STI_OK) {
-        *retry_after_ms = BRK_RETRY_AFTER_MS;
-        brk_retry_after(request, BRK_RETRY_AFTER_MS);
+        *retry_after_ms = BROKER_RETRY_AFTER_MS;
+        broker_retry_after(request, BROKER_RETRY_AFTER_MS);
         return rc;
     }
-    if (now_us >= brk_deadline_us(request)) {
+    if (now_us >= broker_deadline_us(request)) {
         sti_metric_add(broker->metrics.late, 1);
         return sti_err_set(
             err, STI_E_TIMED_OUT,
             "the deadline had passed before the request was started; it had no effect");
     }
     struct quota *q = &broker->limits->quota;
-    /* A transport that delays gets the throttle time from brk_charge_time. Its retries would take
+    /* A transport that delays gets the throttle time from broker_charge_time. Its retries would take
      * time too, and so might never end. */
     bool checks_time = quota_active(q, QUOTA_TIME) && !sti_request_delays(request);
-    if (request != &brk_internal_request &&
+    if (request != &broker_internal_request &&
         ((checks_time && !quota_take(q, request, QUOTA_TIME, 0, now_us, &refusal)) ||
          (quota_active(q, QUOTA_REQUESTS) &&
           !quota_take(q, request, QUOTA_REQUESTS, 1, now_us, &refusal)))) {
@@ -75,19 +75,19 @@ int brk_request_enter(struct broker *broker, const struct sti_request *request, 
             refusal.retry_after_ms += RETRY_MARGIN_MS;
         }
         *retry_after_ms = refusal.retry_after_ms;
-        brk_retry_after(request, refusal.retry_after_ms);
-        return brk_quota_refused(request, &refusal, err);
+        broker_retry_after(request, refusal.retry_after_ms);
+        return broker_quota_refused(request, &refusal, err);
     }
     return STI_OK;
 }
 
-bool brk_limits_time(void *self)
+bool broker_limits_time(void *self)
 {
     const struct broker *broker = self;
     return quota_active(&broker->limits->quota, QUOTA_TIME);
 }
 
-uint32_t brk_charge_time(void *self, const struct sti_request *request, uint64_t time_us)
+uint32_t broker_charge_time(void *self, const struct sti_request *request, uint64_t time_us)
 {
     struct broker *broker = self;
     return quota_charge(&broker->limits->quota, request, QUOTA_TIME, time_us,
@@ -99,8 +99,8 @@ static const char *or_empty(const char *text)
     return text == NULL ? "" : text;
 }
 
-int brk_quota_refused(const struct sti_request *request, const struct quota_refusal *refusal,
-                      struct sti_err *err)
+int broker_quota_refused(const struct sti_request *request, const struct quota_refusal *refusal,
+                         struct sti_err *err)
 {
     const char *what = quota_kind_name(refusal->kind);
     const char *by = refusal->by == QUOTA_CLIENT_ID ? "client id" : "principal";
@@ -115,8 +115,8 @@ int brk_quota_refused(const struct sti_request *request, const struct quota_refu
     return rc;
 }
 
-void brk_audit_topic_change(struct broker *broker, const struct sti_topic_change *call,
-                            int operation, int status, const struct sti_err *err)
+void broker_audit_topic_change(struct broker *broker, const struct sti_topic_change *call,
+                               int operation, int status, const struct sti_err *err)
 {
     const struct sti_request *request = call->request;
     const char *event = operation == STI_OP_CREATE  ? "topic_created"
@@ -127,9 +127,9 @@ void brk_audit_topic_change(struct broker *broker, const struct sti_topic_change
     }
     bool done = status == STI_OK;
     if (done) {
-        brk_audit_done(broker, request, operation,
-                       call->name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC,
-                       call->name);
+        broker_audit_done(broker, request, operation,
+                          call->name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC,
+                          call->name);
     }
     sti_log(broker->host, done ? STI_LOG_INFO | STI_LOG_EVERY : STI_LOG_INFO,
             done ? event : "topic_change_refused",

@@ -14,10 +14,11 @@
 #include "broker/partition/internal.h"
 
 /* True if a batch waits for a sync. @locks part->mu held */
-static bool awaits_sync(const struct brk_partition *part, const struct brk_batch *batch)
+static bool awaits_sync(const struct broker_partition *part, const struct broker_batch *batch)
 {
     bool is_transactional = (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0;
-    bool is_requested = batch->row != NULL && (batch->row->flags & BRK_PRODUCE_SYNC_IF_ALONE) != 0;
+    bool is_requested =
+        batch->row != NULL && (batch->row->flags & BROKER_PRODUCE_SYNC_IF_ALONE) != 0;
 
     return (is_transactional || is_requested) && !batch->replicated && part->isr_count_min == 1 &&
            (part->storage.vtable->caps & STI_STORAGE_DURABLE) != 0 &&
@@ -28,15 +29,15 @@ static bool awaits_sync(const struct brk_partition *part, const struct brk_batch
 struct sync {
     struct fair_task turn;
     struct sti_storage_sync op;
-    struct brk_log *log;
+    struct broker_log *log;
     uint32_t generation;
 };
 
 static void sync_done(struct sti_storage_sync *op, int status, const struct sti_err *err)
 {
     struct sync *sync = STI_CONTAINER_OF(op, struct sync, op);
-    struct brk_partition *part = sync->log->part;
-    struct brk_log *log = sync->log;
+    struct broker_partition *part = sync->log->part;
+    struct broker_log *log = sync->log;
     (void)err;
     fair_queue_leave(&part->broker->partitions->syncing, sync->turn.owner);
     pthread_mutex_lock(&part->mu);
@@ -46,19 +47,19 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     if (moved) { /* the event `synced` has not come yet */
         atomic_store(&part->offsets.synced_end, op->synced_end);
     }
-    int64_t written = brk_log_end(part);
+    int64_t written = broker_log_end(part);
     pthread_mutex_unlock(&part->mu);
     if (status != STI_OK) {
-        brk_partition_fail_acks(part, STI_E_TIMED_OUT,
-                                "could not be synced; the records may be stored");
+        broker_partition_fail_acks(part, STI_E_TIMED_OUT,
+                                   "could not be synced; the records may be stored");
     } else if (moved) {
-        brk_partition_progress(part, sync->generation, written, op->synced_end);
+        broker_partition_progress(part, sync->generation, written, op->synced_end);
     } else {
-        brk_acks_resolve(part);
+        broker_acks_resolve(part);
     }
     free(sync);
-    brk_log_put(log); /* the broker may be freed after this */
-    brk_partition_unref(part);
+    broker_log_put(log); /* the broker may be freed after this */
+    broker_partition_unref(part);
 }
 
 static void sync_run(struct sti_task *task)
@@ -72,7 +73,7 @@ static void sync_run(struct sti_task *task)
 
 /* Start a sync, unless one is in progress or storage syncs by itself. If memory has run out, the
  * next batch or retry starts it. @locks part->mu held */
-static void sync_start(struct brk_partition *part)
+static void sync_start(struct broker_partition *part)
 {
     bool needed =
         !part->acks.syncing && part->log != NULL && !atomic_load(&part->live.acks_need_sync);
@@ -82,16 +83,16 @@ static void sync_start(struct brk_partition *part)
         uint64_t owner = strand_owner(&part->strand) + (uintptr_t)part->storage.self;
         *sync = (struct sync){.turn = {.task.run = sync_run, .owner = owner},
                               .op = {.struct_size = sizeof sync->op, .done = sync_done},
-                              .log = brk_log_ref(part->log),
+                              .log = broker_log_ref(part->log),
                               .generation = part->offsets.generation};
         part->acks.syncing = true;
-        brk_partition_ref(part);
+        broker_partition_ref(part);
         fair_queue_enter(&part->broker->partitions->syncing, &sync->turn);
     }
 }
 
 /* True if the batch has reached the acks level of its request. @locks part->mu held */
-static bool is_acknowledged(const struct brk_partition *part, const struct brk_batch *batch)
+static bool is_acknowledged(const struct broker_partition *part, const struct broker_batch *batch)
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t end = batch->entry.last_offset + 1;
@@ -100,12 +101,12 @@ static bool is_acknowledged(const struct brk_partition *part, const struct brk_b
         atomic_load(&part->offsets.synced_end) < end) {
         return false; /* the watermark may have moved under an earlier flush policy */
     }
-    return acks != STI_ACKS_QUORUM || brk_high_watermark(part) >= end;
+    return acks != STI_ACKS_QUORUM || broker_high_watermark(part) >= end;
 }
 
 /* Check the minimum numbers of replicas that the producer requested.
  * @return STI_OK, STI_E_REPLICAS_LOST */
-static int check_min_replicas(struct brk_batch *batch, struct sti_err *err)
+static int check_min_replicas(struct broker_batch *batch, struct sti_err *err)
 {
     if (batch->row != NULL && (batch->row->replicas < batch->replicas_min ||
                                batch->row->replicas_synced < batch->replicas_synced_min)) {
@@ -121,19 +122,19 @@ static int check_min_replicas(struct brk_batch *batch, struct sti_err *err)
 }
 
 /* Write the result of a batch into its row of the request. @locks part->mu held */
-static void fill_result(struct brk_partition *part, struct brk_batch *batch)
+static void fill_result(struct broker_partition *part, struct broker_batch *batch)
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t end = batch->entry.last_offset + 1;
     if (batch->row == NULL) {
         return;
     }
-    bool quorum = brk_high_watermark(part) >= end;
+    bool quorum = broker_high_watermark(part) >= end;
     /* A topic can have flush.policy=commit before its replica has moved out of memory. */
     bool synced = atomic_load(&part->offsets.synced_end) >= end &&
-                  (!atomic_load(&part->live.acks_need_sync) || brk_is_durable(&part->storage));
+                  (!atomic_load(&part->live.acks_need_sync) || broker_is_durable(&part->storage));
     batch->row->leader_epoch = batch->entry.leader_epoch;
-    batch->row->log_start = brk_log_start(part);
+    batch->row->log_start = broker_log_start(part);
     bool append_time = (batch->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
     batch->row->append_time_ms = append_time ? batch->entry.max_timestamp : -1;
     batch->row->replicas = quorum ? MAX(part->acks.replicas, 1) : 1;
@@ -141,7 +142,7 @@ static void fill_result(struct brk_partition *part, struct brk_batch *batch)
 }
 
 /* Return the time, reading the clock only if *now is still 0. */
-static uint64_t cached_now_us(const struct brk_partition *part, uint64_t *now)
+static uint64_t cached_now_us(const struct broker_partition *part, uint64_t *now)
 {
     if (*now == 0) {
         *now = sti_now_us(part->broker->host);
@@ -150,23 +151,24 @@ static uint64_t cached_now_us(const struct brk_partition *part, uint64_t *now)
 }
 
 /* Record the time of the sync, for a batch that waits for one. @locks part->mu held */
-static void stamp_synced(const struct brk_partition *part, struct brk_batch *batch, uint64_t *now)
+static void stamp_synced(const struct broker_partition *part, struct broker_batch *batch,
+                         uint64_t *now)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (batch->stamps.synced == 0 && batch->acks != STI_ACKS_NONE &&
         atomic_load(&part->live.acks_need_sync) &&
         atomic_load(&part->offsets.synced_end) > batch->entry.last_offset) {
-        batch->stamps.synced = brk_stamp(batch->started_us, cached_now_us(part, now));
+        batch->stamps.synced = broker_stamp(batch->started_us, cached_now_us(part, now));
     }
 }
 
-void brk_acks_add(struct brk_partition *part, struct brk_batch *batches)
+void broker_acks_add(struct broker_partition *part, struct broker_batch *batches)
 {
     STI_ASSERT_LOCKED(&part->mu);
     *(part->acks.queue.tail != NULL ? &part->acks.queue.tail->next : &part->acks.queue.head) =
         batches;
-    for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
-        batch->state = BRK_BATCH_WAITING;
+    for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
+        batch->state = BROKER_BATCH_WAITING;
         batch->prev = part->acks.queue.tail;
         part->acks.queue.tail = batch;
         if (batch->row != NULL) { /* the offset is reported even if the acks time out */
@@ -175,17 +177,17 @@ void brk_acks_add(struct brk_partition *part, struct brk_batch *batches)
     }
 }
 
-void brk_acks_resolve(struct brk_partition *part)
+void broker_acks_resolve(struct broker_partition *part)
 {
-    struct brk_batch *ready = NULL, **ready_tail = &ready;
+    struct broker_batch *ready = NULL, **ready_tail = &ready;
     uint64_t now = 0;
     pthread_mutex_lock(&part->mu);
-    struct brk_batch **at = &part->acks.queue.head;
+    struct broker_batch **at = &part->acks.queue.head;
     part->acks.queue.tail = NULL;
     while (*at != NULL) {
-        struct brk_batch *batch = *at;
+        struct broker_batch *batch = *at;
         stamp_synced(part, batch, &now);
-        STI_ASSERT(batch->state == BRK_BATCH_WAITING);
+        STI_ASSERT(batch->state == BROKER_BATCH_WAITING);
         bool unsynced = awaits_sync(part, batch);
         bool acknowledged = !unsynced && is_acknowledged(part, batch);
         if (unsynced) {
@@ -193,10 +195,10 @@ void brk_acks_resolve(struct brk_partition *part)
         }
         if (acknowledged || batch->timed_out) {
             batch->timed_out = !acknowledged;
-            batch->stamps.acked = brk_stamp(batch->started_us, cached_now_us(part, &now));
+            batch->stamps.acked = broker_stamp(batch->started_us, cached_now_us(part, &now));
             *at = batch->next;
             batch->next = NULL;
-            batch->state = BRK_BATCH_DONE;
+            batch->state = BROKER_BATCH_DONE;
             fill_result(part, batch);
             *ready_tail = batch;
             ready_tail = &batch->next;
@@ -208,7 +210,7 @@ void brk_acks_resolve(struct brk_partition *part)
     }
     pthread_mutex_unlock(&part->mu);
     while (ready != NULL) {
-        struct brk_batch *batch = ready;
+        struct broker_batch *batch = ready;
         struct sti_err err;
         ready = batch->next;
         sti_metric_sub(part->broker->metrics.acks_waiting, 1);
@@ -217,7 +219,7 @@ void brk_acks_resolve(struct brk_partition *part)
                                    "%s-%d: written too late to wait for acknowledgements; "
                                    "the records may be stored",
                                    batch->part->topic, batch->part->index)
-                 : batch->conflicts ? brk_conflict_error(batch, &err)
+                 : batch->conflicts ? broker_conflict_error(batch, &err)
                                     : check_min_replicas(batch, &err);
         if (rc == STI_OK && batch->duplicate) {
             rc = sti_err_set(&err, STI_E_IDEMPOTENT_REPLAY,
@@ -228,18 +230,18 @@ void brk_acks_resolve(struct brk_partition *part)
     }
 }
 
-void brk_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t replicas,
-                            int32_t synced)
+void broker_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t replicas,
+                               int32_t synced)
 {
-    struct brk_partition *part = ctx;
-    int64_t end = brk_log_end(part);
+    struct broker_partition *part = ctx;
+    int64_t end = broker_log_end(part);
     offset = MIN(offset, end); /* a follower's log may be shorter than the watermark */
-    if (offset <= brk_high_watermark(part) && atomic_load(&part->offsets.high_known)) {
+    if (offset <= broker_high_watermark(part) && atomic_load(&part->offsets.high_known)) {
         return;
     }
     pthread_mutex_lock(&part->mu);
     bool current = generation == part->offsets.generation;
-    bool moved = current && offset > brk_high_watermark(part);
+    bool moved = current && offset > broker_high_watermark(part);
     if (current) {
         atomic_store(&part->offsets.high_known, true);
     }
@@ -249,65 +251,65 @@ void brk_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, int3
         part->acks.replicas_synced = synced;
     }
     bool waiting = part->acks.queue.head != NULL;
-    bool fetches = moved && brk_readers_advance(part, offset);
+    bool fetches = moved && broker_readers_advance(part, offset);
     if (fetches && part->append.is_inline) {
         part->append.wake_pending = true; /* append_finish wakes the fetches */
         fetches = false;
     }
     pthread_mutex_unlock(&part->mu);
     if (moved) {
-        brk_watermarks_schedule(part->broker);
+        broker_watermarks_schedule(part->broker);
     }
     if (moved && waiting) {
-        brk_acks_resolve(part);
+        broker_acks_resolve(part);
     }
     if (fetches) {
-        brk_wake_fetches(part, BRK_WAKE_RECORDS);
+        broker_wake_fetches(part, BROKER_WAKE_RECORDS);
     }
 }
 
-void brk_partition_progress(struct brk_partition *part, uint32_t generation, int64_t written_end,
-                            int64_t synced_end)
+void broker_partition_progress(struct broker_partition *part, uint32_t generation,
+                               int64_t written_end, int64_t synced_end)
 {
-    brk_replication(part->broker)->progress(part->repl, generation, written_end, synced_end);
-    brk_acks_resolve(part);
+    broker_replication(part->broker)->progress(part->repl, generation, written_end, synced_end);
+    broker_acks_resolve(part);
 }
 
-void brk_partition_fail_acks(struct brk_partition *part, int status, const char *reason)
+void broker_partition_fail_acks(struct broker_partition *part, int status, const char *reason)
 {
     pthread_mutex_lock(&part->mu);
-    struct brk_batch *batches = brk_batches_take(&part->acks.queue);
+    struct broker_batch *batches = broker_batches_take(&part->acks.queue);
     pthread_mutex_unlock(&part->mu);
-    sti_metric_sub(part->broker->metrics.acks_waiting, brk_batches_count(batches));
-    brk_batches_fail(part, batches, status, reason);
+    sti_metric_sub(part->broker->metrics.acks_waiting, broker_batches_count(batches));
+    broker_batches_fail(part, batches, status, reason);
 }
 
-void brk_partition_fail_poisoned(struct brk_partition *part)
+void broker_partition_fail_poisoned(struct broker_partition *part)
 {
-    brk_partition_fail_acks(part, STI_E_IO,
-                            "takes no appends after a failed write or sync; the records may be "
-                            "stored: see the node's log");
+    broker_partition_fail_acks(part, STI_E_IO,
+                               "takes no appends after a failed write or sync; the records may be "
+                               "stored: see the node's log");
 }
 
 /* A follower must not fetch while it is offline (replica_failure.c), while it may have keys that the
  * leader has deleted, or before its log starts at the remote end. @locks part->mu held */
-static bool may_replicate(const struct brk_partition *part)
+static bool may_replicate(const struct broker_partition *part)
 {
-    return part->state != BRK_PART_OFFLINE && !part->disk_down &&
-           !brk_compacted_may_be_stale(&part->compaction) && !brk_awaits_remote_end(part);
+    return part->state != BROKER_PART_OFFLINE && !part->disk_down &&
+           !broker_compacted_may_be_stale(&part->compaction) && !broker_awaits_remote_end(part);
 }
 
 /* The log start for replication. Followers delete the records below that of their leader, so one that
  * still looks for its remote log must not report its local start. @locks part->mu held */
-static int64_t replicated_start(const struct brk_partition *part)
+static int64_t replicated_start(const struct broker_partition *part)
 {
-    return part->leads && brk_start_is_unknown(part) ? 0 : brk_log_start(part);
+    return part->leads && broker_start_is_unknown(part) ? 0 : broker_log_start(part);
 }
 
-struct sti_replication_role brk_replication_role(struct brk_partition *part)
+struct sti_replication_role broker_replication_role(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    const struct brk_role *role = part->role;
+    const struct broker_role *role = part->role;
     pthread_mutex_lock(&part->mu);
     bool idle = !part->leads && !may_replicate(part);
     struct sti_replication_role out = {.struct_size = sizeof out,
@@ -323,19 +325,19 @@ struct sti_replication_role brk_replication_role(struct brk_partition *part)
                                        .min_insync = part->role->min_insync,
                                        .last_epoch = part->offsets.last_epoch,
                                        .log_start = replicated_start(part),
-                                       .written_end = brk_log_end(part),
+                                       .written_end = broker_log_end(part),
                                        .synced_end = atomic_load(&part->offsets.synced_end),
-                                       .high_watermark = brk_high_watermark(part),
+                                       .high_watermark = broker_high_watermark(part),
                                        .durable_ends = atomic_load(&part->live.acks_need_sync)};
     pthread_mutex_unlock(&part->mu);
     return out;
 }
 
-void brk_replication_notify(struct brk_partition *part)
+void broker_replication_notify(struct broker_partition *part)
 {
     if (part->repl != NULL) {
-        struct sti_replication_role role = brk_replication_role(part);
-        brk_replication(part->broker)->role(part->repl, &role);
-        brk_acks_resolve(part);
+        struct sti_replication_role role = broker_replication_role(part);
+        broker_replication(part->broker)->role(part->repl, &role);
+        broker_acks_resolve(part);
     }
 }

@@ -8,7 +8,7 @@
  *
  * Tasks are posted to the strand under part->mu, so that none can follow the task that closes the
  * partition. A role change, a truncation and the close must not overlap an append. They hold the
- * log (brk_log_hold): no new append starts, and their task runs when the active one has ended.
+ * log (broker_log_hold): no new append starts, and their task runs when the active one has ended.
  *
  * Inline appends. A small batch is appended on the thread of its request if the queue is empty, the
  * strand is idle and storage does not block. Waking another thread would cost more than the write.
@@ -30,20 +30,20 @@ enum {
 };
 
 /* Remove from the queue as many batches as one append may contain. @locks part->mu held */
-static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
+static struct broker_batch *queue_take(struct broker_partition *part, uint32_t *count)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    struct brk_batch *first = part->append.queue.head, *last = NULL;
+    struct broker_batch *first = part->append.queue.head, *last = NULL;
     uint64_t bytes = 0;
     *count = 0;
-    for (struct brk_batch *batch = first; batch != NULL; batch = batch->next) {
+    for (struct broker_batch *batch = first; batch != NULL; batch = batch->next) {
         if (*count > 0 &&
             (*count == APPEND_BATCHES_MAX || bytes + batch->entry.len > APPEND_BYTES_MAX)) {
             break;
         }
         bytes += batch->entry.len;
-        STI_ASSERT(batch->state == BRK_BATCH_QUEUED);
-        batch->state = BRK_BATCH_APPENDING;
+        STI_ASSERT(batch->state == BROKER_BATCH_QUEUED);
+        batch->state = BROKER_BATCH_APPENDING;
         last = batch;
         (*count)++;
     }
@@ -58,23 +58,23 @@ static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
 }
 
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err);
-static void append_finish(struct brk_partition *part, bool appended);
-static void append_failed(struct brk_partition *part, struct brk_batch *batches, int status,
+static void append_finish(struct broker_partition *part, bool appended);
+static void append_failed(struct broker_partition *part, struct broker_batch *batches, int status,
                           const struct sti_err *err);
 
 /* True if this log already contains a replicated batch that lies below its end. The batch differs
  * from the local one if its epoch is known to have ended earlier in this log. */
-static bool log_contains(struct brk_partition *part, const struct sti_append_batch *entry)
+static bool log_contains(struct broker_partition *part, const struct sti_append_batch *entry)
 {
     int32_t epoch = entry->leader_epoch, found = epoch;
     pthread_mutex_lock(&part->mu);
-    bool ended =
-        brk_epochs_known(part, epoch) && brk_epochs_end(part, epoch, &found) <= entry->last_offset;
+    bool ended = broker_epochs_known(part, epoch) &&
+                 broker_epochs_end(part, epoch, &found) <= entry->last_offset;
     pthread_mutex_unlock(&part->mu);
     return !ended && found == epoch;
 }
 
-void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last)
+void broker_gap_shorten(struct broker_batch *batch, int64_t from, int64_t last)
 {
     struct sti_append_batch *entry = &batch->entry;
     uint8_t gap[STI_BATCH_HEADER_LEN];
@@ -88,8 +88,8 @@ void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last)
 }
 
 /* Assign offsets to a batch, starting at `offset`. A replicated batch must already start there.
- * @return STI_E_PRECONDITION if it does not, or the result of brk_verification_check or brk_sequence_check */
-static int batch_admit(struct brk_partition *part, struct brk_batch *batch, int64_t offset,
+ * @return STI_E_PRECONDITION if it does not, or the result of broker_verification_check or broker_sequence_check */
+static int batch_admit(struct broker_partition *part, struct broker_batch *batch, int64_t offset,
                        int32_t epoch, struct sti_err *err)
 {
     struct sti_append_batch *entry = &batch->entry;
@@ -99,7 +99,7 @@ static int batch_admit(struct brk_partition *part, struct brk_batch *batch, int6
         }
         if (entry->base_offset < offset && offset <= entry->last_offset &&
             batch->header.total_len == STI_BATCH_HEADER_LEN) {
-            brk_gap_shorten(batch, offset, entry->last_offset);
+            broker_gap_shorten(batch, offset, entry->last_offset);
         }
         if (entry->base_offset != offset || entry->leader_epoch > epoch) {
             return sti_err_set(
@@ -112,44 +112,44 @@ static int batch_admit(struct brk_partition *part, struct brk_batch *batch, int6
     } else {
         int rc = (batch->header.attributes & STI_BATCH_TRANSACTIONAL) == 0
                      ? STI_OK
-                     : brk_verification_check(part, batch, err);
+                     : broker_verification_check(part, batch, err);
         if (rc != STI_OK) {
             return rc;
         }
         entry->base_offset = offset;
         entry->last_offset = offset + batch->header.last_offset_delta;
         entry->leader_epoch = epoch;
-        brk_timestamp_append(part, batch);
+        broker_timestamp_append(part, batch);
     }
     sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
-    return brk_sequence_check(part, batch, err);
+    return broker_sequence_check(part, batch, err);
 }
 
-/* Let duplicates wait for the acknowledgement of their originals. A batch with BRK_UNWRITTEN waits
+/* Let duplicates wait for the acknowledgement of their originals. A batch with BROKER_UNWRITTEN waits
  * likewise for the one before it. @locks none */
-static void duplicates_wait(struct brk_partition *part, struct brk_batch *batches)
+static void duplicates_wait(struct broker_partition *part, struct broker_batch *batches)
 {
-    uint32_t count = brk_batches_count(batches);
+    uint32_t count = broker_batches_count(batches);
     pthread_mutex_lock(&part->mu);
-    brk_acks_add(part, batches);
+    broker_acks_add(part, batches);
     bool poisoned = part->poisoned;
     pthread_mutex_unlock(&part->mu);
     sti_metric_add(part->broker->metrics.acks_waiting, count);
     if (poisoned) {
-        brk_partition_fail_poisoned(part);
+        broker_partition_fail_poisoned(part);
     }
 }
 
 /* Handle a batch that is left out of the append, because it is a duplicate, must wait or was refused. */
-static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int status,
+static void skip_batch(struct broker_partition *part, struct broker_batch *batch, int status,
                        const struct sti_err *err)
 {
     batch->next = NULL;
-    if (status == BRK_MUST_PARK) {
-        brk_verification_park(part, batch);
+    if (status == BROKER_MUST_PARK) {
+        broker_verification_park(part, batch);
         return;
     }
-    if (status != STI_E_IDEMPOTENT_REPLAY && status != BRK_UNWRITTEN) {
+    if (status != STI_E_IDEMPOTENT_REPLAY && status != BROKER_UNWRITTEN) {
         append_failed(part, batch, status, err);
         return;
     }
@@ -163,21 +163,23 @@ static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int 
 }
 
 /* On a follower without consumers, only compaction reads whole segments. */
-static uint32_t append_hints(const struct brk_partition *part)
+static uint32_t append_hints(const struct broker_partition *part)
 {
-    const struct brk_batch *first = part->appending.batches;
+    const struct broker_batch *first = part->appending.batches;
     bool unread = first != NULL && first->replicated && !atomic_load(&part->live.compacts) &&
-                  !brk_readers_use_follower(&part->readers, part->append.started_us);
+                  !broker_readers_use_follower(&part->readers, part->append.started_us);
     uint32_t hints = unread ? STI_APPEND_NO_READERS : 0;
     if (atomic_load(&part->live.acks_need_sync)) {
-        const struct cat_image *image = cat_get(part->broker->catalog);
-        hints |= cat_level_finalized(image, CAT_LEVEL_SHARED_JOURNAL) ? STI_APPEND_MAY_JOURNAL : 0;
-        cat_unref(image);
+        const struct catalog_image *image = catalog_get(part->broker->catalog);
+        hints |= catalog_level_finalized(image, CATALOG_LEVEL_SHARED_JOURNAL)
+                     ? STI_APPEND_MAY_JOURNAL
+                     : 0;
+        catalog_unref(image);
     }
     return hints;
 }
 
-static void entries_free(struct brk_partition *part)
+static void entries_free(struct broker_partition *part)
 {
     if (part->appending.op.batches != part->appending.few) {
         free((void *)(uintptr_t)part->appending.op.batches);
@@ -187,20 +189,20 @@ static void entries_free(struct brk_partition *part)
 /* Assign offsets to the batches of the append, and remove duplicates and refused batches.
  * @return STI_OK; STI_E_NO_MEMORY, STI_E_WOULD_BLOCK: nothing was assigned
  * @thread strand */
-static int append_assign_offsets(struct brk_partition *part, struct sti_err *err)
+static int append_assign_offsets(struct broker_partition *part, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_append_batch **entries = part->appending.few;
     int64_t offset = part->append.next_offset;
     int32_t epoch = part->role->leader_epoch;
-    struct brk_batch **at = &part->appending.batches;
+    struct broker_batch **at = &part->appending.batches;
     part->appending.bytes = 0;
     part->append.started_us = sti_now_us(part->broker->host);
     part->appending.op = (struct sti_storage_append){.struct_size = sizeof part->appending.op,
                                                      .batches = entries,
                                                      .done = append_done,
                                                      .flags = append_hints(part)};
-    if (part->appending.count > BRK_APPEND_FEW) {
+    if (part->appending.count > BROKER_APPEND_FEW) {
         entries = malloc(part->appending.count * sizeof(*entries));
         if (entries == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic,
@@ -209,8 +211,8 @@ static int append_assign_offsets(struct brk_partition *part, struct sti_err *err
         part->appending.op.batches = entries;
     }
     while (*at != NULL) {
-        struct brk_batch *batch = *at;
-        batch->stamps.taken = brk_stamp(batch->started_us, part->append.started_us);
+        struct broker_batch *batch = *at;
+        batch->stamps.taken = broker_stamp(batch->started_us, part->append.started_us);
         int rc = batch_admit(part, batch, offset, epoch, err);
         if (rc == STI_E_WOULD_BLOCK) {
             entries_free(part);
@@ -232,30 +234,30 @@ static int append_assign_offsets(struct brk_partition *part, struct sti_err *err
 /* True if the active append may use the space below the read-only threshold. Consumers must be able
  * to commit, and transactions to end: retention waits for that. A follower needs the batches before
  * a marker too, and may use half of the space for them. */
-static bool may_use_reserve(const struct brk_partition *part)
+static bool may_use_reserve(const struct broker_partition *part)
 {
     uint32_t all = UINT32_MAX, any = 0;
-    for (const struct brk_batch *batch = part->appending.batches; batch != NULL;
+    for (const struct broker_batch *batch = part->appending.batches; batch != NULL;
          batch = batch->next) {
         all &= batch->header.attributes;
         any |= batch->header.attributes;
     }
-    bool journal = cat_is_journal(part->topic);
+    bool journal = catalog_is_journal(part->topic);
     if (journal) {
         atomic_store(&part->disk->has_journal, true);
     }
     if (journal || (all & STI_BATCH_CONTROL) != 0) {
-        return brk_disk_has_reserve(part->disk, part->appending.bytes);
+        return broker_disk_has_reserve(part->disk, part->appending.bytes);
     }
     return (any & STI_BATCH_TRANSACTIONAL) != 0 && part->appending.batches->replicated &&
-           brk_disk_has_reserve(part->disk,
-                                part->appending.bytes + atomic_load(&part->disk->refuse_below) / 2);
+           broker_disk_has_reserve(part->disk, part->appending.bytes +
+                                                   atomic_load(&part->disk->refuse_below) / 2);
 }
 
 /* Check that the disk has space for the active append. */
-static int check_disk(struct brk_partition *part, struct sti_err *err)
+static int check_disk(struct broker_partition *part, struct sti_err *err)
 {
-    int rc = brk_disk_check_append(part->disk, part->appending.bytes, err);
+    int rc = broker_disk_check_append(part->disk, part->appending.bytes, err);
     if (rc == STI_E_DISK_FULL && may_use_reserve(part)) {
         sti_err_clear(err);
         return STI_OK;
@@ -264,13 +266,13 @@ static int check_disk(struct brk_partition *part, struct sti_err *err)
 }
 
 /* Pass the batches of the active append to storage. @thread strand */
-static void append_start(struct brk_partition *part)
+static void append_start(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_err err;
     sti_err_clear(&err);
-    if (brk_producers_snapshot_is_due(part)) {
-        brk_producers_save(part);
+    if (broker_producers_snapshot_is_due(part)) {
+        broker_producers_save(part);
     }
     int rc = part->appending.assigned ? STI_OK : append_assign_offsets(part, &err);
     part->appending.assigned = false;
@@ -283,7 +285,7 @@ static void append_start(struct brk_partition *part)
         (void)sti_err_wrap(&err, rc, "%.80s-%d", part->topic, part->index);
     }
     if (rc == STI_OK) {
-        brk_compacted_note_copies(part, part->appending.batches);
+        broker_compacted_note_copies(part, part->appending.batches);
         rc = part->log->vt->append(part->log->store, &part->appending.op);
         if (rc != STI_OK) {
             sti_err_set(&err, rc, "%s-%d: the append failed: %s", part->topic, part->index,
@@ -296,31 +298,31 @@ static void append_start(struct brk_partition *part)
 }
 
 /* Advance the log end offset, and move the written batches to the acknowledgement queue. */
-static void append_succeeded(struct brk_partition *part, struct brk_batch *batches)
+static void append_succeeded(struct broker_partition *part, struct broker_batch *batches)
 {
-    struct brk_metrics *m = &part->broker->metrics;
+    struct broker_metrics *m = &part->broker->metrics;
     uint64_t now = sti_now_us(part->broker->host), records = 0;
     uint32_t count = 0;
     int32_t epoch = -1;
     bool replicated = false; /* copied here, because an acknowledged batch is freed */
     pthread_mutex_lock(&part->mu);
-    brk_acks_add(part, batches);
-    for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+    broker_acks_add(part, batches);
+    for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         STI_ASSERT(batch->entry.base_offset == part->append.next_offset);
         part->append.next_offset = batch->entry.last_offset + 1;
         if (batch->header.record_count == 0) {
-            brk_compacted_on_empty_batch(&part->compaction, part->append.next_offset);
+            broker_compacted_on_empty_batch(&part->compaction, part->append.next_offset);
         }
         epoch = batch->entry.leader_epoch;
         replicated = batch->replicated;
-        batch->stamps.written = brk_stamp(batch->started_us, now);
+        batch->stamps.written = broker_stamp(batch->started_us, now);
         records += (uint64_t)batch->header.record_count;
         count++;
     }
     if (epoch != part->offsets.last_epoch) {
-        brk_epochs_changed(part, epoch);
+        broker_epochs_changed(part, epoch);
     }
-    brk_producers_on_append(&part->producers, part->appending.bytes, count);
+    broker_producers_on_append(&part->producers, part->appending.bytes, count);
     __atomic_store_n(&part->counts.records, part->counts.records + records, __ATOMIC_RELAXED);
     __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->appending.bytes,
                      __ATOMIC_RELAXED);
@@ -336,28 +338,28 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *batch
         sti_metric_add(m->produce_bytes, part->appending.bytes);
     }
     sti_metric_add(m->acks_waiting, count);
-    brk_partition_progress(part, generation, part->append.next_offset, synced);
+    broker_partition_progress(part, generation, part->append.next_offset, synced);
     if (poisoned) {
-        brk_partition_fail_poisoned(part);
+        broker_partition_fail_poisoned(part);
     }
 }
 
 /* Find out why storage answered STI_E_POISONED. Corruption is reported as such, even if its event
  * has not arrived yet. The active append keeps `log` open.
  * @return the offline reason or STI_E_DATA_LOSS if the log is corrupted, else STI_E_POISONED */
-static int refusal_reason(struct brk_partition *part, struct sti_err *err)
+static int refusal_reason(struct broker_partition *part, struct sti_err *err)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     pthread_mutex_lock(&part->mu);
-    bool known = part->damaged && part->state == BRK_PART_OFFLINE;
+    bool known = part->damaged && part->state == BROKER_PART_OFFLINE;
     if (known) {
-        brk_partition_offline_reason(part, err);
+        broker_partition_offline_reason(part, err);
     }
     pthread_mutex_unlock(&part->mu);
     if (known) {
         return err->code;
     }
-    state = brk_log_state(part->log);
+    state = broker_log_state(part->log);
     if ((state.flags & STI_STORAGE_STATE_DAMAGED) != 0) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "%s-%d takes no appends: its log is corrupted, see the node's log",
@@ -366,7 +368,7 @@ static int refusal_reason(struct brk_partition *part, struct sti_err *err)
     return STI_E_POISONED;
 }
 
-static void append_failed(struct brk_partition *part, struct brk_batch *batches, int status,
+static void append_failed(struct broker_partition *part, struct broker_batch *batches, int status,
                           const struct sti_err *err)
 {
     struct sti_err damage;
@@ -377,27 +379,27 @@ static void append_failed(struct brk_partition *part, struct brk_batch *batches,
         }
     }
     pthread_mutex_lock(&part->mu);
-    for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+    for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         if (batch->row != NULL) {
             batch->row->bytes_needed = part->appending.op.bytes_needed;
         }
-        batch->state = BRK_BATCH_DONE;
+        batch->state = BROKER_BATCH_DONE;
     }
     pthread_mutex_unlock(&part->mu);
-    brk_batches_complete(batches, status, err);
+    broker_batches_complete(batches, status, err);
 }
 
 /* Clear append.active, and post the tasks that waited for that.
  * @return true if fetches must be woken */
-static bool append_end(struct brk_partition *part)
+static bool append_end(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(part->append.active);
     bool wake = part->append.wake_pending;
-    brk_activity_progress(part);
+    broker_activity_progress(part);
     part->append.active = part->append.is_inline = part->append.wake_pending = false;
-    brk_holds_post(part);
-    brk_append_post(part);
+    broker_holds_post(part);
+    broker_append_post(part);
     pthread_mutex_unlock(&part->mu);
     return wake;
 }
@@ -405,14 +407,14 @@ static bool append_end(struct brk_partition *part)
 /* End the active append.
  * @param appended  false if nothing was written; duplicates may then be ready for
  * acknowledgement */
-static void append_finish(struct brk_partition *part, bool appended)
+static void append_finish(struct broker_partition *part, bool appended)
 {
     entries_free(part);
     if (!appended) {
-        brk_acks_resolve(part);
+        broker_acks_resolve(part);
     }
     if (append_end(part)) {
-        brk_wake_fetches(part, BRK_WAKE_INLINE);
+        broker_wake_fetches(part, BROKER_WAKE_INLINE);
     }
 }
 
@@ -428,31 +430,32 @@ static long thread_waits(void)
 static _Thread_local uint64_t counts_waits_until_us;
 
 /* Return the value of appending.waits for an inline append that begins; -1 if it is not counted. */
-static long inline_waits(const struct brk_partition *part)
+static long inline_waits(const struct broker_partition *part)
 {
     return part->append.started_us < counts_waits_until_us ? thread_waits() : -1;
 }
 
 /* Report to the disk whether an inline append has waited for it. A thread that has only lost its
  * CPU says nothing about the disk. */
-static void inline_done(struct brk_partition *part, uint64_t took_us)
+static void inline_done(struct broker_partition *part, uint64_t took_us)
 {
-    bool slow = took_us > BRK_INLINE_SLOW_US;
+    bool slow = took_us > BROKER_INLINE_SLOW_US;
     bool waited = slow && part->appending.waits >= 0 && thread_waits() != part->appending.waits;
     if (slow) { /* after a pause, the first appends are counted too */
         counts_waits_until_us =
-            part->append.started_us + took_us + (uint64_t)BRK_INLINE_PAUSE_US * (waited ? 2 : 1);
+            part->append.started_us + took_us + (uint64_t)BROKER_INLINE_PAUSE_US * (waited ? 2 : 1);
     }
     sti_metric_add(part->broker->metrics.appends_inline, 1);
-    brk_disk_inline_done(part->disk, waited);
+    broker_disk_inline_done(part->disk, waited);
 }
 
 /* The completion callback of storage. It runs on any thread, often inside the call of append. */
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(op, struct brk_partition, appending.op);
-    struct brk_metrics *m = &part->broker->metrics;
-    struct brk_batch *batches = part->appending.batches, *duplicates = part->appending.duplicates;
+    struct broker_partition *part = STI_CONTAINER_OF(op, struct broker_partition, appending.op);
+    struct broker_metrics *m = &part->broker->metrics;
+    struct broker_batch *batches = part->appending.batches,
+                        *duplicates = part->appending.duplicates;
     uint64_t took_us = sti_now_us(part->broker->host) - part->append.started_us;
     part->appending.batches = part->appending.duplicates = NULL;
     sti_metric_add(m->appends, 1);
@@ -464,7 +467,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     if (err != NULL) {
         reason = *err;
     }
-    if (brk_disk_append_done(part->disk, part->appending.bytes, status, &reason)) {
+    if (broker_disk_append_done(part->disk, part->appending.bytes, status, &reason)) {
         (void)sti_err_wrap(&reason, status, "%.80s-%d", part->topic, part->index);
     }
     if (status == STI_OK) {
@@ -477,27 +480,27 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
             if (op->bytes_needed == 0) {
                 op->bytes_needed = part->appending.bytes;
             }
-            brk_replica_report_disk_full(part);
+            broker_replica_report_disk_full(part);
         }
-        brk_metrics_failed_and_log(part->broker, BRK_CALL_PRODUCE, part->topic, part->index, status,
-                                   &reason);
-        brk_sequence_failed(part, batches);
-        brk_sequence_failed(part, duplicates);
+        broker_metrics_failed_and_log(part->broker, BROKER_CALL_PRODUCE, part->topic, part->index,
+                                      status, &reason);
+        broker_sequence_failed(part, batches);
+        broker_sequence_failed(part, duplicates);
         append_failed(part, batches, status, &reason);
         append_failed(part, duplicates, status, &reason);
     }
     append_finish(part, status == STI_OK);
 }
 
-void brk_append_run(struct sti_task *task)
+void broker_append_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append.task);
+    struct broker_partition *part = STI_CONTAINER_OF(task, struct broker_partition, append.task);
     pthread_mutex_lock(&part->mu);
     bool start = part->appending.deferred;
     part->append.posted = part->appending.deferred = false;
     /* A reopen may have begun or failed. The end of a reopen posts this task again. */
-    if (!part->append.active && !brk_is_held(&part->holds) && part->state != BRK_PART_OPENING &&
-        part->log != NULL) {
+    if (!part->append.active && !broker_is_held(&part->holds) &&
+        part->state != BROKER_PART_OPENING && part->log != NULL) {
         part->appending.batches = queue_take(part, &part->appending.count);
         part->append.active = start = part->appending.batches != NULL;
     }
@@ -508,33 +511,34 @@ void brk_append_run(struct sti_task *task)
 }
 
 /* Pass an inline append on to the strand. The append stays active. */
-static void append_defer(struct brk_partition *part)
+static void append_defer(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     /* If another thread has moved the watermark, its fetches must not wait for this append. */
     bool wake = part->append.wake_pending;
     part->append.is_inline = part->append.wake_pending = false;
     part->appending.deferred = part->append.posted = true;
-    brk_strand_post(part, &part->append.task);
+    broker_strand_post(part, &part->append.task);
     pthread_mutex_unlock(&part->mu);
     if (wake) {
-        brk_wake_fetches(part, BRK_WAKE_RECORDS);
+        broker_wake_fetches(part, BROKER_WAKE_RECORDS);
     }
 }
 
-void brk_inline_run(struct sti_task *task)
+void broker_inline_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append.inline_task);
+    struct broker_partition *part =
+        STI_CONTAINER_OF(task, struct broker_partition, append.inline_task);
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct sti_storage *vt = part->log->vt;
     struct sti_err err;
     uint64_t bytes = 0;
-    for (const struct brk_batch *batch = part->appending.batches; batch != NULL;
+    for (const struct broker_batch *batch = part->appending.batches; batch != NULL;
          batch = batch->next) {
         bytes += batch->entry.len;
     }
-    if ((vt->iface.caps & STI_STORAGE_NO_WAIT) == 0 || !brk_disk_may_inline(part->disk, bytes) ||
-        brk_producers_snapshot_is_due(part) || append_assign_offsets(part, &err) != STI_OK) {
+    if ((vt->iface.caps & STI_STORAGE_NO_WAIT) == 0 || !broker_disk_may_inline(part->disk, bytes) ||
+        broker_producers_snapshot_is_due(part) || append_assign_offsets(part, &err) != STI_OK) {
         append_defer(part);
         return;
     }
@@ -555,54 +559,55 @@ void brk_inline_run(struct sti_task *task)
 }
 
 /* True if these batches are first in the queue and may be appended inline. @locks part->mu held */
-static bool can_inline(const struct brk_partition *part, const struct brk_batch *batches)
+static bool can_inline(const struct broker_partition *part, const struct broker_batch *batches)
 {
     STI_ASSERT_LOCKED(&part->mu);
     return part->append.queue.head == batches && !part->append.posted && !part->append.active &&
-           !brk_is_held(&part->holds) &&
+           !broker_is_held(&part->holds) &&
            !atomic_load_explicit(&part->live.acks_need_sync, memory_order_relaxed);
 }
 
 /* Add batches to the queue, and start an append if possible.
  * @return true if the caller must run the append inline
  * @locks part->mu held */
-static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
-                      enum brk_append_mode mode)
+static bool queue_add(struct broker_partition *part, struct broker_batch *batches,
+                      enum broker_append_mode mode)
 {
     STI_ASSERT_LOCKED(&part->mu);
     *(part->append.queue.tail != NULL ? &part->append.queue.tail->next : &part->append.queue.head) =
         batches;
-    for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
-        batch->state = BRK_BATCH_QUEUED;
-        batch->replicated = (mode & BRK_APPEND_REPLICATED) != 0;
+    for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
+        batch->state = BROKER_BATCH_QUEUED;
+        batch->replicated = (mode & BROKER_APPEND_REPLICATED) != 0;
         batch->parked = NULL;
         batch->prev = part->append.queue.tail;
         part->append.queue.tail = batch;
     }
-    if (!brk_can_append(part)) {
-        brk_open_queue_prioritize(part); /* the append starts when the partition is open */
+    if (!broker_can_append(part)) {
+        broker_open_queue_prioritize(part); /* the append starts when the partition is open */
         return false;
     }
-    bool run_inline = (mode & BRK_APPEND_INLINE) != 0 && can_inline(part, batches);
+    bool run_inline = (mode & BROKER_APPEND_INLINE) != 0 && can_inline(part, batches);
     if (run_inline) {
         part->appending.batches = queue_take(part, &part->appending.count);
         part->append.active = part->append.is_inline = true;
     } else {
-        brk_append_post(part);
+        broker_append_post(part);
     }
     return run_inline;
 }
 
 /* Check that the role and the size of the ISR allow the append. @locks part->mu held */
-static int check_role_and_isr(const struct brk_partition *part, const struct brk_batch *batches,
-                              enum brk_append_mode mode, struct sti_err *err)
+static int check_role_and_isr(const struct broker_partition *part,
+                              const struct broker_batch *batches, enum broker_append_mode mode,
+                              struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t min = atomic_load_explicit(&part->min_insync, memory_order_relaxed);
-    if ((mode & BRK_APPEND_REPLICATED) != 0) {
-        return brk_role_check_follower(part, batches->replicated_epoch, err);
+    if ((mode & BROKER_APPEND_REPLICATED) != 0) {
+        return broker_role_check_follower(part, batches->replicated_epoch, err);
     }
-    int rc = brk_role_check_serving(part, -1, err);
+    int rc = broker_role_check_serving(part, -1, err);
     if (rc != STI_OK) {
         if (batches->row != NULL && !part->leads) {
             batches->row->leader_hint = part->role->leader;
@@ -618,26 +623,26 @@ static int check_role_and_isr(const struct brk_partition *part, const struct brk
     return STI_OK;
 }
 
-int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum brk_append_mode mode,
-                   struct sti_err *err)
+int broker_log_append(struct broker_partition *part, struct broker_batch *batches,
+                      enum broker_append_mode mode, struct sti_err *err)
 {
     const struct sti_host *host = part->broker->host;
     bool run_inline = false;
-    batches->stamps.queued = brk_stamp(batches->started_us, sti_now_us(host));
+    batches->stamps.queued = broker_stamp(batches->started_us, sti_now_us(host));
     pthread_mutex_lock(&part->mu);
     int rc = check_role_and_isr(part, batches, mode, err);
     if (rc != STI_OK) {
         if (rc == STI_E_NOT_ENOUGH_REPLICAS &&
             (batches->header.attributes & STI_BATCH_CONTROL) != 0) {
-            brk_marker_refused(part, batches->header.producer_id);
+            broker_marker_refused(part, batches->header.producer_id);
         }
-    } else if (brk_can_append(part) || part->state == BRK_PART_OPENING) {
+    } else if (broker_can_append(part) || part->state == BROKER_PART_OPENING) {
         run_inline = queue_add(part, batches, mode);
-    } else if (part->state == BRK_PART_CLOSED) {
-        rc = brk_partition_closed_error(part, err);
+    } else if (part->state == BROKER_PART_CLOSED) {
+        rc = broker_partition_closed_error(part, err);
     } else {
         rc = part->offline_code;
-        brk_partition_offline_reason(part, err);
+        broker_partition_offline_reason(part, err);
     }
     pthread_mutex_unlock(&part->mu);
     if (run_inline && !host->strand_try_run(host->ctx, &part->strand, &part->append.inline_task)) {
@@ -648,10 +653,10 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
 
 /* Remove a batch without a search, because one request can cancel thousands in a long queue.
  * @locks part->mu held */
-static void queue_remove(struct brk_batch_queue *queue, const struct brk_batch *batch)
+static void queue_remove(struct broker_batch_queue *queue, const struct broker_batch *batch)
 {
-    struct brk_batch *before = queue->head == batch ? NULL : batch->prev;
-    struct brk_batch **at = before == NULL ? &queue->head : &before->next;
+    struct broker_batch *before = queue->head == batch ? NULL : batch->prev;
+    struct broker_batch **at = before == NULL ? &queue->head : &before->next;
     STI_ASSERT(*at == batch);
     *at = batch->next;
     if (batch->next != NULL) {
@@ -661,25 +666,25 @@ static void queue_remove(struct brk_batch_queue *queue, const struct brk_batch *
     }
 }
 
-bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch)
+bool broker_batch_cancel(struct broker_partition *part, struct broker_batch *batch)
 {
     pthread_mutex_lock(&part->mu);
-    bool out = batch->state == BRK_BATCH_QUEUED || batch->state == BRK_BATCH_WAITING;
-    if (batch->state == BRK_BATCH_APPENDING) {
+    bool out = batch->state == BROKER_BATCH_QUEUED || batch->state == BROKER_BATCH_WAITING;
+    if (batch->state == BROKER_BATCH_APPENDING) {
         batch->timed_out = true;
-    } else if (batch->state == BRK_BATCH_QUEUED && batch->parked != NULL) {
+    } else if (batch->state == BROKER_BATCH_QUEUED && batch->parked != NULL) {
         queue_remove(&batch->parked->queue, batch);
         if (batch->parked->queue.head == NULL) {
             list_remove(&batch->parked->node);
         }
-    } else if (batch->state == BRK_BATCH_QUEUED) {
+    } else if (batch->state == BROKER_BATCH_QUEUED) {
         queue_remove(&part->append.queue, batch);
-    } else if (batch->state == BRK_BATCH_WAITING) {
+    } else if (batch->state == BROKER_BATCH_WAITING) {
         queue_remove(&part->acks.queue, batch);
         sti_metric_sub(part->broker->metrics.acks_waiting, 1);
     }
     if (out) {
-        batch->state = BRK_BATCH_DONE;
+        batch->state = BROKER_BATCH_DONE;
     }
     pthread_mutex_unlock(&part->mu);
     return out;

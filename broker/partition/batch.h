@@ -7,30 +7,30 @@
 #include "streamit/replication.h"
 #include "streamit/storage.h"
 
-enum { BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN };
+enum { BROKER_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN };
 
-enum brk_batch_state {
-    BRK_BATCH_IDLE = 0,
-    BRK_BATCH_QUEUED,
-    BRK_BATCH_APPENDING,
-    BRK_BATCH_WAITING, /* written, but not yet acknowledged */
-    BRK_BATCH_DONE
+enum broker_batch_state {
+    BROKER_BATCH_IDLE = 0,
+    BROKER_BATCH_QUEUED,
+    BROKER_BATCH_APPENDING,
+    BROKER_BATCH_WAITING, /* written, but not yet acknowledged */
+    BROKER_BATCH_DONE
 };
 
 /* A batch to append. The caller keeps its memory until `done` runs, which is without locks. */
-struct brk_batch {
-    struct brk_batch *next;
-    struct brk_batch *prev;                    /* valid in a queue, except at its head */
-    struct brk_unverified *parked;             /* the parked queue that it is in, or NULL */
-    struct brk_partition *part;                /* the caller holds a reference */
+struct broker_batch {
+    struct broker_batch *next;
+    struct broker_batch *prev;                 /* valid in a queue, except at its head */
+    struct broker_unverified *parked;          /* the parked queue that it is in, or NULL */
+    struct broker_partition *part;             /* the caller holds a reference */
     struct sti_produce_row *row;               /* receives the results; may be NULL */
     const struct sti_request *request;         /* the sender; NULL unless it is a client */
     const struct sti_transaction *transaction; /* as its sender names it, or NULL */
-    void (*done)(struct brk_batch *batch, int status, const struct sti_err *err);
+    void (*done)(struct broker_batch *batch, int status, const struct sti_err *err);
     int acks;                                  /* enum sti_acks */
     int32_t replicas_min, replicas_synced_min; /* as in struct sti_produce */
     uint64_t started_us;
-    int state;        /* enum brk_batch_state: @locks part->mu */
+    int state;        /* enum broker_batch_state: @locks part->mu */
     bool append_time; /* its timestamps were not checked, so they must be replaced */
     bool restamped;   /* timestamp.c has rewritten the header into `stamp` */
     bool timed_out;   /* the request timed out during the write. @locks part->mu */
@@ -39,63 +39,63 @@ struct brk_batch {
     bool mirrored;    /* STI_PRODUCE_KEEP_OFFSETS */
     bool conditional; /* it must start at expected_offset */
     bool conflicts;   /* it would not have started there */
-    bool refused;     /* see brk_batch_refuse */
+    bool refused;     /* see broker_batch_refuse */
     int32_t refused_record;
     int64_t expected_offset;
     int32_t replicated_epoch; /* the leader epoch in which a replicated batch was fetched */
-    uint8_t stamp[BRK_STAMP_LEN];
+    uint8_t stamp[BROKER_STAMP_LEN];
     struct sti_batch_header header;
     struct sti_append_batch entry;
-    struct sti_slice *slices; /* slice 0 is reserved for `stamp`; the payload follows */
-    struct brk_stamps stamps; /* the end of each stage, for metrics */
+    struct sti_slice *slices;    /* slice 0 is reserved for `stamp`; the payload follows */
+    struct broker_stamps stamps; /* the end of each stage, for metrics */
 };
 
 /* A flag of struct sti_produce_row. A write to another partition will rely on this batch, so it waits
  * for a sync while the ISR has one member: see acks.c. */
-#define BRK_PRODUCE_SYNC_IF_ALONE 0x80000000u
+#define BROKER_PRODUCE_SYNC_IF_ALONE 0x80000000u
 
-struct brk_batch_queue {
-    struct brk_batch *head, *tail;
+struct broker_batch_queue {
+    struct broker_batch *head, *tail;
 };
 
-/* One batch of a struct brk_replicated_set. */
-struct brk_replicated_batch {
-    struct brk_batch batch;
-    struct brk_replicated_set *set;
+/* One batch of a struct broker_replicated_set. */
+struct broker_replicated_batch {
+    struct broker_batch batch;
+    struct broker_replicated_set *set;
 };
 
 /* The batches of one response from the leader, in one allocation. */
-struct brk_replicated_set {
+struct broker_replicated_set {
     struct sti_replica_append *op; /* the operation of the replication plugin */
-    struct brk_partition *part;    /* holds a reference */
+    struct broker_partition *part; /* holds a reference */
     _Atomic uint32_t pending;
     atomic_bool failed;
     struct sti_task *raise_start; /* runs after the batches, if the log was restarted for them */
     struct sti_err err;           /* the first failure */
     uint32_t count;
-    struct brk_replicated_batch rows[]; /* followed by the slices of all batches */
+    struct broker_replicated_batch rows[]; /* followed by the slices of all batches */
 };
 
 /* Point a batch at its bytes. batch->header must be decoded, and batch->slices must have room for
  * slice_count + 1 slices. */
-void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
-                           uint32_t slice_count);
+void broker_batch_set_payload(struct broker_batch *batch, const struct sti_slice *slices,
+                              uint32_t slice_count);
 /* Refuse the batch of a row because of a rule of its topic. The caller still appends it. It then fails
  * with STI_E_INVALID_ARGUMENT, unless it is the retry of a batch that an earlier rule has accepted.
  * @param record  the index of the record at fault, or -1 */
 STI_PRINTF(3, 4)
-void brk_batch_refuse(struct brk_batch *batch, int32_t record, const char *reason, ...);
+void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char *reason, ...);
 /* False for the row of a transport that was built for broker interface 0.20. */
-static inline bool brk_row_has_conditions(const struct sti_produce_row *row)
+static inline bool broker_row_has_conditions(const struct sti_produce_row *row)
 {
     return row->struct_size > offsetof(struct sti_produce_row, refused_record);
 }
 /* Limit a batch without records to the offsets `from` to `last`. Compaction on the leader creates
  * such batches, and one may span the end of this log or of a segment. */
-void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last);
+void broker_gap_shorten(struct broker_batch *batch, int64_t from, int64_t last);
 /* Split borrowed slices into batches, and check their CRCs. The caller frees *out.
  * @return STI_OK, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY, or another error of sti_batch_check */
-int brk_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
-                             struct brk_replicated_set **out);
+int broker_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
+                                struct broker_replicated_set **out);
 
 #endif /* STREAMIT_BROKER_PARTITION_BATCH_H */

@@ -1,6 +1,6 @@
 /* clock.c -- decides whether the wall clock can be trusted.
  *
- * A deletion cannot be undone, so all code that deletes by the wall clock calls brk_clock_read. If it
+ * A deletion cannot be undone, so all code that deletes by the wall clock calls broker_clock_read. If it
  * jumps relative to the monotonic clock, deletion by time pauses for retention_clock_settle_ms. A
  * clock that was already wrong at startup is detected only in a cluster, by comparison with the
  * other nodes (cluster/peer_service.c).
@@ -13,18 +13,18 @@
  * reference reading is renewed every minute, so that the second term stays small. */
 enum { DRIFT_MS = 1000, DRIFT_DIVISOR = 100, READING_MS = 60000 };
 
-void brk_clock_init(struct broker *broker)
+void broker_clock_init(struct broker *broker)
 {
-    struct brk_clock *clock = &broker->partitions->clock;
+    struct broker_clock *clock = &broker->partitions->clock;
     pthread_mutex_init(&clock->mu, NULL);
     clock->monotonic_us = sti_now_us(broker->host);
     clock->wall_ms = sti_now_ms(broker->host);
 }
 
-bool brk_clock_read(struct broker *broker, int64_t *now_ms)
+bool broker_clock_read(struct broker *broker, int64_t *now_ms)
 {
     const struct sti_host *host = broker->host;
-    struct brk_clock *clock = &broker->partitions->clock;
+    struct broker_clock *clock = &broker->partitions->clock;
     int64_t settle_ms = broker->partitions->conf->retention_clock_settle_ms;
     pthread_mutex_lock(&clock->mu);
     uint64_t now_us = sti_now_us(host);
@@ -64,11 +64,11 @@ bool brk_clock_read(struct broker *broker, int64_t *now_ms)
     return !paused && !atomic_load(&broker->clock_differs);
 }
 
-int64_t brk_clock_stamp(struct broker *broker)
+int64_t broker_clock_stamp(struct broker *broker)
 {
-    struct brk_clock *clock = &broker->partitions->clock;
+    struct broker_clock *clock = &broker->partitions->clock;
     int64_t now_ms;
-    if (!brk_clock_read(broker, &now_ms)) {
+    if (!broker_clock_read(broker, &now_ms)) {
         pthread_mutex_lock(&clock->mu);
         now_ms += MAX(clock->behind_ms, 0);
         pthread_mutex_unlock(&clock->mu);

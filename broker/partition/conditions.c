@@ -9,7 +9,7 @@
  */
 #include "broker/partition/internal.h"
 
-void brk_batch_refuse(struct brk_batch *batch, int32_t record, const char *reason, ...)
+void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char *reason, ...)
 {
     struct sti_err *err = &batch->row->err; /* it keeps the reason until the row has its result */
     va_list args;
@@ -28,20 +28,20 @@ void brk_batch_refuse(struct brk_batch *batch, int32_t record, const char *reaso
 
 /* A transaction whose batches were refused still ends with a marker. That must not take an offset
  * which a mirror or a conditional writer needs. */
-static bool is_needless_marker(struct brk_partition *part, const struct brk_batch *batch)
+static bool is_needless_marker(struct broker_partition *part, const struct broker_batch *batch)
 {
     return (batch->header.attributes & STI_BATCH_CONTROL) != 0 && !batch->replicated &&
            atomic_load(&part->live.append_mode) != TOPIC_APPEND_ANY &&
-           txnindex_open(brk_transaction_index(&part->transactions), batch->header.producer_id) ==
-               NULL;
+           txnindex_open(broker_transaction_index(&part->transactions),
+                         batch->header.producer_id) == NULL;
 }
 
 /* Count and log the refusal of a new batch. */
 __attribute__((noinline)) static int
-refusal_error(struct brk_partition *part, const struct brk_batch *batch, struct sti_err *err)
+refusal_error(struct broker_partition *part, const struct broker_batch *batch, struct sti_err *err)
 {
     char client[CLIENT_NAME_SIZE];
-    if (brk_row_has_conditions(batch->row)) {
+    if (broker_row_has_conditions(batch->row)) {
         batch->row->refused_record = batch->refused_record;
     }
     *err = batch->row->err;
@@ -55,7 +55,8 @@ refusal_error(struct brk_partition *part, const struct brk_batch *batch, struct 
     return STI_E_INVALID_ARGUMENT;
 }
 
-int brk_conditions_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+int broker_conditions_check(struct broker_partition *part, struct broker_batch *batch,
+                            struct sti_err *err)
 {
     if (batch->refused) {
         return refusal_error(part, batch, err);
@@ -66,17 +67,17 @@ int brk_conditions_check(struct brk_partition *part, struct brk_batch *batch, st
     }
     batch->entry.last_offset = batch->entry.base_offset - 1;
     batch->entry.base_offset = -1;
-    return BRK_UNWRITTEN;
+    return BROKER_UNWRITTEN;
 }
 
-int brk_conflict_error(const struct brk_batch *batch, struct sti_err *err)
+int broker_conflict_error(const struct broker_batch *batch, struct sti_err *err)
 {
     struct sti_produce_row *row = batch->row;
     bool by_header = (row->flags & STI_PRODUCE_CONDITIONAL) == 0;
     int64_t end = batch->entry.last_offset + 1;
     row->append_time_ms = -1;
     row->replicas = row->replicas_synced = 0;
-    if (brk_row_has_conditions(row)) {
+    if (broker_row_has_conditions(row)) {
         row->log_end = end;
         row->refused_record = by_header ? 0 : -1;
     }

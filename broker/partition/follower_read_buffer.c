@@ -35,12 +35,12 @@ static bool is_forwardable(const struct sti_append_batch *entry)
 /* Find the waiting batches that answer a read. A much shorter answer than that of storage would
  * cost the follower a round trip, so it does not count.
  * @return their number @locks part->mu held */
-static uint32_t find_batches(const struct brk_partition *part, const struct sti_replica_read *op,
+static uint32_t find_batches(const struct broker_partition *part, const struct sti_replica_read *op,
                              const struct sti_append_batch *out[FORWARD_BATCHES_MAX])
 {
     STI_ASSERT_LOCKED(&part->mu);
     const struct sti_storage_read *read = op->read;
-    const struct brk_batch *batch = part->acks.queue.head;
+    const struct broker_batch *batch = part->acks.queue.head;
     uint32_t count = 0, count_max = MIN(read->slice_max / 2, (uint32_t)FORWARD_BATCHES_MAX);
     int64_t next = read->offset;
     uint64_t bytes = 0;
@@ -58,11 +58,11 @@ static uint32_t find_batches(const struct brk_partition *part, const struct sti_
         bytes += entry->len;
         next = entry->last_offset + 1;
     }
-    bool enough = bytes >= read->max_bytes / 2 || next == brk_log_end(part);
+    bool enough = bytes >= read->max_bytes / 2 || next == broker_log_end(part);
     return enough && read->offset >= op->log_start ? count : 0;
 }
 
-bool brk_follower_read_buffered(struct brk_partition *part, struct sti_replica_read *op)
+bool broker_follower_read_buffered(struct broker_partition *part, struct sti_replica_read *op)
 {
     const struct sti_append_batch *entries[FORWARD_BATCHES_MAX];
     struct sti_storage_read *read = op->read;

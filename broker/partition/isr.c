@@ -12,23 +12,23 @@
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
-struct brk_isr_change {
+struct broker_isr_change {
     struct list_node node;
-    struct sti_isr_change *op;  /* borrowed from the plugin until `done` */
-    struct brk_partition *part; /* holds a reference */
+    struct sti_isr_change *op;     /* borrowed from the plugin until `done` */
+    struct broker_partition *part; /* holds a reference */
     int32_t leader_epoch;
 };
 
 /* Validate a change. The proposed ISR may take effect at any time from now on, so it counts for
  * isr_count_min until the next role arrives.
  * @return STI_OK, STI_E_STALE_EPOCH, STI_E_NOT_LEADER, STI_E_INVALID_ARGUMENT */
-static int change_begin(struct brk_partition *part, const struct sti_isr_change *op,
+static int change_begin(struct broker_partition *part, const struct sti_isr_change *op,
                         int32_t *leader_epoch)
 {
     pthread_mutex_lock(&part->mu);
-    const struct brk_role *role = part->role;
+    const struct broker_role *role = part->role;
     uint32_t isr =
-        cat_isr_bits(role->replicas, role->replica_count, role->leader, op->isr, op->isr_count);
+        catalog_isr_bits(role->replicas, role->replica_count, role->leader, op->isr, op->isr_count);
     int rc = op->partition_epoch != role->partition_epoch ? STI_E_STALE_EPOCH
              : !part->leads                               ? STI_E_NOT_LEADER
              : isr == 0                                   ? STI_E_INVALID_ARGUMENT
@@ -42,10 +42,10 @@ static int change_begin(struct brk_partition *part, const struct sti_isr_change 
 }
 
 /* Return the status of one row of a command that has failed with `status`. */
-static int change_status(const struct cat_image *image, const struct brk_isr_change *change,
+static int change_status(const struct catalog_image *image, const struct broker_isr_change *change,
                          int status)
 {
-    const struct cat_topic *topic = cat_find_id(image, change->part->topic_id);
+    const struct catalog_topic *topic = catalog_find_id(image, change->part->topic_id);
     if (topic == NULL || change->part->index >= topic->partition_count) {
         return STI_E_UNKNOWN_TOPIC;
     }
@@ -58,7 +58,7 @@ static int change_status(const struct cat_image *image, const struct brk_isr_cha
 }
 
 /* Reset isr_count_min after a change was refused. */
-static void change_refused(struct brk_partition *part, int32_t partition_epoch)
+static void change_refused(struct broker_partition *part, int32_t partition_epoch)
 {
     pthread_mutex_lock(&part->mu);
     if (part->role->partition_epoch == partition_epoch) {
@@ -70,9 +70,9 @@ static void change_refused(struct brk_partition *part, int32_t partition_epoch)
 static void changes_done(struct broker *broker, struct list *changes, int status,
                          const struct sti_err *err)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     bool single = list_first(changes) == list_last(changes);
-    LIST_FOR_EACH_SAFE (change, changes, struct brk_isr_change, node) {
+    LIST_FOR_EACH_SAFE (change, changes, struct broker_isr_change, node) {
         struct sti_err reason = *err;
         int rc = status == STI_OK || single ? status : change_status(image, change, status);
         list_remove(&change->node);
@@ -84,41 +84,41 @@ static void changes_done(struct broker *broker, struct list *changes, int status
             change_refused(change->part, change->op->partition_epoch);
         }
         change->op->done(change->op, rc, rc == STI_OK ? NULL : &reason);
-        brk_partition_unref(change->part);
+        broker_partition_unref(change->part);
         free(change);
     }
-    cat_unref(image);
+    catalog_unref(image);
 }
 
 static uint8_t *changes_encode(struct list *changes, uint32_t count, size_t *len)
 {
-    struct cat_isr *rows = calloc(count, sizeof *rows), *row = rows;
+    struct catalog_isr *rows = calloc(count, sizeof *rows), *row = rows;
     if (rows == NULL) {
         return NULL;
     }
-    LIST_FOR_EACH (c, changes, struct brk_isr_change, node) {
-        *row++ = (struct cat_isr){.id = c->part->topic_id,
-                                  .partition = c->part->index,
-                                  .partition_epoch = c->op->partition_epoch,
-                                  .leader_epoch = c->leader_epoch,
-                                  .nodes = c->op->isr,
-                                  .incarnations = c->op->incarnations,
-                                  .count = c->op->isr_count,
-                                  .lost = c->op->lost,
-                                  .lost_count = c->op->lost_count};
+    LIST_FOR_EACH (c, changes, struct broker_isr_change, node) {
+        *row++ = (struct catalog_isr){.id = c->part->topic_id,
+                                      .partition = c->part->index,
+                                      .partition_epoch = c->op->partition_epoch,
+                                      .leader_epoch = c->leader_epoch,
+                                      .nodes = c->op->isr,
+                                      .incarnations = c->op->incarnations,
+                                      .count = c->op->isr_count,
+                                      .lost = c->op->lost,
+                                      .lost_count = c->op->lost_count};
     }
-    uint8_t *command = cat_encode_isr(rows, count, len);
+    uint8_t *command = catalog_encode_isr(rows, count, len);
     free(rows);
     return command;
 }
 
-const struct brk_proposal_kind brk_isr_proposals = {
+const struct broker_proposal_kind broker_isr_proposals = {
     .rows_max = 4000, .in_flight_max = 1, .encode = changes_encode, .done = changes_done};
 
-int brk_isr_change(void *ctx, struct sti_isr_change *op)
+int broker_isr_change(void *ctx, struct sti_isr_change *op)
 {
-    struct brk_partition *part = ctx;
-    struct brk_isr_change *change = calloc(1, sizeof *change);
+    struct broker_partition *part = ctx;
+    struct broker_isr_change *change = calloc(1, sizeof *change);
     int rc = change == NULL ? STI_E_NO_MEMORY : change_begin(part, op, &change->leader_epoch);
     if (rc != STI_OK) {
         free(change);
@@ -126,7 +126,7 @@ int brk_isr_change(void *ctx, struct sti_isr_change *op)
     }
     change->op = op;
     change->part = part;
-    brk_partition_ref(part);
-    (void)brk_proposals_add(&part->broker->partitions->isr, &change->node, false);
+    broker_partition_ref(part);
+    (void)broker_proposals_add(&part->broker->partitions->isr, &change->node, false);
     return STI_OK;
 }

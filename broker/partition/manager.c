@@ -3,17 +3,17 @@
 
 enum { SYNCS_PER_OWNER_MAX = 16 };
 
-bool brk_partitions_init(struct broker *broker, const void *options)
+bool broker_partitions_init(struct broker *broker, const void *options)
 {
-    const struct brk_partitions_conf *conf = options;
-    struct brk_partitions *parts = broker->partitions;
+    const struct broker_partitions_conf *conf = options;
+    struct broker_partitions *parts = broker->partitions;
     parts->conf = conf;
-    for (int i = 0; i < BRK_SHARDS; i++) {
+    for (int i = 0; i < BROKER_SHARDS; i++) {
         pthread_rwlock_init(&parts->table[i].lock, NULL);
     }
     pthread_mutex_init(&parts->offline_mu, NULL);
     pthread_mutex_init(&parts->epoch_bump.mu, NULL);
-    brk_proposals_init(&parts->isr, broker, &brk_isr_proposals);
+    broker_proposals_init(&parts->isr, broker, &broker_isr_proposals);
     pthread_mutex_init(&parts->refusals.mu, NULL);
     pool_init_shared(&parts->producer_bytes, broker->host,
                      &(struct pool_limits){.resource = "producer_state_bytes",
@@ -25,40 +25,40 @@ bool brk_partitions_init(struct broker *broker, const void *options)
     spans.total = spans.per_client;
     spans.per_client /= 4;
     pool_init(&parts->span_bytes, &spans);
-    brk_proposals_init(&parts->reports, broker, &brk_failure_proposals);
+    broker_proposals_init(&parts->reports, broker, &broker_failure_proposals);
     fair_queue_init(&parts->syncing, broker->host, FAIR_SLOTS_MAX, SYNCS_PER_OWNER_MAX);
-    brk_open_queue_init(broker);
-    brk_clock_init(broker);
-    brk_locations_init(&parts->locations);
-    brk_ticker_init(&parts->checkpoint.ticker, broker->host, brk_watermarks_run, broker);
+    broker_open_queue_init(broker);
+    broker_clock_init(broker);
+    broker_locations_init(&parts->locations);
+    broker_ticker_init(&parts->checkpoint.ticker, broker->host, broker_watermarks_run, broker);
     atomic_init(&parts->checkpoint.scheduled, true);
-    brk_ticker_init(&parts->retention, broker->host, brk_retention_tick, broker);
+    broker_ticker_init(&parts->retention, broker->host, broker_retention_tick, broker);
     return true;
 }
 
-void brk_partitions_fini(struct broker *broker)
+void broker_partitions_fini(struct broker *broker)
 {
-    struct brk_partitions *parts = broker->partitions;
-    brk_table_clear(broker);
-    brk_ticker_fini(&parts->checkpoint.ticker);
-    brk_ticker_fini(&parts->retention);
-    brk_locations_fini(&parts->locations);
-    brk_open_queue_fini(broker);
-    brk_proposals_fini(&parts->reports);
+    struct broker_partitions *parts = broker->partitions;
+    broker_table_clear(broker);
+    broker_ticker_fini(&parts->checkpoint.ticker);
+    broker_ticker_fini(&parts->retention);
+    broker_locations_fini(&parts->locations);
+    broker_open_queue_fini(broker);
+    broker_proposals_fini(&parts->reports);
     fair_queue_fini(&parts->syncing);
     pool_fini(&parts->producer_bytes);
     pool_fini(&parts->span_bytes);
     pthread_mutex_destroy(&parts->clock.mu);
     pthread_mutex_destroy(&parts->refusals.mu);
-    brk_proposals_fini(&parts->isr);
+    broker_proposals_fini(&parts->isr);
     pthread_mutex_destroy(&parts->epoch_bump.mu);
     pthread_mutex_destroy(&parts->offline_mu);
-    for (int i = 0; i < BRK_SHARDS; i++) {
+    for (int i = 0; i < BROKER_SHARDS; i++) {
         pthread_rwlock_destroy(&parts->table[i].lock);
     }
 }
 
-size_t brk_partitions_extend(struct broker *broker, size_t size)
+size_t broker_partitions_extend(struct broker *broker, size_t size)
 {
     size_t key = broker->partitions->extension_bytes / sizeof(uint64_t);
     broker->partitions->extension_bytes += roundup(size, sizeof(uint64_t));

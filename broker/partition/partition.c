@@ -12,23 +12,23 @@ enum { CHECKPOINT_DELAY_MS = 5000 }; /* from a change to the next watermark chec
 
 /* ---- references ------------------------------------------------------------------------------ */
 
-void brk_partition_ref(struct brk_partition *part)
+void broker_partition_ref(struct broker_partition *part)
 {
     atomic_fetch_add_explicit(&part->refs, 1, memory_order_relaxed);
 }
 
-void brk_partition_unref(struct brk_partition *part)
+void broker_partition_unref(struct broker_partition *part)
 {
     if (atomic_fetch_sub_explicit(&part->refs, 1, memory_order_acq_rel) == 1) {
-        STI_ASSERT(part->log == NULL && !brk_readers_wait(&part->readers));
+        STI_ASSERT(part->log == NULL && !broker_readers_wait(&part->readers));
         free(part->role);
         free(part->next_role);
         pthread_mutex_destroy(&part->mu);
         free(part->topic);
-        brk_epochs_fini(&part->epochs);
-        brk_health_fini(&part->health);
+        broker_epochs_fini(&part->epochs);
+        broker_health_fini(&part->health);
         free(part->config.next);
-        brk_remote_free(part->remote);
+        broker_remote_free(part->remote);
         free(part);
     }
 }
@@ -43,25 +43,25 @@ static int not_leader(const char *topic, int32_t partition, int32_t leader, stru
                              partition, leader);
 }
 
-int brk_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
-                         int32_t *leader, int32_t *epoch, struct sti_err *err)
+int broker_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
+                            int32_t *leader, int32_t *epoch, struct sti_err *err)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *cat = cat_find(image, topic);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *catalog = catalog_find(image, topic);
     *leader = *epoch = -1;
-    if (cat != NULL && partition < cat->partition_count) {
-        *leader = cat->partitions[partition].leader;
-        *epoch = cat->partitions[partition].leader_epoch;
+    if (catalog != NULL && partition < catalog->partition_count) {
+        *leader = catalog->partitions[partition].leader;
+        *epoch = catalog->partitions[partition].leader_epoch;
     }
-    cat_unref(image);
+    catalog_unref(image);
     if (*leader == broker->host->node->node_id) {
         *leader = -1; /* the table lags behind the cluster state */
     }
     return not_leader(topic, partition, *leader, err);
 }
 
-int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
-                          struct sti_err *err)
+int broker_role_check_leader(const struct broker_partition *part, int32_t known_epoch,
+                             struct sti_err *err)
 {
     STI_ASSERT(mutex_is_held(&part->mu) || strand_is_current(&part->strand));
     int32_t epoch = part->role->leader_epoch;
@@ -78,40 +78,41 @@ int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
 
 /* True if no other node can be the leader: no replica outside the ISR is eligible, and the ISR
  * members know of no other leader. A leader then keeps serving without a controller. */
-static bool is_sole_possible_leader(const struct brk_partition *part)
+static bool is_sole_possible_leader(const struct broker_partition *part)
 {
-    const struct brk_role *role = part->role;
+    const struct broker_role *role = part->role;
     return (uint32_t)__builtin_popcount(role->complete) == role->isr_count &&
            part->broker->partitions->callbacks->confirm_leadership(part->broker, role->isr,
                                                                    role->isr_count);
 }
 
-int brk_records_lost_error(const struct brk_partition *part, struct sti_err *err)
+int broker_records_lost_error(const struct broker_partition *part, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE,
                        "%s-%d: records are missing on this node, and a leader is elected again",
                        part->topic, part->index);
 }
 
-int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
-                           struct sti_err *err)
+int broker_role_check_serving(const struct broker_partition *part, int32_t known_epoch,
+                              struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
     const struct broker *broker = part->broker;
-    int rc = brk_role_check_leader(part, known_epoch, err);
+    int rc = broker_role_check_leader(part, known_epoch, err);
     if (rc != STI_OK || !broker->clustered || part->role->replica_count == 1) {
         return rc;
     }
     if (part->records_lost) {
-        rc = brk_records_lost_error(part, err);
+        rc = broker_records_lost_error(part, err);
     } else if (atomic_load_explicit(&broker->stalled, memory_order_relaxed) ||
-               brk_is_given_up(part)) {
+               broker_is_given_up(part)) {
         /* The role may be outdated, because a new one waits for the end of the active append. */
         rc = sti_err_set(
             err, STI_E_UNAVAILABLE,
             "%s-%d: the disk of this node does not respond, and another node takes over",
             part->topic, part->index);
-    } else if (brk_is_cut_off(broker, sti_now_us(broker->host)) && !is_sole_possible_leader(part)) {
+    } else if (broker_is_cut_off(broker, sti_now_us(broker->host)) &&
+               !is_sole_possible_leader(part)) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE,
                          "%s-%d: this node has lost contact to the cluster, and another one may be "
                          "the leader now",
@@ -120,7 +121,8 @@ int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch
     return rc;
 }
 
-int brk_role_check_follower(const struct brk_partition *part, int32_t epoch, struct sti_err *err)
+int broker_role_check_follower(const struct broker_partition *part, int32_t epoch,
+                               struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
     int32_t current = part->role->leader_epoch;
@@ -132,15 +134,16 @@ int brk_role_check_follower(const struct brk_partition *part, int32_t epoch, str
                        part->topic, part->index, epoch, current);
 }
 
-static void snapshot_fill(const struct brk_partition *part, struct brk_partition_snapshot *out)
+static void snapshot_fill(const struct broker_partition *part,
+                          struct broker_partition_snapshot *out)
 {
-    const struct brk_role *role = part->role;
-    *out = (struct brk_partition_snapshot){
+    const struct broker_role *role = part->role;
+    *out = (struct broker_partition_snapshot){
         .state = part->state,
-        .offline_code = part->state == BRK_PART_OFFLINE ? part->offline_code : STI_OK,
+        .offline_code = part->state == BROKER_PART_OFFLINE ? part->offline_code : STI_OK,
         .readable = part->log != NULL,
         .poisoned = part->poisoned,
-        .closing = brk_is_closing(part),
+        .closing = broker_is_closing(part),
         .leads = part->leads,
         .high_known = atomic_load(&part->offsets.high_known),
         .leader = role->leader,
@@ -152,28 +155,28 @@ static void snapshot_fill(const struct brk_partition *part, struct brk_partition
         .isr_count = role->isr_count,
         .isr_count_min = part->isr_count_min,
         .replica_count = role->replica_count,
-        .log_start = brk_log_start(part),
-        .local_start = brk_local_start(part),
-        .high_watermark = brk_high_watermark(part),
-        .written_end = brk_log_end(part),
-        .unreadable = brk_unreadable_count(&part->health),
+        .log_start = broker_log_start(part),
+        .local_start = broker_local_start(part),
+        .high_watermark = broker_high_watermark(part),
+        .written_end = broker_log_end(part),
+        .unreadable = broker_unreadable_count(&part->health),
         .electable = part->electable,
         .storage = part->storage};
-    out->compacted = brk_compacted_get(&part->compaction, &out->unchecked);
-    STI_ASSERT(role->replica_count <= CAT_REPLICATION_MAX);
+    out->compacted = broker_compacted_get(&part->compaction, &out->unchecked);
+    STI_ASSERT(role->replica_count <= CATALOG_REPLICATION_MAX);
     memcpy(out->replicas, role->replicas, role->replica_count * sizeof role->replicas[0]);
 }
 
-struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part)
+struct broker_partition_snapshot broker_partition_snapshot(struct broker_partition *part)
 {
-    struct brk_partition_snapshot snapshot;
+    struct broker_partition_snapshot snapshot;
     pthread_mutex_lock(&part->mu);
     snapshot_fill(part, &snapshot);
     pthread_mutex_unlock(&part->mu);
     return snapshot;
 }
 
-struct topic_config brk_partition_config(struct brk_partition *part)
+struct topic_config broker_partition_config(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     struct topic_config values = part->config.values;
@@ -181,21 +184,21 @@ struct topic_config brk_partition_config(struct brk_partition *part)
     return values;
 }
 
-struct brk_activity brk_partition_activity(struct brk_partition *part)
+struct broker_activity broker_partition_activity(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     int64_t synced_end = atomic_load(&part->offsets.synced_end);
-    const struct brk_activity activity = {
+    const struct broker_activity activity = {
         .progressed = part->progressed,
         .follower_read = part->follower_read,
-        .online = brk_can_append(part),
+        .online = broker_can_append(part),
         .replicated = part->role->replica_count > 1,
         .appends_wait = part->append.active || part->append.queue.head != NULL,
-        .held_by_move = brk_hold_count(&part->holds, BRK_HOLD_MOVE) > 0,
+        .held_by_move = broker_hold_count(&part->holds, BROKER_HOLD_MOVE) > 0,
         .acks_wait = part->acks.queue.head != NULL,
         .settings_wait = part->config.posted,
         .strand_waits = strand_is_queued(&part->strand),
-        .needs_sync = atomic_load(&part->live.acks_need_sync) && synced_end < brk_log_end(part),
+        .needs_sync = atomic_load(&part->live.acks_need_sync) && synced_end < broker_log_end(part),
         .needs_followers = part->leads && part->role->isr_count < (uint32_t)part->role->min_insync,
         .partition_epoch = part->role->partition_epoch,
         .disk_syncs = part->disk == NULL ? 0 : atomic_load(&part->disk->syncs),
@@ -205,11 +208,11 @@ struct brk_activity brk_partition_activity(struct brk_partition *part)
     return activity;
 }
 
-int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
-                                struct brk_partition_snapshot *out, struct sti_err *err)
+int broker_partition_check_serving(struct broker_partition *part, int32_t known_epoch,
+                                   struct broker_partition_snapshot *out, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
-    int rc = brk_role_check_serving(part, known_epoch, err);
+    int rc = broker_role_check_serving(part, known_epoch, err);
     if (out != NULL) {
         snapshot_fill(part, out);
     }
@@ -219,28 +222,28 @@ int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
 
 /* ---- the append queue ------------------------------------------------------------------------ */
 
-void brk_append_post(struct brk_partition *part)
+void broker_append_post(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (part->append.queue.head != NULL && !part->append.posted && !part->append.active &&
-        !brk_is_held(&part->holds)) {
+        !broker_is_held(&part->holds)) {
         part->append.posted = true;
-        brk_strand_post(part, &part->append.task);
+        broker_strand_post(part, &part->append.task);
     }
 }
 
-struct brk_batch *brk_batches_take(struct brk_batch_queue *queue)
+struct broker_batch *broker_batches_take(struct broker_batch_queue *queue)
 {
-    struct brk_batch *first = queue->head;
-    for (struct brk_batch *batch = first; batch != NULL; batch = batch->next) {
-        batch->state = BRK_BATCH_DONE;
+    struct broker_batch *first = queue->head;
+    for (struct broker_batch *batch = first; batch != NULL; batch = batch->next) {
+        batch->state = BROKER_BATCH_DONE;
     }
     queue->head = queue->tail = NULL;
     return first;
 }
 
-void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
-                           uint32_t slice_count)
+void broker_batch_set_payload(struct broker_batch *batch, const struct sti_slice *slices,
+                              uint32_t slice_count)
 {
     struct sti_slice *out = batch->slices + 1; /* slice 0 is reserved for a new header */
     uint64_t skip = STI_BATCH_PATCH_LEN;
@@ -263,7 +266,7 @@ void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slic
     batch->entry.max_timestamp = batch->header.max_timestamp;
 }
 
-uint32_t brk_batches_count(const struct brk_batch *batches)
+uint32_t broker_batches_count(const struct broker_batch *batches)
 {
     uint32_t count = 0;
     for (; batches != NULL; batches = batches->next) {
@@ -272,31 +275,31 @@ uint32_t brk_batches_count(const struct brk_batch *batches)
     return count;
 }
 
-void brk_batches_complete(struct brk_batch *batches, int status, const struct sti_err *err)
+void broker_batches_complete(struct broker_batch *batches, int status, const struct sti_err *err)
 {
     while (batches != NULL) {
-        struct brk_batch *batch = batches;
+        struct broker_batch *batch = batches;
         batches = batch->next;
         batch->done(batch, status, err);
     }
 }
 
-void brk_batches_fail(struct brk_partition *part, struct brk_batch *batches, int status,
-                      const char *reason)
+void broker_batches_fail(struct broker_partition *part, struct broker_batch *batches, int status,
+                         const char *reason)
 {
     struct sti_err err;
     sti_err_set(&err, status, "%s-%d %s", part->topic, part->index, reason);
-    brk_batches_complete(batches, status, &err);
+    broker_batches_complete(batches, status, &err);
 }
 
 /* ---- background work ------------------------------------------------------------------------- */
 
-void brk_watermarks_schedule(struct broker *broker)
+void broker_watermarks_schedule(struct broker *broker)
 {
-    struct brk_watermarks *all = &broker->partitions->checkpoint;
+    struct broker_watermarks *all = &broker->partitions->checkpoint;
     if (!atomic_load_explicit(&all->scheduled, memory_order_relaxed) &&
         !atomic_exchange(&all->scheduled, true)) {
-        brk_ticker_schedule(&all->ticker,
-                            sti_now_us(broker->host) + CHECKPOINT_DELAY_MS * UINT64_C(1000));
+        broker_ticker_schedule(&all->ticker,
+                               sti_now_us(broker->host) + CHECKPOINT_DELAY_MS * UINT64_C(1000));
     }
 }

@@ -27,15 +27,15 @@
 #include "streamit/storage.h"
 
 enum {
-    BRK_APPEND_FEW = 8,       /* an append with up to this many batches does not allocate */
-    BRK_WARNED_CLIENTS = 256, /* hash slots for clients that were warned about timestamps */
+    BROKER_APPEND_FEW = 8,       /* an append with up to this many batches does not allocate */
+    BROKER_WARNED_CLIENTS = 256, /* hash slots for clients that were warned about timestamps */
 };
 
-struct brk_change;
-struct brk_partition;
-struct brk_topic;
+struct broker_change;
+struct broker_partition;
+struct broker_topic;
 
-struct brk_partitions_conf {
+struct broker_partitions_conf {
     int64_t retention_check_interval_ms, retention_clock_settle_ms;
     int64_t reopen_min_ms, reopen_max_ms;
     int64_t compare_interval_ms, move_bytes_per_s;
@@ -47,53 +47,53 @@ struct brk_partitions_conf {
 };
 
 /* Traffic counters for the metrics of a topic. Any thread may read them. */
-struct brk_counts {
+struct broker_counts {
     uint64_t records, bytes; /* appended records and bytes; only the active append writes them */
     uint64_t fetched;        /* bytes returned to consumers */
     uint64_t refused;        /* batches that a rule of the topic has refused */
 };
 
-struct brk_table_shard {
+struct broker_table_shard {
     pthread_rwlock_t lock;
-    struct brk_topic *topics;
-    struct brk_topic *slots[64]; /* the same topics, by a hash that clients cannot predict */
+    struct broker_topic *topics;
+    struct broker_topic *slots[64]; /* the same topics, by a hash that clients cannot predict */
 };
 
 /* Callbacks into later folders. They run without a lock, unless they say otherwise. */
-struct brk_partitions_callbacks {
-    /* A linked reader has news; see brk_reader_poll. This may remove reader->node from its list. With
+struct broker_partitions_callbacks {
+    /* A linked reader has news; see broker_reader_poll. This may remove reader->node from its list. With
      * `may_inline` it may return a task, which runs on this thread after the unlock. @locks part->mu held */
-    struct sti_task *(*news)(struct brk_reader *reader, enum brk_news news, int64_t grown,
+    struct sti_task *(*news)(struct broker_reader *reader, enum broker_news news, int64_t grown,
                              bool may_inline);
     /* An open or a close has ended. After a close, the callback drops the partition's reference to
      * its topic, and the broker may be freed as soon as the callback returns. */
-    void (*settled)(struct brk_topic *topic, struct brk_partition *part, bool closed, int status,
-                    const struct sti_err *err);
+    void (*settled)(struct broker_topic *topic, struct broker_partition *part, bool closed,
+                    int status, const struct sti_err *err);
     /* A partition may need a reopen, a repair or a failure report. @locks any */
     void (*schedule_recovery)(struct broker *broker);
     /* A replica may have to move, or the locations must be saved. @locks any */
     void (*schedule_moves)(struct broker *broker, uint64_t delay_us);
     /* The topic names another storage instance, or the log is closed. @locks part->mu held */
-    void (*forget_move)(struct brk_partition *part);
+    void (*forget_move)(struct broker_partition *part);
     /* A reopen has failed with data loss in a cluster, so a replica may have to be copied again. */
     void (*unusable)(struct broker *broker);
     /* An open has ended, or the role has changed.
      * @thread strand; after an epoch bump, that of the metadata plugin */
-    void (*role_changed)(struct brk_partition *part);
+    void (*role_changed)(struct broker_partition *part);
     /* Called after contact with the controller is lost. Returns true if it is certain that none of
      * these nodes has taken over a partition from this node. @locks part->mu held */
     bool (*confirm_leadership)(struct broker *broker, const int32_t *nodes, uint32_t count);
     /* Send a verification to the coordinator of its producer. verification->done runs once, within seconds. */
-    void (*ask)(struct broker *broker, struct brk_verification *verification);
+    void (*ask)(struct broker *broker, struct broker_verification *verification);
     /* A marker of this leader is below the high watermark, or with the producer ID -1, the
      * transactions were loaded. */
-    void (*transaction_ended)(struct brk_partition *part, int64_t producer_id);
+    void (*transaction_ended)(struct broker_partition *part, int64_t producer_id);
     /* A tiered partition may have work for the store: see remote.h. It must not block. */
-    void (*remote_changed)(struct brk_partition *part, bool attach);
+    void (*remote_changed)(struct broker_partition *part, bool attach);
 };
 
 /* A reading of both clocks, to recognise a jump of the wall clock. */
-struct brk_clock {
+struct broker_clock {
     pthread_mutex_t mu; /* a leaf */
     int64_t wall_ms;
     uint64_t monotonic_us; /* read together with wall_ms */
@@ -103,54 +103,54 @@ struct brk_clock {
 };
 
 /* The state of this folder. */
-struct brk_partitions {
-    const struct brk_partitions_conf *conf;
-    const struct brk_partitions_callbacks *callbacks;
+struct broker_partitions {
+    const struct broker_partitions_conf *conf;
+    const struct broker_partitions_callbacks *callbacks;
     struct sti_binding replication;
-    struct brk_table_shard table[BRK_SHARDS];
-    struct brk_open_queue open_queue;
-    struct brk_ticker retention;
-    struct brk_proposal_queue isr; /* changes of in-sync replicas: isr.c */
-    struct brk_watermarks checkpoint;
-    struct brk_locations locations;
-    size_t extension_bytes; /* behind each partition: see brk_partitions_extend */
-    struct brk_clock clock;
-    struct brk_refusals refusals;
+    struct broker_table_shard table[BROKER_SHARDS];
+    struct broker_open_queue open_queue;
+    struct broker_ticker retention;
+    struct broker_proposal_queue isr; /* changes of in-sync replicas: isr.c */
+    struct broker_watermarks checkpoint;
+    struct broker_locations locations;
+    size_t extension_bytes; /* behind each partition: see broker_partitions_extend */
+    struct broker_clock clock;
+    struct broker_refusals refusals;
     _Atomic uint64_t snapshot_bytes;     /* of producers, that wait to be written: idempotence.c */
     _Atomic uint32_t markers;            /* the sum of `markers` of all partitions */
     struct resource_pool producer_bytes; /* the memory of remembered producers: producers.h */
     struct resource_pool
         span_bytes;            /* the part of it for transactions, by the owner of the topic */
     struct fair_queue syncing; /* the syncs of transactions, by the owner of the topic: acks.c */
-    struct brk_proposal_queue reports;    /* of failed replicas: replica_failure.c */
+    struct broker_proposal_queue reports; /* of failed replicas: replica_failure.c */
     _Atomic uint64_t checks_without_read; /* runs of hung_disk.c since a follower last read */
     _Atomic bool progressed;        /* some work on a disk has ended since hung_disk.c last ran */
-    _Atomic bool has_transactions;  /* see brk_has_transactions */
+    _Atomic bool has_transactions;  /* see broker_has_transactions */
     _Atomic uint32_t urgent_checks; /* urgent verifications in flight: see verification.c */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
-    struct brk_epoch_bump epoch_bump;
+    struct broker_epoch_bump epoch_bump;
     _Atomic bool unsaved; /* the last records of a closed partition may be lost */
-    _Atomic uint64_t warned_clients[BRK_WARNED_CLIENTS];
+    _Atomic uint64_t warned_clients[BROKER_WARNED_CLIENTS];
 };
 
-enum brk_part_state {
-    BRK_PART_OPENING = 0,
-    BRK_PART_ONLINE = 1,
-    BRK_PART_OFFLINE = 2, /* refuses appends; can be read if `log` is set */
-    BRK_PART_CLOSED = 3   /* by a deletion, a reassignment or a shutdown */
+enum broker_part_state {
+    BROKER_PART_OPENING = 0,
+    BROKER_PART_ONLINE = 1,
+    BROKER_PART_OFFLINE = 2, /* refuses appends; can be read if `log` is set */
+    BROKER_PART_CLOSED = 3   /* by a deletion, a reassignment or a shutdown */
 };
 
-/* Flags of brk_log_append. */
-enum brk_append_mode {
-    BRK_APPEND_NEW = 0,        /* new batches, which get the next offsets */
-    BRK_APPEND_INLINE = 1,     /* the caller's thread may do a write that does not block */
-    BRK_APPEND_REPLICATED = 2, /* the leader's batches: offsets are kept, duplicates skipped */
+/* Flags of broker_log_append. */
+enum broker_append_mode {
+    BROKER_APPEND_NEW = 0,        /* new batches, which get the next offsets */
+    BROKER_APPEND_INLINE = 1,     /* the caller's thread may do a write that does not block */
+    BROKER_APPEND_REPLICATED = 2, /* the leader's batches: offsets are kept, duplicates skipped */
 };
 
 /* The leader and the replicas of a partition, copied from the cluster state. Immutable. */
-struct brk_role {
+struct broker_role {
     int32_t leader; /* a node ID, or -1 */
     int32_t leader_epoch, partition_epoch;
     int32_t loss_epoch; /* the last leader epoch that began with an accepted data loss, or -1 */
@@ -162,7 +162,7 @@ struct brk_role {
 };
 
 /* Copies of the settings of a topic that any thread may read. */
-struct brk_live_config {
+struct broker_live_config {
     _Atomic bool acks_need_sync; /* acknowledgements wait for a sync */
     _Atomic bool compacts;       /* the topic is compacted, so records need keys */
     _Atomic bool validated;      /* the topic names a validator */
@@ -172,14 +172,14 @@ struct brk_live_config {
 };
 
 /* The active append. It needs no lock. */
-struct brk_appending {
+struct broker_appending {
     bool deferred; /* it was passed on to the strand. @locks part->mu */
     bool assigned; /* the batches of a deferred append already have their offsets */
     uint32_t count;
-    struct brk_batch *batches;
-    struct brk_batch *duplicates; /* retries of batches that are in this append */
+    struct broker_batch *batches;
+    struct broker_batch *duplicates; /* retries of batches that are in this append */
     struct sti_storage_append op;
-    struct sti_append_batch *few[BRK_APPEND_FEW]; /* op.batches of a small append */
+    struct sti_append_batch *few[BROKER_APPEND_FEW]; /* op.batches of a small append */
     uint64_t bytes;
     long waits; /* of the thread, before an inline append: see thread_waits */
 };
@@ -188,43 +188,43 @@ struct brk_appending {
  *
  * `mu` protects every field that is not constant or atomic and has no other note. "Strand writes" means
  * that only the strand changes a field, with `mu` held, so the strand may read it without the lock. */
-struct brk_partition {
+struct broker_partition {
     struct broker *broker;
     char *topic; /* the name of the topic */
     uint8_t topic_id[16];
     int32_t index;
 
     _Atomic uint32_t refs;
-    struct brk_topic *parent; /* holds a reference from the open to the end of the close */
-    bool isolated;            /* see brk_is_isolated */
-    bool leaving;             /* see brk_table_hide. @locks table shard */
+    struct broker_topic *parent; /* holds a reference from the open to the end of the close */
+    bool isolated;               /* see broker_is_isolated */
+    bool leaving;                /* see broker_table_hide. @locks table shard */
     pthread_mutex_t mu;
     struct sti_strand strand;
 
     /* The state: see the diagram in README.md. */
-    int state;         /* enum brk_part_state */
+    int state;         /* enum broker_part_state */
     int offline_code;  /* why it was last offline */
     bool damaged;      /* storage has found corruption since the log was opened */
     bool poisoned;     /* a write or sync has failed, so no further sync will complete */
     bool records_lost; /* the end of the log is missing, and that is not reported yet */
-    bool disk_down;    /* see brk_replica_check_disk */
-    bool progressed, follower_read; /* since the last brk_partition_activity */
+    bool disk_down;    /* see broker_replica_check_disk */
+    bool progressed, follower_read; /* since the last broker_partition_activity */
 
-    struct brk_log *log;           /* NULL unless the log can be read. Strand writes */
-    struct sti_binding storage;    /* where the log was last found. Strand writes */
-    struct brk_disk *_Atomic disk; /* free space; NULL if the storage instance is unknown */
+    struct broker_log *log;           /* NULL unless the log can be read. Strand writes */
+    struct sti_binding storage;       /* where the log was last found. Strand writes */
+    struct broker_disk *_Atomic disk; /* free space; NULL if the storage instance is unknown */
     struct sti_replication_partition *repl; /* strand writes */
-    struct brk_counts counts;
+    struct broker_counts counts;
 
-    struct brk_role *role;      /* strand writes */
-    struct brk_role *next_role; /* waits for role_task, or is NULL */
+    struct broker_role *role;      /* strand writes */
+    struct broker_role *next_role; /* waits for role_task, or is NULL */
     struct sti_task role_task;
     bool leads;                 /* this node is the leader. Strand writes */
     bool electable;             /* this replica is in sync or eligible. Strand writes */
     uint32_t isr_count_min;     /* the size of the ISR, or of a smaller one that was proposed */
     _Atomic int32_t min_insync; /* a copy from `role` */
 
-    struct brk_live_config live;
+    struct broker_live_config live;
     struct {
         struct topic_config values; /* strand writes */
         struct topic_config *next;  /* the newest change, which `task` applies; or NULL */
@@ -234,7 +234,7 @@ struct brk_partition {
 
     struct { /* Only a new generation or a reopen can lower these offsets. */
         _Atomic int64_t local_start, high_watermark, synced_end, written_end;
-        _Atomic int64_t remote_start; /* of the remote log; -1: none; BRK_START_UNKNOWN */
+        _Atomic int64_t remote_start; /* of the remote log; -1: none; BROKER_START_UNKNOWN */
         int64_t leader_start;         /* on a follower: the log start offset of the leader */
         /* The high watermark before the start, if the replica was not in sync then. It does not
          * prevent a truncation, because a power failure may have undone an earlier one. */
@@ -246,8 +246,8 @@ struct brk_partition {
         int32_t last_epoch; /* the leader epoch of the last batch */
     } offsets;
 
-    struct {                          /* append.c */
-        struct brk_batch_queue queue; /* batches that wait for the strand */
+    struct {                             /* append.c */
+        struct broker_batch_queue queue; /* batches that wait for the strand */
         struct sti_task task, inline_task;
         bool posted;         /* `task` is posted */
         bool active;         /* an append is in progress */
@@ -258,7 +258,7 @@ struct brk_partition {
     } append;
 
     struct {                               /* acks.c */
-        struct brk_batch_queue queue;      /* written batches that wait for acknowledgement */
+        struct broker_batch_queue queue;   /* written batches that wait for acknowledgement */
         int32_t replicas, replicas_synced; /* copies of the records below the high watermark */
         bool syncing;                      /* a sync for transactional batches is in progress */
     } acks;
@@ -268,24 +268,24 @@ struct brk_partition {
         struct sti_task task;
         bool posted;
     } retention;
-    struct brk_appending appending;                 /* append.c */
-    struct brk_readers readers;                     /* readers.c */
-    struct brk_holds holds;                         /* log/ */
-    struct brk_epoch_cache epochs;                  /* log/ */
-    struct brk_cleaner_checkpoint compaction;       /* log/ */
-    struct brk_partition_producers producers;       /* producers/ */
-    struct brk_partition_transactions transactions; /* transactions/ */
-    struct brk_remote *remote; /* remote/; NULL if the topic was never tiered */
-    struct brk_health health;  /* lifecycle/ */
-    struct brk_opening open;   /* lifecycle/ */
-    struct brk_closing close;  /* lifecycle/ */
-    uint64_t extensions[];     /* later folders: see brk_partitions_extend */
+    struct broker_appending appending;                 /* append.c */
+    struct broker_readers readers;                     /* readers.c */
+    struct broker_holds holds;                         /* log/ */
+    struct broker_epoch_cache epochs;                  /* log/ */
+    struct broker_cleaner_checkpoint compaction;       /* log/ */
+    struct broker_partition_producers producers;       /* producers/ */
+    struct broker_partition_transactions transactions; /* transactions/ */
+    struct broker_remote *remote; /* remote/; NULL if the topic was never tiered */
+    struct broker_health health;  /* lifecycle/ */
+    struct broker_opening open;   /* lifecycle/ */
+    struct broker_closing close;  /* lifecycle/ */
+    uint64_t extensions[];        /* later folders: see broker_partitions_extend */
 };
 
-/* The role and the offsets of a partition at one moment. See the fields of struct brk_partition. */
-struct brk_partition_snapshot {
-    int state;        /* enum brk_part_state */
-    int offline_code; /* STI_OK unless the state is BRK_PART_OFFLINE */
+/* The role and the offsets of a partition at one moment. See the fields of struct broker_partition. */
+struct broker_partition_snapshot {
+    int state;        /* enum broker_part_state */
+    int offline_code; /* STI_OK unless the state is BROKER_PART_OFFLINE */
     bool readable;    /* the log is open for reads */
     bool poisoned, closing, leads, high_known;
     bool unchecked; /* see compaction.unchecked */
@@ -293,16 +293,16 @@ struct brk_partition_snapshot {
     struct sti_binding storage; /* all zero until the open has found the log */
     int32_t leader, leader_epoch, partition_epoch, min_insync;
     int32_t last_epoch; /* the leader epoch of the last batch */
-    int32_t loss_epoch; /* see struct brk_role */
+    int32_t loss_epoch; /* see struct broker_role */
     uint32_t isr_count, isr_count_min, replica_count;
-    int32_t replicas[CAT_REPLICATION_MAX];
-    int64_t log_start, local_start, high_watermark, written_end; /* see brk_log_start */
+    int32_t replicas[CATALOG_REPLICATION_MAX];
+    int64_t log_start, local_start, high_watermark, written_end; /* see broker_log_start */
     int64_t unreadable;                                          /* see health.unreadable */
-    struct brk_compacted compacted;
+    struct broker_compacted compacted;
 };
 
 /* What a partition waits for at one moment, for the checks of broker/recovery. */
-struct brk_activity {
+struct broker_activity {
     bool progressed;    /* work on the disk has ended since the last call */
     bool follower_read; /* a follower has read since then */
     bool online, replicated;
@@ -316,56 +316,57 @@ struct brk_activity {
 };
 
 /* The progress of deleting the files of a topic. */
-enum brk_removal { BRK_REMOVING = 0, BRK_REMOVED = 1, BRK_REMOVAL_FAILED = 2 };
+enum broker_removal { BROKER_REMOVING = 0, BROKER_REMOVED = 1, BROKER_REMOVAL_FAILED = 2 };
 
 /* A topic in the table. broker/topics creates it, and owns the fields from `deleted` on. */
-struct brk_topic {
-    struct brk_topic *next; /* the next topic in the shard */
-    struct brk_topic *slot_next;
+struct broker_topic {
+    struct broker_topic *next; /* the next topic in the shard */
+    struct broker_topic *slot_next;
     _Atomic uint32_t refs;
     char *name;
     uint8_t id[16];
     uint64_t owner; /* a hash of its creator, or of its name if it counts for no client */
     int32_t replication;
-    int32_t partition_count;           /* @locks shard lock */
-    struct brk_partition **partitions; /* NULL where this node has no replica. @locks shard lock */
-    struct brk_counts moved;           /* counts of reassigned partitions. @locks topic_series.mu */
+    int32_t partition_count; /* @locks shard lock */
+    struct broker_partition *
+        *partitions;            /* NULL where this node has no replica. @locks shard lock */
+    struct broker_counts moved; /* counts of reassigned partitions. @locks topic_series.mu */
     struct broker *broker;
-    bool deleted;                 /* @locks admin_mu */
-    bool own_series;              /* @locks topic_series.mu */
-    struct brk_change *waiting;   /* requests that wait for opens or closes. @locks admin_mu */
-    uint32_t pending;             /* opens or closes in progress. @locks admin_mu */
-    struct sti_err first_failure; /* the first failed open or close. @locks admin_mu */
-    int removal;                  /* enum brk_removal, once `deleted`. @locks admin_mu */
-    bool undone;                  /* in the list of topics/applied_index.c. @locks admin_mu */
+    bool deleted;                  /* @locks admin_mu */
+    bool own_series;               /* @locks topic_series.mu */
+    struct broker_change *waiting; /* requests that wait for opens or closes. @locks admin_mu */
+    uint32_t pending;              /* opens or closes in progress. @locks admin_mu */
+    struct sti_err first_failure;  /* the first failed open or close. @locks admin_mu */
+    int removal;                   /* enum broker_removal, once `deleted`. @locks admin_mu */
+    bool undone;                   /* in the list of topics/applied_index.c. @locks admin_mu */
     bool noted; /* the note that is being written is up to date. @locks admin_mu */
-    struct brk_topic *undone_next;
+    struct broker_topic *undone_next;
 };
 
 /* A request to delete the oldest records of a partition, or to upload them. */
-struct brk_deletion {
+struct broker_deletion {
     struct sti_task task;
-    struct brk_partition *part;
+    struct broker_partition *part;
     /* In: the first offset to keep, or STI_OFFSET_LATEST for the high watermark. Out: the new log
      * start offset, or the remote end after an upload. */
     int64_t offset;
     bool uploads;
-    void (*done)(struct brk_deletion *deletion, int status, const struct sti_err *err);
+    void (*done)(struct broker_deletion *deletion, int status, const struct sti_err *err);
 };
 
 /* ---- startup and shutdown -------------------------------------------------------------------- */
 
-/* The lifecycle of this folder: see struct brk_module in plugin.c. */
-bool brk_partitions_init(struct broker *broker, const void *options);
-void brk_partitions_fini(struct broker *broker);
+/* The lifecycle of this folder: see struct broker_module in plugin.c. */
+bool broker_partitions_init(struct broker *broker, const void *options);
+void broker_partitions_fini(struct broker *broker);
 /* Start or stop a periodic task. A stop waits for the current run. */
-void brk_retention_start(struct broker *broker);
-void brk_retention_stop(struct broker *broker);
+void broker_retention_start(struct broker *broker);
+void broker_retention_stop(struct broker *broker);
 /* Give every partition `size` zeroed bytes that belong to a later folder. Call it in the `init` of
- * that folder. @return the key for brk_partition_extension */
-size_t brk_partitions_extend(struct broker *broker, size_t size);
+ * that folder. @return the key for broker_partition_extension */
+size_t broker_partitions_extend(struct broker *broker, size_t size);
 
-static inline void *brk_partition_extension(struct brk_partition *part, size_t key)
+static inline void *broker_partition_extension(struct broker_partition *part, size_t key)
 {
     return &part->extensions[key];
 }
@@ -374,143 +375,145 @@ static inline void *brk_partition_extension(struct brk_partition *part, size_t k
 
 /* Find a partition and take a reference. If topic_id is all zero, only the name must match.
  * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_NOT_LEADER (this node has no
- * replica; see brk_not_leader_error) */
-int brk_lookup(struct broker *broker, const char *name, const uint8_t topic_id[16],
-               int32_t partition, struct brk_partition **out, struct sti_err *err);
+ * replica; see broker_not_leader_error) */
+int broker_lookup(struct broker *broker, const char *name, const uint8_t topic_id[16],
+                  int32_t partition, struct broker_partition **out, struct sti_err *err);
 /* Find the leader of a partition that has no replica on this node. *leader and *epoch are -1 if
  * they are unknown. @return STI_E_NOT_LEADER */
-int brk_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
-                         int32_t *leader, int32_t *epoch, struct sti_err *err);
+int broker_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
+                            int32_t *leader, int32_t *epoch, struct sti_err *err);
 /* Return a topic with a reference, or NULL if it does not exist. */
-struct brk_topic *brk_topic_get(struct broker *broker, const char *name);
+struct broker_topic *broker_topic_get(struct broker *broker, const char *name);
 /* Drop a reference; the last one frees the topic. `topic` may be NULL. */
-void brk_topic_unref(struct brk_topic *topic);
+void broker_topic_unref(struct broker_topic *topic);
 /* Return the next local partition with a reference, or NULL at the end. Start with *at = 0. */
-struct brk_partition *brk_partition_next(struct brk_topic *topic, int32_t *at);
+struct broker_partition *broker_partition_next(struct broker_topic *topic, int32_t *at);
 /* Count the partitions of a topic on `disk` whose log is not closed yet. Any thread. */
-uint32_t brk_topic_count_unclosed(struct brk_topic *topic, const struct brk_disk *disk);
+uint32_t broker_topic_count_unclosed(struct broker_topic *topic, const struct broker_disk *disk);
 /* Store a partition or NULL in a slot of the topic. The slot takes over the caller's reference. */
-void brk_table_put(struct brk_topic *topic, int32_t partition, struct brk_partition *part);
+void broker_table_put(struct broker_topic *topic, int32_t partition, struct broker_partition *part);
 /* Add a topic to the table, or remove it. Neither changes its reference count. */
-void brk_table_add(struct broker *broker, struct brk_topic *topic);
-void brk_table_remove(struct broker *broker, struct brk_topic *topic);
+void broker_table_add(struct broker *broker, struct broker_topic *topic);
+void broker_table_remove(struct broker *broker, struct broker_topic *topic);
 /* Return the table shard for a topic name. */
-struct brk_table_shard *brk_shard_of(struct broker *broker, const char *name);
+struct broker_table_shard *broker_shard_of(struct broker *broker, const char *name);
 /* List all topics, sorted by name, each with a reference. The caller frees *out, which may be NULL.
  * If memory runs out, the list is incomplete. @return the number of topics */
-int64_t brk_table_all(struct broker *broker, struct brk_topic ***out);
+int64_t broker_table_all(struct broker *broker, struct broker_topic ***out);
 /* Call `visit` for every local partition, in the order of topic names. It runs with the table shard
  * locked for reading, so it must not block. */
-void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *part, void *arg),
-                     void *arg);
-/* Hide a reassigned replica from brk_lookup while it is being removed. @locks admin_mu held */
-void brk_table_hide(struct brk_topic *topic, struct brk_partition *part);
+void broker_table_visit(struct broker *broker,
+                        void (*visit)(struct broker_partition *part, void *arg), void *arg);
+/* Hide a reassigned replica from broker_lookup while it is being removed. @locks admin_mu held */
+void broker_table_hide(struct broker_topic *topic, struct broker_partition *part);
 
 /* ---- the life of a partition ----------------------------------------------------------------- */
 
 /* Copy a role from the cluster state. Returns NULL if memory has run out. */
-struct brk_role *brk_role_new(const struct cat_partition *from);
+struct broker_role *broker_role_new(const struct catalog_partition *from);
 /* Take or drop a reference; the last one frees the partition. */
-void brk_partition_ref(struct brk_partition *part);
-void brk_partition_unref(struct brk_partition *part);
+void broker_partition_ref(struct broker_partition *part);
+void broker_partition_unref(struct broker_partition *part);
 /* Apply a new role on the strand. A role that is not newer is ignored.
  * @param role  given; NULL (out of memory) ends the process */
-void brk_partition_update_role(struct brk_partition *part, struct brk_role *role);
+void broker_partition_update_role(struct broker_partition *part, struct broker_role *role);
 
 /* ---- reading the state ----------------------------------------------------------------------- */
 
 /* The published offsets of the local log. Any thread, like all inline functions of this section. */
-static inline int64_t brk_local_start(const struct brk_partition *part)
+static inline int64_t broker_local_start(const struct broker_partition *part)
 {
     return atomic_load(&part->offsets.local_start);
 }
 
-static inline int64_t brk_high_watermark(const struct brk_partition *part)
+static inline int64_t broker_high_watermark(const struct broker_partition *part)
 {
     return atomic_load(&part->offsets.high_watermark);
 }
 
-static inline int64_t brk_log_end(const struct brk_partition *part)
+static inline int64_t broker_log_end(const struct broker_partition *part)
 {
     return atomic_load(&part->offsets.written_end);
 }
 
-static inline const struct brk_live_config *brk_live_config(const struct brk_partition *part)
+static inline const struct broker_live_config *
+broker_live_config(const struct broker_partition *part)
 {
     return &part->live;
 }
 
-static inline struct brk_counts *brk_partition_counts(struct brk_partition *part)
+static inline struct broker_counts *broker_partition_counts(struct broker_partition *part)
 {
     return &part->counts;
 }
 
 /* NULL if the storage instance is unknown. */
-static inline struct brk_disk *brk_partition_disk(const struct brk_partition *part)
+static inline struct broker_disk *broker_partition_disk(const struct broker_partition *part)
 {
     return part->disk;
 }
 
-/* See `owner` in struct brk_topic. */
-static inline uint64_t brk_partition_owner(const struct brk_partition *part)
+/* See `owner` in struct broker_topic. */
+static inline uint64_t broker_partition_owner(const struct broker_partition *part)
 {
     return strand_owner(&part->strand);
 }
 
 /* True if readers of committed records stop at the last stable offset. In __consumer_offsets they do
  * not, because any user of a group could keep that offset from moving. */
-static inline bool brk_is_isolated(const struct brk_partition *part)
+static inline bool broker_is_isolated(const struct broker_partition *part)
 {
     return part->isolated;
 }
 
-/* True after brk_table_hide. @locks admin_mu held */
-static inline bool brk_partition_is_leaving(const struct brk_partition *part)
+/* True after broker_table_hide. @locks admin_mu held */
+static inline bool broker_partition_is_leaving(const struct broker_partition *part)
 {
     return part->leaving;
 }
 
 /* True if the partition has committed a remote log. Any thread; it is constant under part->mu. */
-static inline bool brk_has_remote(const struct brk_partition *part)
+static inline bool broker_has_remote(const struct broker_partition *part)
 {
     return atomic_load(&part->offsets.remote_start) >= 0;
 }
 
 /* The log start offset for clients: that of the remote log if there is one. Any thread. */
-static inline int64_t brk_log_start(const struct brk_partition *part)
+static inline int64_t broker_log_start(const struct broker_partition *part)
 {
     int64_t start = atomic_load(&part->offsets.remote_start);
     return start >= 0 ? start : atomic_load(&part->offsets.local_start);
 }
 
 /* Return the role and the offsets, read in one critical section. @locks takes part->mu */
-struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part);
-/* brk_role_check_serving for a caller that does not hold part->mu.
+struct broker_partition_snapshot broker_partition_snapshot(struct broker_partition *part);
+/* broker_role_check_serving for a caller that does not hold part->mu.
  * @param out  receives a snapshot from the same critical section; may be NULL */
-int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
-                                struct brk_partition_snapshot *out, struct sti_err *err);
+int broker_partition_check_serving(struct broker_partition *part, int32_t known_epoch,
+                                   struct broker_partition_snapshot *out, struct sti_err *err);
 /* Return the settings that the strand has applied. @locks takes part->mu */
-struct topic_config brk_partition_config(struct brk_partition *part);
+struct topic_config broker_partition_config(struct broker_partition *part);
 /* Return the activity, and begin its next period. @locks takes part->mu */
-struct brk_activity brk_partition_activity(struct brk_partition *part);
+struct broker_activity broker_partition_activity(struct broker_partition *part);
 
 /* ---- reading the log ------------------------------------------------------------------------- */
 
 /* Request records or their checksum from the leader that a snapshot names. The reference to the log
  * keeps replication open. @return STI_E_UNAVAILABLE, or as `fetch_part` of the replication plugin */
-int brk_fetch_from_leader(struct brk_log *log, const struct brk_partition_snapshot *snapshot,
-                          struct sti_replica_part *op);
+int broker_fetch_from_leader(struct broker_log *log,
+                             const struct broker_partition_snapshot *snapshot,
+                             struct sti_replica_part *op);
 /* Update the log start offset from storage, after a read below it. Retention publishes a new start
  * only after it has deleted the segments, so a consumer could fail again. @locks takes part->mu */
-void brk_log_start_refresh(struct brk_partition *part, struct brk_log *log);
+void broker_log_start_refresh(struct broker_partition *part, struct broker_log *log);
 
 /* ---- changing the log ------------------------------------------------------------------------ */
 
 /* Check the timestamps of a batch against the topic's limits, and warn about implausible ones.
  * `oldest` is that of its records; INT64_MAX: unknown. @return STI_OK, STI_E_INVALID_TIMESTAMP */
-int brk_timestamp_check(struct brk_batch *batch, int64_t oldest, struct sti_err *err);
+int broker_timestamp_check(struct broker_batch *batch, int64_t oldest, struct sti_err *err);
 /* The size of the largest batch that replication can send to other nodes, or UINT64_MAX. */
-static inline uint64_t brk_replicable_bytes_max(const struct broker *broker)
+static inline uint64_t broker_replicable_bytes_max(const struct broker *broker)
 {
     const struct sti_binding *binding = &broker->partitions->replication;
     const struct sti_replication *replication = sti_replication_of(binding);
@@ -521,31 +524,31 @@ static inline uint64_t brk_replicable_bytes_max(const struct broker *broker)
 
 /* Append a list of validated batches in order. On success, `done` of each batch runs once, possibly
  * before this function returns.
- * @return STI_OK, STI_E_NOT_ENOUGH_REPLICAS, an error of brk_role_check_serving or (for replicated
- * batches) brk_role_check_follower, brk_partition_closed_error, or the offline reason */
-int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum brk_append_mode mode,
-                   struct sti_err *err);
+ * @return STI_OK, STI_E_NOT_ENOUGH_REPLICAS, an error of broker_role_check_serving or (for replicated
+ * batches) broker_role_check_follower, broker_partition_closed_error, or the offline reason */
+int broker_log_append(struct broker_partition *part, struct broker_batch *batches,
+                      enum broker_append_mode mode, struct sti_err *err);
 /* Remove a batch whose request has timed out. A batch that storage is writing cannot be removed; it
  * completes after the write, without waiting for acknowledgements.
  * @return true if the batch was removed; false if `done` has run or will run */
-bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch);
+bool broker_batch_cancel(struct broker_partition *part, struct broker_batch *batch);
 /* Delete the oldest records. Takes over a reference to `part`. `done` runs once, possibly before
  * this function returns, with STI_OK, STI_E_NOT_LEADER, STI_E_PRECONDITION (a compacted topic),
  * STI_E_OFFSET_OUT_OF_RANGE, STI_E_UNAVAILABLE, the offline reason, a storage error, or
  * STI_E_NOT_ENOUGH_REPLICAS (other replicas still have the records; repeat the call). A tiered
  * partition gives STI_E_TIMED_OUT until the change is committed; repeat the call with its offset. */
-void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletion);
+void broker_records_delete(struct broker_partition *part, struct broker_deletion *deletion);
 /* Post the retention task of a partition, if its log is open. @locks none */
-void brk_retention_post(struct brk_partition *part);
+void broker_retention_post(struct broker_partition *part);
 /* Run retention now for the partitions on a disk, or for all if `disk` is NULL. @locks none */
-void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk);
+void broker_retention_check_now(struct broker *broker, const struct broker_disk *disk);
 /* Let retention delete what lies below the log start offset of the leader. @locks none */
-void brk_retention_follow(struct brk_partition *part, int64_t leader_start);
+void broker_retention_follow(struct broker_partition *part, int64_t leader_start);
 
 /* ---- transactions ---------------------------------------------------------------------------- */
 
 /* True once __transaction_state exists. Until then no log has a transaction. */
-static inline bool brk_has_transactions(const struct broker *broker)
+static inline bool broker_has_transactions(const struct broker *broker)
 {
     return atomic_load_explicit(&broker->partitions->has_transactions, memory_order_relaxed);
 }
@@ -554,28 +557,28 @@ static inline bool brk_has_transactions(const struct broker *broker)
 
 /* Read the wall clock. Returns false if it must not decide a deletion, because it has jumped
  * recently or differs from the clocks of other nodes. */
-bool brk_clock_read(struct broker *broker, int64_t *now_ms);
+bool broker_clock_read(struct broker *broker, int64_t *now_ms);
 /* Return the wall clock for a time from which an expiry counts, without a recent jump back. */
-int64_t brk_clock_stamp(struct broker *broker);
+int64_t broker_clock_stamp(struct broker *broker);
 
 /* ---- the plugins ----------------------------------------------------------------------------- */
 
 /* Look up a storage instance. @return STI_OK, or an error of the host's `bind` */
-static inline int brk_storage_bind(const struct broker *broker, const char *name,
-                                   struct sti_binding *out, struct sti_err *err)
+static inline int broker_storage_bind(const struct broker *broker, const char *name,
+                                      struct sti_binding *out, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     return host->bind(host->ctx, STI_STORAGE_ID, name, STI_STORAGE_MAJOR, 0, out, err);
 }
 
 /* True if the instance keeps its data when the node stops. */
-static inline bool brk_is_durable(const struct sti_binding *storage)
+static inline bool broker_is_durable(const struct sti_binding *storage)
 {
     return (storage->vtable->caps & STI_STORAGE_DURABLE) != 0;
 }
 
 /* Identify the partition to storage. */
-static inline struct sti_partition_id brk_partition_id(const struct brk_partition *part)
+static inline struct sti_partition_id broker_partition_id(const struct broker_partition *part)
 {
     struct sti_partition_id id = {
         .struct_size = sizeof id, .partition = part->index, .topic = part->topic};
@@ -584,7 +587,7 @@ static inline struct sti_partition_id brk_partition_id(const struct brk_partitio
 }
 
 /* Return the vtable of the replication plugin. */
-static inline const struct sti_replication *brk_replication(const struct broker *broker)
+static inline const struct sti_replication *broker_replication(const struct broker *broker)
 {
     return sti_replication_of(&broker->partitions->replication);
 }

@@ -5,25 +5,25 @@
 #include "broker/partition/batch.h"
 #include "lib/base/list.h"
 
-enum { BRK_FETCH_CHECKS_MAX = 128 }; /* the most readers that are checked under one lock */
+enum { BROKER_FETCH_CHECKS_MAX = 128 }; /* the most readers that are checked under one lock */
 
 /* Why fetches that wait at a partition are woken. */
-enum brk_wake {
-    BRK_WAKE_RECORDS = 0, /* the high watermark or the log start has advanced */
-    BRK_WAKE_INLINE = 1,  /* likewise, and one fetch may be served on this thread */
-    BRK_WAKE_ALL = 2      /* the state of the partition has changed */
+enum broker_wake {
+    BROKER_WAKE_RECORDS = 0, /* the high watermark or the log start has advanced */
+    BROKER_WAKE_INLINE = 1,  /* likewise, and one fetch may be served on this thread */
+    BROKER_WAKE_ALL = 2      /* the state of the partition has changed */
 };
 
 /* What has changed at a partition since a reader has read it. */
-enum brk_news {
-    BRK_NEWS_NONE,
-    BRK_NEWS_LOG_START, /* worth reporting, but no reason to stop waiting */
-    BRK_NEWS_RECORDS,
-    BRK_NEWS_STATE
+enum broker_news {
+    BROKER_NEWS_NONE,
+    BROKER_NEWS_LOG_START, /* worth reporting, but no reason to stop waiting */
+    BROKER_NEWS_RECORDS,
+    BROKER_NEWS_STATE
 };
 
 /* What one row of a fetch has seen of its partition. While it is linked, part->mu protects it. */
-struct brk_reader {
+struct broker_reader {
     struct list_node node;
     const struct sti_fetch_row *row; /* the result of the last read; NULL: each wake is news */
     bool opening : 1;                /* the partition was being opened */
@@ -31,7 +31,7 @@ struct brk_reader {
     bool committed : 1;              /* it reads only up to the last stable offset */
     bool follows : 1;                /* this node has served it as a follower */
     bool redirected : 1;             /* set by the fetch: it was sent to a follower */
-    uint16_t loads;                  /* see struct brk_readers, like the next one */
+    uint16_t loads;                  /* see struct broker_readers, like the next one */
     uint32_t changes;
     int64_t end;    /* reading stops here; -1 while the last stable offset is needed and unknown */
     int64_t seen;   /* the offset up to which it has read */
@@ -39,38 +39,38 @@ struct brk_reader {
     uint64_t counted; /* readable_bytes at the last check */
 };
 
-/* The arguments and results of brk_readable_range. */
-struct brk_range {
+/* The arguments and results of broker_readable_range. */
+struct broker_range {
     bool committed, drops_empty; /* in: STI_READ_COMMITTED, STI_FETCH_NO_EMPTY */
     bool in_rack; /* in: the consumer is in the rack of this node, so a follower may serve it */
-    bool needs_epochs; /* brk_epochs_load must run before `diverges` is known */
+    bool needs_epochs; /* broker_epochs_load must run before `diverges` is known */
     bool high_known, diverges;
     int64_t start, stable, high_watermark, written_end;
-    int64_t empty_end; /* see brk_compacted_empty_end; 0 without drops_empty */
-    uint64_t until_us; /* with reader->follows: see brk_serves_until */
+    int64_t empty_end; /* see broker_compacted_empty_end; 0 without drops_empty */
+    uint64_t until_us; /* with reader->follows: see broker_serves_until */
     int64_t diverging_offset;
     int32_t diverging_epoch;
-    uint32_t version; /* see brk_transactions_version */
+    uint32_t version; /* see broker_transactions_version */
 };
 
 /* part->readers. @locks part->mu */
-struct brk_readers {
-    struct list waiters;   /* each linked brk_reader */
+struct broker_readers {
+    struct list waiters;   /* each linked broker_reader */
     struct list unchecked; /* more of them, which `turn` will check for new records */
     struct fair_task turn;
-    bool checking;                    /* `turn` is in use, and holds a reference */
-    uint16_t loads;                   /* counts the ends of loads from the object store */
-    uint32_t changes;                 /* counts BRK_WAKE_ALL, for rows that were not linked then */
-    uint64_t readable_bytes;          /* the part of counts.bytes below the high watermark */
-    int64_t mark;                     /* an earlier log end offset */
-    uint64_t mark_bytes;              /* the part of counts.bytes below `mark` */
-    _Atomic uint64_t served_until_us; /* on a follower: the last result of brk_serves_until */
+    bool checking;           /* `turn` is in use, and holds a reference */
+    uint16_t loads;          /* counts the ends of loads from the object store */
+    uint32_t changes;        /* counts BROKER_WAKE_ALL, for rows that were not linked then */
+    uint64_t readable_bytes; /* the part of counts.bytes below the high watermark */
+    int64_t mark;            /* an earlier log end offset */
+    uint64_t mark_bytes;     /* the part of counts.bytes below `mark` */
+    _Atomic uint64_t served_until_us; /* on a follower: the last result of broker_serves_until */
 };
 
 /* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
-static inline void brk_fetch_turn_enter(struct broker *broker, struct fair_queue *turns,
-                                        struct fair_task *turn, uint64_t owner,
-                                        void (*run)(struct sti_task *))
+static inline void broker_fetch_turn_enter(struct broker *broker, struct fair_queue *turns,
+                                           struct fair_task *turn, uint64_t owner,
+                                           void (*run)(struct sti_task *))
 {
     turn->task.run = run;
     turn->owner = owner;
@@ -78,62 +78,64 @@ static inline void brk_fetch_turn_enter(struct broker *broker, struct fair_queue
     fair_queue_enter(turns, turn);
 }
 
-static inline void brk_fetch_turn_leave(struct broker *broker, struct fair_queue *turns,
-                                        uint64_t owner)
+static inline void broker_fetch_turn_leave(struct broker *broker, struct fair_queue *turns,
+                                           uint64_t owner)
 {
     fair_queue_leave(turns, owner);
     sti_work_end(broker->pending);
 }
 
-/* brk_readers_use_follower, for other folders. Any thread. */
-bool brk_follower_has_consumers(const struct brk_partition *part, uint64_t now_us);
+/* broker_readers_use_follower, for other folders. Any thread. */
+bool broker_follower_has_consumers(const struct broker_partition *part, uint64_t now_us);
 
 /* ---- these take part->mu --------------------------------------------------------------------- */
 
 /* Find what an unlinked reader may read, and set the current epoch and the leader hint of its row.
  * If reader->opening is set afterwards, the result and the offsets mean nothing.
- * @return STI_OK, an error of brk_role_check_serving or brk_partition_closed_error, or the offline reason */
-int brk_readable_range(struct brk_partition *part, struct brk_reader *reader,
-                       struct sti_fetch_row *row, struct brk_range *range, struct sti_err *err);
+ * @return STI_OK, an error of broker_role_check_serving or broker_partition_closed_error, or the offline reason */
+int broker_readable_range(struct broker_partition *part, struct broker_reader *reader,
+                          struct sti_fetch_row *row, struct broker_range *range,
+                          struct sti_err *err);
 /* Return the time (monotonic) at which the caller must check again whether this replica serves a
- * consumer: 0 if it does not serve now, and BRK_NEVER on a leader that does.
- * @param in_rack  see struct brk_range */
-uint64_t brk_serves_until(struct brk_partition *part, bool in_rack);
+ * consumer: 0 if it does not serve now, and BROKER_NEVER on a leader that does.
+ * @param in_rack  see struct broker_range */
+uint64_t broker_serves_until(struct broker_partition *part, bool in_rack);
 /* On a leader: list the in-sync followers that can serve a consumer at `offset`.
- * @param nodes  out: room for CAT_REPLICATION_MAX node IDs  @return their number */
-uint32_t brk_serving_followers(struct brk_partition *part, int64_t offset, int32_t *nodes);
+ * @param nodes  out: room for CATALOG_REPLICATION_MAX node IDs  @return their number */
+uint32_t broker_serving_followers(struct broker_partition *part, int64_t offset, int32_t *nodes);
 /* Let a reader wait at its partition. With `check`, it gets the news since its read at once. */
-void brk_reader_link(struct brk_partition *part, struct brk_reader *reader,
-                     const struct sti_fetch_row *row, uint64_t owner, bool check);
+void broker_reader_link(struct broker_partition *part, struct broker_reader *reader,
+                        const struct sti_fetch_row *row, uint64_t owner, bool check);
 /* End that wait, if the reader is linked. */
-void brk_reader_unlink(struct brk_partition *part, struct brk_reader *reader);
+void broker_reader_unlink(struct broker_partition *part, struct broker_reader *reader);
 /* Return the news of a reader; none if it is not linked.
  * @param grown  out: the bytes that have become readable since the last check */
-enum brk_news brk_reader_poll(struct brk_partition *part, struct brk_reader *reader,
-                              int64_t *grown);
+enum broker_news broker_reader_poll(struct broker_partition *part, struct broker_reader *reader,
+                                    int64_t *grown);
 /* Pass their news to the linked readers. */
-void brk_wake_fetches(struct brk_partition *part, enum brk_wake reason);
+void broker_wake_fetches(struct broker_partition *part, enum broker_wake reason);
 /* Wake the fetches that wait for a load from the object store. */
-void brk_remote_loaded(struct brk_partition *part);
+void broker_remote_loaded(struct broker_partition *part);
 
 /* ---- for this folder, with part->mu held ----------------------------------------------------- */
 
 /* Note a new high watermark. Returns true if readers wait for it. */
-bool brk_readers_advance(struct brk_partition *part, int64_t high);
+bool broker_readers_advance(struct broker_partition *part, int64_t high);
 
 /* Note that the log end may have moved back. */
-static inline void brk_readers_rewind(struct brk_readers *readers)
+static inline void broker_readers_rewind(struct broker_readers *readers)
 {
     readers->mark = 0;
 }
 
 /* True if this follower has served a consumer in the last seconds. It needs no lock. */
-static inline bool brk_readers_use_follower(const struct brk_readers *readers, uint64_t now_us)
+static inline bool broker_readers_use_follower(const struct broker_readers *readers,
+                                               uint64_t now_us)
 {
     return now_us < atomic_load_explicit(&readers->served_until_us, memory_order_relaxed);
 }
 
-static inline bool brk_readers_wait(const struct brk_readers *readers)
+static inline bool broker_readers_wait(const struct broker_readers *readers)
 {
     return !list_is_empty(&readers->waiters);
 }

@@ -15,7 +15,7 @@
 #include "lib/base/cursor.h"
 #include "lib/base/strand.h"
 
-static int not_open(const struct brk_partition *part, struct sti_err *err)
+static int not_open(const struct broker_partition *part, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
 }
@@ -30,67 +30,67 @@ static bool may_wait(const struct sti_replica_read *op)
 static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
 {
     struct sti_replica_read *op = read->user;
-    struct brk_log *log = op->state;
+    struct broker_log *log = op->state;
 
     if (status == STI_E_IO) {
-        (void)brk_replica_report_read_error(log->part);
+        (void)broker_replica_report_read_error(log->part);
     }
-    brk_log_put(log);
+    broker_log_put(log);
     op->done(op, status, err);
 }
 
 /* True if a follower may truncate its log at the divergence point in `op`. A corrupted range hides
  * epochs, and the follower may have the only copy of their records. A leader whose next role is
  * waiting may just have reported a loss. */
-static bool divergence_is_certain(const struct brk_partition *part,
+static bool divergence_is_certain(const struct broker_partition *part,
                                   const struct sti_replica_read *op)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    bool damaged = part->damaged || brk_is_damaged(part);
+    bool damaged = part->damaged || broker_is_damaged(part);
     return part->next_role == NULL && (!damaged || op->diverging_epoch == op->last_epoch);
 }
 
 /* Check the role, and fill in the offsets and the divergence point of a follower's read.
  * @return STI_E_WOULD_BLOCK if the epochs must be loaded first; STI_E_UNAVAILABLE if this log may
- * have lost records that the follower has; else as brk_role_check_leader */
-static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
+ * have lost records that the follower has; else as broker_role_check_leader */
+static int read_prepare(struct broker_partition *part, struct sti_replica_read *op)
 {
     struct sti_err err;
     bool diverges = false;
     pthread_mutex_lock(&part->mu);
-    int rc = brk_role_check_leader(part, op->leader_epoch, &err);
+    int rc = broker_role_check_leader(part, op->leader_epoch, &err);
     part->follower_read = true;
     if (atomic_load(&part->broker->partitions->checks_without_read) != 0) {
         atomic_store(&part->broker->partitions->checks_without_read, 0);
     }
-    op->high_watermark = brk_high_watermark(part);
+    op->high_watermark = broker_high_watermark(part);
     /* After a deletion, the start of a remote log is the higher one until the next trim. */
-    op->log_start = MAX(brk_local_start(part), brk_log_start(part));
+    op->log_start = MAX(broker_local_start(part), broker_log_start(part));
     op->diverging_offset = op->diverging_epoch = -1;
     /* A follower must not start a new log without a base. */
-    bool waits = brk_start_is_unknown(part) && op->read->offset < op->log_start;
-    if (rc == STI_OK && (part->records_lost || waits || brk_is_given_up(part))) {
+    bool waits = broker_start_is_unknown(part) && op->read->offset < op->log_start;
+    if (rc == STI_OK && (part->records_lost || waits || broker_is_given_up(part))) {
         rc = STI_E_UNAVAILABLE;
-    } else if (rc == STI_OK && op->last_epoch >= 0 && !brk_epochs_known(part, op->last_epoch)) {
+    } else if (rc == STI_OK && op->last_epoch >= 0 && !broker_epochs_known(part, op->last_epoch)) {
         rc = STI_E_WOULD_BLOCK;
     } else if (rc == STI_OK && op->last_epoch < 0) {
         /* An empty log has no epoch. After a loss of records it can begin above this log's end. */
-        op->diverging_offset = brk_log_end(part);
+        op->diverging_offset = broker_log_end(part);
         diverges = op->read->offset > op->diverging_offset;
     } else if (rc == STI_OK) {
         /* The logs also diverge if this log lacks the follower's last epoch. Only the follower
          * knows where that epoch starts. */
-        diverges = brk_epochs_diverge(part, op->read->offset, op->last_epoch, &op->diverging_offset,
-                                      &op->diverging_epoch);
-        if (brk_has_remote(part) && op->read->offset == brk_log_start(part)) {
+        diverges = broker_epochs_diverge(part, op->read->offset, op->last_epoch,
+                                         &op->diverging_offset, &op->diverging_epoch);
+        if (broker_has_remote(part) && op->read->offset == broker_log_start(part)) {
             /* A log with other records before this offset would not continue the remote log. */
-            const struct cat_remote *row = brk_remote_row(part);
-            op->diverging_offset = brk_epochs_end(part, op->last_epoch, &op->diverging_epoch);
+            const struct catalog_remote *row = broker_remote_row(part);
+            op->diverging_offset = broker_epochs_end(part, op->last_epoch, &op->diverging_epoch);
             diverges = row->end == op->read->offset && row->last_epoch != op->last_epoch;
         }
         diverges = diverges || (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
     }
-    if (!diverges && brk_start_is_unknown(part)) {
+    if (!diverges && broker_start_is_unknown(part)) {
         op->log_start = 0; /* a follower would take the local start for a deletion */
     }
     if (diverges && !divergence_is_certain(part, op)) {
@@ -106,15 +106,15 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
 
 static int replica_read(void *ctx, struct sti_replica_read *op)
 {
-    struct brk_partition *part = ctx;
-    struct brk_log *log = brk_log_get(part);
+    struct broker_partition *part = ctx;
+    struct broker_log *log = broker_log_get(part);
     struct sti_err err;
     if (log == NULL) {
         return STI_E_UNAVAILABLE;
     }
     int rc = read_prepare(part, op);
     if (rc == STI_E_WOULD_BLOCK && (op->read->flags & STI_READ_NO_WAIT) == 0 &&
-        (rc = brk_epochs_load(part, log, &err)) == STI_OK) {
+        (rc = broker_epochs_load(part, log, &err)) == STI_OK) {
         rc = read_prepare(part, op);
     }
     op->state = log;
@@ -127,7 +127,7 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
     op->read->bytes = 0;
     /* Repairs and comparisons of replicas do not set the flag, and read the log. */
     if (rc == STI_OK &&
-        (op->diverging_offset >= 0 || (may_wait(op) && brk_follower_read_buffered(part, op)))) {
+        (op->diverging_offset >= 0 || (may_wait(op) && broker_follower_read_buffered(part, op)))) {
         read_done(op->read, STI_OK, NULL);
         return STI_OK;
     }
@@ -135,7 +135,7 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
         rc = log->vt->read(log->store, op->read);
     }
     if (rc != STI_OK) {
-        brk_log_put(log);
+        broker_log_put(log);
     }
     return rc;
 }
@@ -154,22 +154,23 @@ static uint64_t batch_len(struct cursor c)
 }
 
 /* Free a set whose batches have ended. The caller still has the set's reference to the partition. */
-static void set_free(struct brk_replicated_set *set)
+static void set_free(struct broker_replicated_set *set)
 {
     /* The log is held at once, so that no append of a new leader comes first. */
-    if (set->raise_start != NULL && !brk_log_try_hold(set->part, set->raise_start, BRK_HOLD_TASK)) {
+    if (set->raise_start != NULL &&
+        !broker_log_try_hold(set->part, set->raise_start, BROKER_HOLD_TASK)) {
         free(set->raise_start);
-        brk_partition_unref(set->part);
+        broker_partition_unref(set->part);
     }
     free(set);
 }
 
-static void replicated_done(struct brk_batch *batch, int status, const struct sti_err *err)
+static void replicated_done(struct broker_batch *batch, int status, const struct sti_err *err)
 {
-    struct brk_replicated_set *set =
-        STI_CONTAINER_OF(batch, struct brk_replicated_batch, batch)->set;
+    struct broker_replicated_set *set =
+        STI_CONTAINER_OF(batch, struct broker_replicated_batch, batch)->set;
     struct sti_replica_append *op = set->op;
-    struct brk_partition *part = set->part;
+    struct broker_partition *part = set->part;
     bool stored = status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY;
     if (!stored && !atomic_exchange(&set->failed, true)) {
         set->err = *err;
@@ -180,21 +181,21 @@ static void replicated_done(struct brk_batch *batch, int status, const struct st
     }
     pthread_mutex_lock(&part->mu);
     op->last_epoch = part->offsets.last_epoch;
-    op->end_offset = brk_log_end(part);
+    op->end_offset = broker_log_end(part);
     pthread_mutex_unlock(&part->mu);
     struct sti_err reason = set->err;
     set_free(set);
     op->done(op, reason.code, reason.code == STI_OK ? NULL : &reason);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 /* Initialize a batch from the bytes at the cursor, and check its CRC. Advances the cursor and
  * *free_slices. @return the result of sti_batch_check */
-static int replicated_init(struct brk_replicated_batch *copy, struct cursor *c,
+static int replicated_init(struct broker_replicated_batch *copy, struct cursor *c,
                            struct sti_slice **free_slices)
 {
     struct sti_slice *slices = *free_slices;
-    struct brk_batch *batch = &copy->batch;
+    struct broker_batch *batch = &copy->batch;
     uint64_t len = batch_len(*c);
     size_t count = cursor_get_slices(c, len, false, slices + 1, SIZE_MAX);
     struct sti_err err;
@@ -203,7 +204,7 @@ static int replicated_init(struct brk_replicated_batch *copy, struct cursor *c,
     batch->done = replicated_done;
     batch->acks = STI_ACKS_NONE;
     batch->slices = slices;
-    brk_batch_set_payload(batch, slices + 1, (uint32_t)count);
+    broker_batch_set_payload(batch, slices + 1, (uint32_t)count);
     batch->entry.base_offset = batch->header.base_offset;
     batch->entry.last_offset = sti_batch_last_offset(&batch->header);
     batch->entry.leader_epoch = batch->header.leader_epoch;
@@ -225,8 +226,8 @@ static bool count_batches(struct cursor c, uint32_t *count, size_t *slices)
     return c.left == 0 && *count > 0;
 }
 
-int brk_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
-                             struct brk_replicated_set **out)
+int broker_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
+                                struct broker_replicated_set **out)
 {
     struct cursor c = cursor_of_slices(from, from_count);
     uint32_t count;
@@ -235,8 +236,8 @@ int brk_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
     if (!count_batches(c, &count, &slice_count)) {
         return STI_E_CORRUPT_BATCH;
     }
-    size_t rows_len = count * sizeof(struct brk_replicated_batch);
-    struct brk_replicated_set *set =
+    size_t rows_len = count * sizeof(struct broker_replicated_batch);
+    struct broker_replicated_set *set =
         calloc(1, sizeof *set + rows_len + slice_count * sizeof(struct sti_slice));
     if (set == NULL) {
         return STI_E_NO_MEMORY;
@@ -259,21 +260,21 @@ int brk_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
 
 /* True if the log is empty and starts in the middle of the given batch. This happens when a client
  * has deleted records on the leader up to the middle of a batch. */
-static bool log_starts_within(const struct brk_partition *part, const struct brk_batch *first)
+static bool log_starts_within(const struct broker_partition *part, const struct broker_batch *first)
 {
-    int64_t end = brk_log_end(part);
-    return brk_local_start(part) == end && first->entry.base_offset < end &&
+    int64_t end = broker_log_end(part);
+    return broker_local_start(part) == end && first->entry.base_offset < end &&
            end <= first->entry.last_offset && first->header.total_len > STI_BATCH_HEADER_LEN;
 }
 
-static int lower_start(struct brk_partition *part, struct brk_replicated_set *set);
+static int lower_start(struct broker_partition *part, struct broker_replicated_set *set);
 
 static int replica_append(void *ctx, struct sti_replica_append *op)
 {
-    struct brk_partition *part = ctx;
-    struct brk_replicated_set *set;
+    struct broker_partition *part = ctx;
+    struct broker_replicated_set *set;
     struct sti_err err;
-    int rc = brk_replicated_set_parse(op->slices, op->slice_count, &set);
+    int rc = broker_replicated_set_parse(op->slices, op->slice_count, &set);
     if (rc != STI_OK) {
         return rc;
     }
@@ -288,16 +289,17 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
         small =
             small && set->rows[i].batch.header.record_count > 0; /* an empty one writes a file */
     }
-    brk_partition_ref(part);
+    broker_partition_ref(part);
     if (log_starts_within(part, &set->rows[0].batch)) {
         rc = lower_start(part, set);
     } else {
-        rc = brk_log_append(
-            part, &set->rows[0].batch,
-            small ? BRK_APPEND_REPLICATED | BRK_APPEND_INLINE : BRK_APPEND_REPLICATED, &err);
+        rc = broker_log_append(part, &set->rows[0].batch,
+                               small ? BROKER_APPEND_REPLICATED | BROKER_APPEND_INLINE
+                                     : BROKER_APPEND_REPLICATED,
+                               &err);
     }
     if (rc != STI_OK) {
-        brk_partition_unref(part);
+        broker_partition_unref(part);
         free(set);
     }
     return rc;
@@ -307,11 +309,11 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
 
 /* A change of a follower's log that must not overlap an append. */
 struct held_task {
-    struct sti_task task;            /* must be first */
-    struct brk_partition *part;      /* holds a reference */
-    struct sti_replica_truncate *op; /* for truncate_run */
-    struct brk_replicated_set *set;  /* for lower_start_run */
-    int64_t start;                   /* for reset_run: the leader's log start offset */
+    struct sti_task task;              /* must be first */
+    struct broker_partition *part;     /* holds a reference */
+    struct sti_replica_truncate *op;   /* for truncate_run */
+    struct broker_replicated_set *set; /* for lower_start_run */
+    int64_t start;                     /* for reset_run: the leader's log start offset */
     uint32_t generation; /* for reset_run: the generation in which `start` was received */
 };
 
@@ -324,11 +326,11 @@ static int held_task_post(const struct held_task *held_task)
         return STI_E_NO_MEMORY;
     }
     *held = *held_task;
-    brk_partition_ref(held_task->part);
-    if (brk_log_try_hold(held_task->part, &held->task, BRK_HOLD_TASK)) {
+    broker_partition_ref(held_task->part);
+    if (broker_log_try_hold(held_task->part, &held->task, BROKER_HOLD_TASK)) {
         return STI_OK;
     }
-    brk_partition_unref(held_task->part);
+    broker_partition_unref(held_task->part);
     free(held);
     return STI_E_UNAVAILABLE;
 }
@@ -336,32 +338,33 @@ static int held_task_post(const struct held_task *held_task)
 /* Find the offset at which the log must be truncated. Fails with STI_E_DATA_LOSS if that would
  * delete committed records without an accepted data loss.
  * @thread strand, with the log held */
-static int find_truncation_offset(struct brk_partition *part, const struct sti_replica_truncate *op,
-                                  int64_t *end, struct sti_err *err)
+static int find_truncation_offset(struct broker_partition *part,
+                                  const struct sti_replica_truncate *op, int64_t *end,
+                                  struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     int32_t epoch;
     pthread_mutex_lock(&part->mu);
-    int rc = brk_role_check_follower(part, op->leader_epoch, err);
+    int rc = broker_role_check_follower(part, op->leader_epoch, err);
     if (rc == STI_OK && part->log == NULL) {
         rc = not_open(part, err);
     }
-    bool known = brk_epochs_known(part, op->diverging_epoch);
+    bool known = broker_epochs_known(part, op->diverging_epoch);
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK && !known) {
-        rc = brk_epochs_load(part, part->log, err);
+        rc = broker_epochs_load(part, part->log, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
     pthread_mutex_lock(&part->mu);
-    *end = brk_epochs_end(part, op->diverging_epoch, &epoch);
+    *end = broker_epochs_end(part, op->diverging_epoch, &epoch);
     *end = MIN(*end, op->diverging_offset);
     *end = MAX(*end, op->log_start); /* deleted records cannot be compared, or lost */
     /* True if the cluster has accepted a data loss after the last batch of this log. */
     bool loss = part->role->loss_epoch > part->offsets.last_epoch;
     pthread_mutex_unlock(&part->mu);
-    int64_t high = brk_high_watermark(part);
+    int64_t high = broker_high_watermark(part);
     if (*end < high && !loss) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "%s-%d: the leader's log differs from this one from offset %lld on, but "
@@ -373,34 +376,34 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
 
 /* True if a truncation at `end` keeps no record that both logs still have. `end` may then lie
  * inside a batch or below this log, and the records before it may differ from the leader's. */
-static bool keeps_nothing(const struct brk_partition *part, const struct sti_replica_truncate *op,
-                          int64_t end)
+static bool keeps_nothing(const struct broker_partition *part,
+                          const struct sti_replica_truncate *op, int64_t end)
 {
-    int64_t start = brk_local_start(part);
+    int64_t start = broker_local_start(part);
     bool loss = part->role->loss_epoch > part->offsets.last_epoch;
     return (end > 0 && end == op->log_start) || (loss && start > 0 && end <= start) ||
-           (brk_has_remote(part) && end < start);
+           (broker_has_remote(part) && end < start);
 }
 
 static void truncate_run(struct sti_task *task)
 {
     struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
     struct sti_replica_truncate *op = held->op;
-    struct brk_partition *part = held->part;
+    struct broker_partition *part = held->part;
     struct sti_err err;
-    struct brk_log_change change = {.reason = BRK_CHANGE_LEADER};
+    struct broker_log_change change = {.reason = BROKER_CHANGE_LEADER};
     free(held);
     int rc = find_truncation_offset(part, op, &change.valid_end, &err);
     if (rc == STI_OK) {
         bool restarts = keeps_nothing(part, op, change.valid_end);
-        change.kind = restarts ? BRK_RESET : BRK_TRUNCATE;
+        change.kind = restarts ? BROKER_RESET : BROKER_TRUNCATE;
         change.offset =
-            restarts ? brk_remote_restart_offset(part, op->log_start) : change.valid_end;
-        rc = brk_log_change(part, &change, &err);
+            restarts ? broker_remote_restart_offset(part, op->log_start) : change.valid_end;
+        rc = broker_log_change(part, &change, &err);
     }
-    brk_log_release(part, BRK_HOLD_TASK);
+    broker_log_release(part, BROKER_HOLD_TASK);
     op->done(op, rc, rc == STI_OK ? NULL : &err);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static int replica_truncate(void *ctx, struct sti_replica_truncate *op)
@@ -413,26 +416,26 @@ static int replica_truncate(void *ctx, struct sti_replica_truncate *op)
 static void reset_run(struct sti_task *task)
 {
     struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
-    struct brk_partition *part = held->part;
+    struct broker_partition *part = held->part;
     struct sti_err err;
     pthread_mutex_lock(&part->mu);
-    int64_t start = held->start, end = brk_log_end(part);
+    int64_t start = held->start, end = broker_log_end(part);
     bool needed = held->generation == part->offsets.generation && !part->leads && start > end &&
-                  !brk_has_remote(part) && brk_can_change(part);
+                  !broker_has_remote(part) && broker_can_change(part);
     pthread_mutex_unlock(&part->mu);
     free(held);
-    const struct brk_log_change change = {
-        .kind = BRK_RESET, .reason = BRK_CHANGE_LEADER, .offset = start, .valid_end = end};
-    int rc = needed ? brk_log_change(part, &change, &err) : STI_OK;
+    const struct broker_log_change change = {
+        .kind = BROKER_RESET, .reason = BROKER_CHANGE_LEADER, .offset = start, .valid_end = end};
+    int rc = needed ? broker_log_change(part, &change, &err) : STI_OK;
     if (rc != STI_OK) { /* the leader's next response causes a retry */
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     }
-    brk_log_release(part, BRK_HOLD_TASK);
+    broker_log_release(part, BROKER_HOLD_TASK);
     if (rc == STI_OK && !needed) { /* an append may have reached the leader's start meanwhile */
-        brk_retention_post(part);
+        broker_retention_post(part);
     }
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 /* Move the start forward again after lower_start_run. If the first batch was not appended, the log
@@ -440,19 +443,19 @@ static void reset_run(struct sti_task *task)
 static void raise_start_run(struct sti_task *task)
 {
     struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
-    struct brk_partition *part = held->part;
-    int64_t end = brk_log_end(part);
+    struct broker_partition *part = held->part;
+    int64_t end = broker_log_end(part);
     struct sti_err err;
     free(held);
     if (part->log != NULL && part->append.next_offset < end) {
         /* If this fails too, the lower offsets are published, as after a restart of the node. */
-        const struct brk_log_change change = {
-            .kind = BRK_RESET, .reason = BRK_CHANGE_RAISE_START, .offset = end};
-        (void)brk_log_change(part, &change, &err);
+        const struct broker_log_change change = {
+            .kind = BROKER_RESET, .reason = BROKER_CHANGE_RAISE_START, .offset = end};
+        (void)broker_log_change(part, &change, &err);
     }
-    brk_log_release(part, BRK_HOLD_TASK);
-    brk_retention_post(part);
-    brk_partition_unref(part);
+    broker_log_release(part, BROKER_HOLD_TASK);
+    broker_retention_post(part);
+    broker_partition_unref(part);
 }
 
 /* Restart the empty log at the base offset of the first batch, and append the batches. The lower
@@ -461,9 +464,9 @@ static void raise_start_run(struct sti_task *task)
 static void lower_start_run(struct sti_task *task)
 {
     struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
-    struct brk_partition *part = held->part;
-    struct brk_replicated_set *set = held->set;
-    struct brk_batch *first = &set->rows[0].batch;
+    struct broker_partition *part = held->part;
+    struct broker_replicated_set *set = held->set;
+    struct broker_batch *first = &set->rows[0].batch;
     struct sti_replica_append *op = set->op;
     struct sti_err err;
     int rc = STI_OK;
@@ -471,26 +474,26 @@ static void lower_start_run(struct sti_task *task)
     task->run = raise_start_run;
     set->raise_start = task;
     pthread_mutex_lock(&part->mu);
-    bool needed = !part->leads && brk_can_change(part) && log_starts_within(part, first);
+    bool needed = !part->leads && broker_can_change(part) && log_starts_within(part, first);
     pthread_mutex_unlock(&part->mu);
     if (needed) {
-        const struct brk_log_change change = {.kind = BRK_RESET,
-                                              .reason = BRK_CHANGE_LOWER_START,
-                                              .offset = first->entry.base_offset};
-        rc = brk_log_change(part, &change, &err);
+        const struct broker_log_change change = {.kind = BROKER_RESET,
+                                                 .reason = BROKER_CHANGE_LOWER_START,
+                                                 .offset = first->entry.base_offset};
+        rc = broker_log_change(part, &change, &err);
     }
     if (rc == STI_OK) {
-        rc = brk_log_append(part, first, BRK_APPEND_REPLICATED, &err);
+        rc = broker_log_append(part, first, BROKER_APPEND_REPLICATED, &err);
     }
-    brk_log_release(part, BRK_HOLD_TASK);
+    broker_log_release(part, BROKER_HOLD_TASK);
     if (rc != STI_OK) {
         set_free(set);
         op->done(op, rc, &err);
-        brk_partition_unref(part);
+        broker_partition_unref(part);
     }
 }
 
-static int lower_start(struct brk_partition *part, struct brk_replicated_set *set)
+static int lower_start(struct broker_partition *part, struct broker_replicated_set *set)
 {
     return held_task_post(
         &(struct held_task){.task.run = lower_start_run, .part = part, .set = set});
@@ -500,13 +503,13 @@ static int lower_start(struct brk_partition *part, struct brk_replicated_set *se
 
 static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
 {
-    struct brk_partition *part = ctx;
+    struct broker_partition *part = ctx;
     pthread_mutex_lock(&part->mu);
     bool current = generation == part->offsets.generation && !part->leads;
-    int64_t high = brk_high_watermark(part), start = MIN(offset, high);
-    bool behind = current && offset > brk_log_end(part);
-    bool tiered = brk_has_remote(part); /* each replica then trims by itself */
-    bool trims = current && !tiered && start > brk_local_start(part);
+    int64_t high = broker_high_watermark(part), start = MIN(offset, high);
+    bool behind = current && offset > broker_log_end(part);
+    bool tiered = broker_has_remote(part); /* each replica then trims by itself */
+    bool trims = current && !tiered && start > broker_local_start(part);
     if (current) {
         part->offsets.leader_start = MAX(part->offsets.leader_start, offset);
     }
@@ -518,26 +521,26 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
         (void)held_task_post(&(struct held_task){
             .task.run = reset_run, .part = part, .start = offset, .generation = generation});
     } else if (trims) {
-        brk_retention_post(part);
+        broker_retention_post(part);
     }
 }
 
 static const struct sti_replication_ops ops = {
     .struct_size = sizeof(struct sti_replication_ops),
-    .set_high_watermark = brk_set_high_watermark,
+    .set_high_watermark = broker_set_high_watermark,
     .read = replica_read,
     .append = replica_append,
     .truncate = replica_truncate,
     .set_log_start = set_log_start,
-    .change_isr = brk_isr_change,
-    .digest = brk_replica_digest,
+    .change_isr = broker_isr_change,
+    .digest = broker_replica_digest,
 };
 
-int brk_replication_open(struct brk_partition *part, struct sti_err *err)
+int broker_replication_open(struct broker_partition *part, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct broker *broker = part->broker;
-    struct sti_replication_role role = brk_replication_role(part);
+    struct sti_replication_role role = broker_replication_role(part);
     struct sti_replication_open args = {.struct_size = sizeof args,
                                         .partition = part->index,
                                         .topic = part->topic,
@@ -547,22 +550,24 @@ int brk_replication_open(struct brk_partition *part, struct sti_err *err)
                                         .owner = strand_owner(&part->strand)};
     struct sti_replication_partition *repl = NULL;
     memcpy(args.topic_id, part->topic_id, sizeof args.topic_id);
-    int rc = brk_replication(broker)->open(broker->partitions->replication.self, &args, &repl, err);
+    int rc =
+        broker_replication(broker)->open(broker->partitions->replication.self, &args, &repl, err);
     pthread_mutex_lock(&part->mu);
     part->repl = repl;
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK) {
-        brk_replication_notify(part); /* a sync may have completed during the open */
+        broker_replication_notify(part); /* a sync may have completed during the open */
     }
     return rc;
 }
 
-int brk_fetch_from_leader(struct brk_log *log, const struct brk_partition_snapshot *snapshot,
-                          struct sti_replica_part *op)
+int broker_fetch_from_leader(struct broker_log *log,
+                             const struct broker_partition_snapshot *snapshot,
+                             struct sti_replica_part *op)
 {
-    const struct brk_partition *part = log->part;
+    const struct broker_partition *part = log->part;
     return part->repl == NULL
                ? STI_E_UNAVAILABLE
-               : brk_replication(part->broker)
+               : broker_replication(part->broker)
                      ->fetch_part(part->repl, snapshot->leader, snapshot->leader_epoch, op);
 }

@@ -6,7 +6,7 @@
  * (limits/diskspace.c).
  *
  * Only the leader applies the retention settings; a follower adopts the leader's log start offset.
- * Deletion stops at the first transaction that has no marker (brk_deletable_end). The active segment
+ * Deletion stops at the first transaction that has no marker (broker_deletable_end). The active segment
  * is deleted only by age, so that records expire even if the topic is idle. For the same reason,
  * every replica of a compacted topic closes an active segment that is too old.
  *
@@ -27,7 +27,7 @@ enum { STEP_SEGMENTS = 32, STEP_BYTES = 256 << 20 };
  * @param state  must be read before this call, so that it excludes a concurrent append
  * @param keep_ms, keep_bytes  -1: no limit
  * @thread strand */
-static bool oldest_is_expired(struct brk_partition *part, struct brk_log *log,
+static bool oldest_is_expired(struct broker_partition *part, struct broker_log *log,
                               const struct sti_storage_state *state, int64_t keep_ms,
                               int64_t keep_bytes, int64_t *end)
 {
@@ -48,11 +48,11 @@ static bool oldest_is_expired(struct brk_partition *part, struct brk_log *log,
     }
     /* Storage plugins before 0.4 may return an implausible timestamp. Keep such a segment. */
     return keep_ms >= 0 && newest_ms >= STI_TIMESTAMP_MS_MIN &&
-           brk_clock_read(part->broker, &now_ms) && now_ms - newest_ms > keep_ms;
+           broker_clock_read(part->broker, &now_ms) && now_ms - newest_ms > keep_ms;
 }
 
 /* Move the log start offset forward to `start`. @thread strand */
-static int move_start(struct brk_partition *part, struct brk_log *log, int64_t start,
+static int move_start(struct broker_partition *part, struct broker_log *log, int64_t start,
                       struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -62,21 +62,21 @@ static int move_start(struct brk_partition *part, struct brk_log *log, int64_t s
     }
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
-        brk_activity_progress(part); /* appends may wait behind many trims */
+        broker_activity_progress(part); /* appends may wait behind many trims */
         pthread_mutex_unlock(&part->mu);
-        atomic_store(&part->offsets.local_start, brk_log_state(log).log_start);
-        brk_replication_notify(part); /* followers of an idle partition need the new start too */
-        brk_wake_fetches(part, BRK_WAKE_RECORDS); /* and so do watches */
+        atomic_store(&part->offsets.local_start, broker_log_state(log).log_start);
+        broker_replication_notify(part); /* followers of an idle partition need the new start too */
+        broker_wake_fetches(part, BROKER_WAKE_RECORDS); /* and so do watches */
     }
     return rc;
 }
 
 /* Return the next log start offset on the way to `start`, or -1 if it stays. It moves by one
  * segment at a time. */
-static int64_t step_towards(struct brk_partition *part, struct brk_log *log,
+static int64_t step_towards(struct broker_partition *part, struct broker_log *log,
                             const struct sti_storage_state *state, int64_t start)
 {
-    int64_t high = brk_high_watermark(part), newest_ms, end;
+    int64_t high = broker_high_watermark(part), newest_ms, end;
     uint64_t bytes;
     start = MIN(start, high);
     start = MIN(start, state->written_end); /* the log may be restarting below the watermark */
@@ -85,7 +85,7 @@ static int64_t step_towards(struct brk_partition *part, struct brk_log *log,
 }
 
 /* Return the end of the last segment of the first corrupted range, or -1 if none is known. */
-static int64_t damage_end(struct brk_log *log, const struct sti_storage_state *state)
+static int64_t damage_end(struct broker_log *log, const struct sti_storage_state *state)
 {
     const struct sti_storage *vt = log->vt;
     int64_t from, to, end, newest_ms;
@@ -98,7 +98,7 @@ static int64_t damage_end(struct brk_log *log, const struct sti_storage_state *s
 }
 
 /* Delete the corrupted part of a log, if it ends at or below `limit`. @thread strand */
-static void drop_damage(struct brk_partition *part, struct brk_log *log,
+static void drop_damage(struct broker_partition *part, struct broker_log *log,
                         const struct sti_storage_state *state, int64_t limit)
 {
     int64_t end = damage_end(log, state);
@@ -108,8 +108,8 @@ static void drop_damage(struct brk_partition *part, struct brk_log *log,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("log_start", end));
         pthread_mutex_lock(&part->mu);
-        if (brk_is_damaged(part)) {
-            brk_damage_ended(part);
+        if (broker_is_damaged(part)) {
+            broker_damage_ended(part);
         }
         pthread_mutex_unlock(&part->mu);
     }
@@ -117,37 +117,37 @@ static void drop_damage(struct brk_partition *part, struct brk_log *log,
 
 /* Return the next local start offset of a replica that may delete the records below `limit`, or -1
  * if it stays. @thread strand */
-static int64_t tiered_start(struct brk_partition *part, struct brk_log *log,
+static int64_t tiered_start(struct broker_partition *part, struct broker_log *log,
                             const struct sti_storage_state *state, int64_t limit)
 {
     const struct topic_config *values = &part->config.values;
-    int64_t end = step_towards(part, log, state, MIN(brk_log_start(part), limit));
-    int64_t bytes = brk_disk_is_tight(part->disk)         ? 0
+    int64_t end = step_towards(part, log, state, MIN(broker_log_start(part), limit));
+    int64_t bytes = broker_disk_is_tight(part->disk)      ? 0
                     : values->local_retention_bytes == -2 ? values->retention_bytes
                                                           : values->local_retention_bytes;
     if (end >= 0) {
         return end;
     }
     bool expired = oldest_is_expired(part, log, state, topic_config_local_ms(values), bytes, &end);
-    return expired && end <= MIN(limit, brk_high_watermark(part)) ? end : -1;
+    return expired && end <= MIN(limit, broker_high_watermark(part)) ? end : -1;
 }
 
 /* Apply retention to the records of a leader whose uploads are stopped. The log start is in the
  * cluster state, so this is a deletion like that of a client. @thread strand */
-static void expire_without_upload(struct brk_partition *part, struct brk_log *log,
+static void expire_without_upload(struct broker_partition *part, struct broker_log *log,
                                   const struct sti_storage_state *state)
 {
     const struct topic_config *values = &part->config.values;
     struct sti_err err;
     int64_t end;
     pthread_mutex_lock(&part->mu);
-    bool stopped = part->leads && brk_uploads_are_stopped(part);
+    bool stopped = part->leads && broker_uploads_are_stopped(part);
     /* By time, the uploaded records must expire first. */
-    int64_t keep_ms = brk_remote_row(part)->bytes == 0 ? values->retention_ms : -1;
+    int64_t keep_ms = broker_remote_row(part)->bytes == 0 ? values->retention_ms : -1;
     pthread_mutex_unlock(&part->mu);
     if (stopped && oldest_is_expired(part, log, state, keep_ms, values->retention_bytes, &end) &&
-        end <= brk_deletable_end(part)) {
-        (void)brk_goal_set(part, BRK_GOAL_DELETE, &end, &err);
+        end <= broker_deletable_end(part)) {
+        (void)broker_goal_set(part, BROKER_GOAL_DELETE, &end, &err);
     }
 }
 
@@ -158,26 +158,26 @@ struct trim_limit {
 };
 
 /* @thread strand */
-static struct trim_limit trim_limit(struct brk_partition *part)
+static struct trim_limit trim_limit(struct broker_partition *part)
 {
     struct trim_limit limit = {BY_TRANSACTIONS, -1};
     pthread_mutex_lock(&part->mu);
-    const Streamit__Internal__RemoteState *base = brk_base(part);
-    if (brk_has_remote(part) || (part->leads && brk_is_tiered(part))) {
+    const Streamit__Internal__RemoteState *base = broker_base(part);
+    if (broker_has_remote(part) || (part->leads && broker_is_tiered(part))) {
         limit.by = BY_UPLOAD;
-        limit.offset = base != NULL && base->end <= brk_remote_row(part)->end ? base->end : -1;
+        limit.offset = base != NULL && base->end <= broker_remote_row(part)->end ? base->end : -1;
     } else if (!part->leads) {
         limit = (struct trim_limit){BY_LEADER, part->offsets.leader_start};
     }
     pthread_mutex_unlock(&part->mu);
     if (limit.by == BY_TRANSACTIONS && topic_config_deletes(&part->config.values)) {
-        limit.offset = brk_deletable_end(part);
+        limit.offset = broker_deletable_end(part);
     }
     return limit;
 }
 
 /* Return the next log start offset, or -1 if it stays. @thread strand */
-static int64_t next_start(struct brk_partition *part, struct brk_log *log,
+static int64_t next_start(struct broker_partition *part, struct broker_log *log,
                           const struct sti_storage_state *state)
 {
     const struct topic_config *values = &part->config.values;
@@ -188,7 +188,7 @@ static int64_t next_start(struct brk_partition *part, struct brk_log *log,
     }
     if (limit.by == BY_UPLOAD) {
         expire_without_upload(part, log, state);
-        if (brk_partition_snapshot(part).offline_code == STI_E_DATA_LOSS) {
+        if (broker_partition_snapshot(part).offline_code == STI_E_DATA_LOSS) {
             drop_damage(part, log, state, limit.offset);
         }
         return tiered_start(part, log, state, limit.offset);
@@ -199,12 +199,12 @@ static int64_t next_start(struct brk_partition *part, struct brk_log *log,
 }
 
 /* Delete the oldest segment if it has expired. Returns true if it was deleted. @thread strand */
-static bool drop_oldest(struct brk_partition *part, struct brk_log *log)
+static bool drop_oldest(struct broker_partition *part, struct broker_log *log)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct sti_host *host = part->broker->host;
     struct sti_err err;
-    struct sti_storage_state before = brk_log_state(log);
+    struct sti_storage_state before = broker_log_state(log);
     int64_t start = next_start(part, log, &before);
     if (start < 0) {
         return false;
@@ -214,7 +214,7 @@ static bool drop_oldest(struct brk_partition *part, struct brk_log *log)
                 STI_F_INT("partition", part->index));
         return false;
     }
-    struct sti_storage_state after = brk_log_state(log);
+    struct sti_storage_state after = broker_log_state(log);
     if (after.bytes >= before.bytes) {
         /* Storage has freed nothing yet. The next check retries, but a follower must not wait. */
         return !part->leads && after.log_start > before.log_start;
@@ -228,13 +228,13 @@ static bool drop_oldest(struct brk_partition *part, struct brk_log *log)
 
 /* Close the active segment if it is too old, in a compacted log or in a tiered one on a low disk.
  * @thread strand */
-static void roll_if_idle(struct brk_partition *part, struct brk_log *log)
+static void roll_if_idle(struct broker_partition *part, struct broker_log *log)
 {
     const struct sti_storage *vt = log->vt;
     struct sti_err err;
     const struct topic_config *values = &part->config.values;
     bool rolls =
-        topic_config_compacts(values) || (values->tiered != 0 && brk_disk_is_tight(part->disk));
+        topic_config_compacts(values) || (values->tiered != 0 && broker_disk_is_tight(part->disk));
     if (rolls && STI_IFACE_HAS(vt, roll) && vt->roll(log->store, &err) != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "retention_failed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
@@ -244,51 +244,51 @@ static void roll_if_idle(struct brk_partition *part, struct brk_log *log)
 /* Apply retention, expire producers, and save the epoch checkpoint. @thread strand */
 static void retention_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, retention.task);
+    struct broker_partition *part = STI_CONTAINER_OF(task, struct broker_partition, retention.task);
     pthread_mutex_lock(&part->mu);
     part->retention.posted = false;
-    struct brk_log *log = brk_can_change(part) ? part->log : NULL;
+    struct broker_log *log = broker_can_change(part) ? part->log : NULL;
     bool appending = part->append.active;
-    bool remote_changed = brk_remote_take_change(part);
+    bool remote_changed = broker_remote_take_change(part);
     pthread_mutex_unlock(&part->mu);
     if (remote_changed) {
-        brk_replication_notify(part);
-        brk_wake_fetches(part, BRK_WAKE_RECORDS);
+        broker_replication_notify(part);
+        broker_wake_fetches(part, BROKER_WAKE_RECORDS);
     }
     if (!appending) { /* no append can start while this task runs */
-        brk_producers_expire(part);
+        broker_producers_expire(part);
     }
     if (log != NULL) {
-        brk_epochs_save(part, log);
-        brk_base_save(part);
+        broker_epochs_save(part, log);
+        broker_base_save(part);
     }
     struct sti_storage_settings settings;
-    if (log != NULL && brk_storage_settings(part, &settings)) {
+    if (log != NULL && broker_storage_settings(part, &settings)) {
         (void)log->vt->configure(log->store, &settings, NULL);
     }
     if (log != NULL && !appending) {
         roll_if_idle(part, log);
     }
     if (log != NULL && drop_oldest(part, log)) {
-        brk_retention_post(part);
+        broker_retention_post(part);
     }
-    brk_activity_task_ended(part);
-    brk_partition_unref(part);
+    broker_activity_task_ended(part);
+    broker_partition_unref(part);
 }
 
 /* ---- deletion on request --------------------------------------------------------------------- */
 
 /* True if no replica that could be elected has records below `start`. @thread strand */
-static bool start_is_replicated(struct brk_partition *part, int64_t start)
+static bool start_is_replicated(struct broker_partition *part, int64_t start)
 {
-    const struct sti_replication *replication = brk_replication(part->broker);
+    const struct sti_replication *replication = broker_replication(part->broker);
     return start == 0 || !STI_IFACE_HAS(replication, replicated_start) ||
            (part->repl != NULL && replication->replicated_start(part->repl) >= start);
 }
 
 /* Return the log start offset after the next step of a deletion from `start` up to `before`. Appends
  * wait for a step, and a long one would be taken for a hung disk. */
-static int64_t step_end(struct brk_partition *part, int64_t start, int64_t before)
+static int64_t step_end(struct broker_partition *part, int64_t start, int64_t before)
 {
     const struct sti_storage *vt = part->log->vt;
     uint64_t sum = 0, bytes;
@@ -305,13 +305,13 @@ static int64_t step_end(struct brk_partition *part, int64_t start, int64_t befor
 }
 
 /* Check that records can be deleted from the log. @locks part->mu held */
-static int check_open(const struct brk_partition *part, struct sti_err *err)
+static int check_open(const struct broker_partition *part, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (brk_can_change(part)) {
+    if (broker_can_change(part)) {
         return STI_OK;
     }
-    brk_partition_offline_reason(part, err);
+    broker_partition_offline_reason(part, err);
     return err->code != STI_OK
                ? err->code
                : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
@@ -319,13 +319,13 @@ static int check_open(const struct brk_partition *part, struct sti_err *err)
 
 /* Check that the records below *offset may be deleted or uploaded, and resolve STI_OFFSET_LATEST.
  * @thread strand */
-static int check_range(struct brk_partition *part, int64_t *offset, struct sti_err *err)
+static int check_range(struct broker_partition *part, int64_t *offset, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    int64_t stable = brk_deletable_end(part),
+    int64_t stable = broker_deletable_end(part),
             before = *offset == STI_OFFSET_LATEST ? stable : *offset;
-    int64_t high = brk_high_watermark(part);
-    int rc = brk_role_check_leader(part, -1, err);
+    int64_t high = broker_high_watermark(part);
+    int rc = broker_role_check_leader(part, -1, err);
     if (rc == STI_OK && stable < 0) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is loading its transactions; try again",
                          part->topic, part->index);
@@ -354,9 +354,9 @@ static int check_range(struct brk_partition *part, int64_t *offset, struct sti_e
 
 /* Delete the records below *offset from a partition that is not tiered.
  * @return STI_E_WOULD_BLOCK if another step must follow @thread strand */
-static int records_delete(struct brk_partition *part, int64_t *offset, struct sti_err *err)
+static int records_delete(struct broker_partition *part, int64_t *offset, struct sti_err *err)
 {
-    int64_t start = brk_local_start(part), before = *offset;
+    int64_t start = broker_local_start(part), before = *offset;
     int rc = STI_OK;
     if (before > start) {
         int64_t end = step_end(part, start, before);
@@ -370,7 +370,7 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
                     STI_F_INT("partition", part->index), STI_F_INT("log_start", before));
         }
     }
-    *offset = brk_local_start(part);
+    *offset = broker_local_start(part);
     if (rc == STI_OK && !start_is_replicated(part, *offset)) {
         rc = sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
                          "%s-%d: the leader has deleted the records, but other replicas have not, "
@@ -382,32 +382,32 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
 
 static void deletion_run(struct sti_task *task)
 {
-    struct brk_deletion *deletion = STI_CONTAINER_OF(task, struct brk_deletion, task);
-    struct brk_partition *part = deletion->part;
+    struct broker_deletion *deletion = STI_CONTAINER_OF(task, struct broker_deletion, task);
+    struct broker_partition *part = deletion->part;
     struct sti_err err;
     sti_err_clear(&err);
     pthread_mutex_lock(&part->mu);
     int rc = check_open(part, &err); /* a reopen may have failed since the task was posted */
-    bool tiered = brk_is_tiered(part);
+    bool tiered = broker_is_tiered(part);
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK && deletion->uploads && !tiered) {
         rc = sti_err_set(&err, STI_E_PRECONDITION,
                          "topic %.150s is not tiered: set remote.storage.enable=true", part->topic);
     }
     if (rc == STI_OK && (rc = check_range(part, &deletion->offset, &err)) == STI_OK) {
-        enum brk_goal goal = deletion->uploads ? BRK_GOAL_UPLOAD : BRK_GOAL_DELETE;
-        rc = tiered ? brk_goal_set(part, goal, &deletion->offset, &err)
+        enum broker_goal goal = deletion->uploads ? BROKER_GOAL_UPLOAD : BROKER_GOAL_DELETE;
+        rc = tiered ? broker_goal_set(part, goal, &deletion->offset, &err)
                     : records_delete(part, &deletion->offset, &err);
     }
     if (rc == STI_E_WOULD_BLOCK) {
-        brk_records_delete(part, deletion);
+        broker_records_delete(part, deletion);
         return;
     }
     deletion->done(deletion, rc, &err);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
-void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletion)
+void broker_records_delete(struct broker_partition *part, struct broker_deletion *deletion)
 {
     struct sti_err err;
     deletion->part = part;
@@ -415,41 +415,41 @@ void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletio
     pthread_mutex_lock(&part->mu);
     int rc = check_open(part, &err);
     if (rc == STI_OK) { /* post under the lock, so that a later close runs after this task */
-        brk_strand_post(part, &deletion->task);
+        broker_strand_post(part, &deletion->task);
     }
     pthread_mutex_unlock(&part->mu);
     if (rc != STI_OK) {
         deletion->done(deletion, rc, &err);
-        brk_partition_unref(part);
+        broker_partition_unref(part);
     }
 }
 
 /* ---- all partitions ------------------------------------------------------------------------ */
 
-void brk_retention_post(struct brk_partition *part)
+void broker_retention_post(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     /* Retention also applies to a corrupted log that is offline. */
-    if (brk_can_read(part) && !part->retention.posted) {
+    if (broker_can_read(part) && !part->retention.posted) {
         part->retention.posted = true;
         part->retention.task.run = retention_run;
         /* Post under the lock, so that a later close runs after this task. */
-        brk_partition_ref(part);
-        brk_strand_post(part, &part->retention.task);
+        broker_partition_ref(part);
+        broker_strand_post(part, &part->retention.task);
     }
     pthread_mutex_unlock(&part->mu);
 }
 
-static void post_if_on_disk(struct brk_partition *part, void *disk)
+static void post_if_on_disk(struct broker_partition *part, void *disk)
 {
     if (disk == NULL || part->disk == disk) {
-        brk_retention_post(part);
+        broker_retention_post(part);
     }
 }
 
-void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk)
+void broker_retention_check_now(struct broker *broker, const struct broker_disk *disk)
 {
-    brk_table_visit(broker, post_if_on_disk, (void *)(uintptr_t)disk);
+    broker_table_visit(broker, post_if_on_disk, (void *)(uintptr_t)disk);
 }
 
 /* Return the time of the next periodic check. */
@@ -459,39 +459,39 @@ static uint64_t next_us(const struct broker *broker)
            (uint64_t)broker->partitions->conf->retention_check_interval_ms * 1000u;
 }
 
-uint64_t brk_retention_tick(void *ctx)
+uint64_t broker_retention_tick(void *ctx)
 {
     struct broker *broker = ctx;
     int64_t now_ms;
     /* Report the start and the end of a clock jump, even if no partition reads the clock. */
-    (void)brk_clock_read(broker, &now_ms);
-    brk_retention_check_now(broker, NULL);
+    (void)broker_clock_read(broker, &now_ms);
+    broker_retention_check_now(broker, NULL);
     return next_us(broker);
 }
 
-void brk_retention_start(struct broker *broker)
+void broker_retention_start(struct broker *broker)
 {
-    brk_ticker_schedule(&broker->partitions->retention, next_us(broker));
+    broker_ticker_schedule(&broker->partitions->retention, next_us(broker));
 }
 
-void brk_retention_stop(struct broker *broker)
+void broker_retention_stop(struct broker *broker)
 {
-    brk_ticker_stop(&broker->partitions->retention);
+    broker_ticker_stop(&broker->partitions->retention);
 }
 
-void brk_retention_follow(struct brk_partition *part, int64_t leader_start)
+void broker_retention_follow(struct broker_partition *part, int64_t leader_start)
 {
     pthread_mutex_lock(&part->mu);
     part->offsets.leader_start = MAX(leader_start, part->offsets.leader_start);
     pthread_mutex_unlock(&part->mu);
-    brk_retention_post(part);
+    broker_retention_post(part);
 }
 
-void brk_log_start_refresh(struct brk_partition *part, struct brk_log *log)
+void broker_log_start_refresh(struct broker_partition *part, struct broker_log *log)
 {
-    struct sti_storage_state state = brk_log_state(log);
+    struct sti_storage_state state = broker_log_state(log);
     pthread_mutex_lock(&part->mu);
-    if (state.log_start > brk_local_start(part)) {
+    if (state.log_start > broker_local_start(part)) {
         atomic_store(&part->offsets.local_start, state.log_start);
     }
     pthread_mutex_unlock(&part->mu);

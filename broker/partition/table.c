@@ -13,44 +13,44 @@
 #include "lib/base/hash.h"
 #include "lib/base/siphash.h"
 
-void brk_table_clear(struct broker *broker)
+void broker_table_clear(struct broker *broker)
 {
-    for (int i = 0; i < BRK_SHARDS; i++) {
-        struct brk_table_shard *shard = &broker->partitions->table[i];
+    for (int i = 0; i < BROKER_SHARDS; i++) {
+        struct broker_table_shard *shard = &broker->partitions->table[i];
         while (shard->topics != NULL) {
-            struct brk_topic *topic = shard->topics;
+            struct broker_topic *topic = shard->topics;
             shard->topics = topic->next;
-            brk_topic_unref(topic);
+            broker_topic_unref(topic);
         }
         memset((void *)shard->slots, 0, sizeof shard->slots);
     }
 }
 
-struct brk_table_shard *brk_shard_of(struct broker *broker, const char *name)
+struct broker_table_shard *broker_shard_of(struct broker *broker, const char *name)
 {
-    return &broker->partitions->table[hash32_text(HASH32_INIT, name) % BRK_SHARDS];
+    return &broker->partitions->table[hash32_text(HASH32_INIT, name) % BROKER_SHARDS];
 }
 
 /* Return the link to the topic with this name. It is NULL if there is none. @locks shard lock held */
-static struct brk_topic **shard_find(struct brk_table_shard *shard, const char *name)
+static struct broker_topic **shard_find(struct broker_table_shard *shard, const char *name)
 {
-    size_t count = sizeof shard->slots / sizeof(struct brk_topic *);
-    struct brk_topic **at = &shard->slots[siphash_slot(0, name, strlen(name)) % count];
+    size_t count = sizeof shard->slots / sizeof(struct broker_topic *);
+    struct broker_topic **at = &shard->slots[siphash_slot(0, name, strlen(name)) % count];
     while (*at != NULL && strcmp((*at)->name, name) != 0) {
         at = &(*at)->slot_next;
     }
     return at;
 }
 
-int brk_lookup(struct broker *broker, const char *name, const uint8_t topic_id[16],
-               int32_t partition, struct brk_partition **out, struct sti_err *err)
+int broker_lookup(struct broker *broker, const char *name, const uint8_t topic_id[16],
+                  int32_t partition, struct broker_partition **out, struct sti_err *err)
 {
-    struct brk_table_shard *shard = brk_shard_of(broker, name);
+    struct broker_table_shard *shard = broker_shard_of(broker, name);
     int32_t count = -1;
     *out = NULL;
     pthread_rwlock_rdlock(&shard->lock);
-    struct brk_topic *topic = *shard_find(shard, name);
-    if (topic != NULL && (brk_id_is_zero(topic_id) || memcmp(topic->id, topic_id, 16) == 0)) {
+    struct broker_topic *topic = *shard_find(shard, name);
+    if (topic != NULL && (broker_id_is_zero(topic_id) || memcmp(topic->id, topic_id, 16) == 0)) {
         count = topic->partition_count;
         if (partition >= 0 && partition < count) {
             *out = topic->partitions[partition];
@@ -59,7 +59,7 @@ int brk_lookup(struct broker *broker, const char *name, const uint8_t topic_id[1
     if (*out != NULL && (*out)->leaving) {
         *out = NULL;
     } else if (*out != NULL) {
-        brk_partition_ref(*out);
+        broker_partition_ref(*out);
     }
     pthread_rwlock_unlock(&shard->lock);
     if (*out != NULL) {
@@ -80,11 +80,11 @@ int brk_lookup(struct broker *broker, const char *name, const uint8_t topic_id[1
                        partition);
 }
 
-struct brk_topic *brk_topic_get(struct broker *broker, const char *name)
+struct broker_topic *broker_topic_get(struct broker *broker, const char *name)
 {
-    struct brk_table_shard *shard = brk_shard_of(broker, name);
+    struct broker_table_shard *shard = broker_shard_of(broker, name);
     pthread_rwlock_rdlock(&shard->lock);
-    struct brk_topic *topic = *shard_find(shard, name);
+    struct broker_topic *topic = *shard_find(shard, name);
     if (topic != NULL) {
         atomic_fetch_add_explicit(&topic->refs, 1, memory_order_relaxed);
     }
@@ -92,39 +92,39 @@ struct brk_topic *brk_topic_get(struct broker *broker, const char *name)
     return topic;
 }
 
-struct brk_partition *brk_partition_next(struct brk_topic *topic, int32_t *at)
+struct broker_partition *broker_partition_next(struct broker_topic *topic, int32_t *at)
 {
-    struct brk_table_shard *shard = brk_shard_of(topic->broker, topic->name);
-    struct brk_partition *part = NULL;
+    struct broker_table_shard *shard = broker_shard_of(topic->broker, topic->name);
+    struct broker_partition *part = NULL;
     pthread_rwlock_rdlock(&shard->lock);
     while (part == NULL && *at < topic->partition_count) {
         part = topic->partitions[(*at)++];
     }
     if (part != NULL) {
-        brk_partition_ref(part);
+        broker_partition_ref(part);
     }
     pthread_rwlock_unlock(&shard->lock);
     return part;
 }
 
-void brk_table_put(struct brk_topic *topic, int32_t partition, struct brk_partition *part)
+void broker_table_put(struct broker_topic *topic, int32_t partition, struct broker_partition *part)
 {
-    struct brk_table_shard *shard = brk_shard_of(topic->broker, topic->name);
+    struct broker_table_shard *shard = broker_shard_of(topic->broker, topic->name);
     pthread_rwlock_wrlock(&shard->lock);
-    struct brk_partition *old = topic->partitions[partition];
+    struct broker_partition *old = topic->partitions[partition];
     topic->partitions[partition] = part;
     pthread_rwlock_unlock(&shard->lock);
     if (old != NULL) {
-        brk_partition_unref(old);
+        broker_partition_unref(old);
     }
 }
 
-void brk_topic_unref(struct brk_topic *topic)
+void broker_topic_unref(struct broker_topic *topic)
 {
     if (topic != NULL && atomic_fetch_sub_explicit(&topic->refs, 1, memory_order_acq_rel) == 1) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             if (topic->partitions[i] != NULL) {
-                brk_partition_unref(topic->partitions[i]);
+                broker_partition_unref(topic->partitions[i]);
             }
         }
         free(topic->partitions);
@@ -133,29 +133,29 @@ void brk_topic_unref(struct brk_topic *topic)
     }
 }
 
-void brk_table_add(struct broker *broker, struct brk_topic *topic)
+void broker_table_add(struct broker *broker, struct broker_topic *topic)
 {
-    struct brk_table_shard *shard = brk_shard_of(broker, topic->name);
+    struct broker_table_shard *shard = broker_shard_of(broker, topic->name);
     pthread_rwlock_wrlock(&shard->lock);
     topic->next = shard->topics;
     shard->topics = topic;
-    struct brk_topic **at = shard_find(shard, topic->name);
+    struct broker_topic **at = shard_find(shard, topic->name);
     topic->slot_next = *at;
     *at = topic;
     pthread_rwlock_unlock(&shard->lock);
 }
 
-void brk_table_remove(struct broker *broker, struct brk_topic *topic)
+void broker_table_remove(struct broker *broker, struct broker_topic *topic)
 {
-    struct brk_table_shard *shard = brk_shard_of(broker, topic->name);
+    struct broker_table_shard *shard = broker_shard_of(broker, topic->name);
     pthread_rwlock_wrlock(&shard->lock);
-    for (struct brk_topic **at = &shard->topics; *at != NULL; at = &(*at)->next) {
+    for (struct broker_topic **at = &shard->topics; *at != NULL; at = &(*at)->next) {
         if (*at == topic) {
             *at = topic->next;
             break;
         }
     }
-    for (struct brk_topic **at = shard_find(shard, topic->name); *at != NULL;
+    for (struct broker_topic **at = shard_find(shard, topic->name); *at != NULL;
          at = &(*at)->slot_next) {
         if (*at == topic) {
             *at = topic->slot_next;
@@ -167,38 +167,38 @@ void brk_table_remove(struct broker *broker, struct brk_topic *topic)
 
 static int compare_names(const void *a, const void *b)
 {
-    const struct brk_topic *left = *(struct brk_topic *const *)a;
-    const struct brk_topic *right = *(struct brk_topic *const *)b;
+    const struct broker_topic *left = *(struct broker_topic *const *)a;
+    const struct broker_topic *right = *(struct broker_topic *const *)b;
     return strcmp(left->name, right->name);
 }
 
-int64_t brk_table_all(struct broker *broker, struct brk_topic ***out)
+int64_t broker_table_all(struct broker *broker, struct broker_topic ***out)
 {
     struct buffer all = {0};
-    for (int i = 0; i < BRK_SHARDS; i++) {
-        struct brk_table_shard *shard = &broker->partitions->table[i];
+    for (int i = 0; i < BROKER_SHARDS; i++) {
+        struct broker_table_shard *shard = &broker->partitions->table[i];
         pthread_rwlock_rdlock(&shard->lock);
-        for (struct brk_topic *topic = shard->topics; topic != NULL; topic = topic->next) {
-            buffer_put(&all, (void *)&topic, sizeof(struct brk_topic *));
+        for (struct broker_topic *topic = shard->topics; topic != NULL; topic = topic->next) {
+            buffer_put(&all, (void *)&topic, sizeof(struct broker_topic *));
             atomic_fetch_add_explicit(&topic->refs, all.failed ? 0 : 1, memory_order_relaxed);
         }
         pthread_rwlock_unlock(&shard->lock);
     }
-    size_t count = all.len / sizeof(struct brk_topic *);
+    size_t count = all.len / sizeof(struct broker_topic *);
     if (count > 0) {
-        qsort(all.data, count, sizeof(struct brk_topic *), compare_names);
+        qsort(all.data, count, sizeof(struct broker_topic *), compare_names);
     }
-    *out = (struct brk_topic **)(void *)all.data;
+    *out = (struct broker_topic **)(void *)all.data;
     return (int64_t)count;
 }
 
-void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *part, void *arg),
-                     void *arg)
+void broker_table_visit(struct broker *broker,
+                        void (*visit)(struct broker_partition *part, void *arg), void *arg)
 {
-    struct brk_topic **topics = NULL;
-    int64_t count = brk_table_all(broker, &topics);
+    struct broker_topic **topics = NULL;
+    int64_t count = broker_table_all(broker, &topics);
     for (int64_t i = 0; i < count; i++) {
-        struct brk_table_shard *shard = brk_shard_of(broker, topics[i]->name);
+        struct broker_table_shard *shard = broker_shard_of(broker, topics[i]->name);
         pthread_rwlock_rdlock(&shard->lock);
         for (int32_t p = 0; p < topics[i]->partition_count; p++) {
             if (topics[i]->partitions[p] != NULL) {
@@ -206,14 +206,14 @@ void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *
             }
         }
         pthread_rwlock_unlock(&shard->lock);
-        brk_topic_unref(topics[i]);
+        broker_topic_unref(topics[i]);
     }
     free(topics);
 }
 
-void brk_table_hide(struct brk_topic *topic, struct brk_partition *part)
+void broker_table_hide(struct broker_topic *topic, struct broker_partition *part)
 {
-    struct brk_table_shard *shard = brk_shard_of(topic->broker, topic->name);
+    struct broker_table_shard *shard = broker_shard_of(topic->broker, topic->name);
     pthread_rwlock_wrlock(&shard->lock);
     part->leaving = true;
     pthread_rwlock_unlock(&shard->lock);

@@ -25,7 +25,7 @@ static uint64_t hash_field(uint64_t hash, const char *text, size_t len)
 
 /* Log one warning for each client and topic. Two clients with the same hash slot cause repeated
  * warnings, which the rate limit of the log bounds. */
-static void warn_early_timestamp(struct brk_partition *part, const struct sti_request *request,
+static void warn_early_timestamp(struct broker_partition *part, const struct sti_request *request,
                                  int64_t timestamp_ms)
 {
     struct broker *broker = part->broker;
@@ -38,7 +38,7 @@ static void warn_early_timestamp(struct brk_partition *part, const struct sti_re
     hash = hash_field(hash, client_id, strlen(client_id));
     hash = hash_field(hash, peer, port == NULL ? strlen(peer) : (size_t)(port - peer));
     sti_metric_add(broker->metrics.early_timestamps, 1);
-    if (atomic_exchange(&broker->partitions->warned_clients[hash % BRK_WARNED_CLIENTS], hash) !=
+    if (atomic_exchange(&broker->partitions->warned_clients[hash % BROKER_WARNED_CLIENTS], hash) !=
         hash) {
         sti_log(broker->host, STI_LOG_WARN, "timestamp_too_early",
                 "a client sends timestamps before 1973, probably in seconds instead of "
@@ -49,15 +49,15 @@ static void warn_early_timestamp(struct brk_partition *part, const struct sti_re
     }
 }
 
-static bool uses_append_time(const struct brk_partition *part)
+static bool uses_append_time(const struct broker_partition *part)
 {
     return atomic_load_explicit(&part->live.timestamp_type, memory_order_relaxed) ==
            TOPIC_LOG_APPEND_TIME;
 }
 
-int brk_timestamp_check(struct brk_batch *batch, int64_t oldest, struct sti_err *err)
+int broker_timestamp_check(struct broker_batch *batch, int64_t oldest, struct sti_err *err)
 {
-    struct brk_partition *part = batch->part;
+    struct broker_partition *part = batch->part;
     const struct sti_batch_header *header = &batch->header;
     int64_t before = atomic_load_explicit(&part->live.timestamp_before, memory_order_relaxed);
     int64_t after = atomic_load_explicit(&part->live.timestamp_after, memory_order_relaxed);
@@ -92,12 +92,12 @@ int brk_timestamp_check(struct brk_batch *batch, int64_t oldest, struct sti_err 
 
 /* Move header bytes 16-60 from the front of the slices to `out`.
  * @return the index of the first slice that still has bytes */
-static uint32_t take_header(struct sti_slice *slices, uint8_t out[BRK_STAMP_LEN])
+static uint32_t take_header(struct sti_slice *slices, uint8_t out[BROKER_STAMP_LEN])
 {
     size_t got = 0;
     uint32_t i = 0;
-    while (got < BRK_STAMP_LEN) {
-        size_t n = (size_t)MIN(slices[i].len, BRK_STAMP_LEN - got);
+    while (got < BROKER_STAMP_LEN) {
+        size_t n = (size_t)MIN(slices[i].len, BROKER_STAMP_LEN - got);
         memcpy(out + got, slices[i].data, n);
         got += n;
         slices[i].data += n;
@@ -107,7 +107,7 @@ static uint32_t take_header(struct sti_slice *slices, uint8_t out[BRK_STAMP_LEN]
     return i;
 }
 
-void brk_timestamp_append(struct brk_partition *part, struct brk_batch *batch)
+void broker_timestamp_append(struct broker_partition *part, struct broker_batch *batch)
 {
     struct sti_slice *slices = batch->slices;
     bool append_time = batch->append_time || (uses_append_time(part) && !batch->mirrored);

@@ -35,8 +35,8 @@ enum {
 };
 
 struct job {
-    struct que_dead_letters *call;
-    struct que_forward forward;
+    struct queue_dead_letters *call;
+    struct queue_forward forward;
     char topic[STI_TOPIC_NAME_MAX + 1]; /* the dead-letter topic */
     bool copies;
     uint64_t bytes_max;    /* of a batch in that topic */
@@ -59,7 +59,7 @@ static void job_start(struct job *job);
 /* Free the job, and answer its call. With an error, call->err has the cause. */
 static void job_end(struct job *job, int status)
 {
-    struct que_dead_letters *call = job->call;
+    struct queue_dead_letters *call = job->call;
     call->status = status;
     if (status == STI_OK) {
         call->end = job->end;
@@ -123,7 +123,7 @@ static size_t headers_copy(const struct sti_record *record, struct sti_record_he
 static int letter_append(struct job *job, const struct sti_record *record,
                          const struct sti_record_header *headers, size_t header_count)
 {
-    struct que_dead_letters *call = job->call;
+    struct queue_dead_letters *call = job->call;
     size_t len =
         sti_batch_record_len_max(record->key_len, record->value_len, headers, header_count);
     bool has_copy = record->key_len + record->value_len > 0 || header_count > HEADER_COUNT;
@@ -155,15 +155,15 @@ static int letter_append(struct job *job, const struct sti_record *record,
  * @return also STI_E_MESSAGE_TOO_LARGE: the copy fits into no batch */
 static int letter_add(struct job *job, const struct sti_record *record, const char *missing)
 {
-    struct que_dead_letters *call = job->call;
-    const struct grp_queue_range *range = &call->ranges[job->range];
+    struct queue_dead_letters *call = job->call;
+    const struct group_queue_range *range = &call->ranges[job->range];
     char partition[UNITS_TEXT_MAX], offset[UNITS_TEXT_MAX], count[UNITS_TEXT_MAX], message[200];
     units_text(NULL, call->partition, partition);
     units_text(NULL, job->next, offset);
     units_text(NULL, range->delivery_count, count);
     (void)snprintf(message, sizeof message, "%s%s%s",
-                   range->fate == GRP_QUEUE_REJECTED ? "rejected by a worker"
-                                                     : "share.delivery.count.limit was reached",
+                   range->fate == GROUP_QUEUE_REJECTED ? "rejected by a worker"
+                                                       : "share.delivery.count.limit was reached",
                    missing != NULL ? "; the record was not copied, because " : "",
                    missing != NULL ? missing : "");
     const struct sti_record_header headers[HEADER_COUNT] = {
@@ -278,7 +278,7 @@ static int letters_build(struct job *job)
 
 /* The limit of the leader can be lower than that of this node, because it can be a node's option. The
  * job then starts again with fewer dead letters, and at last without the copy. */
-static void on_appended(struct que_forward *forward, int status, const struct sti_err *err)
+static void on_appended(struct queue_forward *forward, int status, const struct sti_err *err)
 {
     struct job *job = STI_CONTAINER_OF(forward, struct job, forward);
     uint32_t letters = sti_batch_builder_count(job->builder);
@@ -316,7 +316,7 @@ static void on_turn(struct sti_task *task)
 
     quota_timer_start(&worker_timer, &broker->limits->quota, job->call->worker);
     quota_timer_start(&timer, &broker->limits->quota, &job->forward.request);
-    int rc = brk_node_check_serving(broker, err);
+    int rc = broker_node_check_serving(broker, err);
     if (rc == STI_OK) {
         rc = letters_build(job);
     }
@@ -337,7 +337,7 @@ static void on_turn(struct sti_task *task)
     sti_fetch_release(&job->fetch);
     if (rc == STI_OK) {
         job->forward.batch = sti_slice_borrow(data, len);
-        que_forward_send(&job->forward);
+        queue_forward_send(&job->forward);
     } else {
         job_end(job, rc);
     }
@@ -351,7 +351,7 @@ static void on_fetched(struct sti_fetch *fetch)
 
 static void job_start(struct job *job)
 {
-    struct que_dead_letters *call = job->call;
+    struct queue_dead_letters *call = job->call;
     struct broker *broker = job->forward.broker;
     sti_batch_builder_reset(job->builder);
     job->range = 0;
@@ -380,18 +380,18 @@ static void job_start(struct job *job)
                                     .max_bytes = max_bytes,
                                     .done = on_fetched,
                                     .user = job};
-    int rc = brk_fetch(broker, &job->fetch, &call->err);
+    int rc = broker_fetch(broker, &job->fetch, &call->err);
     if (rc != STI_OK) {
         job_end(job, rc);
     }
 }
 
 /* Choose the partition with the number of the source, or else the next one that can take records. */
-static int partition_choose(struct job *job, const struct cat_topic *topic, struct sti_err *err)
+static int partition_choose(struct job *job, const struct catalog_topic *topic, struct sti_err *err)
 {
     for (int32_t i = 0; i < topic->partition_count; i++) {
         int32_t index = (job->call->partition + i) % topic->partition_count;
-        const struct cat_partition *partition = &topic->partitions[index];
+        const struct catalog_partition *partition = &topic->partitions[index];
         if (partition->leader >= 0 &&
             (uint32_t)__builtin_popcount(partition->isr) >= partition->min_insync) {
             job->forward.leader = partition->leader;
@@ -405,24 +405,24 @@ static int partition_choose(struct job *job, const struct cat_topic *topic, stru
 }
 
 /* Check that the principal can write the dead letters, and choose their partition. */
-static int target_find(struct job *job, const struct cat_image *image, struct sti_err *err)
+static int target_find(struct job *job, const struct catalog_image *image, struct sti_err *err)
 {
     struct broker *broker = job->forward.broker;
     const struct sti_request *request = &job->forward.request;
-    const struct cat_topic *topic = cat_find(image, job->topic);
+    const struct catalog_topic *topic = catalog_find(image, job->topic);
     struct topic_config values;
     if (strcmp(job->topic, job->call->topic) == 0) {
         return sti_err_set(err, STI_E_CONFIG, "the group reads this topic; change " TOPIC_KEY);
     }
-    int rc = brk_authorize(broker, request, STI_OP_READ, job->call->topic, err);
+    int rc = broker_authorize(broker, request, STI_OP_READ, job->call->topic, err);
     if (rc == STI_OK) {
-        rc = brk_authorize(broker, request, STI_OP_WRITE, job->topic, err);
+        rc = broker_authorize(broker, request, STI_OP_WRITE, job->topic, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
     if (topic == NULL) {
-        return brk_auto_create(broker, request, job->topic, err) == STI_E_UNAVAILABLE
+        return broker_auto_create(broker, request, job->topic, err) == STI_E_UNAVAILABLE
                    ? STI_E_UNAVAILABLE
                    : sti_err_set(err, STI_E_UNKNOWN_TOPIC,
                                  "it does not exist; create it, or change " TOPIC_KEY);
@@ -432,7 +432,7 @@ static int target_find(struct job *job, const struct cat_image *image, struct st
         return sti_err_set(err, STI_E_CONFIG,
                            "compaction would remove dead letters; set cleanup.policy=delete");
     }
-    job->bytes_max = MIN((uint64_t)values.max_message_bytes, brk_replicable_bytes_max(broker));
+    job->bytes_max = MIN((uint64_t)values.max_message_bytes, broker_replicable_bytes_max(broker));
     return partition_choose(job, topic, err);
 }
 
@@ -448,9 +448,9 @@ static uint64_t bytes_wanted(struct broker *broker, const struct sti_request *wo
     return MIN(MAX(left, (uint64_t)BATCH_BYTES_MIN), (uint64_t)BATCH_BYTES);
 }
 
-void que_dead_letters_write(struct broker *broker, struct que_dead_letters *call)
+void queue_dead_letters_write(struct broker *broker, struct queue_dead_letters *call)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     struct group_config config;
     STI_ASSERT(call->range_count > 0);
     group_config_get(image, call->group, &config);
@@ -464,7 +464,7 @@ void que_dead_letters_write(struct broker *broker, struct que_dead_letters *call
     }
     struct job *job = drops ? NULL : malloc(sizeof *job);
     if (job == NULL) {
-        cat_unref(image);
+        catalog_unref(image);
         call->status = drops ? STI_OK : sti_err_set(&call->err, STI_E_NO_MEMORY, "out of memory");
         call->done(call);
         return;
@@ -476,10 +476,10 @@ void que_dead_letters_write(struct broker *broker, struct que_dead_letters *call
                         .letters_max = LETTERS_MAX,
                         .turn.task.run = on_turn};
     (void)snprintf(job->topic, sizeof job->topic, "%s", config.dead_letter_topic);
-    que_forward_init(&job->forward, broker, config.dead_letter_principal);
+    queue_forward_init(&job->forward, broker, config.dead_letter_principal);
     job->turn.owner = client_key_of(&job->forward.request);
     int rc = target_find(job, image, &call->err);
-    cat_unref(image);
+    catalog_unref(image);
     if (rc == STI_OK) {
         rc = sti_batch_builder_new(&job->builder, STI_CODEC_NONE, 0, &call->err);
     }

@@ -7,12 +7,12 @@
 #include "streamit/peer.h"
 
 /* Caller's memory until `done`, with all that it points to. */
-struct que_dead_letters {
+struct queue_dead_letters {
     const char *group;
     const char *topic; /* the source, which this node leads */
     uint8_t topic_id[16];
     int32_t partition;
-    const struct grp_queue_range *ranges; /* ascending; none has GRP_QUEUE_DELIVER */
+    const struct group_queue_range *ranges; /* ascending; none has GROUP_QUEUE_DELIVER */
     uint32_t range_count;
     const struct sti_request *worker; /* its quotas also pay for the bytes and the time; or NULL */
     /* Results. One call writes at most one batch. With STI_OK, the offsets of `ranges` below `end`
@@ -22,13 +22,13 @@ struct que_dead_letters {
     uint32_t dropped; /* records without one, because the group has no dead-letter topic */
     int status;
     struct sti_err err; /* says what an operator must change */
-    void (*done)(struct que_dead_letters *call);
+    void (*done)(struct queue_dead_letters *call);
 };
 
 /* Any thread, without a lock. `done` runs once, on any thread and possibly before this returns. It
  * runs soon after the broker drains. */
-void que_dead_letters_write(struct broker *broker, struct que_dead_letters *call);
+void queue_dead_letters_write(struct broker *broker, struct queue_dead_letters *call);
 /* Append the dead letters of another node: the peer method "dead_letters". */
-void que_dead_letters_serve(struct broker *broker, struct sti_peer_incoming *incoming);
+void queue_dead_letters_serve(struct broker *broker, struct sti_peer_incoming *incoming);
 
 #endif /* STREAMIT_BROKER_QUEUES_DEAD_LETTER_H */

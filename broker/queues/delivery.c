@@ -30,13 +30,13 @@ enum {
 /* One partition of a read. */
 struct result {
     struct sti_fetch_row row;
-    struct que_attachment *attachment;
+    struct queue_attachment *attachment;
     struct buffer locks; /* of struct sti_queue_lock */
     struct sti_task return_task;
     bool returned; /* belongs to the user of the session */
 };
 
-struct que_read {
+struct queue_read {
     struct sti_queue_session *session;
     struct sti_fetch fetch;
     struct sti_task task;
@@ -58,15 +58,15 @@ struct runs {
 };
 
 /* A session has one read of a bounded size, so its memory is never refused. */
-static void read_charge(struct que_read *read, size_t bytes)
+static void read_charge(struct queue_read *read, size_t bytes)
 {
     read->charged += bytes;
     pool_force(read->session->client->account, bytes);
 }
 
-void que_read_free(struct sti_queue_session *session)
+void queue_read_free(struct sti_queue_session *session)
 {
-    struct que_read *read = session->read;
+    struct queue_read *read = session->read;
     if (read != NULL) {
         for (uint32_t i = 0; i < read->count; i++) {
             free(read->results[i]->locks.data);
@@ -80,7 +80,7 @@ void que_read_free(struct sti_queue_session *session)
 
 static void respond(struct sti_queue_session *session)
 {
-    struct brk_queues *queues = session->group->broker->queues;
+    struct broker_queues *queues = session->group->broker->queues;
     struct sti_queue_call *call = session->call;
     STI_ASSERT(session->acks_waiting == 0 && !session->is_reading);
     free(session->pending_acks);
@@ -88,7 +88,7 @@ static void respond(struct sti_queue_session *session)
     session->call = NULL;
     call->lock_ms = session->group->config.lock_ms;
     pthread_mutex_lock(&queues->calls_mu);
-    que_call_state(call)->session = NULL;
+    queue_call_state(call)->session = NULL;
     pthread_mutex_unlock(&queues->calls_mu);
     call->done(call);
 }
@@ -96,9 +96,9 @@ static void respond(struct sti_queue_session *session)
 /* True if the call must end without records. */
 static bool is_cancelled(const struct sti_queue_session *session)
 {
-    return atomic_load(&que_call_state(session->call)->cancelled) ||
-           que_is_draining(session->group) ||
-           brk_request_status_at(session->call->request, 0) == STI_E_CANCELLED;
+    return atomic_load(&queue_call_state(session->call)->cancelled) ||
+           queue_is_draining(session->group) ||
+           broker_request_status_at(session->call->request, 0) == STI_E_CANCELLED;
 }
 
 /* ---- locking --------------------------------------------------------------------------------- */
@@ -164,29 +164,29 @@ static void keep_runs(struct sti_fetch_row *row, const struct runs *runs)
 
 /* Lock records of a batch. Returns false if there are none. */
 static bool lock_batch(struct result *result, const struct sti_batch_header *header,
-                       struct que_demand *demand)
+                       struct queue_demand *demand)
 {
-    struct que_queue *queue = result->attachment->queue;
-    const struct que_group *group = queue->group;
-    struct que_records *records = &queue->activity->records;
+    struct queue_partition *queue = result->attachment->queue;
+    const struct queue_group *group = queue->group;
+    struct queue_records *records = &queue->activity->records;
     int64_t last = sti_batch_last_offset(header);
     int64_t fresh =
-        MIN(last + 1 - records->end, (int64_t)que_records_room(records, &group->config));
+        MIN(last + 1 - records->end, (int64_t)queue_records_room(records, &group->config));
     fresh = demand->exact ? MIN(fresh, (int64_t)demand->wanted) : fresh;
-    while (fresh > 0 && que_reserve(queue, result->attachment->session->client->account,
-                                    (uint64_t)fresh, NULL) != STI_OK) {
+    while (fresh > 0 && queue_reserve(queue, result->attachment->session->client->account,
+                                      (uint64_t)fresh, NULL) != STI_OK) {
         fresh /= 2; /* a client that is short of memory gets fewer records */
     }
-    return que_records_lock(records, header->base_offset, last, demand, &group->config,
-                            group->now_us, &result->locks) > 0;
+    return queue_records_lock(records, header->base_offset, last, demand, &group->config,
+                              group->now_us, &result->locks) > 0;
 }
 
 /* Lock the records of a row, and finish its markers, aborted batches and batches without records.
  * Markers do not end a run, or each small transaction would take one of the few slices of the row. */
-static void lock_row(struct result *result, struct que_demand *demand, struct runs *runs)
+static void lock_row(struct result *result, struct queue_demand *demand, struct runs *runs)
 {
-    struct que_queue *queue = result->attachment->queue;
-    struct que_records *records = &queue->activity->records;
+    struct queue_partition *queue = result->attachment->queue;
+    struct queue_records *records = &queue->activity->records;
     const struct sti_fetch_row *row = &result->row;
     struct sti_batch_header header;
     uint64_t markers_end = 0; /* from the last run to this position, there are only markers */
@@ -203,8 +203,9 @@ static void lock_row(struct result *result, struct que_demand *demand, struct ru
             markers_end = next;
         }
         if (header.record_count == 0 || !sti_batch_is_visible(&header, aborted, aborted_count)) {
-            if (que_records_skip(records, header.base_offset, sti_batch_last_offset(&header)) > 0) {
-                que_changed(queue);
+            if (queue_records_skip(records, header.base_offset, sti_batch_last_offset(&header)) >
+                0) {
+                queue_changed(queue);
             }
         } else if (demand->wanted == 0 || slice_count > STI_FETCH_SLICES_MAX) {
             break;
@@ -223,34 +224,34 @@ static void lock_row(struct result *result, struct que_demand *demand, struct ru
 
 /* Turn a row that was read into a row of the response.
  * @return true if another read of its partition would begin at another offset */
-static bool result_finish(struct result *result, struct que_demand *demand)
+static bool result_finish(struct result *result, struct queue_demand *demand)
 {
-    struct que_queue *queue = result->attachment->queue;
+    struct queue_partition *queue = result->attachment->queue;
     struct sti_fetch_row *row = &result->row;
     struct runs runs = {0};
-    struct que_view view;
+    struct queue_view view;
     if (queue->activity != NULL && queue->activity->reading == result->attachment->session) {
         queue->activity->reading = NULL;
         queue->activity->reading_until_us = 0;
     }
-    bool is_valid = que_activate(queue, &view) == STI_OK && queue->phase == QUE_READY &&
+    bool is_valid = queue_activate(queue, &view) == STI_OK && queue->phase == QUEUE_READY &&
                     row->current_leader_epoch == queue->leader_epoch;
     if (is_valid && row->status == STI_OK) {
         lock_row(result, demand, &runs);
     }
     keep_runs(row, &runs);
     sti_metric_add(queue->group->broker->metrics.fetch_bytes, row->bytes);
-    (void)__atomic_fetch_add(&brk_partition_counts(queue->part)->fetched, row->bytes,
+    (void)__atomic_fetch_add(&broker_partition_counts(queue->part)->fetched, row->bytes,
                              __ATOMIC_RELAXED);
-    if (row->status == STI_E_OFFSET_OUT_OF_RANGE) { /* que_refresh follows the log start offset */
+    if (row->status == STI_E_OFFSET_OUT_OF_RANGE) { /* queue_refresh follows the log start offset */
         row->status = STI_OK;
     }
-    return runs.count > 0 || que_activate(queue, &view) != STI_OK || view.offset != row->offset;
+    return runs.count > 0 || queue_activate(queue, &view) != STI_OK || view.offset != row->offset;
 }
 
 /* Put an attachment that is in a response behind the others. After an error it pauses, because clients fetch
  * again at once. The other partitions of the session are served meanwhile. */
-static void attachment_end_turn(struct que_attachment *attachment, int status)
+static void attachment_end_turn(struct queue_attachment *attachment, int status)
 {
     struct sti_queue_session *session = attachment->session;
     if (status != STI_OK && list_is_empty(&session->failed)) {
@@ -261,7 +262,7 @@ static void attachment_end_turn(struct que_attachment *attachment, int status)
 }
 
 /* Pause an attachment whose records wait for memory, a quota or the object store. */
-static void attachment_pause(struct que_attachment *attachment)
+static void attachment_pause(struct queue_attachment *attachment)
 {
     struct sti_queue_session *session = attachment->session;
     attachment_end_turn(attachment, STI_E_WOULD_BLOCK);
@@ -273,18 +274,18 @@ static void attachment_pause(struct que_attachment *attachment)
 }
 
 /* Lock what a read has found, and respond. Without records and errors, the call continues later. */
-static void read_finish(struct que_read *read)
+static void read_finish(struct queue_read *read)
 {
     struct sti_queue_session *session = read->session;
-    struct que_group *group = session->group;
+    struct queue_group *group = session->group;
     struct quota *quota = &group->broker->limits->quota;
     struct sti_queue_call *call = session->call;
     bool cancelled = is_cancelled(session), advanced = false;
-    struct que_demand demand = {.holder = session->holder,
-                                .wanted =
-                                    cancelled ? 0 : MIN(call->max_records, session->records_max),
-                                .exact = (call->flags & STI_QUEUE_RECORD_LIMIT) != 0 ||
-                                         session->records_max < group->config.unfinished_max};
+    struct queue_demand demand = {.holder = session->holder,
+                                  .wanted =
+                                      cancelled ? 0 : MIN(call->max_records, session->records_max),
+                                  .exact = (call->flags & STI_QUEUE_RECORD_LIMIT) != 0 ||
+                                           session->records_max < group->config.unfinished_max};
     uint64_t bytes = 0;
 
     session->is_reading = false;
@@ -312,10 +313,10 @@ static void read_finish(struct que_read *read)
     }
 
     if (call->fetched_count == 0) {
-        que_read_free(session);
+        queue_read_free(session);
         session->skips = advanced;
         session->fetches = session->fetches && group->now_us < session->due_us + SEARCH_EXTRA_US;
-        que_wake(group, &session->task);
+        queue_wake(group, &session->task);
         return;
     }
 
@@ -326,7 +327,7 @@ static void read_finish(struct que_read *read)
         session->locked_us = group->now_us;
         session->delivered = demand.taken;
     }
-    que_count(group, QUE_DELIVERIES, demand.taken);
+    queue_count(group, QUEUE_DELIVERIES, demand.taken);
     call->fetched = read->rows;
     call->deliveries = read->deliveries;
     respond(session);
@@ -335,23 +336,23 @@ static void read_finish(struct que_read *read)
 static void return_run(struct sti_task *task)
 {
     struct result *result = STI_CONTAINER_OF(task, struct result, return_task);
-    struct que_queue *queue = result->attachment->queue;
+    struct queue_partition *queue = result->attachment->queue;
     const struct sti_queue_lock *locks = (const void *)result->locks.data;
     for (size_t i = 0; i < result->locks.len / sizeof *locks && queue->activity != NULL; i++) {
-        que_records_return(&queue->activity->records, &locks[i],
-                           result->attachment->session->holder);
-        que_wake(queue->group, &queue->task);
+        queue_records_return(&queue->activity->records, &locks[i],
+                             result->attachment->session->holder);
+        queue_wake(queue->group, &queue->task);
     }
 }
 
-void brk_queue_return(void *self, struct sti_queue_session *session, uint32_t index)
+void broker_queue_return(void *self, struct sti_queue_session *session, uint32_t index)
 {
     struct result *result = STI_CONTAINER_OF(session->read->rows[index], struct result, row);
     (void)self;
     if (!result->returned) {
         result->returned = true;
         result->return_task.run = return_run;
-        que_post(session->group, &result->return_task);
+        queue_post(session->group, &result->return_task);
     }
 }
 
@@ -359,47 +360,48 @@ void brk_queue_return(void *self, struct sti_queue_session *session, uint32_t in
 
 static void read_run(struct sti_task *task)
 {
-    struct que_read *read = STI_CONTAINER_OF(task, struct que_read, task);
-    que_enter(read->session->group);
+    struct queue_read *read = STI_CONTAINER_OF(task, struct queue_read, task);
+    queue_enter(read->session->group);
     read_finish(read);
 }
 
 /* @thread any */
 static void fetch_done(struct sti_fetch *fetch)
 {
-    struct que_read *read = STI_CONTAINER_OF(fetch, struct que_read, fetch);
+    struct queue_read *read = STI_CONTAINER_OF(fetch, struct queue_read, fetch);
     if (atomic_exchange(&read->passed, true)) {
-        que_post(read->session->group, &read->task);
+        queue_post(read->session->group, &read->task);
     }
 }
 
-static void read_start(struct que_read *read)
+static void read_start(struct queue_read *read)
 {
     struct sti_queue_session *session = read->session;
-    const struct que_attachment *last_ready =
-        LIST_OBJECT(list_last(&session->ready), struct que_attachment, node);
+    const struct queue_attachment *last_ready =
+        LIST_OBJECT(list_last(&session->ready), struct queue_attachment, node);
     bool others_are_ready =
         read->count == 0 || read->results[read->count - 1]->attachment != last_ready;
 
     read->task.run = read_run;
-    read->fetch = (struct sti_fetch){.struct_size = sizeof read->fetch,
-                                     .flags = STI_FETCH_MEMORY | BRK_FETCH_NESTED | BRK_FETCH_POLL,
-                                     .max_wait_ms = others_are_ready ? 0 : LOAD_WAIT_MS,
-                                     .request = session->call->request,
-                                     .rows = read->rows,
-                                     .row_count = read->fetch.row_count,
-                                     .max_bytes = session->call->max_bytes,
-                                     .isolation = STI_READ_COMMITTED,
-                                     .done = fetch_done};
+    read->fetch =
+        (struct sti_fetch){.struct_size = sizeof read->fetch,
+                           .flags = STI_FETCH_MEMORY | BROKER_FETCH_NESTED | BROKER_FETCH_POLL,
+                           .max_wait_ms = others_are_ready ? 0 : LOAD_WAIT_MS,
+                           .request = session->call->request,
+                           .rows = read->rows,
+                           .row_count = read->fetch.row_count,
+                           .max_bytes = session->call->max_bytes,
+                           .isolation = STI_READ_COMMITTED,
+                           .done = fetch_done};
     if (read->fetch.row_count == 0 ||
-        brk_fetch(session->group->broker, &read->fetch, NULL) != STI_OK ||
+        broker_fetch(session->group->broker, &read->fetch, NULL) != STI_OK ||
         atomic_exchange(&read->passed, true)) {
         read_finish(read);
         return;
     }
     session->is_reading = true;
     for (uint32_t i = 0; i < read->fetch.row_count; i++) {
-        struct que_queue *queue =
+        struct queue_partition *queue =
             STI_CONTAINER_OF(read->rows[i], struct result, row)->attachment->queue;
         queue->activity->reading = session;
         queue->activity->reading_until_us = session->group->now_us + EXCLUSIVE_READ_US;
@@ -409,7 +411,7 @@ static void read_start(struct que_read *read)
 /* ---- choosing partitions --------------------------------------------------------------------- */
 
 /* Add a partition to the read of its session. Returns NULL if memory has run out. */
-static struct sti_fetch_row *row_add(struct que_attachment *attachment)
+static struct sti_fetch_row *row_add(struct queue_attachment *attachment)
 {
     struct sti_queue_session *session = attachment->session;
     if (session->read == NULL && (session->read = calloc(1, sizeof *session->read)) != NULL) {
@@ -434,7 +436,7 @@ static struct sti_fetch_row *row_add(struct que_attachment *attachment)
 }
 
 /* The bytes to read for `count` records, with a margin. The first batch always comes whole. */
-static uint32_t read_size(const struct que_attachment *attachment, uint32_t count)
+static uint32_t read_size(const struct queue_attachment *attachment, uint32_t count)
 {
     uint64_t each =
         attachment->queue->record_bytes > 0 ? attachment->queue->record_bytes : RECORD_BYTES_GUESS;
@@ -442,25 +444,25 @@ static uint32_t read_size(const struct que_attachment *attachment, uint32_t coun
     return (uint32_t)MIN(MAX(2 * each * count, least), UINT32_MAX);
 }
 
-/* Describe the queue of an attachment. @return as que_refresh */
-static int attachment_view(struct que_attachment *attachment, struct que_view *view)
+/* Describe the queue of an attachment. @return as queue_refresh */
+static int attachment_view(struct queue_attachment *attachment, struct queue_view *view)
 {
     if (attachment->queue == NULL) {
         attachment->queue =
-            que_queue_get(attachment->session, attachment->topic_id, attachment->partition, view);
+            queue_get(attachment->session, attachment->topic_id, attachment->partition, view);
         if (attachment->queue == NULL) {
             return view->err.code;
         }
         attachment->queue->attachment_count++;
-        if (attachment->queue->activity != NULL && attachment->queue->phase == QUE_UNLOADED) {
+        if (attachment->queue->activity != NULL && attachment->queue->phase == QUEUE_UNLOADED) {
             /* The heartbeat of a new worker may have created the state, and its client may have room. */
-            attachment->queue->activity->runners[QUE_LOADS].retry_us = 0;
-            que_set_payer(attachment->queue->activity, attachment->session->client);
+            attachment->queue->activity->runners[QUEUE_LOADS].retry_us = 0;
+            queue_set_payer(attachment->queue->activity, attachment->session->client);
         }
     }
-    int rc = que_activate(attachment->queue, view);
-    if (rc != STI_OK && rc != STI_E_NOT_FOUND && attachment->queue->phase == QUE_UNLOADED) {
-        que_detach(attachment); /* the next call may find another replica */
+    int rc = queue_activate(attachment->queue, view);
+    if (rc != STI_OK && rc != STI_E_NOT_FOUND && attachment->queue->phase == QUEUE_UNLOADED) {
+        queue_detach(attachment); /* the next call may find another replica */
     } else if (strcmp(attachment->queue->part->topic,
                       attachment->session->group->dead_letter_topic) == 0) {
         rc = sti_err_set(&view->err, STI_E_PERMISSION_DENIED,
@@ -469,25 +471,26 @@ static int attachment_view(struct que_attachment *attachment, struct que_view *v
     return rc;
 }
 
-static void attachment_wait(struct que_attachment *attachment, const struct que_view *view)
+static void attachment_wait(struct queue_attachment *attachment, const struct queue_view *view)
 {
     list_remove(&attachment->node);
     list_push_back(&attachment->queue->waiters, &attachment->node);
     if (view->limited) {
-        que_count(attachment->queue->group, QUE_LIMITED_FETCHES, 1);
-        que_warn(attachment->queue, "queue_limit_reached",
-                 "workers wait, because share.partition.max.record.locks records are unfinished");
+        queue_count(attachment->queue->group, QUEUE_LIMITED_FETCHES, 1);
+        queue_warn(attachment->queue, "queue_limit_reached",
+                   "workers wait, because share.partition.max.record.locks records are unfinished");
     }
 }
 
 /* True if the queue has only new records to deliver, and gets no memory for their locks. */
-static bool lacks_memory(const struct que_attachment *attachment)
+static bool lacks_memory(const struct queue_attachment *attachment)
 {
-    const struct que_records *records = &attachment->queue->activity->records;
-    if (records->count == 0 || records->in_state[QUE_AVAILABLE] > 0) {
+    const struct queue_records *records = &attachment->queue->activity->records;
+    if (records->count == 0 || records->in_state[QUEUE_AVAILABLE] > 0) {
         return false;
     }
-    return que_reserve(attachment->queue, attachment->session->client->account, 1, NULL) != STI_OK;
+    return queue_reserve(attachment->queue, attachment->session->client->account, 1, NULL) !=
+           STI_OK;
 }
 
 /* Put the first ready attachments that have records or an error into session->read, until they promise
@@ -495,8 +498,8 @@ static bool lacks_memory(const struct que_attachment *attachment)
 static void choose(struct sti_queue_session *session)
 {
     uint32_t wanted = session->call->max_records, visits = 0;
-    LIST_FOR_EACH_SAFE (attachment, &session->ready, struct que_attachment, node) {
-        struct que_view view;
+    LIST_FOR_EACH_SAFE (attachment, &session->ready, struct queue_attachment, node) {
+        struct queue_view view;
         if (visits++ == VISITS_MAX) {
             return;
         }
@@ -540,40 +543,40 @@ static void choose(struct sti_queue_session *session)
 static void acks_time_out(struct sti_queue_session *session)
 {
     for (uint32_t i = 0; i < session->call->row_count; i++) {
-        struct que_pending_ack *pending = &session->pending_acks[i];
+        struct queue_pending_ack *pending = &session->pending_acks[i];
         if (list_is_linked(&pending->node)) {
             pending->row->status = sti_err_set(
                 &pending->row->err, STI_E_TIMED_OUT,
                 "the coordinator of the group has not stored the acknowledgements in time");
-            que_wake(session->group, &pending->queue->task);
-            que_ack_end(pending);
+            queue_wake(session->group, &pending->queue->task);
+            queue_ack_end(pending);
         }
     }
 }
 
-void que_continue(struct sti_queue_session *session)
+void queue_continue(struct sti_queue_session *session)
 {
-    struct que_group *group = session->group;
+    struct queue_group *group = session->group;
     if (session->call == NULL) {
         return;
     }
     if (session->is_reading) {
         if (is_cancelled(session)) {
-            brk_fetch_cancel(group->broker, &session->read->fetch);
+            broker_fetch_cancel(group->broker, &session->read->fetch);
         }
         return;
     }
     if (session->acks_waiting > 0) {
         if (group->now_us < session->acks_due_us) {
-            que_timer_set(group, &session->timer, session->acks_due_us);
+            queue_timer_set(group, &session->timer, session->acks_due_us);
             return;
         }
         acks_time_out(session);
     }
     /* The permission may have been revoked during the wait. The next call reports that. */
     if (!session->fetches || is_cancelled(session) ||
-        !brk_is_authorized(group->broker, session->call->request, STI_OP_READ, STI_RESOURCE_GROUP,
-                           group->name)) {
+        !broker_is_authorized(group->broker, session->call->request, STI_OP_READ,
+                              STI_RESOURCE_GROUP, group->name)) {
         respond(session);
         return;
     }
@@ -585,10 +588,10 @@ void que_continue(struct sti_queue_session *session)
     if (session->read != NULL) {
         read_start(session->read);
     } else if (!list_is_empty(&session->ready)) {
-        que_wake(group, &session->task);
+        queue_wake(group, &session->task);
     } else if (group->now_us < session->due_us) {
-        uint64_t retry_us = list_is_empty(&session->failed) ? BRK_NEVER : session->retry_us;
-        que_timer_set(group, &session->timer, MIN(retry_us, session->due_us));
+        uint64_t retry_us = list_is_empty(&session->failed) ? BROKER_NEVER : session->retry_us;
+        queue_timer_set(group, &session->timer, MIN(retry_us, session->due_us));
     } else {
         respond(session);
     }

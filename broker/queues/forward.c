@@ -27,7 +27,7 @@ enum {
     CALL_COST_BYTES = 512 << 10
 };
 
-void que_forward_init(struct que_forward *forward, struct broker *broker, const char *principal)
+void queue_forward_init(struct queue_forward *forward, struct broker *broker, const char *principal)
 {
     forward->broker = broker;
     (void)snprintf(forward->principal, sizeof forward->principal, "%s", principal);
@@ -43,15 +43,15 @@ void que_forward_init(struct que_forward *forward, struct broker *broker, const 
 
 static void on_produced(struct sti_produce *produce)
 {
-    struct que_forward *forward = produce->user;
+    struct queue_forward *forward = produce->user;
     forward->done(forward, forward->row.status, &forward->row.err);
 }
 
-static int append_here(struct que_forward *forward, struct sti_err *err)
+static int append_here(struct queue_forward *forward, struct sti_err *err)
 {
     forward->row.struct_size = sizeof forward->row;
     forward->row.topic = "";
-    forward->row.flags = STI_PRODUCE_NO_CREATE | BRK_PRODUCE_SYNC_IF_ALONE;
+    forward->row.flags = STI_PRODUCE_NO_CREATE | BROKER_PRODUCE_SYNC_IF_ALONE;
     forward->row.slices = &forward->batch;
     forward->row.slice_count = 1;
     forward->rows[0] = &forward->row;
@@ -63,14 +63,14 @@ static int append_here(struct que_forward *forward, struct sti_err *err)
                                             .rows = forward->rows,
                                             .done = on_produced,
                                             .user = forward};
-    return brk_produce(forward->broker, &forward->produce, err);
+    return broker_produce(forward->broker, &forward->produce, err);
 }
 
 static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct que_forward *forward = call->user;
+    struct queue_forward *forward = call->user;
     struct sti_err own;
-    brk_admission_leave(forward->broker, &forward->claim);
+    broker_admission_leave(forward->broker, &forward->claim);
     (void)sti_err_set(&own, status, "node %d: %.200s", forward->leader,
                       status == STI_OK || err == NULL || err->msg[0] == '\0'
                           ? sti_status_text(status)
@@ -78,12 +78,12 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
     forward->done(forward, status, &own);
 }
 
-static int append_there(struct que_forward *forward, struct sti_err *err)
+static int append_there(struct queue_forward *forward, struct sti_err *err)
 {
     struct broker *broker = forward->broker;
     struct buffer head = {0};
-    int rc = brk_budget_enter(&broker->limits->produce_budget, &forward->request,
-                              forward->batch.len + CALL_COST_BYTES, &forward->claim, err);
+    int rc = broker_budget_enter(&broker->limits->produce_budget, &forward->request,
+                                 forward->batch.len + CALL_COST_BYTES, &forward->claim, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -93,13 +93,13 @@ static int append_there(struct que_forward *forward, struct sti_err *err)
     const struct sti_slice slices[] = {sti_slice_borrow(head.data, head.len), forward->batch};
     forward->call = (struct sti_peer_call){.struct_size = sizeof forward->call,
                                            .timeout_ms = CALL_TIMEOUT_MS,
-                                           .service = BRK_CLUSTER_SERVICE,
+                                           .service = BROKER_CLUSTER_SERVICE,
                                            .method = "dead_letters",
                                            .request = slices,
                                            .request_count = 2,
                                            .done = on_response,
                                            .user = forward};
-    rc = head.failed ? STI_E_NO_MEMORY : brk_query_call(broker, forward->leader, &forward->call);
+    rc = head.failed ? STI_E_NO_MEMORY : broker_query_call(broker, forward->leader, &forward->call);
     free(head.data);
     if (rc != STI_OK) {
         on_response(&forward->call, rc, NULL);
@@ -107,7 +107,7 @@ static int append_there(struct que_forward *forward, struct sti_err *err)
     return STI_OK;
 }
 
-void que_forward_send(struct que_forward *forward)
+void queue_forward_send(struct queue_forward *forward)
 {
     struct sti_err err;
     bool is_here =
@@ -122,13 +122,13 @@ void que_forward_send(struct que_forward *forward)
 
 /* A call of another node. The peer plugin limits their number and their bytes. */
 struct received {
-    struct que_forward forward;
+    struct queue_forward forward;
     struct sti_task task;
     struct sti_peer_incoming *incoming;
     uint8_t *bytes; /* the request in one piece */
 };
 
-static void received_respond(struct que_forward *forward, int status, const struct sti_err *err)
+static void received_respond(struct queue_forward *forward, int status, const struct sti_err *err)
 {
     struct received *received = STI_CONTAINER_OF(forward, struct received, forward);
     struct broker *broker = forward->broker;
@@ -140,7 +140,7 @@ static void received_respond(struct que_forward *forward, int status, const stru
 
 static int received_decode(struct received *received, struct sti_err *err)
 {
-    struct que_forward *forward = &received->forward;
+    struct queue_forward *forward = &received->forward;
     char principal[STI_PRINCIPAL_MAX + 1];
     size_t len;
     received->bytes =
@@ -155,7 +155,7 @@ static int received_decode(struct received *received, struct sti_err *err)
     if (in.failed) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "malformed call with dead letters");
     }
-    que_forward_init(forward, forward->broker, principal);
+    queue_forward_init(forward, forward->broker, principal);
     forward->batch = sti_slice_borrow(in.at, in.left);
     return STI_OK;
 }
@@ -174,7 +174,7 @@ static void received_run(struct sti_task *task)
     }
 }
 
-void que_dead_letters_serve(struct broker *broker, struct sti_peer_incoming *incoming)
+void queue_dead_letters_serve(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     struct received *received = malloc(sizeof *received);
     if (received == NULL) {

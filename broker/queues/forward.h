@@ -7,7 +7,7 @@
 #include "streamit/peer.h"
 
 /* Caller's memory until `done`, with the bytes of the batch. */
-struct que_forward {
+struct queue_forward {
     struct broker *broker;
     char principal[STI_PRINCIPAL_MAX + 1];
     struct sti_request request; /* of that principal */
@@ -15,18 +15,19 @@ struct que_forward {
     struct sti_produce_row row; /* the caller sets topic_id and partition */
     struct sti_slice batch;
     /* The status is that of a row of sti_broker.produce, or of a peer call. `err` is never NULL. */
-    void (*done)(struct que_forward *forward, int status, const struct sti_err *err);
+    void (*done)(struct queue_forward *forward, int status, const struct sti_err *err);
     /* The rest belongs to forward.c. */
     struct sti_produce produce;
     struct sti_produce_row *rows[1];
     struct sti_peer_call call;
-    struct brk_claim claim;
+    struct broker_claim claim;
 };
 
 /* Set `broker`, `principal` and `request` of a zeroed struct. */
-void que_forward_init(struct que_forward *forward, struct broker *broker, const char *principal);
+void queue_forward_init(struct queue_forward *forward, struct broker *broker,
+                        const char *principal);
 /* Append the batch with acks=quorum. Any thread, without a lock. `done` runs once, on any thread and
  * possibly before this returns. */
-void que_forward_send(struct que_forward *forward);
+void queue_forward_send(struct queue_forward *forward);
 
 #endif /* STREAMIT_BROKER_QUEUES_FORWARD_H */

@@ -11,50 +11,53 @@
 #include "broker/groups/lag/lag.h"
 #include "broker/queues/internal.h"
 
-enum { LOSS_QUIET_US = 5000000, LABELS_SIZE = 2 * BRK_GROUP_NAME_MAX + 16 };
+enum { LOSS_QUIET_US = 5000000, LABELS_SIZE = 2 * BROKER_GROUP_NAME_MAX + 16 };
 
-struct que_series {
+struct queue_series {
     struct list_node node; /* @locks queues->mu, like `users` */
     uint32_t users;
-    _Atomic int64_t values[QUE_METRICS];
+    _Atomic int64_t values[QUEUE_METRICS];
     char labels[LABELS_SIZE];
 };
 
 static const struct {
     const char *name, *help;
-} families[QUE_METRICS] = {
-    [QUE_DELIVERIES] = {"streamit_queue_deliveries_total",
-                        "Records locked for a worker, by queue group"},
-    [QUE_ACCEPTS] = {"streamit_queue_accepts_total",
-                     "Records that workers have accepted, by queue group"},
-    [QUE_RELEASES] = {"streamit_queue_releases_total",
-                      "Records that workers have released for another delivery, by queue group"},
-    [QUE_REJECTS] = {"streamit_queue_rejects_total",
-                     "Records that workers have rejected, by queue group"},
-    [QUE_EXPIRED_LOCKS] = {"streamit_queue_expired_locks_total",
-                           "Locks that have timed out or ended with their session, by queue group"},
-    [QUE_DEAD_LETTERS] = {"streamit_queue_dead_letters_total",
-                          "Dead letters written, by queue group"},
-    [QUE_DROPPED_RECORDS] = {"streamit_queue_dropped_records_total",
-                             "Records dropped because their queue group has no dead-letter topic"},
-    [QUE_DELETED_RECORDS] =
+} families[QUEUE_METRICS] = {
+    [QUEUE_DELIVERIES] = {"streamit_queue_deliveries_total",
+                          "Records locked for a worker, by queue group"},
+    [QUEUE_ACCEPTS] = {"streamit_queue_accepts_total",
+                       "Records that workers have accepted, by queue group"},
+    [QUEUE_RELEASES] = {"streamit_queue_releases_total",
+                        "Records that workers have released for another delivery, by queue group"},
+    [QUEUE_REJECTS] = {"streamit_queue_rejects_total",
+                       "Records that workers have rejected, by queue group"},
+    [QUEUE_EXPIRED_LOCKS] =
+        {"streamit_queue_expired_locks_total",
+         "Locks that have timed out or ended with their session, by queue group"},
+    [QUEUE_DEAD_LETTERS] = {"streamit_queue_dead_letters_total",
+                            "Dead letters written, by queue group"},
+    [QUEUE_DROPPED_RECORDS] =
+        {"streamit_queue_dropped_records_total",
+         "Records dropped because their queue group has no dead-letter topic"},
+    [QUEUE_DELETED_RECORDS] =
         {"streamit_queue_deleted_records_total",
          "Offsets deleted from the log before their queue group had finished them"},
-    [QUE_LIMITED_FETCHES] =
+    [QUEUE_LIMITED_FETCHES] =
         {"streamit_queue_limited_fetches_total",
          "Times that share.partition.max.record.locks made a worker wait, by queue group"},
-    [QUE_DEAD_LETTERS_WAITING] = {"streamit_queue_dead_letters_waiting",
-                                  "Records whose dead letters are not written yet, by queue group"},
+    [QUEUE_DEAD_LETTERS_WAITING] =
+        {"streamit_queue_dead_letters_waiting",
+         "Records whose dead letters are not written yet, by queue group"},
 };
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
-    struct brk_queues *queues = STI_CONTAINER_OF(collector, struct brk_queues, collector);
-    for (int i = 0; visitor->value != NULL && i < QUE_METRICS; i++) {
-        int type = i == QUE_DEAD_LETTERS_WAITING ? STI_METRIC_GAUGE : STI_METRIC_COUNTER;
+    struct broker_queues *queues = STI_CONTAINER_OF(collector, struct broker_queues, collector);
+    for (int i = 0; visitor->value != NULL && i < QUEUE_METRICS; i++) {
+        int type = i == QUEUE_DEAD_LETTERS_WAITING ? STI_METRIC_GAUGE : STI_METRIC_COUNTER;
         pthread_mutex_lock(&queues->mu);
-        LIST_FOR_EACH (series, &queues->series, struct que_series, node) {
+        LIST_FOR_EACH (series, &queues->series, struct queue_series, node) {
             visitor->value(arg, type, families[i].name, series->labels, families[i].help,
                            (double)atomic_load(&series->values[i]));
         }
@@ -63,39 +66,39 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
 }
 
 /* Returns NULL if memory has run out. */
-static struct que_series *series_add(struct brk_queues *queues, const char *name)
+static struct queue_series *series_add(struct broker_queues *queues, const char *name)
 {
-    struct que_series *series = calloc(1, sizeof *series);
+    struct queue_series *series = calloc(1, sizeof *series);
     if (series != NULL) {
-        (void)grp_label(series->labels, "group", name);
+        (void)group_label(series->labels, "group", name);
         list_push_back(&queues->series, &series->node);
     }
     return series;
 }
 
-bool que_metrics_init(struct brk_queues *queues)
+bool queue_metrics_init(struct broker_queues *queues)
 {
     queues->collector.collect = collect;
     return series_add(queues, "*") != NULL;
 }
 
-void que_metrics_fini(struct brk_queues *queues)
+void queue_metrics_fini(struct broker_queues *queues)
 {
-    LIST_FOR_EACH_SAFE (series, &queues->series, struct que_series, node) {
+    LIST_FOR_EACH_SAFE (series, &queues->series, struct queue_series, node) {
         free(series);
     }
 }
 
-struct que_series *que_series_acquire(struct brk_queues *queues, const char *name)
+struct queue_series *queue_series_acquire(struct broker_queues *queues, const char *name)
 {
     STI_ASSERT_LOCKED(&queues->mu);
-    struct que_series *others =
-        STI_CONTAINER_OF(list_first(&queues->series), struct que_series, node);
-    struct que_series *unused = NULL;
+    struct queue_series *others =
+        STI_CONTAINER_OF(list_first(&queues->series), struct queue_series, node);
+    struct queue_series *unused = NULL;
     int64_t max = queues->broker->topics->conf->metrics_topics_max;
     char labels[LABELS_SIZE];
-    (void)grp_label(labels, "group", name);
-    LIST_FOR_EACH (series, &queues->series, struct que_series, node) {
+    (void)group_label(labels, "group", name);
+    LIST_FOR_EACH (series, &queues->series, struct queue_series, node) {
         if (strcmp(series->labels, labels) == 0) {
             series->users++;
             return series;
@@ -107,49 +110,49 @@ struct que_series *que_series_acquire(struct brk_queues *queues, const char *nam
         free(unused);
         queues->series_count--;
     }
-    struct que_series *added = queues->series_count < max ? series_add(queues, name) : NULL;
+    struct queue_series *added = queues->series_count < max ? series_add(queues, name) : NULL;
     queues->series_count += added != NULL ? 1 : 0;
     added = added != NULL ? added : others;
     added->users++;
     return added;
 }
 
-void que_series_release(struct que_series *series)
+void queue_series_release(struct queue_series *series)
 {
     series->users--;
 }
 
-void que_count(struct que_group *group, enum que_metric metric, int64_t amount)
+void queue_count(struct queue_group *group, enum queue_metric metric, int64_t amount)
 {
     if (amount != 0) {
         atomic_fetch_add_explicit(&group->series->values[metric], amount, memory_order_relaxed);
     }
 }
 
-void que_report_loss(struct que_queue *queue, enum que_loss_kind kind, uint64_t records,
-                     int64_t offset)
+void queue_report_loss(struct queue_partition *queue, enum queue_loss_kind kind, uint64_t records,
+                       int64_t offset)
 {
-    struct que_group *group = queue->group;
-    struct que_loss *loss = &group->losses[kind];
-    que_count(group, kind == QUE_DROPPED ? QUE_DROPPED_RECORDS : QUE_DELETED_RECORDS,
-              (int64_t)records);
+    struct queue_group *group = queue->group;
+    struct queue_loss *loss = &group->losses[kind];
+    queue_count(group, kind == QUEUE_DROPPED ? QUEUE_DROPPED_RECORDS : QUEUE_DELETED_RECORDS,
+                (int64_t)records);
     loss->records += records;
     loss->offset = offset;
     loss->partition = queue->part->index;
     (void)snprintf(loss->topic, sizeof loss->topic, "%s", queue->part->topic);
-    que_timer_set(group, &group->timer, que_log_losses(group));
+    queue_timer_set(group, &group->timer, queue_log_losses(group));
 }
 
-uint64_t que_log_losses(struct que_group *group)
+uint64_t queue_log_losses(struct queue_group *group)
 {
-    uint64_t next_us = BRK_NEVER;
-    for (int kind = 0; kind < QUE_LOSS_KINDS; kind++) {
-        struct que_loss *loss = &group->losses[kind];
-        bool draining = que_is_draining(group);
+    uint64_t next_us = BROKER_NEVER;
+    for (int kind = 0; kind < QUEUE_LOSS_KINDS; kind++) {
+        struct queue_loss *loss = &group->losses[kind];
+        bool draining = queue_is_draining(group);
         if (loss->records > 0 && (draining || group->now_us >= loss->quiet_until_us)) {
             sti_log(group->broker->host, STI_LOG_WARN | STI_LOG_EVERY,
-                    kind == QUE_DROPPED ? "queue_records_dropped" : "queue_records_deleted",
-                    kind == QUE_DROPPED
+                    kind == QUEUE_DROPPED ? "queue_records_dropped" : "queue_records_deleted",
+                    kind == QUEUE_DROPPED
                         ? "dropped records that were rejected or delivered too often: set "
                           "errors.deadletterqueue.topic.name to keep such records"
                         : "records were deleted before the queue group had finished them: add "
@@ -167,20 +170,20 @@ uint64_t que_log_losses(struct que_group *group)
     return next_us;
 }
 
-void que_warn(const struct que_queue *queue, const char *event, const char *message)
+void queue_warn(const struct queue_partition *queue, const char *event, const char *message)
 {
     sti_log(queue->group->broker->host, STI_LOG_WARN, event, message,
             STI_F_STR("group", queue->group->name), STI_F_STR("topic", queue->part->topic),
             STI_F_INT("partition", queue->part->index));
 }
 
-void que_report_letters(struct que_queue *queue, const struct sti_err *err)
+void queue_report_letters(struct queue_partition *queue, const struct sti_err *err)
 {
     const struct sti_host *host = queue->group->broker->host;
-    struct brk_queues *queues = queue->group->broker->queues;
+    struct broker_queues *queues = queue->group->broker->queues;
     char detail[sizeof err->msg + 160] = "";
     if (err != NULL) {
-        que_warn(queue, "queue_dead_letters_failed", err->msg);
+        queue_warn(queue, "queue_dead_letters_failed", err->msg);
         (void)snprintf(detail, sizeof detail, "group %.60s, %.60s-%d: %s", queue->group->name,
                        queue->part->topic, queue->part->index, err->msg);
     } else if (!queue->activity->failing) {

@@ -12,50 +12,51 @@ enum {
 
 static void timer_run(struct sti_task *task)
 {
-    struct que_activity *activity = STI_CONTAINER_OF(task, struct que_activity, timer.timer.task);
-    struct que_queue *queue = activity->runners[0].queue;
+    struct queue_activity *activity =
+        STI_CONTAINER_OF(task, struct queue_activity, timer.timer.task);
+    struct queue_partition *queue = activity->runners[0].queue;
     activity->timer.due_us = 0;
-    que_wake(queue->group, &queue->task);
+    queue_wake(queue->group, &queue->task);
 }
 
-/* que_activate for the task of the queue itself. */
-static int activate(struct que_queue *queue, struct que_view *view)
+/* queue_activate for the task of the queue itself. */
+static int activate(struct queue_partition *queue, struct queue_view *view)
 {
     if (queue->activity == NULL) {
-        struct que_activity *activity = calloc(1, sizeof *activity);
+        struct queue_activity *activity = calloc(1, sizeof *activity);
         if (activity == NULL) {
-            *view = (struct que_view){.leader_hint = -1, .leader_epoch = -1};
-            return que_no_memory(&view->err);
+            *view = (struct queue_view){.leader_hint = -1, .leader_epoch = -1};
+            return queue_no_memory(&view->err);
         }
         pool_force(queue->client->account, sizeof *activity);
-        activity->records = (struct que_records){.end = queue->idle_end, .due_us = BRK_NEVER};
+        activity->records = (struct queue_records){.end = queue->idle_end, .due_us = BROKER_NEVER};
         activity->timer.timer.task.run = timer_run;
-        activity->payer = que_client_ref(queue->client);
-        for (int kind = 0; kind < QUE_RUNNERS; kind++) {
+        activity->payer = queue_client_ref(queue->client);
+        for (int kind = 0; kind < QUEUE_RUNNERS; kind++) {
             activity->runners[kind].queue = queue;
         }
         queue->activity = activity;
     }
-    return que_refresh(queue, view);
+    return queue_refresh(queue, view);
 }
 
-int que_activate(struct que_queue *queue, struct que_view *view)
+int queue_activate(struct queue_partition *queue, struct queue_view *view)
 {
     if (queue->activity != NULL) {
         queue->activity->dormant = false;
     }
 
-    que_wake(queue->group, &queue->task);
+    queue_wake(queue->group, &queue->task);
     return activate(queue, view);
 }
 
 /* True if the activity has nothing that must be kept. Without attachments, a later load brings the available
  * records back. It would not bring back a backoff, and nobody would write the dead letters. */
-static bool is_idle(const struct que_queue *queue)
+static bool is_idle(const struct queue_partition *queue)
 {
-    const struct que_activity *activity = queue->activity;
-    const struct que_records *records = &activity->records;
-    for (int kind = 0; kind < QUE_RUNNERS; kind++) {
+    const struct queue_activity *activity = queue->activity;
+    const struct queue_records *records = &activity->records;
+    for (int kind = 0; kind < QUEUE_RUNNERS; kind++) {
         if (activity->runners[kind].running || list_is_linked(&activity->runners[kind].node)) {
             return false;
         }
@@ -65,68 +66,68 @@ static bool is_idle(const struct que_queue *queue)
         return false;
     }
     return queue->attachment_count == 0
-               ? queue->phase != QUE_READY ||
-                     que_records_unfinished(records) == records->in_state[QUE_AVAILABLE]
-               : queue->phase == QUE_READY && que_records_unfinished(records) == 0 &&
+               ? queue->phase != QUEUE_READY ||
+                     queue_records_unfinished(records) == records->in_state[QUEUE_AVAILABLE]
+               : queue->phase == QUEUE_READY && queue_records_unfinished(records) == 0 &&
                      activity->reading == NULL;
 }
 
-static void deactivate(struct que_queue *queue)
+static void deactivate(struct queue_partition *queue)
 {
-    struct que_activity *activity = queue->activity;
+    struct queue_activity *activity = queue->activity;
     STI_ASSERT(!activity->failing && activity->dead_reported == 0);
     if (queue->attachment_count == 0) {
-        queue->phase = QUE_UNLOADED;
+        queue->phase = QUEUE_UNLOADED;
     }
     queue->idle_end = activity->records.end;
-    que_forget_records(queue);
-    que_client_unref(activity->payer);
+    queue_forget_records(queue);
+    queue_client_unref(activity->payer);
     pool_give(queue->client->account, sizeof *activity);
     free(activity);
     queue->activity = NULL;
 }
 
 /* Free a queue without attachments and activity, unless its task will run again. */
-static void queue_free(struct que_queue *queue)
+static void destroy_queue(struct queue_partition *queue)
 {
-    struct que_group *group = queue->group;
-    struct que_client *client = queue->client;
-    brk_reader_unlink(queue->part, &queue->reader);
+    struct queue_group *group = queue->group;
+    struct queue_client *client = queue->client;
+    broker_reader_unlink(queue->part, &queue->reader);
     atomic_store(&queue->watching, false);
     if (!atomic_load(&queue->task.posted)) {
         hash_table_remove(&group->queues, &queue->node);
-        brk_partition_unref(queue->part);
-        que_free(client->account, queue, sizeof *queue);
-        que_client_unref(client);
+        broker_partition_unref(queue->part);
+        queue_free(client->account, queue, sizeof *queue);
+        queue_client_unref(client);
         if (group->queues.count == 0) {
-            que_wake(group, &group->task);
+            queue_wake(group, &group->task);
         }
     }
 }
 
-void brk_queues_on_news(struct brk_reader *reader)
+void broker_queues_on_news(struct broker_reader *reader)
 {
-    struct que_queue *queue = STI_CONTAINER_OF(reader, struct que_queue, reader);
+    struct queue_partition *queue = STI_CONTAINER_OF(reader, struct queue_partition, reader);
     list_remove(&reader->node);
     atomic_store(&queue->watching, false);
-    que_wake(queue->group, &queue->task);
+    queue_wake(queue->group, &queue->task);
 }
 
 /* Give the waiting attachments their turns, while there are records or an error. The attachment of a session
- * without a call becomes ready too, so it costs nothing until the next call. @return as que_refresh */
-static int serve_waiters(struct que_queue *queue, struct que_view *view)
+ * without a call becomes ready too, so it costs nothing until the next call. @return as queue_refresh */
+static int serve_waiters(struct queue_partition *queue, struct queue_view *view)
 {
     int rc = activate(queue, view), served = 0;
     while ((rc != STI_OK || view->count > 0) && !list_is_empty(&queue->waiters)) {
         if (served == SERVED_MAX) {
-            que_wake(queue->group, &queue->task);
+            queue_wake(queue->group, &queue->task);
             break;
         }
-        struct que_attachment *attachment =
-            STI_CONTAINER_OF(list_pop_front(&queue->waiters), struct que_attachment, node);
+        struct queue_attachment *attachment =
+            STI_CONTAINER_OF(list_pop_front(&queue->waiters), struct queue_attachment, node);
         list_push_back(&attachment->session->ready, &attachment->node);
         if (attachment->session->call != NULL) {
-            que_continue(attachment->session);
+            queue_continue(attachment->session);
             rc = activate(queue, view);
             served++;
         }
@@ -135,15 +136,15 @@ static int serve_waiters(struct que_queue *queue, struct que_view *view)
 }
 
 /* Start the jobs of an active queue. Then set its timer, or end its activity. */
-static void plan(struct que_queue *queue, int status, const struct que_view *view)
+static void plan(struct queue_partition *queue, int status, const struct queue_view *view)
 {
-    struct que_group *group = queue->group;
-    struct que_activity *activity = queue->activity;
-    uint32_t dead = queue->phase == QUE_READY ? activity->records.in_state[QUE_DEAD] : 0;
-    que_count(group, QUE_DEAD_LETTERS_WAITING, (int64_t)dead - activity->dead_reported);
+    struct queue_group *group = queue->group;
+    struct queue_activity *activity = queue->activity;
+    uint32_t dead = queue->phase == QUEUE_READY ? activity->records.in_state[QUEUE_DEAD] : 0;
+    queue_count(group, QUEUE_DEAD_LETTERS_WAITING, (int64_t)dead - activity->dead_reported);
     activity->dead_reported = dead;
     bool serves = (status == STI_OK || status == STI_E_NOT_FOUND) && !view->opening;
-    uint64_t due_us = que_jobs_start(queue, serves);
+    uint64_t due_us = queue_jobs_start(queue, serves);
     due_us = MIN(due_us, activity->records.due_us);
     if (group->now_us < activity->reading_until_us) {
         due_us = MIN(due_us, activity->reading_until_us);
@@ -153,26 +154,26 @@ static void plan(struct que_queue *queue, int status, const struct que_view *vie
         due_us = MIN(due_us, group->now_us + RECHECK_US);
     }
     if (!is_idle(queue)) {
-        que_timer_set(group, &activity->timer, due_us);
-    } else if (que_timer_stop(group, &activity->timer)) {
+        queue_timer_set(group, &activity->timer, due_us);
+    } else if (queue_timer_stop(group, &activity->timer)) {
         deactivate(queue);
     }
-    que_runners_wake(group);
+    queue_runners_wake(group);
 }
 
 static void queue_run(struct sti_task *task)
 {
-    struct que_queue *queue = STI_CONTAINER_OF(task, struct que_queue, task.task);
-    struct que_view view;
+    struct queue_partition *queue = STI_CONTAINER_OF(task, struct queue_partition, task.task);
+    struct queue_view view;
     atomic_store(&queue->task.posted, false);
-    que_enter(queue->group);
+    queue_enter(queue->group);
     if (queue->attachment_count > 0 || queue->activity != NULL) {
         /* The reader is linked before the partition is read, so that no change is missed. */
         bool waits = !list_is_empty(&queue->waiters) || queue->attachment_count == 0 ||
                      (queue->activity != NULL && !list_is_empty(&queue->activity->pending_acks));
         if (waits && !atomic_exchange(&queue->watching, true)) {
-            brk_reader_link(queue->part, &queue->reader, NULL, strand_owner(&queue->group->strand),
-                            false);
+            broker_reader_link(queue->part, &queue->reader, NULL,
+                               strand_owner(&queue->group->strand), false);
         }
         int rc = serve_waiters(queue, &view);
         if (queue->activity != NULL) {
@@ -180,93 +181,93 @@ static void queue_run(struct sti_task *task)
         }
     }
     if (queue->attachment_count == 0 && queue->activity == NULL) {
-        queue_free(queue);
+        destroy_queue(queue);
     }
 }
 
-/* Find or create the queue of a partition. @return as que_alloc */
-static struct que_queue *queue_of(struct sti_queue_session *session, struct brk_partition *part,
-                                  struct sti_err *err)
+/* Find or create the queue of a partition. @return as queue_alloc */
+static struct queue_partition *queue_of(struct sti_queue_session *session,
+                                        struct broker_partition *part, struct sti_err *err)
 {
-    struct que_group *group = session->group;
-    uint64_t hash = que_hash(group, part->topic_id, part->index);
-    HASH_FOR_BUCKET (queue, &group->queues, hash, struct que_queue, node) {
+    struct queue_group *group = session->group;
+    uint64_t hash = queue_hash(group, part->topic_id, part->index);
+    HASH_FOR_BUCKET (queue, &group->queues, hash, struct queue_partition, node) {
         if (queue->part == part) {
             return queue;
         }
     }
-    struct que_queue *queue = que_alloc(session->client->account, sizeof *queue, err);
+    struct queue_partition *queue = queue_alloc(session->client->account, sizeof *queue, err);
     if (queue == NULL) {
         return NULL;
     }
     if (!hash_table_add(&group->queues, &queue->node, hash)) {
-        que_free(session->client->account, queue, sizeof *queue);
-        (void)que_no_memory(err);
+        queue_free(session->client->account, queue, sizeof *queue);
+        (void)queue_no_memory(err);
         return NULL;
     }
-    brk_partition_ref(part);
+    broker_partition_ref(part);
     queue->group = group;
     queue->part = part;
-    queue->client = que_client_ref(session->client);
+    queue->client = queue_client_ref(session->client);
     queue->task.task.run = queue_run;
-    que_wake(group, &queue->task);
+    queue_wake(group, &queue->task);
     return queue;
 }
 
-struct que_queue *que_queue_get(struct sti_queue_session *session, const uint8_t topic_id[16],
-                                int32_t partition, struct que_view *view)
+struct queue_partition *queue_get(struct sti_queue_session *session, const uint8_t topic_id[16],
+                                  int32_t partition, struct queue_view *view)
 {
     struct broker *broker = session->group->broker;
-    struct brk_partition *part = NULL;
+    struct broker_partition *part = NULL;
     const char *topic = "";
     char name[STI_TOPIC_NAME_MAX + 1];
-    *view = (struct que_view){.leader_hint = -1, .leader_epoch = -1};
-    int rc = brk_authorize_row(broker, session->call->request, STI_OP_READ, NULL, &topic, topic_id,
-                               name, &view->err);
+    *view = (struct queue_view){.leader_hint = -1, .leader_epoch = -1};
+    int rc = broker_authorize_row(broker, session->call->request, STI_OP_READ, NULL, &topic,
+                                  topic_id, name, &view->err);
     if (rc == STI_OK) {
-        rc = brk_lookup(broker, topic, topic_id, partition, &part, &view->err);
+        rc = broker_lookup(broker, topic, topic_id, partition, &part, &view->err);
     }
     if (rc == STI_E_NOT_LEADER) {
-        (void)brk_not_leader_error(broker, topic, partition, &view->leader_hint,
-                                   &view->leader_epoch, &view->err);
+        (void)broker_not_leader_error(broker, topic, partition, &view->leader_hint,
+                                      &view->leader_epoch, &view->err);
     }
     if (rc != STI_OK) {
         return NULL;
     }
-    struct que_queue *queue = queue_of(session, part, &view->err);
-    brk_partition_unref(part);
+    struct queue_partition *queue = queue_of(session, part, &view->err);
+    broker_partition_unref(part);
     return queue;
 }
 
-void que_queue_resume(struct sti_queue_session *session, struct brk_partition *part)
+void queue_resume(struct sti_queue_session *session, struct broker_partition *part)
 {
-    struct que_view view;
-    struct que_queue *queue = queue_of(session, part, &view.err);
-    if (queue == NULL || que_activate(queue, &view) != STI_OK) {
+    struct queue_view view;
+    struct queue_partition *queue = queue_of(session, part, &view.err);
+    if (queue == NULL || queue_activate(queue, &view) != STI_OK) {
         return;
     }
-    queue->activity->reloads = queue->phase != QUE_READY;
+    queue->activity->reloads = queue->phase != QUEUE_READY;
 }
 
-void que_detach(struct que_attachment *attachment)
+void queue_detach(struct queue_attachment *attachment)
 {
-    struct que_queue *queue = attachment->queue;
+    struct queue_partition *queue = attachment->queue;
     if (queue == NULL) {
         return;
     }
-    struct que_group *group = queue->group;
+    struct queue_group *group = queue->group;
     uint32_t ended = queue->activity == NULL ? 0
-                                             : que_records_abandon(&queue->activity->records,
-                                                                   attachment->session->holder,
-                                                                   &group->config, group->now_us);
+                                             : queue_records_abandon(&queue->activity->records,
+                                                                     attachment->session->holder,
+                                                                     &group->config, group->now_us);
     if (ended > 0) {
-        que_count(group, QUE_EXPIRED_LOCKS, ended);
-        que_changed(queue);
+        queue_count(group, QUEUE_EXPIRED_LOCKS, ended);
+        queue_changed(queue);
     }
-    que_payers_assign(queue);
+    queue_payers_assign(queue);
 
     attachment->queue = NULL;
     if (--queue->attachment_count == 0) {
-        que_wake(group, &queue->task);
+        queue_wake(group, &queue->task);
     }
 }

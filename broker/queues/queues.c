@@ -9,10 +9,10 @@ static uint64_t name_hash(const char *name)
     return siphash_slot(0, name, strlen(name));
 }
 
-static struct que_group *group_find(struct brk_queues *queues, const char *name)
+static struct queue_group *find_queue_group(struct broker_queues *queues, const char *name)
 {
     STI_ASSERT_LOCKED(&queues->mu);
-    HASH_FOR_BUCKET (group, &queues->by_name, name_hash(name), struct que_group, by_name) {
+    HASH_FOR_BUCKET (group, &queues->by_name, name_hash(name), struct queue_group, by_name) {
         if (strcmp(group->name, name) == 0) {
             return group;
         }
@@ -21,23 +21,23 @@ static struct que_group *group_find(struct brk_queues *queues, const char *name)
 }
 
 /* Free a group without queues and timer, unless it has a session or its task will run again. */
-static void group_free(struct que_group *group)
+static void group_free(struct queue_group *group)
 {
     const struct sti_host *host = group->broker->host;
-    struct brk_queues *queues = group->broker->queues;
+    struct broker_queues *queues = group->broker->queues;
     struct pool_account *account = group->account;
     pthread_mutex_lock(&queues->mu);
     bool unused = group->session_count == 0 && !atomic_load(&group->task.posted);
     if (unused) {
         list_remove(&group->node);
         hash_table_remove(&queues->by_name, &group->by_name);
-        que_series_release(group->series);
+        queue_series_release(group->series);
     }
     pthread_mutex_unlock(&queues->mu);
     hash_table_fini(&group->queues);
     if (unused) {
         host->strand_fini(host->ctx, &group->strand);
-        que_free(account, group, sizeof *group);
+        queue_free(account, group, sizeof *group);
         pool_close(account);
         sti_work_end(queues->work);
     }
@@ -45,47 +45,48 @@ static void group_free(struct que_group *group)
 
 static void group_run(struct sti_task *task)
 {
-    struct que_group *group = STI_CONTAINER_OF(task, struct que_group, task.task);
+    struct queue_group *group = STI_CONTAINER_OF(task, struct queue_group, task.task);
     atomic_store(&group->task.posted, false);
-    que_enter(group);
-    if (que_is_draining(group)) {
+    queue_enter(group);
+    if (queue_is_draining(group)) {
         LIST_FOR_EACH (session, &group->sessions, struct sti_queue_session, node) {
-            que_wake(group, &session->task);
+            queue_wake(group, &session->task);
         }
     }
-    uint64_t due_us = que_log_losses(group);
-    que_timer_set(group, &group->timer, due_us);
-    if (due_us == BRK_NEVER && que_timer_stop(group, &group->timer) && group->queues.count == 0) {
+    uint64_t due_us = queue_log_losses(group);
+    queue_timer_set(group, &group->timer, due_us);
+    if (due_us == BROKER_NEVER && queue_timer_stop(group, &group->timer) &&
+        group->queues.count == 0) {
         group_free(group);
     }
 }
 
 static void timer_run(struct sti_task *task)
 {
-    struct que_group *group = STI_CONTAINER_OF(task, struct que_group, timer.timer.task);
+    struct queue_group *group = STI_CONTAINER_OF(task, struct queue_group, timer.timer.task);
     group->timer.due_us = 0;
-    que_wake(group, &group->task);
+    queue_wake(group, &group->task);
 }
 
-/* @return as que_alloc  @locks queues->mu held */
-static struct que_group *group_new(struct brk_queues *queues, const char *name,
-                                   const struct que_client *client, struct sti_err *err)
+/* @return as queue_alloc  @locks queues->mu held */
+static struct queue_group *group_new(struct broker_queues *queues, const char *name,
+                                     const struct queue_client *client, struct sti_err *err)
 {
     const struct sti_host *host = queues->broker->host;
-    struct que_group *group = que_alloc(client->account, sizeof *group, err);
+    struct queue_group *group = queue_alloc(client->account, sizeof *group, err);
     if (group == NULL) {
         return NULL;
     }
     if (!hash_table_add(&queues->by_name, &group->by_name, name_hash(name))) {
-        que_free(client->account, group, sizeof *group);
-        (void)que_no_memory(err);
+        queue_free(client->account, group, sizeof *group);
+        (void)queue_no_memory(err);
         return NULL;
     }
     list_push_back(&queues->groups, &group->node);
     (void)snprintf(group->name, sizeof group->name, "%s", name);
     group->broker = queues->broker;
     group->account = pool_ref(client->account);
-    group->series = que_series_acquire(queues, name);
+    group->series = queue_series_acquire(queues, name);
     group->task.task.run = group_run;
     group->timer.timer.task.run = timer_run;
     host->random(host->ctx, group->secret, sizeof group->secret);
@@ -95,12 +96,12 @@ static struct que_group *group_new(struct brk_queues *queues, const char *name,
     return group;
 }
 
-bool que_group_join(struct broker *broker, const char *name, struct sti_queue_session *session,
-                    struct sti_err *err)
+bool queue_group_join(struct broker *broker, const char *name, struct sti_queue_session *session,
+                      struct sti_err *err)
 {
-    struct brk_queues *queues = broker->queues;
+    struct broker_queues *queues = broker->queues;
     pthread_mutex_lock(&queues->mu);
-    struct que_group *group = group_find(queues, name);
+    struct queue_group *group = find_queue_group(queues, name);
     if (group != NULL || (group = group_new(queues, name, session->client, err)) != NULL) {
         group->session_count++;
         session->group = group;
@@ -110,72 +111,72 @@ bool que_group_join(struct broker *broker, const char *name, struct sti_queue_se
     return group != NULL;
 }
 
-void que_group_leave(struct que_group *group)
+void queue_group_leave(struct queue_group *group)
 {
-    struct brk_queues *queues = group->broker->queues;
+    struct broker_queues *queues = group->broker->queues;
     pthread_mutex_lock(&queues->mu);
     if (--group->session_count == 0) {
-        que_wake(group, &group->task);
+        queue_wake(group, &group->task);
     }
     pthread_mutex_unlock(&queues->mu);
 }
 
 /* @locks queues->mu held */
-static void group_drop(struct que_group *group)
+static void drop_queue_group(struct queue_group *group)
 {
     atomic_store(&group->dropped, true);
-    que_wake(group, &group->task);
+    queue_wake(group, &group->task);
 }
 
-void brk_queues_drop(struct broker *broker, const char *name)
+void broker_queues_drop(struct broker *broker, const char *name)
 {
     pthread_mutex_lock(&broker->queues->mu);
-    struct que_group *group = group_find(broker->queues, name);
+    struct queue_group *group = find_queue_group(broker->queues, name);
     if (group != NULL) {
-        group_drop(group);
+        drop_queue_group(group);
     }
     pthread_mutex_unlock(&broker->queues->mu);
 }
 
-bool brk_queues_init(struct broker *broker, const void *options)
+bool broker_queues_init(struct broker *broker, const void *options)
 {
-    struct brk_queues *queues = broker->queues;
+    struct broker_queues *queues = broker->queues;
     (void)options;
     queues->broker = broker;
     queues->work = sti_work_new();
     pthread_mutex_init(&queues->mu, NULL);
     pthread_mutex_init(&queues->calls_mu, NULL);
-    return queues->work != NULL && que_metrics_init(queues);
+    return queues->work != NULL && queue_metrics_init(queues);
 }
 
-void brk_queues_start(struct broker *broker)
+void broker_queues_start(struct broker *broker)
 {
     broker->host->collector_add(broker->host->ctx, &broker->queues->collector);
 }
 
-void brk_queues_drain(struct broker *broker)
+void broker_queues_drain(struct broker *broker)
 {
     pthread_mutex_lock(&broker->queues->mu);
-    LIST_FOR_EACH (group, &broker->queues->groups, struct que_group, node) {
-        group_drop(group);
+    LIST_FOR_EACH (group, &broker->queues->groups, struct queue_group, node) {
+        drop_queue_group(group);
     }
     pthread_mutex_unlock(&broker->queues->mu);
 }
 
-void brk_queues_stop(struct broker *broker)
+void broker_queues_stop(struct broker *broker)
 {
     broker->host->collector_remove(broker->host->ctx, &broker->queues->collector);
 }
 
-bool brk_queues_stopped(struct broker *broker, uint32_t deadline_ms)
+bool broker_queues_stopped(struct broker *broker, uint32_t deadline_ms)
 {
     return sti_work_wait(broker->queues->work, deadline_ms, NULL) == STI_OK;
 }
 
-void brk_queues_fini(struct broker *broker)
+void broker_queues_fini(struct broker *broker)
 {
-    struct brk_queues *queues = broker->queues;
-    que_metrics_fini(queues);
+    struct broker_queues *queues = broker->queues;
+    queue_metrics_fini(queues);
     hash_table_fini(&queues->by_name);
     sti_work_free(queues->work);
     pthread_mutex_destroy(&queues->calls_mu);

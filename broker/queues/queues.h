@@ -6,42 +6,42 @@
 #include "lib/base/hash_table.h"
 #include "streamit/broker_queues.h"
 
-struct brk_queues {
+struct broker_queues {
     struct broker *broker;
     struct sti_work *work; /* counts the groups */
     struct sti_collector collector;
     pthread_mutex_t calls_mu; /* for `state` of each struct sti_queue_call */
 
     pthread_mutex_t mu;        /* protects the fields below */
-    struct list groups;        /* of struct que_group */
+    struct list groups;        /* of struct queue_group */
     struct hash_table by_name; /* the same groups */
-    struct list series;        /* of struct que_series; the first is group="*" */
+    struct list series;        /* of struct queue_series; the first is group="*" */
     uint32_t series_count;     /* without that one */
     uint32_t failing;          /* partitions whose dead letters cannot be written */
 };
 
-/* The lifecycle of this folder: see struct brk_module in plugin.c. */
-bool brk_queues_init(struct broker *broker, const void *options);
-void brk_queues_start(struct broker *broker);
-void brk_queues_drain(struct broker *broker);
-void brk_queues_stop(struct broker *broker);
-bool brk_queues_stopped(struct broker *broker, uint32_t deadline_ms);
-void brk_queues_fini(struct broker *broker);
-/* Implements `drop_queue` of struct brk_groups. */
-void brk_queues_drop(struct broker *broker, const char *name);
-/* Implements `resume_queue` of struct brk_groups. */
-void brk_queues_resume(struct broker *broker, const char *name, const uint8_t topic_id[16],
-                       int32_t partition, const char *payer);
-/* Implements `news` of struct brk_partitions_callbacks, for a reader without a row. */
-void brk_queues_on_news(struct brk_reader *reader);
+/* The lifecycle of this folder: see struct broker_module in plugin.c. */
+bool broker_queues_init(struct broker *broker, const void *options);
+void broker_queues_start(struct broker *broker);
+void broker_queues_drain(struct broker *broker);
+void broker_queues_stop(struct broker *broker);
+bool broker_queues_stopped(struct broker *broker, uint32_t deadline_ms);
+void broker_queues_fini(struct broker *broker);
+/* Implements `drop_queue` of struct broker_groups. */
+void broker_queues_drop(struct broker *broker, const char *name);
+/* Implements `resume_queue` of struct broker_groups. */
+void broker_queues_resume(struct broker *broker, const char *name, const uint8_t topic_id[16],
+                          int32_t partition, const char *payer);
+/* Implements `news` of struct broker_partitions_callbacks, for a reader without a row. */
+void broker_queues_on_news(struct broker_reader *reader);
 
 /* ---- struct sti_broker documents these calls and their errors -------------------------------- */
 
-int brk_queue_open(void *self, const struct sti_request *request, const char *name,
-                   struct sti_queue_session **out, struct sti_err *err);
-int brk_queue_call(void *self, struct sti_queue_call *call, struct sti_err *err);
-void brk_queue_cancel(void *self, struct sti_queue_call *call);
-void brk_queue_return(void *self, struct sti_queue_session *session, uint32_t index);
-void brk_queue_close(void *self, struct sti_queue_session *session);
+int broker_queue_open(void *self, const struct sti_request *request, const char *name,
+                      struct sti_queue_session **out, struct sti_err *err);
+int broker_queue_call(void *self, struct sti_queue_call *call, struct sti_err *err);
+void broker_queue_cancel(void *self, struct sti_queue_call *call);
+void broker_queue_return(void *self, struct sti_queue_session *session, uint32_t index);
+void broker_queue_close(void *self, struct sti_queue_session *session);
 
 #endif /* STREAMIT_BROKER_QUEUES_QUEUES_H */

@@ -8,14 +8,14 @@
 #include <sys/param.h>
 
 /* Visit the entries with the offsets from `first` to `last`. */
-#define QUE_FOR_RANGE(record, records, first, last)                                                \
-    for (struct que_record *record = entry_at(records, index_of(records, first), last);            \
+#define QUEUE_FOR_RANGE(record, records, first, last)                                              \
+    for (struct queue_record *record = entry_at(records, index_of(records, first), last);          \
          (record) != NULL;                                                                         \
          (record) = entry_at(records, (uint32_t)((record) - (records)->entries) + 1, last))
-#define QUE_FOR_EACH(record, records) QUE_FOR_RANGE (record, records, 0, INT64_MAX)
+#define QUEUE_FOR_EACH(record, records) QUEUE_FOR_RANGE (record, records, 0, INT64_MAX)
 
 /* Return the index of the first entry at or after an offset. */
-static uint32_t index_of(const struct que_records *records, int64_t offset)
+static uint32_t index_of(const struct queue_records *records, int64_t offset)
 {
     uint32_t low = 0, high = records->count;
     while (low < high) {
@@ -29,62 +29,64 @@ static uint32_t index_of(const struct que_records *records, int64_t offset)
     return low;
 }
 
-static struct que_record *entry_at(const struct que_records *records, uint32_t index, int64_t last)
+static struct queue_record *entry_at(const struct queue_records *records, uint32_t index,
+                                     int64_t last)
 {
     return index < records->count && records->entries[index].offset <= last
                ? &records->entries[index]
                : NULL;
 }
 
-static void set_state(struct que_records *records, struct que_record *record, enum que_state state)
+static void set_state(struct queue_records *records, struct queue_record *record,
+                      enum queue_state state)
 {
     records->in_state[record->state]--;
     records->in_state[state]++;
     record->state = (uint8_t)state;
-    if (state == QUE_AVAILABLE) {
+    if (state == QUEUE_AVAILABLE) {
         records->search_from = MIN(records->search_from, (uint32_t)(record - records->entries));
     }
 }
 
-static struct que_record *append(struct que_records *records, int64_t offset)
+static struct queue_record *append(struct queue_records *records, int64_t offset)
 {
     STI_ASSERT(records->count < records->capacity);
-    records->entries[records->count] = (struct que_record){.offset = offset};
-    records->in_state[QUE_AVAILABLE]++;
+    records->entries[records->count] = (struct queue_record){.offset = offset};
+    records->in_state[QUEUE_AVAILABLE]++;
     return &records->entries[records->count++];
 }
 
 /* Remove the finished entries if they are the majority. */
-static void sweep(struct que_records *records)
+static void sweep(struct queue_records *records)
 {
     uint32_t kept = 0;
-    if (records->in_state[QUE_FINISHED] <= records->count / 2) {
+    if (records->in_state[QUEUE_FINISHED] <= records->count / 2) {
         return;
     }
     for (uint32_t i = 0; i < records->count; i++) {
-        if (records->entries[i].state != QUE_FINISHED) {
+        if (records->entries[i].state != QUEUE_FINISHED) {
             records->entries[kept++] = records->entries[i];
         }
     }
     records->count = kept;
-    records->in_state[QUE_FINISHED] = records->search_from = 0;
+    records->in_state[QUEUE_FINISHED] = records->search_from = 0;
 }
 
 /* Deadlines are rounded up to ticks, so that one visit of all entries serves many of them. */
 static uint64_t deadline(uint64_t now_us, uint64_t delay_ms)
 {
-    return roundup(now_us + delay_ms * 1000, (uint64_t)BRK_TICK_US);
+    return roundup(now_us + delay_ms * 1000, (uint64_t)BROKER_TICK_US);
 }
 
-static bool is_held_by(const struct que_record *record, uint32_t holder)
+static bool is_held_by(const struct queue_record *record, uint32_t holder)
 {
-    return record->state == QUE_LOCKED && record->holder == holder;
+    return record->state == QUEUE_LOCKED && record->holder == holder;
 }
 
-static void hold(struct que_records *records, struct que_record *record, uint32_t holder,
+static void hold(struct queue_records *records, struct queue_record *record, uint32_t holder,
                  uint64_t due_us)
 {
-    set_state(records, record, QUE_LOCKED);
+    set_state(records, record, QUEUE_LOCKED);
     record->holder = holder;
     record->due_us = due_us;
     records->due_us = MIN(records->due_us, due_us);
@@ -92,42 +94,42 @@ static void hold(struct que_records *records, struct que_record *record, uint32_
 
 /* ---- deliveries ------------------------------------------------------------------------------ */
 
-static bool is_last_retry(const struct que_record *record, const struct group_config *config)
+static bool is_last_retry(const struct queue_record *record, const struct group_config *config)
 {
     return record->delivery_count > 0 &&
            record->delivery_count + 1u >= config->delivery_count_limit;
 }
 
-bool que_record_is_suspect(const struct que_record *record, const struct group_config *config)
+bool queue_record_is_suspect(const struct queue_record *record, const struct group_config *config)
 {
     return !record->released &&
-           (record->delivery_count >= QUE_SUSPECT_AFTER || is_last_retry(record, config));
+           (record->delivery_count >= QUEUE_SUSPECT_AFTER || is_last_retry(record, config));
 }
 
-bool que_record_is_alone(const struct que_record *record, const struct group_config *config)
+bool queue_record_is_alone(const struct queue_record *record, const struct group_config *config)
 {
-    return is_last_retry(record, config) || que_record_is_suspect(record, config);
+    return is_last_retry(record, config) || queue_record_is_suspect(record, config);
 }
 
-void que_records_delay_suspects(struct que_records *records, const struct group_config *config,
-                                uint64_t now_us, uint64_t delay_ms)
+void queue_records_delay_suspects(struct queue_records *records, const struct group_config *config,
+                                  uint64_t now_us, uint64_t delay_ms)
 {
-    QUE_FOR_EACH (record, records) {
-        if (record->state == QUE_AVAILABLE && que_record_is_suspect(record, config)) {
-            set_state(records, record, QUE_WAITING);
+    QUEUE_FOR_EACH (record, records) {
+        if (record->state == QUEUE_AVAILABLE && queue_record_is_suspect(record, config)) {
+            set_state(records, record, QUEUE_WAITING);
             record->due_us = deadline(now_us, delay_ms);
             records->due_us = MIN(records->due_us, record->due_us);
         }
     }
 }
 
-const struct que_record *que_records_first_available(struct que_records *records)
+const struct queue_record *queue_records_first_available(struct queue_records *records)
 {
-    if (records->in_state[QUE_AVAILABLE] == 0) {
+    if (records->in_state[QUEUE_AVAILABLE] == 0) {
         records->search_from = records->count;
         return NULL;
     }
-    while (records->entries[records->search_from].state != QUE_AVAILABLE) {
+    while (records->entries[records->search_from].state != QUEUE_AVAILABLE) {
         records->search_from++;
     }
     return &records->entries[records->search_from];
@@ -147,29 +149,29 @@ static bool locks_add(struct buffer *locks, int64_t first, int64_t last, int32_t
     return !locks->failed;
 }
 
-uint32_t que_records_lock(struct que_records *records, int64_t first, int64_t last,
-                          struct que_demand *demand, const struct group_config *config,
-                          uint64_t now_us, struct buffer *locks)
+uint32_t queue_records_lock(struct queue_records *records, int64_t first, int64_t last,
+                            struct queue_demand *demand, const struct group_config *config,
+                            uint64_t now_us, struct buffer *locks)
 {
     uint64_t due_us = deadline(now_us, config->lock_ms);
     uint32_t taken = 0, most = demand->exact || demand->wanted == 0 ? demand->wanted : UINT32_MAX;
-    const struct que_record *available = que_records_first_available(records);
-    QUE_FOR_RANGE (record, records, available == NULL ? INT64_MAX : MAX(first, available->offset),
-                   last) {
-        if (record->state == QUE_AVAILABLE && que_record_is_alone(record, config)) {
+    const struct queue_record *available = queue_records_first_available(records);
+    QUEUE_FOR_RANGE (record, records, available == NULL ? INT64_MAX : MAX(first, available->offset),
+                     last) {
+        if (record->state == QUEUE_AVAILABLE && queue_record_is_alone(record, config)) {
             most = demand->taken + taken == 0 ? MIN(most, 1) : taken;
             demand->wanted = 0;
         }
         if (taken == most) {
             break;
         }
-        if (record->state == QUE_AVAILABLE &&
+        if (record->state == QUEUE_AVAILABLE &&
             locks_add(locks, record->offset, record->offset, record->delivery_count + 1)) {
             hold(records, record, demand->holder, due_us);
             taken++;
         }
     }
-    uint32_t room = MIN(que_records_room(records, config), records->capacity - records->count);
+    uint32_t room = MIN(queue_records_room(records, config), records->capacity - records->count);
     int64_t fresh = MIN(last + 1 - records->end, (int64_t)MIN(room, most - taken));
     if (first <= records->end && fresh > 0 &&
         locks_add(locks, records->end, records->end + fresh - 1, 1)) {
@@ -182,33 +184,33 @@ uint32_t que_records_lock(struct que_records *records, int64_t first, int64_t la
     return taken;
 }
 
-void que_records_return(struct que_records *records, const struct sti_queue_lock *lock,
-                        uint32_t holder)
+void queue_records_return(struct queue_records *records, const struct sti_queue_lock *lock,
+                          uint32_t holder)
 {
-    QUE_FOR_RANGE (record, records, lock->first, lock->last) {
+    QUEUE_FOR_RANGE (record, records, lock->first, lock->last) {
         if (is_held_by(record, holder)) {
-            set_state(records, record, QUE_AVAILABLE);
+            set_state(records, record, QUEUE_AVAILABLE);
         }
     }
 }
 
 /* Finish the records of a range that are in one state. @return their number */
-static uint32_t finish(struct que_records *records, int64_t first, int64_t last,
-                       enum que_state state)
+static uint32_t finish(struct queue_records *records, int64_t first, int64_t last,
+                       enum queue_state state)
 {
     uint32_t before = records->in_state[state];
-    QUE_FOR_RANGE (record, records, first, last) {
+    QUEUE_FOR_RANGE (record, records, first, last) {
         if (record->state == state) {
-            set_state(records, record, QUE_FINISHED);
+            set_state(records, record, QUEUE_FINISHED);
         }
     }
     sweep(records);
     return before - records->in_state[state];
 }
 
-uint64_t que_records_skip(struct que_records *records, int64_t first, int64_t last)
+uint64_t queue_records_skip(struct queue_records *records, int64_t first, int64_t last)
 {
-    uint64_t skipped = finish(records, first, last, QUE_AVAILABLE);
+    uint64_t skipped = finish(records, first, last, QUEUE_AVAILABLE);
     if (first <= records->end && records->end <= last) {
         skipped += (uint64_t)(last + 1 - records->end);
         records->end = last + 1;
@@ -219,16 +221,16 @@ uint64_t que_records_skip(struct que_records *records, int64_t first, int64_t la
 /* ---- the ends of locks ----------------------------------------------------------------------- */
 
 /* Count a delivery that has ended without an accept, and begin the backoff. */
-static void unlock(struct que_records *records, struct que_record *record, bool released,
+static void unlock(struct queue_records *records, struct queue_record *record, bool released,
                    const struct group_config *config, uint64_t now_us)
 {
     uint64_t backoff_ms = (uint64_t)config->retry_backoff_ms << MIN(record->delivery_count, 31);
-    if (!released && que_record_is_suspect(record, config)) {
+    if (!released && queue_record_is_suspect(record, config)) {
         /* One burst of crashes, which another record may cause, must not use up its deliveries. */
-        backoff_ms = MAX(backoff_ms, (uint64_t)QUE_WINDOW_MS);
+        backoff_ms = MAX(backoff_ms, (uint64_t)QUEUE_WINDOW_MS);
     }
 
-    set_state(records, record, QUE_WAITING);
+    set_state(records, record, QUEUE_WAITING);
     record->delivery_count++;
     record->released = released;
     record->unstored = true;
@@ -236,9 +238,9 @@ static void unlock(struct que_records *records, struct que_record *record, bool 
     record->due_us = 0;
 
     if (record->delivery_count >= config->delivery_count_limit) {
-        record->fate = GRP_QUEUE_EXHAUSTED;
+        record->fate = GROUP_QUEUE_EXHAUSTED;
     } else if (backoff_ms > 0) {
-        record->due_us = deadline(now_us, MIN(backoff_ms, (uint64_t)QUE_BACKOFF_MAX_MS));
+        record->due_us = deadline(now_us, MIN(backoff_ms, (uint64_t)QUEUE_BACKOFF_MAX_MS));
     }
 }
 
@@ -247,22 +249,22 @@ static bool finishes(const struct sti_queue_ack *ack)
     return ack->type == STI_QUEUE_ACCEPT || ack->type == STI_QUEUE_GAP;
 }
 
-static bool may_acknowledge(const struct que_records *records, const struct sti_queue_ack *ack,
+static bool may_acknowledge(const struct queue_records *records, const struct sti_queue_ack *ack,
                             uint32_t holder)
 {
     int64_t held = 0;
-    QUE_FOR_RANGE (record, records, ack->first, ack->last) {
+    QUEUE_FOR_RANGE (record, records, ack->first, ack->last) {
         if (is_held_by(record, holder)) {
             held++;
-        } else if (record->state != QUE_FINISHED) {
+        } else if (record->state != QUEUE_FINISHED) {
             return false;
         }
     }
     return ack->last < records->end && (finishes(ack) || held > ack->last - ack->first);
 }
 
-static int check_acks(const struct que_records *records, struct sti_queue_row *row, uint32_t holder,
-                      const struct group_config *config)
+static int check_acks(const struct queue_records *records, struct sti_queue_row *row,
+                      uint32_t holder, const struct group_config *config)
 {
     for (uint32_t i = 0; i < row->ack_count; i++) {
         const struct sti_queue_ack *ack = &row->acks[i];
@@ -288,32 +290,32 @@ static int check_acks(const struct que_records *records, struct sti_queue_row *r
     return STI_OK;
 }
 
-static void apply_ack(struct que_records *records, struct que_record *record,
+static void apply_ack(struct queue_records *records, struct queue_record *record,
                       const struct sti_queue_ack *ack, const struct group_config *config,
                       uint64_t now_us)
 {
     if (finishes(ack)) {
-        set_state(records, record, QUE_FINISHED);
+        set_state(records, record, QUEUE_FINISHED);
     } else if (ack->type == STI_QUEUE_RENEW) {
         hold(records, record, record->holder, deadline(now_us, config->lock_ms));
     } else {
         unlock(records, record, ack->type == STI_QUEUE_RELEASE, config, now_us);
         if (ack->type == STI_QUEUE_REJECT) {
-            record->fate = GRP_QUEUE_REJECTED;
+            record->fate = GROUP_QUEUE_REJECTED;
             record->due_us = 0;
         }
     }
 }
 
-int que_records_acknowledge(struct que_records *records, struct sti_queue_row *row, uint32_t holder,
-                            const struct group_config *config, uint64_t now_us,
-                            uint32_t applied[STI_QUEUE_RENEW + 1])
+int queue_records_acknowledge(struct queue_records *records, struct sti_queue_row *row,
+                              uint32_t holder, const struct group_config *config, uint64_t now_us,
+                              uint32_t applied[STI_QUEUE_RENEW + 1])
 {
     int rc = check_acks(records, row, holder, config);
     for (uint32_t i = 0; rc == STI_OK && i < row->ack_count; i++) {
         const struct sti_queue_ack *ack = &row->acks[i];
-        QUE_FOR_RANGE (record, records, ack->first, ack->last) {
-            if (record->state == QUE_LOCKED) {
+        QUEUE_FOR_RANGE (record, records, ack->first, ack->last) {
+            if (record->state == QUEUE_LOCKED) {
                 apply_ack(records, record, ack, config, now_us);
                 applied[ack->type]++;
             }
@@ -323,45 +325,45 @@ int que_records_acknowledge(struct que_records *records, struct sti_queue_row *r
     return rc;
 }
 
-uint32_t que_records_expire(struct que_records *records, const struct group_config *config,
-                            uint64_t now_us)
+uint32_t queue_records_expire(struct queue_records *records, const struct group_config *config,
+                              uint64_t now_us)
 {
-    uint32_t before = records->in_state[QUE_LOCKED];
+    uint32_t before = records->in_state[QUEUE_LOCKED];
     if (now_us < records->due_us) {
         return 0;
     }
-    records->due_us = BRK_NEVER;
-    QUE_FOR_EACH (record, records) {
-        if (record->state != QUE_LOCKED && (record->state != QUE_WAITING || record->unstored)) {
+    records->due_us = BROKER_NEVER;
+    QUEUE_FOR_EACH (record, records) {
+        if (record->state != QUEUE_LOCKED && (record->state != QUEUE_WAITING || record->unstored)) {
             continue;
         }
         if (now_us < record->due_us) {
             records->due_us = MIN(records->due_us, record->due_us);
-        } else if (record->state == QUE_LOCKED) {
+        } else if (record->state == QUEUE_LOCKED) {
             unlock(records, record, false, config, now_us);
         } else {
             set_state(records, record,
-                      record->fate == GRP_QUEUE_DELIVER ? QUE_AVAILABLE : QUE_DEAD);
+                      record->fate == GROUP_QUEUE_DELIVER ? QUEUE_AVAILABLE : QUEUE_DEAD);
         }
     }
-    return before - records->in_state[QUE_LOCKED];
+    return before - records->in_state[QUEUE_LOCKED];
 }
 
-uint32_t que_records_abandon(struct que_records *records, uint32_t holder,
-                             const struct group_config *config, uint64_t now_us)
+uint32_t queue_records_abandon(struct queue_records *records, uint32_t holder,
+                               const struct group_config *config, uint64_t now_us)
 {
-    uint32_t before = records->in_state[QUE_LOCKED];
-    QUE_FOR_EACH (record, records) {
+    uint32_t before = records->in_state[QUEUE_LOCKED];
+    QUEUE_FOR_EACH (record, records) {
         if (is_held_by(record, holder)) {
             unlock(records, record, false, config, now_us);
         }
     }
-    return before - records->in_state[QUE_LOCKED];
+    return before - records->in_state[QUEUE_LOCKED];
 }
 
-bool que_records_held_by(const struct que_records *records, uint32_t holder)
+bool queue_records_held_by(const struct queue_records *records, uint32_t holder)
 {
-    QUE_FOR_EACH (record, records) {
+    QUEUE_FOR_EACH (record, records) {
         if (is_held_by(record, holder)) {
             return true;
         }
@@ -371,54 +373,54 @@ bool que_records_held_by(const struct que_records *records, uint32_t holder)
 
 /* ---- dead letters and the stored state ------------------------------------------------------- */
 
-static void ranges_add(struct buffer *ranges, const struct que_record *record)
+static void ranges_add(struct buffer *ranges, const struct queue_record *record)
 {
-    struct grp_queue_range *tail =
+    struct group_queue_range *tail =
         ranges->len == 0 ? NULL : (void *)(ranges->data + ranges->len - sizeof *tail);
     if (tail != NULL && tail->last + 1 == record->offset &&
         tail->delivery_count == record->delivery_count && tail->fate == record->fate) {
         tail->last++;
         return;
     }
-    struct grp_queue_range range = {.first = record->offset,
-                                    .last = record->offset,
-                                    .delivery_count = record->delivery_count,
-                                    .fate = record->fate};
+    struct group_queue_range range = {.first = record->offset,
+                                      .last = record->offset,
+                                      .delivery_count = record->delivery_count,
+                                      .fate = record->fate};
     buffer_put(ranges, &range, sizeof range);
 }
 
-void que_records_list_dead(const struct que_records *records, uint32_t payer, uint32_t max,
-                           struct buffer *ranges)
+void queue_records_list_dead(const struct queue_records *records, uint32_t payer, uint32_t max,
+                             struct buffer *ranges)
 {
-    for (uint32_t i = 0, left = MIN(max, records->in_state[QUE_DEAD]);
+    for (uint32_t i = 0, left = MIN(max, records->in_state[QUEUE_DEAD]);
          left > 0 && i < records->count; i++) {
-        const struct que_record *record = &records->entries[i];
-        if (record->state == QUE_DEAD && (!record->has_payer || record->holder == payer)) {
+        const struct queue_record *record = &records->entries[i];
+        if (record->state == QUEUE_DEAD && (!record->has_payer || record->holder == payer)) {
             ranges_add(ranges, record);
             left--;
         }
     }
 }
 
-void que_records_finish_dead(struct que_records *records, int64_t first, int64_t last)
+void queue_records_finish_dead(struct queue_records *records, int64_t first, int64_t last)
 {
-    (void)finish(records, first, last, QUE_DEAD);
+    (void)finish(records, first, last, QUEUE_DEAD);
 }
 
-void que_records_snapshot(struct que_records *records, struct buffer *ranges)
+void queue_records_snapshot(struct queue_records *records, struct buffer *ranges)
 {
     for (uint32_t i = 0; i < records->count; i++) {
-        if (records->entries[i].state != QUE_FINISHED) {
+        if (records->entries[i].state != QUEUE_FINISHED) {
             records->entries[i].storing = true;
             ranges_add(ranges, &records->entries[i]);
         }
     }
 }
 
-void que_records_stored(struct que_records *records)
+void queue_records_stored(struct queue_records *records)
 {
-    for (uint32_t i = 0; records->in_state[QUE_WAITING] > 0 && i < records->count; i++) {
-        struct que_record *record = &records->entries[i];
+    for (uint32_t i = 0; records->in_state[QUEUE_WAITING] > 0 && i < records->count; i++) {
+        struct queue_record *record = &records->entries[i];
         if (record->unstored && record->storing) {
             record->unstored = false;
             records->due_us = MIN(records->due_us, record->due_us);
@@ -426,22 +428,23 @@ void que_records_stored(struct que_records *records)
     }
 }
 
-void que_records_restore(struct que_records *records, const struct grp_queue_state *state)
+void queue_records_restore(struct queue_records *records, const struct group_queue_state *state)
 {
     STI_ASSERT(records->count == 0);
     records->end = state->end;
     for (uint32_t i = 0; i < state->range_count; i++) {
-        const struct grp_queue_range *range = &state->ranges[i];
+        const struct group_queue_range *range = &state->ranges[i];
         for (int64_t offset = range->first; offset <= range->last; offset++) {
-            struct que_record *record = append(records, offset);
+            struct queue_record *record = append(records, offset);
             record->delivery_count = range->delivery_count;
             record->fate = range->fate & 3u;
-            set_state(records, record, range->fate == GRP_QUEUE_DELIVER ? QUE_AVAILABLE : QUE_DEAD);
+            set_state(records, record,
+                      range->fate == GROUP_QUEUE_DELIVER ? QUEUE_AVAILABLE : QUEUE_DEAD);
         }
     }
 }
 
-void que_records_cut(struct que_records *records, int64_t end)
+void queue_records_cut(struct queue_records *records, int64_t end)
 {
     STI_ASSERT(end <= records->end);
     while (records->count > 0 && records->entries[records->count - 1].offset >= end) {

@@ -20,20 +20,27 @@
 #include "streamit/broker_queues.h"
 
 enum {
-    QUE_SUSPECT_AFTER = 3, /* deliveries: see que_record_is_suspect */
-    QUE_WINDOW_MS = 400,   /* a node of a cluster delivers suspects for this long at a time */
-    QUE_BACKOFF_MAX_MS = 86400000 /* the doubling of a backoff ends here */
+    QUEUE_SUSPECT_AFTER = 3, /* deliveries: see queue_record_is_suspect */
+    QUEUE_WINDOW_MS = 400,   /* a node of a cluster delivers suspects for this long at a time */
+    QUEUE_BACKOFF_MAX_MS = 86400000 /* the doubling of a backoff ends here */
 };
 
-enum que_state { QUE_AVAILABLE, QUE_LOCKED, QUE_WAITING, QUE_DEAD, QUE_FINISHED, QUE_STATES };
+enum queue_state {
+    QUEUE_AVAILABLE,
+    QUEUE_LOCKED,
+    QUEUE_WAITING,
+    QUEUE_DEAD,
+    QUEUE_FINISHED,
+    QUEUE_STATES
+};
 
-struct que_record {
+struct queue_record {
     int64_t offset;
     uint64_t due_us;         /* the end of its lock or of its backoff */
     uint32_t holder;         /* the session of its last lock, or the id of its payer */
     uint16_t delivery_count; /* of the deliveries that have ended */
-    uint8_t state;           /* enum que_state */
-    unsigned fate : 2;       /* enum grp_queue_fate */
+    uint8_t state;           /* enum queue_state */
+    unsigned fate : 2;       /* enum group_queue_fate */
     bool unstored : 1;       /* the coordinator may lack its count */
     bool storing : 1;        /* the last snapshot has that count */
     bool released : 1;       /* its last delivery is known to have ended with a release */
@@ -41,92 +48,92 @@ struct que_record {
 };
 
 /* All offsets below `end` that have no entry are finished. All zero is a valid state. */
-struct que_records {
+struct queue_records {
     int64_t end;
-    struct que_record *entries; /* ascending; finished ones stay until they are the majority */
+    struct queue_record *entries; /* ascending; finished ones stay until they are the majority */
     uint32_t count, capacity;
-    uint32_t in_state[QUE_STATES]; /* the number of entries */
-    uint32_t search_from;          /* no entry before this index is available */
-    uint64_t due_us;               /* que_records_expire has no work before this time */
+    uint32_t in_state[QUEUE_STATES]; /* the number of entries */
+    uint32_t search_from;            /* no entry before this index is available */
+    uint64_t due_us;                 /* queue_records_expire has no work before this time */
 };
 
 /* What one response may still lock, over all its partitions. */
-struct que_demand {
+struct queue_demand {
     uint32_t holder;
     uint32_t wanted, taken; /* records */
     bool exact;             /* do not round `wanted` up to the end of a batch */
 };
 
-static inline uint32_t que_records_unfinished(const struct que_records *records)
+static inline uint32_t queue_records_unfinished(const struct queue_records *records)
 {
-    return records->count - records->in_state[QUE_FINISHED];
+    return records->count - records->in_state[QUEUE_FINISHED];
 }
 
 /* The number of records from `end` on that the limit on unfinished records allows. */
-static inline uint32_t que_records_room(const struct que_records *records,
-                                        const struct group_config *config)
+static inline uint32_t queue_records_room(const struct queue_records *records,
+                                          const struct group_config *config)
 {
-    uint32_t unfinished = que_records_unfinished(records);
+    uint32_t unfinished = queue_records_unfinished(records);
     return unfinished < config->unfinished_max ? config->unfinished_max - unfinished : 0;
 }
 
 /* True if the record may be crashing its workers: it has failed often or has one delivery left, and
  * its last worker did not respond. */
-bool que_record_is_suspect(const struct que_record *record, const struct group_config *config);
+bool queue_record_is_suspect(const struct queue_record *record, const struct group_config *config);
 /* True if the record must be alone in its response: it is a suspect, or this is its last retry. */
-bool que_record_is_alone(const struct que_record *record, const struct group_config *config);
+bool queue_record_is_alone(const struct queue_record *record, const struct group_config *config);
 
 /* ---- deliveries. All ranges include `last`, and all times are monotonic. */
 
 /* Return the first available record below `end`, or NULL. It is valid until the next change. */
-const struct que_record *que_records_first_available(struct que_records *records);
+const struct queue_record *queue_records_first_available(struct queue_records *records);
 /* Lock the available and the new offsets of one batch, as far as the demand, the limit and the
  * capacity allow. A record that must be alone ends the demand.
  * @param locks  gets a struct sti_queue_lock for each run of offsets  @return their number of offsets */
-uint32_t que_records_lock(struct que_records *records, int64_t first, int64_t last,
-                          struct que_demand *demand, const struct group_config *config,
-                          uint64_t now_us, struct buffer *locks);
+uint32_t queue_records_lock(struct queue_records *records, int64_t first, int64_t last,
+                            struct queue_demand *demand, const struct group_config *config,
+                            uint64_t now_us, struct buffer *locks);
 /* Make the available suspects wait for `delay_ms`. */
-void que_records_delay_suspects(struct que_records *records, const struct group_config *config,
-                                uint64_t now_us, uint64_t delay_ms);
+void queue_records_delay_suspects(struct queue_records *records, const struct group_config *config,
+                                  uint64_t now_us, uint64_t delay_ms);
 /* Undo a lock of `holder`. The delivery does not count. */
-void que_records_return(struct que_records *records, const struct sti_queue_lock *lock,
-                        uint32_t holder);
+void queue_records_return(struct queue_records *records, const struct sti_queue_lock *lock,
+                          uint32_t holder);
 /* Finish the available and the new offsets of a range without a delivery. @return their number */
-uint64_t que_records_skip(struct que_records *records, int64_t first, int64_t last);
+uint64_t queue_records_skip(struct queue_records *records, int64_t first, int64_t last);
 
 /* ---- the ends of locks */
 
 /* Apply all acknowledgements of a row, or none. Sets row->err after an error.
  * @param applied  for each enum sti_queue_ack_type, it is raised by the number of changed records
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_PRECONDITION */
-int que_records_acknowledge(struct que_records *records, struct sti_queue_row *row, uint32_t holder,
-                            const struct group_config *config, uint64_t now_us,
-                            uint32_t applied[STI_QUEUE_RENEW + 1]);
+int queue_records_acknowledge(struct queue_records *records, struct sti_queue_row *row,
+                              uint32_t holder, const struct group_config *config, uint64_t now_us,
+                              uint32_t applied[STI_QUEUE_RENEW + 1]);
 /* End the locks and the backoffs that are due. @return the number of these locks */
-uint32_t que_records_expire(struct que_records *records, const struct group_config *config,
-                            uint64_t now_us);
+uint32_t queue_records_expire(struct queue_records *records, const struct group_config *config,
+                              uint64_t now_us);
 /* End all locks of `holder`. @return their number */
-uint32_t que_records_abandon(struct que_records *records, uint32_t holder,
-                             const struct group_config *config, uint64_t now_us);
+uint32_t queue_records_abandon(struct queue_records *records, uint32_t holder,
+                               const struct group_config *config, uint64_t now_us);
 /* True if `holder` has a lock. */
-bool que_records_held_by(const struct que_records *records, uint32_t holder);
+bool queue_records_held_by(const struct queue_records *records, uint32_t holder);
 
-/* ---- dead letters and the stored state. Each buffer gets an array of struct grp_queue_range. */
+/* ---- dead letters and the stored state. Each buffer gets an array of struct group_queue_range. */
 
 /* List the first `max` records that need a dead letter now.
  * @param payer  those with another payer are left out */
-void que_records_list_dead(const struct que_records *records, uint32_t payer, uint32_t max,
-                           struct buffer *ranges);
+void queue_records_list_dead(const struct queue_records *records, uint32_t payer, uint32_t max,
+                             struct buffer *ranges);
 /* Finish those of a range. */
-void que_records_finish_dead(struct que_records *records, int64_t first, int64_t last);
+void queue_records_finish_dead(struct queue_records *records, int64_t first, int64_t last);
 /* List the unfinished records for a write. */
-void que_records_snapshot(struct que_records *records, struct buffer *ranges);
-/* Note that the last snapshot is stored. Call que_records_expire next. */
-void que_records_stored(struct que_records *records);
+void queue_records_snapshot(struct queue_records *records, struct buffer *ranges);
+/* Note that the last snapshot is stored. Call queue_records_expire next. */
+void queue_records_stored(struct queue_records *records);
 /* Fill an empty array, which must have the capacity, from a stored state. */
-void que_records_restore(struct que_records *records, const struct grp_queue_state *state);
+void queue_records_restore(struct queue_records *records, const struct group_queue_state *state);
 /* Lower `end`, and forget the records from there on. */
-void que_records_cut(struct que_records *records, int64_t end);
+void queue_records_cut(struct queue_records *records, int64_t end);
 
 #endif /* STREAMIT_BROKER_QUEUES_RECORDS_H */

@@ -10,11 +10,12 @@ enum {
 
 /* ---- attachments ----------------------------------------------------------------------------- */
 
-static struct que_attachment *attachment_find(const struct sti_queue_session *session,
-                                              const struct sti_queue_row *row)
+static struct queue_attachment *attachment_find(const struct sti_queue_session *session,
+                                                const struct sti_queue_row *row)
 {
-    uint64_t hash = que_hash(session->group, row->topic_id, row->partition);
-    HASH_FOR_BUCKET (attachment, &session->attachments, hash, struct que_attachment, by_partition) {
+    uint64_t hash = queue_hash(session->group, row->topic_id, row->partition);
+    HASH_FOR_BUCKET (attachment, &session->attachments, hash, struct queue_attachment,
+                     by_partition) {
         if (attachment->partition == row->partition &&
             memcmp(attachment->topic_id, row->topic_id, sizeof attachment->topic_id) == 0) {
             return attachment;
@@ -23,19 +24,19 @@ static struct que_attachment *attachment_find(const struct sti_queue_session *se
     return NULL;
 }
 
-/* Create the attachment of a row, in no list. @return STI_OK, or as que_alloc */
+/* Create the attachment of a row, in no list. @return STI_OK, or as queue_alloc */
 static int attachment_new(struct sti_queue_session *session, const struct sti_queue_row *row,
                           struct sti_err *err)
 {
-    struct que_attachment *attachment =
-        que_alloc(session->client->account, sizeof *attachment, err);
+    struct queue_attachment *attachment =
+        queue_alloc(session->client->account, sizeof *attachment, err);
     if (attachment == NULL) {
         return err->code;
     }
     if (!hash_table_add(&session->attachments, &attachment->by_partition,
-                        que_hash(session->group, row->topic_id, row->partition))) {
-        que_free(session->client->account, attachment, sizeof *attachment);
-        return que_no_memory(err);
+                        queue_hash(session->group, row->topic_id, row->partition))) {
+        queue_free(session->client->account, attachment, sizeof *attachment);
+        return queue_no_memory(err);
     }
     attachment->session = session;
     attachment->partition = row->partition;
@@ -43,18 +44,18 @@ static int attachment_new(struct sti_queue_session *session, const struct sti_qu
     return STI_OK;
 }
 
-static void attachment_free(struct que_attachment *attachment)
+static void attachment_free(struct queue_attachment *attachment)
 {
-    que_detach(attachment);
+    queue_detach(attachment);
     list_remove(&attachment->node);
     hash_table_remove(&attachment->session->attachments, &attachment->by_partition);
-    que_free(attachment->session->client->account, attachment, sizeof *attachment);
+    queue_free(attachment->session->client->account, attachment, sizeof *attachment);
 }
 
 /* Apply the flags of a row. An attachment that the session does not read stays only for its locks. */
-static void attachment_update(struct que_attachment *attachment, uint32_t flags)
+static void attachment_update(struct queue_attachment *attachment, uint32_t flags)
 {
-    const struct que_activity *activity =
+    const struct queue_activity *activity =
         attachment->queue == NULL ? NULL : attachment->queue->activity;
     if ((flags & STI_QUEUE_ROW_FORGET) != 0) {
         list_remove(&attachment->node);
@@ -63,7 +64,7 @@ static void attachment_update(struct que_attachment *attachment, uint32_t flags)
     }
     if (!list_is_linked(&attachment->node) &&
         (activity == NULL ||
-         !que_records_held_by(&activity->records, attachment->session->holder))) {
+         !queue_records_held_by(&activity->records, attachment->session->holder))) {
         attachment_free(attachment);
     }
 }
@@ -72,8 +73,8 @@ static void attachment_update(struct que_attachment *attachment, uint32_t flags)
 
 static int ack_compare(const void *left, const void *right)
 {
-    const struct sti_queue_row *a = ((const struct que_pending_ack *)left)->row;
-    const struct sti_queue_row *b = ((const struct que_pending_ack *)right)->row;
+    const struct sti_queue_row *a = ((const struct queue_pending_ack *)left)->row;
+    const struct sti_queue_row *b = ((const struct queue_pending_ack *)right)->row;
     int order = memcmp(a->topic_id, b->topic_id, sizeof a->topic_id);
     return order != 0 ? order : (a->partition > b->partition) - (a->partition < b->partition);
 }
@@ -81,18 +82,18 @@ static int ack_compare(const void *left, const void *right)
 /* Do all that can fail a whole call. @return its status */
 static int call_prepare(struct sti_queue_session *session, struct sti_queue_call *call)
 {
-    int rc = brk_authorize_action(session->group->broker, call->request, STI_OP_READ,
-                                  STI_RESOURCE_GROUP, session->group->name, NULL, &call->err);
+    int rc = broker_authorize_action(session->group->broker, call->request, STI_OP_READ,
+                                     STI_RESOURCE_GROUP, session->group->name, NULL, &call->err);
     if (rc != STI_OK || call->row_count == 0) {
         return rc;
     }
-    struct que_pending_ack *pending_acks = session->pending_acks =
+    struct queue_pending_ack *pending_acks = session->pending_acks =
         calloc(call->row_count, sizeof *pending_acks);
     if (pending_acks == NULL) {
-        return que_no_memory(&call->err);
+        return queue_no_memory(&call->err);
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
-        pending_acks[i] = (struct que_pending_ack){.session = session, .row = call->rows[i]};
+        pending_acks[i] = (struct queue_pending_ack){.session = session, .row = call->rows[i]};
     }
     qsort(pending_acks, call->row_count, sizeof *pending_acks, ack_compare);
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
@@ -107,15 +108,15 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
     return rc;
 }
 
-static void acknowledge(struct que_pending_ack *pending)
+static void acknowledge(struct queue_pending_ack *pending)
 {
-    struct que_view view;
+    struct queue_view view;
     pending->queue =
-        que_queue_get(pending->session, pending->row->topic_id, pending->row->partition, &view);
-    if (pending->queue != NULL && que_activate(pending->queue, &view) == STI_OK) {
-        que_ack_begin(pending);
+        queue_get(pending->session, pending->row->topic_id, pending->row->partition, &view);
+    if (pending->queue != NULL && queue_activate(pending->queue, &view) == STI_OK) {
+        queue_ack_begin(pending);
     } else {
-        que_ack_fail(pending, &view);
+        queue_ack_fail(pending, &view);
     }
 }
 
@@ -124,7 +125,7 @@ static void acknowledge(struct que_pending_ack *pending)
  * Later acknowledgements adjust the limit. It at most doubles, because one quick record proves little. */
 static void adapt_to_worker(struct sti_queue_session *session, const struct sti_queue_call *call)
 {
-    const struct que_group *group = session->group;
+    const struct queue_group *group = session->group;
     uint64_t lock_us = group->config.lock_ms * UINT64_C(1000);
     uint64_t took_us = MAX(group->now_us - session->locked_us, 1);
     bool acknowledges = false, renews = false, late = took_us > lock_us;
@@ -148,19 +149,19 @@ static void begin_run(struct sti_task *task)
 {
     struct sti_queue_session *session =
         STI_CONTAINER_OF(task, struct sti_queue_session, begin_task);
-    struct que_group *group = session->group;
+    struct queue_group *group = session->group;
     struct sti_queue_call *call = session->next_call;
     uint64_t wait_ms =
         MIN(call->max_wait_ms, (uint64_t)group->broker->requests->conf->fetch_wait_max_ms);
     STI_ASSERT(session->call == NULL);
-    que_enter(group);
-    que_read_free(session);
+    queue_enter(group);
+    queue_read_free(session);
     if (!list_is_linked(&session->node)) {
         list_push_back(&group->sessions, &session->node);
     }
     session->call = call;
-    session->due_us = MIN(group->now_us + wait_ms * 1000, brk_deadline_us(call->request));
-    session->acks_due_us = MIN(group->now_us + ACK_TIMEOUT_US, brk_deadline_us(call->request));
+    session->due_us = MIN(group->now_us + wait_ms * 1000, broker_deadline_us(call->request));
+    session->acks_due_us = MIN(group->now_us + ACK_TIMEOUT_US, broker_deadline_us(call->request));
     session->skips = false;
     adapt_to_worker(session, call);
     call->status = call_prepare(session, call);
@@ -171,7 +172,7 @@ static void begin_run(struct sti_task *task)
         }
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct que_attachment *attachment = attachment_find(session, call->rows[i]);
+        struct queue_attachment *attachment = attachment_find(session, call->rows[i]);
         if (attachment != NULL) {
             attachment_update(attachment, call->status == STI_OK ? call->rows[i]->flags : 0);
         }
@@ -181,7 +182,7 @@ static void begin_run(struct sti_task *task)
         pool_force(session->client->account, attachments_bytes - session->attachments_bytes);
         session->attachments_bytes = attachments_bytes;
     }
-    que_continue(session);
+    queue_continue(session);
 }
 
 /* A transport measures the time on its own threads. This measures it on the executor. */
@@ -214,7 +215,7 @@ static bool call_clear(struct sti_queue_call *call)
 }
 
 /* Check the quotas. A client that may not fetch can still acknowledge, so that its locks do not
- * expire. @param fetches  out  @return as brk_request_enter */
+ * expire. @param fetches  out  @return as broker_request_enter */
 static int call_admit(struct broker *broker, struct sti_queue_call *call, bool *fetches,
                       struct sti_err *err)
 {
@@ -223,24 +224,24 @@ static int call_admit(struct broker *broker, struct sti_queue_call *call, bool *
     uint64_t now_us = sti_now_us(broker->host);
     uint32_t retry_after_ms = 0;
     bool acknowledges = call_clear(call);
-    int rc = brk_request_enter(broker, call->request, now_us, &retry_after_ms, err);
+    int rc = broker_request_enter(broker, call->request, now_us, &retry_after_ms, err);
     if (rc == STI_OK && acknowledges) {
-        rc = brk_overdraft_check(broker, call->request, &retry_after_ms, err);
+        rc = broker_overdraft_check(broker, call->request, &retry_after_ms, err);
     }
     *fetches = call->max_records > 0;
     if (rc == STI_OK && *fetches && quota_active(quota, QUOTA_FETCH_BYTES) &&
         !quota_take(quota, call->request, QUOTA_FETCH_BYTES, 0, now_us, &refusal)) {
         *fetches = false;
         retry_after_ms = refusal.retry_after_ms;
-        rc = acknowledges ? STI_OK : brk_quota_refused(call->request, &refusal, err);
+        rc = acknowledges ? STI_OK : broker_quota_refused(call->request, &refusal, err);
     }
     if (rc != STI_OK) {
-        brk_retry_after(call->request, retry_after_ms);
+        broker_retry_after(call->request, retry_after_ms);
     }
     return rc;
 }
 
-int brk_queue_call(void *self, struct sti_queue_call *call, struct sti_err *err)
+int broker_queue_call(void *self, struct sti_queue_call *call, struct sti_err *err)
 {
     struct broker *broker = self;
     const struct sti_host *host = broker->host;
@@ -250,26 +251,26 @@ int brk_queue_call(void *self, struct sti_queue_call *call, struct sti_err *err)
         return rc;
     }
     pthread_mutex_lock(&broker->queues->calls_mu);
-    que_call_state(call)->session = session;
+    queue_call_state(call)->session = session;
     pthread_mutex_unlock(&broker->queues->calls_mu);
     session->next_call = call;
     session->begin_task.run = begin_run;
     if (call->row_count > INLINE_ROWS_MAX ||
         !host->strand_try_run(host->ctx, &session->group->strand, &session->begin_task)) {
         session->begin_task.run = begin_run_timed;
-        que_post(session->group, &session->begin_task);
+        queue_post(session->group, &session->begin_task);
     }
     return STI_OK;
 }
 
-void brk_queue_cancel(void *self, struct sti_queue_call *call)
+void broker_queue_cancel(void *self, struct sti_queue_call *call)
 {
-    struct brk_queues *queues = ((struct broker *)self)->queues;
-    struct que_call_state *state = que_call_state(call);
+    struct broker_queues *queues = ((struct broker *)self)->queues;
+    struct queue_call_state *state = queue_call_state(call);
     pthread_mutex_lock(&queues->calls_mu);
     atomic_store(&state->cancelled, true);
     if (state->session != NULL) {
-        que_wake(state->session->group, &state->session->task);
+        queue_wake(state->session->group, &state->session->task);
     }
     pthread_mutex_unlock(&queues->calls_mu);
 }
@@ -278,25 +279,25 @@ void brk_queue_cancel(void *self, struct sti_queue_call *call)
 
 static void session_free(struct sti_queue_session *session)
 {
-    struct que_client *client = session->client;
-    que_free(client->account, session, sizeof *session);
-    que_client_unref(client);
+    struct queue_client *client = session->client;
+    queue_free(client->account, session, sizeof *session);
+    queue_client_unref(client);
 }
 
 static void session_run(struct sti_task *task)
 {
     struct sti_queue_session *session = STI_CONTAINER_OF(task, struct sti_queue_session, task.task);
-    struct que_group *group = session->group;
+    struct queue_group *group = session->group;
     atomic_store(&session->task.posted, false);
     if (session->call != NULL) {
         struct quota_timer timer;
         quota_timer_start(&timer, &group->broker->limits->quota, &session->client->request);
-        que_enter(group);
-        que_continue(session);
+        queue_enter(group);
+        queue_continue(session);
         quota_timer_stop(&timer);
-    } else if (session->closed && que_timer_stop(group, &session->timer)) {
+    } else if (session->closed && queue_timer_stop(group, &session->timer)) {
         session_free(session);
-        que_group_leave(group);
+        queue_group_leave(group);
     }
 }
 
@@ -305,7 +306,7 @@ static void timer_run(struct sti_task *task)
     struct sti_queue_session *session =
         STI_CONTAINER_OF(task, struct sti_queue_session, timer.timer.task);
     session->timer.due_us = 0;
-    que_wake(session->group, &session->task);
+    queue_wake(session->group, &session->task);
 }
 
 static void close_run(struct sti_task *task)
@@ -313,57 +314,57 @@ static void close_run(struct sti_task *task)
     struct sti_queue_session *session =
         STI_CONTAINER_OF(task, struct sti_queue_session, close_task);
     STI_ASSERT(session->call == NULL);
-    que_enter(session->group);
-    que_read_free(session);
-    HASH_FOR_EACH (attachment, &session->attachments, struct que_attachment, by_partition) {
+    queue_enter(session->group);
+    queue_read_free(session);
+    HASH_FOR_EACH (attachment, &session->attachments, struct queue_attachment, by_partition) {
         attachment_free(attachment);
     }
     hash_table_fini(&session->attachments);
     pool_give(session->client->account, session->attachments_bytes);
     list_remove(&session->node);
     session->closed = true;
-    que_wake(session->group, &session->task);
+    queue_wake(session->group, &session->task);
 }
 
-void brk_queue_close(void *self, struct sti_queue_session *session)
+void broker_queue_close(void *self, struct sti_queue_session *session)
 {
     (void)self;
-    que_post(session->group, &session->close_task);
+    queue_post(session->group, &session->close_task);
 }
 
 static int open_check(struct broker *broker, const struct sti_request *request, const char *name,
                       struct sti_err *err)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    bool supported = cat_level_finalized(image, CAT_LEVEL_QUEUES);
-    cat_unref(image);
-    int rc = brk_node_check_serving(broker, err);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    bool supported = catalog_level_finalized(image, CATALOG_LEVEL_QUEUES);
+    catalog_unref(image);
+    int rc = broker_node_check_serving(broker, err);
     if (rc == STI_OK) {
-        rc = brk_group_name_check(name, err);
+        rc = broker_group_name_check(name, err);
     }
     if (rc == STI_OK) {
-        rc =
-            brk_authorize_action(broker, request, STI_OP_READ, STI_RESOURCE_GROUP, name, NULL, err);
+        rc = broker_authorize_action(broker, request, STI_OP_READ, STI_RESOURCE_GROUP, name, NULL,
+                                     err);
     }
     if (rc == STI_OK && !supported) {
         rc = sti_err_set(err, STI_E_UNSUPPORTED,
                          "queue groups need feature level %d: finalize the upgrade",
-                         CAT_LEVEL_QUEUES);
+                         CATALOG_LEVEL_QUEUES);
     }
     return rc;
 }
 
-/* Create a session, without a check of rights. @return STI_OK, or as que_alloc */
+/* Create a session, without a check of rights. @return STI_OK, or as queue_alloc */
 static int session_new(struct broker *broker, const struct sti_request *request, const char *name,
                        struct sti_queue_session **out, struct sti_err *err)
 {
-    struct que_client *client = que_client_new(broker, request, err);
+    struct queue_client *client = queue_client_new(broker, request, err);
     if (client == NULL) {
         return err->code;
     }
-    struct sti_queue_session *session = que_alloc(client->account, sizeof *session, err);
+    struct sti_queue_session *session = queue_alloc(client->account, sizeof *session, err);
     if (session == NULL) {
-        que_client_unref(client);
+        queue_client_unref(client);
         return err->code;
     }
     session->client = client;
@@ -371,7 +372,7 @@ static int session_new(struct broker *broker, const struct sti_request *request,
     session->task.task.run = session_run;
     session->timer.timer.task.run = timer_run;
     session->close_task.run = close_run;
-    if (!que_group_join(broker, name, session, err)) {
+    if (!queue_group_join(broker, name, session, err)) {
         session_free(session);
         return err->code;
     }
@@ -379,8 +380,8 @@ static int session_new(struct broker *broker, const struct sti_request *request,
     return STI_OK;
 }
 
-int brk_queue_open(void *self, const struct sti_request *request, const char *name,
-                   struct sti_queue_session **out, struct sti_err *err)
+int broker_queue_open(void *self, const struct sti_request *request, const char *name,
+                      struct sti_queue_session **out, struct sti_err *err)
 {
     struct sti_err own;
     err = err != NULL ? err : &own;
@@ -396,23 +397,23 @@ int brk_queue_open(void *self, const struct sti_request *request, const char *na
 struct reminder {
     struct sti_task task;
     struct sti_queue_session *session;
-    struct brk_partition *part; /* holds a reference */
+    struct broker_partition *part; /* holds a reference */
 };
 
 static void reminder_run(struct sti_task *task)
 {
     struct reminder *reminder = STI_CONTAINER_OF(task, struct reminder, task);
-    struct que_group *group = reminder->session->group;
+    struct queue_group *group = reminder->session->group;
 
-    que_enter(group);
-    que_queue_resume(reminder->session, reminder->part);
+    queue_enter(group);
+    queue_resume(reminder->session, reminder->part);
 
-    brk_partition_unref(reminder->part);
-    brk_queue_close(group->broker, reminder->session);
+    broker_partition_unref(reminder->part);
+    broker_queue_close(group->broker, reminder->session);
     free(reminder);
 }
 
-static void reminder_post(struct broker *broker, const char *name, struct brk_partition *part,
+static void reminder_post(struct broker *broker, const char *name, struct broker_partition *part,
                           const char *payer)
 {
     struct reminder *reminder = calloc(1, sizeof *reminder);
@@ -420,7 +421,7 @@ static void reminder_post(struct broker *broker, const char *name, struct brk_pa
         return;
     }
 
-    struct sti_request request = brk_internal_request;
+    struct sti_request request = broker_internal_request;
     struct sti_err err = {0};
     request.principal = payer;
     (void)session_new(broker, &request, name, &reminder->session, &err);
@@ -432,30 +433,30 @@ static void reminder_post(struct broker *broker, const char *name, struct brk_pa
         return;
     }
 
-    brk_partition_ref(part);
+    broker_partition_ref(part);
     reminder->part = part;
     reminder->task.run = reminder_run;
-    que_post(reminder->session->group, &reminder->task);
+    queue_post(reminder->session->group, &reminder->task);
 }
 
-void brk_queues_resume(struct broker *broker, const char *name, const uint8_t topic_id[16],
-                       int32_t partition, const char *payer)
+void broker_queues_resume(struct broker *broker, const char *name, const uint8_t topic_id[16],
+                          int32_t partition, const char *payer)
 {
-    struct brk_partition *part = NULL;
+    struct broker_partition *part = NULL;
     struct sti_err err;
     sti_work_begin(broker->queues->work); /* before the check, so that a stop waits for the group */
 
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = cat_find_id(image, topic_id);
-    bool is_valid = topic != NULL && brk_group_name_check(name, &err) == STI_OK;
-    if (is_valid && brk_node_check_serving(broker, &err) == STI_OK) {
-        (void)brk_lookup(broker, topic->name, topic_id, partition, &part, &err);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find_id(image, topic_id);
+    bool is_valid = topic != NULL && broker_group_name_check(name, &err) == STI_OK;
+    if (is_valid && broker_node_check_serving(broker, &err) == STI_OK) {
+        (void)broker_lookup(broker, topic->name, topic_id, partition, &part, &err);
     }
-    cat_unref(image);
+    catalog_unref(image);
 
     if (part != NULL) {
         reminder_post(broker, name, part, payer);
-        brk_partition_unref(part);
+        broker_partition_unref(part);
     }
     sti_work_end(broker->queues->work);
 }

@@ -1,7 +1,7 @@
 /* state.c -- keeps the state of a queue in step with its partition, and applies acknowledgements.
  *
  * A state is valid for one leader epoch. A log loses its tail only with a new epoch, so the state is
- * compared with the log once, after its load. Each use begins with que_refresh, so correctness does
+ * compared with the log once, after its load. Each use begins with queue_refresh, so correctness does
  * not depend on any notification.
  */
 #include <string.h>
@@ -16,30 +16,30 @@ enum {
     WINDOW_GAP_MS = 600     /* between the windows of two nodes; clients wait 500 ms in a fetch */
 };
 
-void que_enter(struct que_group *group)
+void queue_enter(struct queue_group *group)
 {
     STI_ASSERT_ON_STRAND(&group->strand);
-    const struct cat_image *image = cat_get(group->broker->catalog);
+    const struct catalog_image *image = catalog_get(group->broker->catalog);
     group_config_get(image, group->name, &group->config);
     size_t len = strnlen(group->config.dead_letter_topic, STI_TOPIC_NAME_MAX);
     memcpy(group->dead_letter_topic, group->config.dead_letter_topic, len);
     group->dead_letter_topic[len] = '\0';
     group->config.dead_letter_topic = group->config.dead_letter_principal = NULL;
-    cat_unref(image);
+    catalog_unref(image);
     group->now_us = sti_now_us(group->broker->host);
     if (atomic_exchange(&group->dropped, false)) {
-        HASH_FOR_EACH (queue, &group->queues, struct que_queue, node) {
-            que_unload(queue, NULL);
-            que_wake(group, &queue->task);
+        HASH_FOR_EACH (queue, &group->queues, struct queue_partition, node) {
+            queue_unload(queue, NULL);
+            queue_wake(group, &queue->task);
         }
     }
 }
 
-static void records_uncharge(struct que_activity *activity)
+static void records_uncharge(struct queue_activity *activity)
 {
     if (activity->records_account != NULL) {
         pool_give(activity->records_account,
-                  activity->records.capacity * sizeof(struct que_record));
+                  activity->records.capacity * sizeof(struct queue_record));
         pool_close(activity->records_account);
         activity->records_account = NULL;
     }
@@ -47,7 +47,7 @@ static void records_uncharge(struct que_activity *activity)
 
 /* Check that `bytes` more for records leave room in the pool. Otherwise unfinished records would
  * keep out the workers that can finish them. */
-static enum pool_verdict check_headroom(const struct que_queue *queue,
+static enum pool_verdict check_headroom(const struct queue_partition *queue,
                                         const struct pool_account *account, size_t bytes)
 {
     const struct pool_limits *limits = &account->pool->limits;
@@ -56,14 +56,14 @@ static enum pool_verdict check_headroom(const struct que_queue *queue,
         return POOL_OK;
     }
 
-    uint64_t part = queue->phase == QUE_READY ? LOCK_HEADROOM_PART : LOAD_HEADROOM_PART;
+    uint64_t part = queue->phase == QUEUE_READY ? LOCK_HEADROOM_PART : LOAD_HEADROOM_PART;
     return pool_fits(account, bytes + share / part);
 }
 
-static int records_charge(const struct que_queue *queue, struct pool_account *account,
+static int records_charge(const struct queue_partition *queue, struct pool_account *account,
                           uint32_t capacity, struct sti_err *err)
 {
-    size_t bytes = capacity * sizeof(struct que_record);
+    size_t bytes = capacity * sizeof(struct queue_record);
     if (capacity == CAPACITY_MIN) { /* so that each queue makes progress */
         pool_force(account, bytes);
         return STI_OK;
@@ -73,17 +73,17 @@ static int records_charge(const struct que_queue *queue, struct pool_account *ac
     if (verdict != POOL_OK) {
         return pool_refusal(account, pool_report(account, verdict), STI_E_RESOURCE_EXHAUSTED, err);
     }
-    return que_charge(account, bytes, err);
+    return queue_charge(account, bytes, err);
 }
 
-int que_reserve(struct que_queue *queue, struct pool_account *account, uint64_t more,
-                struct sti_err *err)
+int queue_reserve(struct queue_partition *queue, struct pool_account *account, uint64_t more,
+                  struct sti_err *err)
 {
-    struct que_records *records = &queue->activity->records;
+    struct queue_records *records = &queue->activity->records;
     if (more <= records->capacity - records->count) {
         return STI_OK;
     }
-    if (more > GRP_QUEUE_RANGES_MAX) {
+    if (more > GROUP_QUEUE_RANGES_MAX) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "too many records are unfinished");
     }
 
@@ -94,10 +94,10 @@ int que_reserve(struct que_queue *queue, struct pool_account *account, uint64_t 
     }
 
     size_t bytes = capacity * sizeof *records->entries;
-    struct que_record *entries = realloc(records->entries, bytes);
+    struct queue_record *entries = realloc(records->entries, bytes);
     if (entries == NULL) {
         pool_give(account, bytes);
-        return que_no_memory(err);
+        return queue_no_memory(err);
     }
 
     records_uncharge(queue->activity);
@@ -108,15 +108,15 @@ int que_reserve(struct que_queue *queue, struct pool_account *account, uint64_t 
 }
 
 /* Shrink an array that is mostly unused, if memory is short. One slow job could keep it for hours. */
-static void records_shrink(struct que_activity *activity)
+static void records_shrink(struct queue_activity *activity)
 {
-    struct que_records *records = &activity->records;
+    struct queue_records *records = &activity->records;
     uint32_t capacity = records->count + CAPACITY_MIN;
     if (records->capacity <= 2 * capacity || !pool_is_crowded(activity->records_account)) {
         return;
     }
 
-    struct que_record *entries = realloc(records->entries, capacity * sizeof *entries);
+    struct queue_record *entries = realloc(records->entries, capacity * sizeof *entries);
     if (entries != NULL) {
         pool_give(activity->records_account, (records->capacity - capacity) * sizeof *entries);
         records->entries = entries;
@@ -124,46 +124,46 @@ static void records_shrink(struct que_activity *activity)
     }
 }
 
-void que_forget_records(struct que_queue *queue)
+void queue_forget_records(struct queue_partition *queue)
 {
-    struct que_records *records = &queue->activity->records;
-    LIST_FOR_EACH_SAFE (payer, &queue->activity->letter_payers, struct que_payer, node) {
-        que_payer_release(payer, payer->records);
+    struct queue_records *records = &queue->activity->records;
+    LIST_FOR_EACH_SAFE (payer, &queue->activity->letter_payers, struct queue_payer, node) {
+        queue_payer_release(payer, payer->records);
     }
 
     records_uncharge(queue->activity);
     free(records->entries);
-    *records = (struct que_records){.due_us = BRK_NEVER};
+    *records = (struct queue_records){.due_us = BROKER_NEVER};
 }
 
-void que_set_payer(struct que_activity *activity, struct que_client *client)
+void queue_set_payer(struct queue_activity *activity, struct queue_client *client)
 {
-    struct que_client *former = activity->payer;
-    activity->payer = que_client_ref(client);
-    que_client_unref(former);
+    struct queue_client *former = activity->payer;
+    activity->payer = queue_client_ref(client);
+    queue_client_unref(former);
 }
 
-void que_changed(struct que_queue *queue)
+void queue_changed(struct queue_partition *queue)
 {
     queue->activity->changes++;
-    que_wake(queue->group, &queue->task);
+    queue_wake(queue->group, &queue->task);
 }
 
 /* ---- acknowledgements ------------------------------------------------------------------------ */
 
-void que_ack_end(struct que_pending_ack *pending)
+void queue_ack_end(struct queue_pending_ack *pending)
 {
     struct sti_queue_session *session = pending->session;
     if (pending->row->status != STI_OK) {
         session->due_us = MIN(session->due_us, session->group->now_us); /* report it at once */
     }
     if (list_is_linked(&pending->node) && --session->acks_waiting == 0) {
-        que_wake(session->group, &session->task);
+        queue_wake(session->group, &session->task);
     }
     list_remove(&pending->node);
 }
 
-void que_ack_fail(struct que_pending_ack *pending, const struct que_view *view)
+void queue_ack_fail(struct queue_pending_ack *pending, const struct queue_view *view)
 {
     struct sti_queue_row *row = pending->row;
     row->err = view->err;
@@ -186,26 +186,26 @@ void que_ack_fail(struct que_pending_ack *pending, const struct que_view *view)
     }
     row->err.traits |= pending->change > 0 ? STI_TRAIT_INDEFINITE : 0;
     row->status = row->err.code;
-    que_ack_end(pending);
+    queue_ack_end(pending);
 }
 
 /* Apply acknowledgements to a ready queue. Returns true if they must wait for a write. */
-static bool ack_apply(struct que_pending_ack *pending)
+static bool ack_apply(struct queue_pending_ack *pending)
 {
-    struct que_group *group = pending->queue->group;
-    struct que_activity *activity = pending->queue->activity;
+    struct queue_group *group = pending->queue->group;
+    struct queue_activity *activity = pending->queue->activity;
     struct sti_queue_row *row = pending->row;
     uint32_t applied[STI_QUEUE_RENEW + 1] = {0};
-    row->status = que_records_acknowledge(&activity->records, row, pending->session->holder,
-                                          &group->config, group->now_us, applied);
-    que_count(group, QUE_ACCEPTS, applied[STI_QUEUE_ACCEPT]);
-    que_count(group, QUE_RELEASES, applied[STI_QUEUE_RELEASE]);
-    que_count(group, QUE_REJECTS, applied[STI_QUEUE_REJECT]);
+    row->status = queue_records_acknowledge(&activity->records, row, pending->session->holder,
+                                            &group->config, group->now_us, applied);
+    queue_count(group, QUEUE_ACCEPTS, applied[STI_QUEUE_ACCEPT]);
+    queue_count(group, QUEUE_RELEASES, applied[STI_QUEUE_RELEASE]);
+    queue_count(group, QUEUE_REJECTS, applied[STI_QUEUE_REJECT]);
     if (applied[STI_QUEUE_GAP] + applied[STI_QUEUE_ACCEPT] + applied[STI_QUEUE_RELEASE] +
             applied[STI_QUEUE_REJECT] >
         0) {
-        que_set_payer(activity, pending->session->client);
-        que_changed(pending->queue);
+        queue_set_payer(activity, pending->session->client);
+        queue_changed(pending->queue);
     }
     /* The accept of a finished record waits too, because the first accept may not be stored. */
     bool only_renews = true;
@@ -216,68 +216,68 @@ static bool ack_apply(struct que_pending_ack *pending)
     return row->status == STI_OK && !only_renews && activity->stored < pending->change;
 }
 
-void que_ack_begin(struct que_pending_ack *pending)
+void queue_ack_begin(struct queue_pending_ack *pending)
 {
-    if (pending->queue->phase != QUE_READY || ack_apply(pending)) {
+    if (pending->queue->phase != QUEUE_READY || ack_apply(pending)) {
         list_push_back(&pending->queue->activity->pending_acks, &pending->node);
         pending->session->acks_waiting++;
     } else {
-        que_ack_end(pending);
+        queue_ack_end(pending);
     }
 }
 
 /* ---- the partition --------------------------------------------------------------------------- */
 
-void que_unload(struct que_queue *queue, const struct que_view *view)
+void queue_unload(struct queue_partition *queue, const struct queue_view *view)
 {
-    struct que_activity *activity = queue->activity;
-    struct que_view replaced = {.leader_hint = -1};
-    queue->phase = QUE_UNLOADED;
+    struct queue_activity *activity = queue->activity;
+    struct queue_view replaced = {.leader_hint = -1};
+    queue->phase = QUEUE_UNLOADED;
     if (activity == NULL) {
         return;
     }
     (void)sti_err_set(&replaced.err, STI_E_UNAVAILABLE,
                       "the state of the queue group must be loaded again");
-    LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct que_pending_ack, node) {
-        que_ack_fail(pending, view != NULL ? view : &replaced);
+    LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct queue_pending_ack, node) {
+        queue_ack_fail(pending, view != NULL ? view : &replaced);
     }
-    for (struct que_runner *runner = activity->runners; runner < activity->runners + QUE_RUNNERS;
-         runner++) {
+    for (struct queue_runner *runner = activity->runners;
+         runner < activity->runners + QUEUE_RUNNERS; runner++) {
         runner->obsolete = runner->running;
         runner->retry_us = runner->failures = 0;
     }
     activity->stored = activity->changes;
     activity->load_status = STI_OK;
     activity->reloads =
-        view == NULL && (activity->reloads || activity->records.in_state[QUE_DEAD] > 0);
-    que_forget_records(queue);
-    que_report_letters(queue, NULL);
+        view == NULL && (activity->reloads || activity->records.in_state[QUEUE_DEAD] > 0);
+    queue_forget_records(queue);
+    queue_report_letters(queue, NULL);
 }
 
 /* Get the offsets and the role of the partition. With last_epoch >= 0, compare the end of the state
- * with the log. @return as brk_readable_range */
-static int read_range(struct que_queue *queue, int32_t last_epoch, struct brk_range *range,
-                      struct que_view *view)
+ * with the log. @return as broker_readable_range */
+static int read_range(struct queue_partition *queue, int32_t last_epoch, struct broker_range *range,
+                      struct queue_view *view)
 {
-    struct brk_reader reader = {0};
+    struct broker_reader reader = {0};
     struct sti_fetch_row row = {.offset = queue->activity->records.end,
                                 .leader_epoch = -1,
                                 .last_epoch = last_epoch,
                                 .leader_hint = -1};
-    *range = (struct brk_range){.committed = true};
-    *view = (struct que_view){.offset = -1};
-    int rc = brk_readable_range(queue->part, &reader, &row, range, &view->err);
+    *range = (struct broker_range){.committed = true};
+    *view = (struct queue_view){.offset = -1};
+    int rc = broker_readable_range(queue->part, &reader, &row, range, &view->err);
     view->leader_hint = row.leader_hint;
     view->leader_epoch = row.current_leader_epoch;
     view->opening = reader.opening;
     return rc;
 }
 
-bool que_compare_with_log(struct que_queue *queue)
+bool queue_compare_with_log(struct queue_partition *queue)
 {
-    struct que_activity *activity = queue->activity;
-    struct brk_range range;
-    struct que_view view;
+    struct queue_activity *activity = queue->activity;
+    struct broker_range range;
+    struct queue_view view;
     if (read_range(queue, queue->last_epoch, &range, &view) != STI_OK ||
         view.leader_epoch != queue->leader_epoch || range.needs_epochs) {
         return false;
@@ -288,48 +288,48 @@ bool que_compare_with_log(struct que_queue *queue)
                 STI_F_STR("group", queue->group->name), STI_F_STR("topic", queue->part->topic),
                 STI_F_INT("partition", queue->part->index),
                 STI_F_INT("from", activity->records.end), STI_F_INT("to", range.diverging_offset));
-        que_records_cut(&activity->records, range.diverging_offset);
+        queue_records_cut(&activity->records, range.diverging_offset);
         queue->last_epoch =
             range.diverging_epoch >= 0 ? range.diverging_epoch : queue->leader_epoch;
-        que_changed(queue);
+        queue_changed(queue);
     }
-    queue->phase = QUE_READY;
+    queue->phase = QUEUE_READY;
     activity->reloads = false;
-    LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct que_pending_ack, node) {
+    LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct queue_pending_ack, node) {
         if (!ack_apply(pending)) {
-            que_ack_end(pending);
+            queue_ack_end(pending);
         }
     }
-    que_wake(queue->group, &queue->task);
+    queue_wake(queue->group, &queue->task);
     return true;
 }
 
-static int64_t next_offset(struct que_records *records)
+static int64_t next_offset(struct queue_records *records)
 {
-    const struct que_record *record = que_records_first_available(records);
+    const struct queue_record *record = queue_records_first_available(records);
     return record != NULL ? record->offset : records->end;
 }
 
 /* End the locks that are due, and finish the records below the log start offset. A locked one stays,
  * because its worker has it. */
-static void expire(struct que_queue *queue, int64_t log_start)
+static void expire(struct queue_partition *queue, int64_t log_start)
 {
-    struct que_group *group = queue->group;
-    struct que_records *records = &queue->activity->records;
-    uint32_t expired = que_records_expire(records, &group->config, group->now_us);
+    struct queue_group *group = queue->group;
+    struct queue_records *records = &queue->activity->records;
+    uint32_t expired = queue_records_expire(records, &group->config, group->now_us);
     if (expired > 0) {
-        que_warn(queue, "queue_locks_expired",
-                 "a worker has not acknowledged its records in time: raise "
-                 "share.record.lock.duration.ms, or take fewer records with each poll");
-        que_count(group, QUE_EXPIRED_LOCKS, expired);
-        que_changed(queue);
+        queue_warn(queue, "queue_locks_expired",
+                   "a worker has not acknowledged its records in time: raise "
+                   "share.record.lock.duration.ms, or take fewer records with each poll");
+        queue_count(group, QUEUE_EXPIRED_LOCKS, expired);
+        queue_changed(queue);
     }
-    if (next_offset(records) < log_start && !brk_start_is_unknown(queue->part)) {
+    if (next_offset(records) < log_start && !broker_start_is_unknown(queue->part)) {
         /* The epoch of a deleted record is unknown. A later one never causes a wrong cut. */
         queue->last_epoch = records->end < log_start ? queue->leader_epoch : queue->last_epoch;
-        que_report_loss(queue, QUE_DELETED, que_records_skip(records, 0, log_start - 1),
-                        log_start - 1);
-        que_changed(queue);
+        queue_report_loss(queue, QUEUE_DELETED, queue_records_skip(records, 0, log_start - 1),
+                          log_start - 1);
+        queue_changed(queue);
     }
 }
 
@@ -340,50 +340,50 @@ static uint64_t window_delay_ms(uint64_t now_ms, uint32_t node_index, uint32_t n
         return 0;
     }
 
-    uint64_t step_ms = QUE_WINDOW_MS + WINDOW_GAP_MS;
+    uint64_t step_ms = QUEUE_WINDOW_MS + WINDOW_GAP_MS;
     uint64_t cycle_ms = node_count * step_ms;
     uint64_t since_ms = (now_ms + cycle_ms - node_index * step_ms) % cycle_ms;
-    return since_ms < QUE_WINDOW_MS ? 0 : cycle_ms - since_ms;
+    return since_ms < QUEUE_WINDOW_MS ? 0 : cycle_ms - since_ms;
 }
 
 /* Hold suspects back until the next window of this node. A client merges the responses of all its
  * leaders. So a record that is alone in its response could still share each crash with a record of
  * another node, and both would be dropped. */
-static void delay_suspects(struct que_queue *queue)
+static void delay_suspects(struct queue_partition *queue)
 {
-    const struct que_group *group = queue->group;
+    const struct queue_group *group = queue->group;
     const struct sti_host *host = group->broker->host;
-    struct que_records *records = &queue->activity->records;
-    const struct que_record *first = que_records_first_available(records);
-    if (first == NULL || !que_record_is_suspect(first, &group->config)) {
+    struct queue_records *records = &queue->activity->records;
+    const struct queue_record *first = queue_records_first_available(records);
+    if (first == NULL || !queue_record_is_suspect(first, &group->config)) {
         return;
     }
 
-    const struct cat_image *image = cat_get(group->broker->catalog);
+    const struct catalog_image *image = catalog_get(group->broker->catalog);
     uint32_t node_count = image->nodes == NULL ? 0 : image->nodes->count;
     uint32_t node_index = 0;
     for (uint32_t i = 0; i < node_count; i++) {
         node_index += image->nodes->rows[i]->id < host->node->node_id ? 1 : 0;
     }
     uint64_t delay_ms = window_delay_ms((uint64_t)sti_now_ms(host), node_index, node_count);
-    cat_unref(image);
+    catalog_unref(image);
 
     if (delay_ms > 0) {
-        que_records_delay_suspects(records, &group->config, group->now_us, delay_ms);
+        queue_records_delay_suspects(records, &group->config, group->now_us, delay_ms);
     }
 }
 
 /* Find the records that a ready queue can deliver below the last stable offset. */
-static void describe(struct que_queue *queue, int64_t stable, struct que_view *view)
+static void describe(struct queue_partition *queue, int64_t stable, struct queue_view *view)
 {
-    struct que_records *records = &queue->activity->records;
-    const struct que_record *first = que_records_first_available(records);
-    int64_t room = que_records_room(records, &queue->group->config);
+    struct queue_records *records = &queue->activity->records;
+    const struct queue_record *first = queue_records_first_available(records);
+    int64_t room = queue_records_room(records, &queue->group->config);
     view->offset = next_offset(records);
-    view->alone = first != NULL && que_record_is_alone(first, &queue->group->config);
+    view->alone = first != NULL && queue_record_is_alone(first, &queue->group->config);
     if (view->offset < stable) {
         int64_t fresh = MAX(stable - records->end, 0);
-        view->count = records->in_state[QUE_AVAILABLE] + (uint32_t)MIN(fresh, room);
+        view->count = records->in_state[QUEUE_AVAILABLE] + (uint32_t)MIN(fresh, room);
         view->limited = view->count == 0;
     }
     if (queue->group->now_us < queue->activity->reading_until_us) {
@@ -391,26 +391,27 @@ static void describe(struct que_queue *queue, int64_t stable, struct que_view *v
     }
 }
 
-int que_refresh(struct que_queue *queue, struct que_view *view)
+int queue_refresh(struct queue_partition *queue, struct queue_view *view)
 {
-    struct brk_range range;
+    struct broker_range range;
     int rc = read_range(queue, -1, &range, view);
-    if (rc == STI_E_NOT_LEADER || (rc != STI_OK && brk_partition_snapshot(queue->part).closing) ||
-        brk_node_check_serving(queue->group->broker, &view->err) != STI_OK) {
-        que_unload(queue, view);
+    if (rc == STI_E_NOT_LEADER ||
+        (rc != STI_OK && broker_partition_snapshot(queue->part).closing) ||
+        broker_node_check_serving(queue->group->broker, &view->err) != STI_OK) {
+        queue_unload(queue, view);
         return view->err.code;
     }
     if (view->leader_epoch != queue->leader_epoch) {
-        que_unload(queue, NULL);
+        queue_unload(queue, NULL);
         queue->leader_epoch = view->leader_epoch;
     }
-    if (queue->phase == QUE_READY) {
+    if (queue->phase == QUEUE_READY) {
         expire(queue, rc == STI_OK ? range.start : 0);
         delay_suspects(queue);
         records_shrink(queue->activity);
     }
     if (view->opening) {
-        brk_open_queue_prioritize(queue->part);
+        broker_open_queue_prioritize(queue->part);
         return STI_OK;
     }
     if (rc == STI_OK && queue->activity->load_status == STI_E_PRECONDITION) {
@@ -418,10 +419,10 @@ int que_refresh(struct que_queue *queue, struct que_view *view)
                            "%.100s is a consumer group, not a queue group", queue->group->name);
     }
     if (rc == STI_OK && range.stable < 0 &&
-        (range.stable = brk_stable_offset_load(queue->part)) < 0) {
-        rc = brk_stable_check(queue->part, &view->err);
+        (range.stable = broker_stable_offset_load(queue->part)) < 0) {
+        rc = broker_stable_check(queue->part, &view->err);
     }
-    if (rc == STI_OK && queue->phase == QUE_READY) {
+    if (rc == STI_OK && queue->phase == QUEUE_READY) {
         describe(queue, range.stable, view);
     }
     return rc;

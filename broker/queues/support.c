@@ -7,20 +7,20 @@
 
 enum { ALLOCATION_COST = 32 }; /* bytes in the allocator and in a hash table */
 
-void que_post(struct que_group *group, struct sti_task *task)
+void queue_post(struct queue_group *group, struct sti_task *task)
 {
     const struct sti_host *host = group->broker->host;
     host->strand_post(host->ctx, &group->strand, task);
 }
 
-void que_wake(struct que_group *group, struct que_task *task)
+void queue_wake(struct queue_group *group, struct queue_task *task)
 {
     if (!atomic_exchange(&task->posted, true)) {
-        que_post(group, &task->task);
+        queue_post(group, &task->task);
     }
 }
 
-bool que_timer_stop(struct que_group *group, struct que_timer *timer)
+bool queue_timer_stop(struct queue_group *group, struct queue_timer *timer)
 {
     const struct sti_host *host = group->broker->host;
     if (timer->due_us != 0 && host->timer_cancel(host->ctx, &timer->timer)) {
@@ -29,17 +29,18 @@ bool que_timer_stop(struct que_group *group, struct que_timer *timer)
     return timer->due_us == 0;
 }
 
-void que_timer_set(struct que_group *group, struct que_timer *timer, uint64_t due_us)
+void queue_timer_set(struct queue_group *group, struct queue_timer *timer, uint64_t due_us)
 {
     const struct sti_host *host = group->broker->host;
-    if (due_us < (timer->due_us == 0 ? BRK_NEVER : timer->due_us) && que_timer_stop(group, timer)) {
+    if (due_us < (timer->due_us == 0 ? BROKER_NEVER : timer->due_us) &&
+        queue_timer_stop(group, timer)) {
         timer->due_us = MAX(due_us, 1);
         timer->timer.strand = &group->strand;
         host->timer_arm(host->ctx, &timer->timer, timer->due_us);
     }
 }
 
-uint64_t que_hash(const struct que_group *group, const uint8_t topic_id[16], int32_t partition)
+uint64_t queue_hash(const struct queue_group *group, const uint8_t topic_id[16], int32_t partition)
 {
     struct sip sip = sip_begin(group->secret);
     sip_word(&sip, (uint32_t)partition, 1);
@@ -48,32 +49,32 @@ uint64_t que_hash(const struct que_group *group, const uint8_t topic_id[16], int
     return sip_end(&sip, 3);
 }
 
-int que_no_memory(struct sti_err *err)
+int queue_no_memory(struct sti_err *err)
 {
     return sti_err_set(err, STI_E_NO_MEMORY, "queue group: out of memory");
 }
 
-int que_charge(struct pool_account *account, size_t bytes, struct sti_err *err)
+int queue_charge(struct pool_account *account, size_t bytes, struct sti_err *err)
 {
-    enum pool_verdict verdict = brk_journal_charge(account, bytes);
+    enum pool_verdict verdict = broker_journal_charge(account, bytes);
     return verdict == POOL_OK ? STI_OK
                               : pool_refusal(account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
 }
 
-void *que_alloc(struct pool_account *account, size_t bytes, struct sti_err *err)
+void *queue_alloc(struct pool_account *account, size_t bytes, struct sti_err *err)
 {
-    if (que_charge(account, bytes + ALLOCATION_COST, err) != STI_OK) {
+    if (queue_charge(account, bytes + ALLOCATION_COST, err) != STI_OK) {
         return NULL;
     }
     void *memory = calloc(1, bytes);
     if (memory == NULL) {
         pool_give(account, bytes + ALLOCATION_COST);
-        (void)que_no_memory(err);
+        (void)queue_no_memory(err);
     }
     return memory;
 }
 
-void que_free(struct pool_account *account, void *memory, size_t bytes)
+void queue_free(struct pool_account *account, void *memory, size_t bytes)
 {
     pool_give(account, bytes + ALLOCATION_COST);
     free(memory);
@@ -92,20 +93,20 @@ static size_t name_size(const char *name)
     return name == NULL ? 1 : strlen(name) + 1;
 }
 
-struct que_client *que_client_new(struct broker *broker, const struct sti_request *request,
-                                  struct sti_err *err)
+struct queue_client *queue_client_new(struct broker *broker, const struct sti_request *request,
+                                      struct sti_err *err)
 {
     char owner[CLIENT_NAME_SIZE];
     client_name_of(request, owner);
     struct pool_account *account = pool_open(&broker->groups->state, owner);
     if (account == NULL) {
-        (void)que_no_memory(err);
+        (void)queue_no_memory(err);
         return NULL;
     }
     struct sti_request from = request == NULL ? (struct sti_request){0} : *request;
-    size_t bytes = sizeof(struct que_client) + name_size(from.principal) +
+    size_t bytes = sizeof(struct queue_client) + name_size(from.principal) +
                    name_size(from.client_id) + name_size(from.peer);
-    struct que_client *client = que_alloc(account, bytes, err);
+    struct queue_client *client = queue_alloc(account, bytes, err);
     if (client == NULL) {
         pool_close(account);
         return NULL;
@@ -122,17 +123,17 @@ struct que_client *que_client_new(struct broker *broker, const struct sti_reques
     return client;
 }
 
-struct que_client *que_client_ref(struct que_client *client)
+struct queue_client *queue_client_ref(struct queue_client *client)
 {
     client->refs++;
     return client;
 }
 
-void que_client_unref(struct que_client *client)
+void queue_client_unref(struct queue_client *client)
 {
     if (--client->refs == 0) {
         struct pool_account *account = client->account;
-        que_free(account, client, client->bytes);
+        queue_free(account, client, client->bytes);
         pool_close(account);
     }
 }

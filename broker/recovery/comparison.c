@@ -31,26 +31,26 @@ static void health_report(struct broker *broker, uint64_t difference_count)
                          "replicas on this node differ from their leaders: see the node's log");
 }
 
-static void partition_end(struct brk_comparison *comparison)
+static void partition_end(struct broker_comparison *comparison)
 {
-    brk_partition_unref(comparison->part);
+    broker_partition_unref(comparison->part);
     comparison->part = NULL;
 }
 
 /* Select the next partition, starting a round if necessary. Returns false at its end. */
-static bool partition_next(struct broker *broker, struct brk_comparison *comparison)
+static bool partition_next(struct broker *broker, struct broker_comparison *comparison)
 {
     if (comparison->topics == NULL) {
-        comparison->topic_count = brk_table_all(broker, &comparison->topics);
+        comparison->topic_count = broker_table_all(broker, &comparison->topics);
         comparison->topic = 0;
         comparison->next = 0;
         comparison->difference_count = 0;
     }
     while (comparison->part == NULL && comparison->topic < comparison->topic_count) {
         comparison->part =
-            brk_partition_next(comparison->topics[comparison->topic], &comparison->next);
+            broker_partition_next(comparison->topics[comparison->topic], &comparison->next);
         if (comparison->part == NULL) {
-            brk_topic_unref(comparison->topics[comparison->topic++]);
+            broker_topic_unref(comparison->topics[comparison->topic++]);
             comparison->next = 0;
         }
     }
@@ -60,10 +60,10 @@ static bool partition_next(struct broker *broker, struct brk_comparison *compari
     return comparison->part != NULL;
 }
 
-static void round_end(struct brk_comparison *comparison)
+static void round_end(struct broker_comparison *comparison)
 {
     while (comparison->topic < comparison->topic_count) {
-        brk_topic_unref(comparison->topics[comparison->topic++]);
+        broker_topic_unref(comparison->topics[comparison->topic++]);
     }
     free(comparison->topics);
     comparison->topics = NULL;
@@ -71,7 +71,7 @@ static void round_end(struct brk_comparison *comparison)
 }
 
 /* Evaluate the leader's response. A range that differs is checked twice before it is reported. */
-static void range_check(struct broker *broker, struct brk_comparison *comparison, int status)
+static void range_check(struct broker *broker, struct broker_comparison *comparison, int status)
 {
     const struct sti_replica_part *request = &comparison->request;
     bool equal = status == STI_OK && request->digest == comparison->digest;
@@ -99,40 +99,40 @@ static void range_check(struct broker *broker, struct brk_comparison *comparison
 
 static void range_done(struct sti_replica_part *op, int status, const struct sti_err *err)
 {
-    struct brk_log *log = op->user;
-    struct brk_partition *part = log->part;
+    struct broker_log *log = op->user;
+    struct broker_partition *part = log->part;
     struct broker *broker = part->broker;
-    struct brk_comparison *comparison = &broker->recovery->comparison;
+    struct broker_comparison *comparison = &broker->recovery->comparison;
     uint64_t now_us = sti_now_us(broker->host);
     uint64_t pause_us = (now_us - comparison->started_us) * PAUSE_FACTOR;
     (void)err;
     range_check(broker, comparison, status);
     pause_us = MAX(pause_us, PAUSE_MIN_US);
-    brk_ticker_schedule(&comparison->ticker,
-                        now_us + (comparison->tries > 0 ? RETRY_US : pause_us));
-    brk_log_put(log); /* the broker may be freed after this */
-    brk_partition_unref(part);
+    broker_ticker_schedule(&comparison->ticker,
+                           now_us + (comparison->tries > 0 ? RETRY_US : pause_us));
+    broker_log_put(log); /* the broker may be freed after this */
+    broker_partition_unref(part);
 }
 
 /* Compute the checksum of the next range, and request the leader's checksum.
  * @return STI_OK (range_done will run), STI_E_END (nothing is left), or an error of fetch_part */
-static int range_begin(struct broker *broker, struct brk_comparison *comparison)
+static int range_begin(struct broker *broker, struct broker_comparison *comparison)
 {
-    struct brk_partition *part = comparison->part;
-    struct brk_log *log = brk_log_get(part);
+    struct broker_partition *part = comparison->part;
+    struct broker_log *log = broker_log_get(part);
     if (log == NULL) {
         return STI_E_END;
     }
-    struct brk_partition_snapshot now = brk_partition_snapshot(part);
-    bool follows = now.state == BRK_PART_ONLINE && !now.leads && now.electable &&
-                   !atomic_load(&brk_live_config(part)->compacts);
-    struct brk_digest digest = {.left = RANGE_BATCHES,
-                                .to = MIN(now.high_watermark, now.written_end)};
-    int64_t first = brk_digest_start(log);
+    struct broker_partition_snapshot now = broker_partition_snapshot(part);
+    bool follows = now.state == BROKER_PART_ONLINE && !now.leads && now.electable &&
+                   !atomic_load(&broker_live_config(part)->compacts);
+    struct broker_digest digest = {.left = RANGE_BATCHES,
+                                   .to = MIN(now.high_watermark, now.written_end)};
+    int64_t first = broker_digest_start(log);
     comparison->offset = MAX(comparison->offset, first);
     int rc = STI_E_END;
     if (follows && now.leader >= 0 && comparison->offset < digest.to &&
-        brk_digest_compute(log, comparison->offset, &digest) == STI_OK &&
+        broker_digest_compute(log, comparison->offset, &digest) == STI_OK &&
         digest.end > comparison->offset) {
         comparison->digest = digest.crc;
         comparison->request = (struct sti_replica_part){.struct_size = sizeof comparison->request,
@@ -141,27 +141,27 @@ static int range_begin(struct broker *broker, struct brk_comparison *comparison)
                                                         .end_offset = digest.end,
                                                         .done = range_done,
                                                         .user = log};
-        brk_partition_ref(part);
-        rc = brk_fetch_from_leader(log, &now, &comparison->request);
+        broker_partition_ref(part);
+        rc = broker_fetch_from_leader(log, &now, &comparison->request);
         if (rc == STI_OK) {
             sti_metric_add(broker->metrics.compared_bytes, digest.bytes);
             return rc;
         }
-        brk_partition_unref(part);
+        broker_partition_unref(part);
     }
-    brk_log_put(log);
+    broker_log_put(log);
     return rc;
 }
 
-uint64_t brk_comparison_run(void *ctx)
+uint64_t broker_comparison_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_comparison *comparison = &broker->recovery->comparison;
+    struct broker_comparison *comparison = &broker->recovery->comparison;
     while (comparison->part != NULL || partition_next(broker, comparison)) {
         comparison->started_us = sti_now_us(broker->host);
         int rc = comparison->tries < TRIES_MAX ? range_begin(broker, comparison) : STI_E_END;
         if (rc == STI_OK) {
-            return BRK_NEVER;
+            return BROKER_NEVER;
         }
         if (rc != STI_E_END) {
             comparison->tries++;
@@ -175,20 +175,21 @@ uint64_t brk_comparison_run(void *ctx)
            (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
 }
 
-void brk_comparison_start(struct broker *broker)
+void broker_comparison_start(struct broker *broker)
 {
     uint64_t pause_us = (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
-    if (pause_us > 0 && broker->clustered && STI_IFACE_HAS(brk_replication(broker), fetch_part)) {
-        brk_ticker_schedule(&broker->recovery->comparison.ticker,
-                            sti_now_us(broker->host) + MIN(pause_us, FIRST_DELAY_US));
+    if (pause_us > 0 && broker->clustered &&
+        STI_IFACE_HAS(broker_replication(broker), fetch_part)) {
+        broker_ticker_schedule(&broker->recovery->comparison.ticker,
+                               sti_now_us(broker->host) + MIN(pause_us, FIRST_DELAY_US));
     }
 }
 
-void brk_comparison_fini(struct brk_comparison *comparison)
+void broker_comparison_fini(struct broker_comparison *comparison)
 {
     if (comparison->part != NULL) {
         partition_end(comparison);
     }
     round_end(comparison);
-    brk_ticker_fini(&comparison->ticker);
+    broker_ticker_fini(&comparison->ticker);
 }

@@ -11,38 +11,38 @@
 #include "lib/base/buffer.h"
 
 enum {
-    ALONE_CHECKS = 3 * BRK_CHECKS_PER_SESSION / 2,
+    ALONE_CHECKS = 3 * BROKER_CHECKS_PER_SESSION / 2,
     /* A follower that has restarted must open its log before it can fetch. One that fetches other
      * partitions may only be slow. */
-    PATIENT_CHECKS = 15 * BRK_CHECKS_PER_SESSION,
+    PATIENT_CHECKS = 15 * BROKER_CHECKS_PER_SESSION,
     HANDOVERS_MAX = 1000 /* in one check */
 };
 
 /* A partition of the image that this node hands over. */
 struct handover {
-    const struct cat_topic *topic;
+    const struct catalog_topic *topic;
     int32_t index;
     uint32_t successors; /* the eligible replicas that are up */
 };
 
-void brk_handover_check(struct brk_partition *part, const struct brk_activity *now,
-                        struct brk_stall_counts *state, struct brk_progress_round *check)
+void broker_handover_check(struct broker_partition *part, const struct broker_activity *now,
+                           struct broker_stall_counts *state, struct broker_progress_round *check)
 {
     if (!now->online || !now->needs_followers) {
         state->processes = state->alone = 0;
         return;
     }
     state->alone = now->follower_read ? 0 : state->alone;
-    const struct cat_topic *topic = cat_find_id(check->image, part->topic_id);
+    const struct catalog_topic *topic = catalog_find_id(check->image, part->topic_id);
     if (topic == NULL || part->index >= topic->partition_count ||
         topic->partitions[part->index].epoch != now->partition_epoch) {
         return; /* the role is about to change */
     }
-    const struct cat_partition *p = &topic->partitions[part->index];
+    const struct catalog_partition *p = &topic->partitions[part->index];
     uint32_t up = 0;
     uint64_t processes = 1; /* 0 means that none are noted */
     for (uint32_t i = 0; i < p->replica_count; i++) {
-        const struct cat_node *node = cat_node(check->image, p->replicas[i]);
+        const struct catalog_node *node = catalog_node(check->image, p->replicas[i]);
         if (node != NULL && !node->fenced && node->id != p->leader) {
             up |= 1u << i;
         }
@@ -56,7 +56,7 @@ void brk_handover_check(struct brk_partition *part, const struct brk_activity *n
     struct handover handover = {
         .topic = topic, .index = part->index, .successors = up & p->eligible & ~p->restarted};
     bool helps = handover.successors != 0 && (uint32_t)__builtin_popcount(up) >= p->min_insync;
-    state->alone = brk_count_if(helps && check->may_hand_over, state->alone);
+    state->alone = broker_count_if(helps && check->may_hand_over, state->alone);
     if (state->alone > (restarted || check->checks_without_read < ALONE_CHECKS ? PATIENT_CHECKS
                                                                                : ALONE_CHECKS) &&
         check->found.handed_over < HANDOVERS_MAX) {
@@ -66,7 +66,7 @@ void brk_handover_check(struct brk_partition *part, const struct brk_activity *n
     }
 }
 
-static void proposal_free(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void proposal_free(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
     (void)status; /* a later check tries again */
     (void)err;
@@ -75,13 +75,13 @@ static void proposal_free(struct brk_proposal *proposal, int status, const struc
 
 static void propose(struct broker *broker, uint8_t *command, size_t len)
 {
-    struct brk_proposal *proposal = calloc(1, sizeof *proposal);
+    struct broker_proposal *proposal = calloc(1, sizeof *proposal);
     if (proposal == NULL) {
         free(command);
         return;
     }
     proposal->done = proposal_free;
-    brk_propose(broker, proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+    broker_propose(broker, proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 /* Add the successors to the ISR, and then leave it. Each command is safe without the other.
@@ -91,19 +91,19 @@ static void propose(struct broker *broker, uint8_t *command, size_t len)
  * eligible. */
 static void hand_over(struct broker *broker, const struct handover *handover)
 {
-    const struct cat_partition *p = &handover->topic->partitions[handover->index];
-    int32_t nodes[CAT_REPLICATION_MAX];
-    struct cat_isr isr = {.id = handover->topic->id,
-                          .partition = handover->index,
-                          .partition_epoch = p->epoch,
-                          .leader_epoch = p->leader_epoch,
-                          .nodes = nodes};
-    struct cat_report report = {.id = isr.id,
-                                .partition = isr.partition,
-                                .partition_epoch = p->epoch,
-                                .node = p->leader,
-                                .incarnation = broker->host->node->incarnation,
-                                .state = CAT_FAULTY};
+    const struct catalog_partition *p = &handover->topic->partitions[handover->index];
+    int32_t nodes[CATALOG_REPLICATION_MAX];
+    struct catalog_isr isr = {.id = handover->topic->id,
+                              .partition = handover->index,
+                              .partition_epoch = p->epoch,
+                              .leader_epoch = p->leader_epoch,
+                              .nodes = nodes};
+    struct catalog_report report = {.id = isr.id,
+                                    .partition = isr.partition,
+                                    .partition_epoch = p->epoch,
+                                    .node = p->leader,
+                                    .incarnation = broker->host->node->incarnation,
+                                    .state = CATALOG_FAULTY};
     size_t len = 0;
     for (uint32_t i = 0; i < p->replica_count; i++) {
         if (((p->isr | handover->successors) >> i & 1u) != 0) {
@@ -111,16 +111,16 @@ static void hand_over(struct broker *broker, const struct handover *handover)
         }
     }
     if ((handover->successors & p->unsynced) == 0) {
-        uint8_t *command = cat_encode_isr(&isr, 1, &len);
+        uint8_t *command = catalog_encode_isr(&isr, 1, &len);
         propose(broker, command, len);
         report.partition_epoch++;
-        report.state = CAT_BEHIND;
+        report.state = CATALOG_BEHIND;
     }
-    uint8_t *command = cat_encode_report(&report, &len);
+    uint8_t *command = catalog_encode_report(&report, &len);
     propose(broker, command, len);
 }
 
-void brk_handovers_propose(struct broker *broker, struct brk_progress_round *check)
+void broker_handovers_propose(struct broker *broker, struct broker_progress_round *check)
 {
     const struct handover *handovers = (const void *)check->handovers.data;
     for (size_t i = 0; i < check->handovers.len / sizeof *handovers; i++) {

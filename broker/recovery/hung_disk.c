@@ -13,9 +13,9 @@
 #include "broker/catalog/catalog.h"
 #include "broker/recovery/recovery.h"
 
-enum { HUNG_CHECKS = 2 * BRK_CHECKS_PER_SESSION };
+enum { HUNG_CHECKS = 2 * BROKER_CHECKS_PER_SESSION };
 
-static bool is_hung(const struct brk_activity *now, struct brk_stall_counts *state,
+static bool is_hung(const struct broker_activity *now, struct broker_stall_counts *state,
                     bool others_progress)
 {
     bool backlog = others_progress && now->strand_waits;
@@ -33,22 +33,23 @@ static bool is_hung(const struct brk_activity *now, struct brk_stall_counts *sta
     }
     state->disk_syncs = now->disk_syncs;
     state->synced_end = now->synced_end;
-    state->append = brk_count_if(now->online && appends, state->append);
-    state->sync = brk_count_if(now->online && syncs, state->sync);
+    state->append = broker_count_if(now->online && appends, state->append);
+    state->sync = broker_count_if(now->online && syncs, state->sync);
     return MAX(state->append, state->sync) > HUNG_CHECKS;
 }
 
 /* True if a hung partition should have got another leader long ago. The metadata may hang too. */
-static bool failover_is_overdue(const struct brk_partition *part,
-                                const struct brk_stall_counts *state, const struct cat_image *image)
+static bool failover_is_overdue(const struct broker_partition *part,
+                                const struct broker_stall_counts *state,
+                                const struct catalog_image *image)
 {
-    const struct cat_topic *topic = cat_find_id(image, part->topic_id);
+    const struct catalog_topic *topic = catalog_find_id(image, part->topic_id);
     if (MAX(state->append, state->sync) <= 3 * HUNG_CHECKS || topic == NULL ||
         part->index >= topic->partition_count) {
         return false;
     }
 
-    const struct cat_partition *agreed = &topic->partitions[part->index];
+    const struct catalog_partition *agreed = &topic->partitions[part->index];
     return agreed->leader == part->broker->host->node->node_id &&
            __builtin_popcount(agreed->isr) > 1;
 }
@@ -56,23 +57,24 @@ static bool failover_is_overdue(const struct brk_partition *part,
 /* Publish which disks hang, and have the replicas of all disks that are down given up. */
 static void disks_update(struct broker *broker)
 {
-    const struct brk_disks *disks = broker->limits->disks;
+    const struct broker_disks *disks = broker->limits->disks;
 
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
-        struct brk_disk *disk = disks->rows[i];
+        struct broker_disk *disk = disks->rows[i];
         disk->hangs = disk->hang_found;
         disk->hang_found = false;
-        if (brk_disk_is_down(disk)) {
-            brk_recovery_check_disks(broker);
+        if (broker_disk_is_down(disk)) {
+            broker_recovery_check_disks(broker);
         }
     }
 }
 
-static void check_partition(struct brk_partition *part, struct brk_progress_round *check)
+static void check_partition(struct broker_partition *part, struct broker_progress_round *check)
 {
-    struct brk_stall_counts *state = brk_partition_extension(part, part->broker->recovery->key);
-    const struct brk_activity now = brk_partition_activity(part);
-    struct brk_disk *disk = brk_partition_disk(part);
+    struct broker_stall_counts *state =
+        broker_partition_extension(part, part->broker->recovery->key);
+    const struct broker_activity now = broker_partition_activity(part);
+    struct broker_disk *disk = broker_partition_disk(part);
 
     bool stalls_node = is_hung(&now, state, check->progressed);
     if (stalls_node && disk != NULL && disk->separate != NULL) {
@@ -84,22 +86,22 @@ static void check_partition(struct brk_partition *part, struct brk_progress_roun
         check->found.hung++;
         check->found.replicated |= now.replicated;
     }
-    brk_handover_check(part, &now, state, check);
+    broker_handover_check(part, &now, state, check);
 }
 
-struct brk_progress_report brk_progress_check(struct broker *broker, bool may_hand_over)
+struct broker_progress_report broker_progress_check(struct broker *broker, bool may_hand_over)
 {
     uint64_t unread = atomic_fetch_add(&broker->partitions->checks_without_read, 1);
-    struct brk_progress_round check = {.image = cat_get(broker->catalog),
-                                       .may_hand_over = may_hand_over,
-                                       .progressed =
-                                           atomic_exchange(&broker->partitions->progressed, false),
-                                       .checks_without_read = unread};
-    /* brk_table_visit would sort the topics, which takes too long for an urgent task. */
-    for (int i = 0; i < BRK_SHARDS; i++) {
-        struct brk_table_shard *shard = &broker->partitions->table[i];
+    struct broker_progress_round check = {
+        .image = catalog_get(broker->catalog),
+        .may_hand_over = may_hand_over,
+        .progressed = atomic_exchange(&broker->partitions->progressed, false),
+        .checks_without_read = unread};
+    /* broker_table_visit would sort the topics, which takes too long for an urgent task. */
+    for (int i = 0; i < BROKER_SHARDS; i++) {
+        struct broker_table_shard *shard = &broker->partitions->table[i];
         pthread_rwlock_rdlock(&shard->lock);
-        for (struct brk_topic *topic = shard->topics; topic != NULL; topic = topic->next) {
+        for (struct broker_topic *topic = shard->topics; topic != NULL; topic = topic->next) {
             for (int32_t p = 0; p < topic->partition_count; p++) {
                 if (topic->partitions[p] != NULL) {
                     check_partition(topic->partitions[p], &check);
@@ -109,7 +111,7 @@ struct brk_progress_report brk_progress_check(struct broker *broker, bool may_ha
         pthread_rwlock_unlock(&shard->lock);
     }
     disks_update(broker);
-    brk_handovers_propose(broker, &check);
-    cat_unref(check.image);
+    broker_handovers_propose(broker, &check);
+    catalog_unref(check.image);
     return check.found;
 }

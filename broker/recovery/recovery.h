@@ -4,26 +4,26 @@
 
 #include "broker/partition/partition.h"
 
-enum { BRK_CHECKS_PER_SESSION = 4 };
+enum { BROKER_CHECKS_PER_SESSION = 4 };
 
-/* The result of brk_progress_check. */
-struct brk_progress_report {
+/* The result of broker_progress_check. */
+struct broker_progress_report {
     uint32_t hung;        /* partitions whose write or sync does not return */
     bool replicated;      /* one of them has other replicas */
     uint32_t handed_over; /* partitions that are being given to their followers */
 };
 
-/* One run of brk_progress_check. */
-struct brk_progress_round {
-    const struct cat_image *image;
+/* One run of broker_progress_check. */
+struct broker_progress_round {
+    const struct catalog_image *image;
     bool may_hand_over, progressed;
     uint64_t checks_without_read; /* since a follower has read any partition */
-    struct brk_progress_report found;
+    struct broker_progress_report found;
     struct buffer handovers;
 };
 
-/* What brk_progress_check keeps for each partition. The counters count consecutive checks. */
-struct brk_stall_counts {
+/* What broker_progress_check keeps for each partition. The counters count consecutive checks. */
+struct broker_stall_counts {
     uint8_t append, sync; /* an append has not ended, or a sync has not advanced */
     uint8_t alone;        /* this leader needs its followers, and none has fetched */
     uint32_t disk_syncs;  /* at the last check, like synced_end */
@@ -33,62 +33,62 @@ struct brk_stall_counts {
 
 /* The comparison of followers with their leaders: comparison.c. It needs no lock, because the
  * ticker does not run while a request to a leader is in flight. */
-struct brk_comparison {
-    struct brk_ticker ticker;
-    struct brk_topic **topics; /* the topics of this round, with references; or NULL */
+struct broker_comparison {
+    struct broker_ticker ticker;
+    struct broker_topic **topics; /* the topics of this round, with references; or NULL */
     int64_t topic_count, topic;
-    int32_t next;               /* the next partition of topics[topic] */
-    struct brk_partition *part; /* the current partition, with a reference; or NULL */
-    int64_t offset;             /* the start of the next range */
-    uint32_t digest;            /* the local checksum of the requested range */
-    uint32_t tries;             /* consecutive failed requests */
-    bool rechecking;            /* the range has differed once, and is being checked again */
+    int32_t next;                  /* the next partition of topics[topic] */
+    struct broker_partition *part; /* the current partition, with a reference; or NULL */
+    int64_t offset;                /* the start of the next range */
+    uint32_t digest;               /* the local checksum of the requested range */
+    uint32_t tries;                /* consecutive failed requests */
+    bool rechecking;               /* the range has differed once, and is being checked again */
     uint64_t started_us, difference_count;
     struct sti_replica_part request;
 };
 
-struct brk_recovery {
-    struct brk_ticker ticker;
-    struct brk_ticker disks; /* runs while a disk is down */
-    struct brk_comparison comparison;
-    size_t key; /* of struct brk_stall_counts in a partition */
+struct broker_recovery {
+    struct broker_ticker ticker;
+    struct broker_ticker disks; /* runs while a disk is down */
+    struct broker_comparison comparison;
+    size_t key; /* of struct broker_stall_counts in a partition */
 };
 
-/* The lifecycle: see struct brk_module. */
-bool brk_recovery_init(struct broker *broker, const void *conf);
-void brk_comparison_start(struct broker *broker);
-void brk_recovery_stop(struct broker *broker);
-void brk_recovery_fini(struct broker *broker);
+/* The lifecycle: see struct broker_module. */
+bool broker_recovery_init(struct broker *broker, const void *conf);
+void broker_comparison_start(struct broker *broker);
+void broker_recovery_stop(struct broker *broker);
+void broker_recovery_fini(struct broker *broker);
 /* Schedule a round of reopens, repairs and failure reports. Any thread, with any lock. */
-void brk_recovery_schedule(struct broker *broker);
+void broker_recovery_schedule(struct broker *broker);
 /* Have the partitions of all disks that are down given up soon. Any thread. */
-void brk_recovery_check_disks(struct broker *broker);
+void broker_recovery_check_disks(struct broker *broker);
 /* Find partitions whose disk hangs, and hand over those that this node leads without followers.
- * Call this BRK_CHECKS_PER_SESSION times in a session timeout. Never blocks.
+ * Call this BROKER_CHECKS_PER_SESSION times in a session timeout. Never blocks.
  * Calls must not overlap.
  * @param may_hand_over  false if the followers may be silent because their disks hang
  * @locks none */
-struct brk_progress_report brk_progress_check(struct broker *broker, bool may_hand_over);
+struct broker_progress_report broker_progress_check(struct broker *broker, bool may_hand_over);
 /* True if the log is missing, or is corrupted and cannot be repaired in place. The whole replica
  * must then be copied again. @locks takes part->mu */
-bool brk_partition_is_unusable(struct brk_partition *part);
+bool broker_partition_is_unusable(struct broker_partition *part);
 
 /* ---- for this folder ------------------------------------------------------------------------- */
 
 /* The functions of the two tickers. */
-uint64_t brk_recovery_run(void *ctx);
-uint64_t brk_comparison_run(void *ctx);
+uint64_t broker_recovery_run(void *ctx);
+uint64_t broker_comparison_run(void *ctx);
 /* Drop the references of an unfinished round, and destroy the ticker. */
-void brk_comparison_fini(struct brk_comparison *comparison);
+void broker_comparison_fini(struct broker_comparison *comparison);
 /* Start to repair a corrupted log, if that is possible now. Returns true if it still needs a repair. */
-bool brk_repair_if_due(struct brk_partition *part);
+bool broker_repair_if_due(struct broker_partition *part);
 /* Decide whether a leader hands over its partition, and propose all handovers of a round. */
-void brk_handover_check(struct brk_partition *part, const struct brk_activity *now,
-                        struct brk_stall_counts *state, struct brk_progress_round *check);
-void brk_handovers_propose(struct broker *broker, struct brk_progress_round *check);
+void broker_handover_check(struct broker_partition *part, const struct broker_activity *now,
+                           struct broker_stall_counts *state, struct broker_progress_round *check);
+void broker_handovers_propose(struct broker *broker, struct broker_progress_round *check);
 
 /* Count one more consecutive check, or begin again. */
-static inline uint8_t brk_count_if(bool condition, uint8_t count)
+static inline uint8_t broker_count_if(bool condition, uint8_t count)
 {
     return condition ? (uint8_t)MIN(count + 1, UINT8_MAX) : 0;
 }

@@ -23,7 +23,7 @@
 enum { FETCH_BYTES = 1 << 20 };
 
 struct repair {
-    struct brk_job job;
+    struct broker_job job;
     int64_t damage;   /* the first corrupted offset */
     int64_t from, to; /* the offsets of the segments that contain the corruption */
     int64_t next;     /* the end offset of the staged log */
@@ -31,34 +31,34 @@ struct repair {
     struct sti_replica_part request;
     struct sti_slice *slices; /* the response that is being appended; holds references */
     uint32_t slice_count;
-    struct brk_replicated_set *set;
+    struct broker_replicated_set *set;
     struct sti_append_batch **entries;
     struct sti_storage_append append;
 };
 
-static struct repair *repair_of(struct brk_job *job)
+static struct repair *repair_of(struct broker_job *job)
 {
     return STI_CONTAINER_OF(job, struct repair, job);
 }
 
-static bool can_repair(const struct broker *broker, const struct brk_partition_snapshot *now)
+static bool can_repair(const struct broker *broker, const struct broker_partition_snapshot *now)
 {
     const struct sti_storage *vt = sti_storage_of(&now->storage);
     return broker->clustered && now->readable && broker->partitions->conf->reopen_min_ms > 0 &&
            STI_IFACE_HAS(vt, damage) && STI_IFACE_HAS(vt, stage) &&
-           STI_IFACE_HAS(brk_replication(broker), fetch_part);
+           STI_IFACE_HAS(broker_replication(broker), fetch_part);
 }
 
-bool brk_partition_is_unusable(struct brk_partition *part)
+bool broker_partition_is_unusable(struct broker_partition *part)
 {
-    struct brk_partition_snapshot now = brk_partition_snapshot(part);
+    struct broker_partition_snapshot now = broker_partition_snapshot(part);
     return now.offline_code == STI_E_DATA_LOSS && !can_repair(part->broker, &now);
 }
 
 /* True if another node leads and this offline replica cannot be elected. */
-static bool is_allowed(const struct brk_partition_snapshot *now)
+static bool is_allowed(const struct broker_partition_snapshot *now)
 {
-    return now->state == BRK_PART_OFFLINE && !now->poisoned && !now->leads && !now->electable &&
+    return now->state == BROKER_PART_OFFLINE && !now->poisoned && !now->leads && !now->electable &&
            now->leader >= 0;
 }
 
@@ -77,9 +77,9 @@ static void response_free(struct repair *repair)
     repair->entries = NULL;
 }
 
-static void repair_end(struct brk_job *job)
+static void repair_end(struct broker_job *job)
 {
-    struct brk_partition *part = job->part;
+    struct broker_partition *part = job->part;
     if (job->status != STI_OK && job->status != STI_E_CANCELLED) {
         sti_log(part->broker->host, STI_LOG_WARN, "repair_failed",
                 "corrupted segments could not be repaired; the node tries again",
@@ -87,27 +87,27 @@ static void repair_end(struct brk_job *job)
                 STI_F_STR("code", sti_status_name(job->status)), STI_F_STR("error", job->err.msg));
     }
     response_free(repair_of(job));
-    brk_repair_end(part, job->status == STI_OK);
-    brk_recovery_schedule(part->broker);
-    brk_job_finish(job, repair_of(job));
+    broker_repair_end(part, job->status == STI_OK);
+    broker_recovery_schedule(part->broker);
+    broker_job_finish(job, repair_of(job));
 }
 
 /* ---- changing the log: exclusive steps ------------------------------------------------------- */
 
-static void range_next(struct brk_job *job);
+static void range_next(struct broker_job *job);
 
-static void replace_range(struct brk_job *job)
+static void replace_range(struct broker_job *job)
 {
     const struct repair *repair = repair_of(job);
-    struct brk_partition *part = job->part;
-    struct brk_partition_snapshot now = brk_partition_snapshot(part);
-    const struct brk_log_change change = {.kind = BRK_REPLACE,
-                                          .reason = BRK_CHANGE_REPAIR,
-                                          .offset = repair->from,
-                                          .staged = job->staged};
+    struct broker_partition *part = job->part;
+    struct broker_partition_snapshot now = broker_partition_snapshot(part);
+    const struct broker_log_change change = {.kind = BROKER_REPLACE,
+                                             .reason = BROKER_CHANGE_REPAIR,
+                                             .offset = repair->from,
+                                             .staged = job->staged};
     int rc = STI_E_CANCELLED;
     if (is_allowed(&now)) {
-        rc = brk_log_change(part, &change, &job->err);
+        rc = broker_log_change(part, &change, &job->err);
         job->staged = NULL;
     }
     if (rc == STI_OK) {
@@ -117,23 +117,23 @@ static void replace_range(struct brk_job *job)
                 STI_F_INT("partition", part->index), STI_F_INT("from_offset", repair->from),
                 STI_F_INT("to_offset", repair->to), STI_F_UINT("bytes", repair->bytes));
     }
-    brk_job_continue(job, rc, range_next);
+    broker_job_continue(job, rc, range_next);
 }
 
 /* Intact records are deleted too, so enough other replicas must be in sync. */
-static void truncate_at_damage(struct brk_job *job)
+static void truncate_at_damage(struct broker_job *job)
 {
     const struct repair *repair = repair_of(job);
-    struct brk_partition *part = job->part;
-    struct brk_partition_snapshot now = brk_partition_snapshot(part);
-    const struct brk_log_change change = {
-        .kind = BRK_TRUNCATE, .reason = BRK_CHANGE_REPAIR, .offset = repair->damage};
+    struct broker_partition *part = job->part;
+    struct broker_partition_snapshot now = broker_partition_snapshot(part);
+    const struct broker_log_change change = {
+        .kind = BROKER_TRUNCATE, .reason = BROKER_CHANGE_REPAIR, .offset = repair->damage};
     if (job->staged != NULL) {
         (void)job->log->vt->close(job->staged, NULL);
         job->staged = NULL;
     }
     bool enough = is_allowed(&now) && (int64_t)now.isr_count >= now.min_insync;
-    int rc = enough ? brk_log_change(part, &change, &job->err) : STI_E_UNAVAILABLE;
+    int rc = enough ? broker_log_change(part, &change, &job->err) : STI_E_UNAVAILABLE;
     if (rc == STI_OK) {
         sti_log(part->broker->host, STI_LOG_WARN, "log_cut_at_damage",
                 "the log of this replica was truncated at the start of the corruption: copying the "
@@ -141,28 +141,28 @@ static void truncate_at_damage(struct brk_job *job)
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("from_offset", repair->damage), STI_F_INT("to_offset", now.written_end));
     }
-    brk_job_continue(job, rc, range_next);
+    broker_job_continue(job, rc, range_next);
 }
 
 /* ---- fetching from the leader ---------------------------------------------------------------- */
 
-static void fetch_next(struct brk_job *job);
+static void fetch_next(struct broker_job *job);
 
 /* Prepare the append of the fetched batches to the staged log.
  * @return STI_OK; STI_E_PRECONDITION if the leader's batches do not fit the staged range */
 static int collect_batches(struct repair *repair)
 {
-    int64_t purged_end = brk_partition_snapshot(repair->job.part).compacted.purged_end;
+    int64_t purged_end = broker_partition_snapshot(repair->job.part).compacted.purged_end;
     uint32_t count = 0;
     for (uint32_t i = 0; i < repair->set->count; i++) {
-        struct brk_batch *batch = &repair->set->rows[i].batch;
+        struct broker_batch *batch = &repair->set->rows[i].batch;
         struct sti_append_batch *entry = &batch->entry;
         if (entry->base_offset >= repair->to) {
             break;
         }
         if (batch->header.total_len == STI_BATCH_HEADER_LEN && entry->last_offset >= repair->next) {
             int64_t last = MIN(entry->last_offset, repair->to - 1);
-            brk_gap_shorten(batch, repair->next, last);
+            broker_gap_shorten(batch, repair->next, last);
         }
         /* A leader from a backup can have a transactional batch whose marker is gone here. */
         bool needs_marker =
@@ -194,7 +194,7 @@ static int response_take(struct repair *repair, const struct sti_replica_part *o
         sti_slice_ref(&repair->slices[i]);
     }
     repair->slice_count = op->slice_count;
-    int rc = brk_replicated_set_parse(repair->slices, repair->slice_count, &repair->set);
+    int rc = broker_replicated_set_parse(repair->slices, repair->slice_count, &repair->set);
     if (rc == STI_OK) {
         repair->entries = calloc(repair->set->count, sizeof(*repair->entries));
         rc = repair->entries == NULL ? STI_E_NO_MEMORY : collect_batches(repair);
@@ -205,25 +205,26 @@ static int response_take(struct repair *repair, const struct sti_replica_part *o
 static void fetch_done(struct sti_replica_part *op, int status, const struct sti_err *err)
 {
     struct repair *repair = op->user;
-    struct brk_job *job = &repair->job;
+    struct broker_job *job = &repair->job;
     int rc = status == STI_OK ? response_take(repair, op) : status;
     if (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start >= repair->to) {
-        brk_retention_follow(job->part, op->log_start); /* the leader has deleted these segments */
-        brk_job_continue(job, STI_E_CANCELLED, NULL);
+        broker_retention_follow(job->part,
+                                op->log_start); /* the leader has deleted these segments */
+        broker_job_continue(job, STI_E_CANCELLED, NULL);
     } else if (rc == STI_E_PRECONDITION ||
                (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start > repair->next)) {
-        brk_job_exclusive(job, truncate_at_damage);
-    } else if (brk_job_ok(job, rc, err)) {
-        brk_job_append(job, NULL, &repair->append, fetch_next);
+        broker_job_exclusive(job, truncate_at_damage);
+    } else if (broker_job_ok(job, rc, err)) {
+        broker_job_append(job, NULL, &repair->append, fetch_next);
     } else {
-        brk_job_next(job, NULL, 0);
+        broker_job_next(job, NULL, 0);
     }
 }
 
-static void fetch_next(struct brk_job *job)
+static void fetch_next(struct broker_job *job)
 {
     struct repair *repair = repair_of(job);
-    struct brk_partition_snapshot now = brk_partition_snapshot(job->part);
+    struct broker_partition_snapshot now = broker_partition_snapshot(job->part);
     response_free(repair);
     repair->request = (struct sti_replica_part){.struct_size = sizeof repair->request,
                                                 .offset = repair->next,
@@ -232,50 +233,50 @@ static void fetch_next(struct brk_job *job)
                                                 .done = fetch_done,
                                                 .user = repair};
     if (repair->next == repair->to) {
-        brk_job_exclusive(job, replace_range);
+        broker_job_exclusive(job, replace_range);
     } else if (!is_allowed(&now) ||
-               brk_fetch_from_leader(job->log, &now, &repair->request) != STI_OK) {
-        brk_job_continue(job, STI_E_CANCELLED, NULL);
+               broker_fetch_from_leader(job->log, &now, &repair->request) != STI_OK) {
+        broker_job_continue(job, STI_E_CANCELLED, NULL);
     }
 }
 
 /* Start to repair the first remaining corrupted range, or end the repair if there is none. */
-static void range_next(struct brk_job *job)
+static void range_next(struct broker_job *job)
 {
     struct repair *repair = repair_of(job);
-    struct brk_log *log = job->log;
+    struct broker_log *log = job->log;
     if (log->vt->damage(log->store, &repair->damage, &repair->to) != STI_OK) {
-        brk_job_next(job, NULL, 0);
+        broker_job_next(job, NULL, 0);
         return;
     }
     repair->from = repair->damage;
     repair->bytes = 0;
-    brk_compacted_load(log);
+    broker_compacted_load(log);
     int rc = log->vt->stage(log->store, &repair->from, &repair->to, &job->staged, &job->err);
-    struct brk_partition_snapshot now = brk_partition_snapshot(job->part);
+    struct broker_partition_snapshot now = broker_partition_snapshot(job->part);
     /* A data loss that was accepted after the last batch invalidates the watermark. */
     bool committed = now.loss_epoch <= now.last_epoch && repair->to <= now.high_watermark;
     repair->next = repair->from;
     if (rc == STI_E_NOT_FOUND || (rc == STI_OK && !committed)) { /* NOT_FOUND: the active segment */
-        brk_job_exclusive(job, truncate_at_damage);
+        broker_job_exclusive(job, truncate_at_damage);
     } else {
-        brk_job_continue(job, rc, fetch_next);
+        broker_job_continue(job, rc, fetch_next);
     }
 }
 
-bool brk_repair_if_due(struct brk_partition *part)
+bool broker_repair_if_due(struct broker_partition *part)
 {
-    struct brk_partition_snapshot now = brk_partition_snapshot(part);
+    struct broker_partition_snapshot now = broker_partition_snapshot(part);
     if (now.offline_code != STI_E_DATA_LOSS || now.replica_count == 1 ||
         !can_repair(part->broker, &now)) {
         return false;
     }
     struct repair *repair = is_allowed(&now) ? calloc(1, sizeof *repair) : NULL;
-    struct brk_log *log = repair == NULL ? NULL : brk_repair_begin(part);
+    struct broker_log *log = repair == NULL ? NULL : broker_repair_begin(part);
     if (log != NULL) {
         repair->job.end = repair_end;
-        brk_job_init(&repair->job, log);
-        brk_job_next(&repair->job, range_next, 0);
+        broker_job_init(&repair->job, log);
+        broker_job_next(&repair->job, range_next, 0);
     } else {
         free(repair);
     }

@@ -24,7 +24,7 @@ enum {
 
 static void turn_run(struct sti_task *task)
 {
-    struct brk_await *await = STI_CONTAINER_OF(task, struct brk_await, turn.task);
+    struct broker_await *await = STI_CONTAINER_OF(task, struct broker_await, turn.task);
     struct broker *broker = await->broker;
     uint64_t owner = await->turn.owner;
     (void)atomic_fetch_sub(await->paused_count, 1);
@@ -35,49 +35,51 @@ static void turn_run(struct sti_task *task)
 
 static void timer_run(struct sti_task *task)
 {
-    struct brk_await *await = STI_CONTAINER_OF(task, struct brk_await, timer.task);
+    struct broker_await *await = STI_CONTAINER_OF(task, struct broker_await, timer.task);
     sti_work_begin(await->broker->pending); /* the turn may end after the response */
     fair_queue_enter(&await->broker->fair_queues.cpu, &await->turn);
 }
 
-void brk_await_init(struct brk_await *await, struct broker *broker,
-                    const struct sti_request *request, void (*resume)(struct brk_await *await))
+void broker_await_init(struct broker_await *await, struct broker *broker,
+                       const struct sti_request *request,
+                       void (*resume)(struct broker_await *await))
 {
     uint64_t limit_us =
         sti_now_us(broker->host) + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
-    *await = (struct brk_await){.turn = {.task.run = turn_run, .owner = client_key_of(request)},
-                                .broker = broker,
-                                .request = request,
-                                .due_us = MIN(brk_deadline_us(request), limit_us),
-                                .pause_us = PAUSE_FIRST_US,
-                                .resume = resume};
+    *await = (struct broker_await){.turn = {.task.run = turn_run, .owner = client_key_of(request)},
+                                   .broker = broker,
+                                   .request = request,
+                                   .due_us = MIN(broker_deadline_us(request), limit_us),
+                                   .pause_us = PAUSE_FIRST_US,
+                                   .resume = resume};
     await->timer.task.run = timer_run;
 }
 
-bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bool watermark)
+bool broker_await_partition(struct broker_await *await, struct broker_partition *part,
+                            bool watermark)
 {
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    bool opening = snapshot.state == BRK_PART_OPENING;
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
+    bool opening = snapshot.state == BROKER_PART_OPENING;
     bool unknown =
-        watermark && snapshot.state == BRK_PART_ONLINE && snapshot.leads && !snapshot.high_known;
+        watermark && snapshot.state == BROKER_PART_ONLINE && snapshot.leads && !snapshot.high_known;
     if (!opening && !unknown) {
         return false;
     }
-    brk_open_queue_prioritize(part);
-    return brk_await_pause(await);
+    broker_open_queue_prioritize(part);
+    return broker_await_pause(await);
 }
 
-bool brk_await_pause(struct brk_await *await)
+bool broker_await_pause(struct broker_await *await)
 {
     const struct sti_host *host = await->broker->host;
-    struct brk_requests *requests = await->broker->requests;
+    struct broker_requests *requests = await->broker->requests;
     uint64_t now = sti_now_us(host);
-    if (now >= await->due_us || brk_request_status_at(await->request, now) != STI_OK ||
-        atomic_load(&await->broker->state) != BRK_SERVING) {
+    if (now >= await->due_us || broker_request_status_at(await->request, now) != STI_OK ||
+        atomic_load(&await->broker->state) != BROKER_SERVING) {
         return false;
     }
     await->paused_count = &requests->paused_counts[client_key_slot(
-        requests->paused_owners, BRK_AWAIT_SLOTS, await->turn.owner)];
+        requests->paused_owners, BROKER_AWAIT_SLOTS, await->turn.owner)];
     uint64_t others = atomic_fetch_add(await->paused_count, 1);
     uint64_t spaced = MIN(others * CHECK_SPACING_US, SPACED_PAUSE_MAX_US);
     uint64_t pause = MIN(MAX(await->pause_us, spaced), await->due_us - now);
@@ -87,58 +89,58 @@ bool brk_await_pause(struct brk_await *await)
 }
 
 struct topic_await {
-    struct brk_await await;
+    struct broker_await await;
     struct sti_await *call;
-    struct brk_topic *topic; /* holds a reference */
-    int32_t next;            /* the first partition that may still be opening */
+    struct broker_topic *topic; /* holds a reference */
+    int32_t next;               /* the first partition that may still be opening */
 };
 
-static void topic_resume(struct brk_await *await)
+static void topic_resume(struct broker_await *await)
 {
     struct topic_await *t = STI_CONTAINER_OF(await, struct topic_await, await);
     struct sti_await *call = t->call;
-    struct brk_partition *part;
+    struct broker_partition *part;
     int32_t at = t->next;
-    while ((part = brk_partition_next(t->topic, &at)) != NULL) {
-        bool waits = brk_await_partition(await, part, false);
-        brk_partition_unref(part);
+    while ((part = broker_partition_next(t->topic, &at)) != NULL) {
+        bool waits = broker_await_partition(await, part, false);
+        broker_partition_unref(part);
         if (waits) {
             return; /* the timer may have fired already and freed `t` */
         }
         t->next = at;
     }
-    brk_topic_unref(t->topic);
+    broker_topic_unref(t->topic);
     free(t);
     call->done(call);
 }
 
-int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
+int broker_await_topic(void *self, struct sti_await *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    int rc = brk_node_check_serving(broker, err);
+    int rc = broker_node_check_serving(broker, err);
     if (rc != STI_OK) {
         return rc;
     }
     /* An unauthorized client does not wait. Its next request reports the error. */
-    bool authorized =
-        brk_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, call->topic);
-    struct brk_topic *topic = authorized ? brk_topic_get(broker, call->topic) : NULL;
+    bool authorized = broker_is_authorized(broker, call->request, STI_OP_DESCRIBE,
+                                           STI_RESOURCE_TOPIC, call->topic);
+    struct broker_topic *topic = authorized ? broker_topic_get(broker, call->topic) : NULL;
     if (topic == NULL) {
         call->done(call);
         return STI_OK;
     }
     struct topic_await *t = calloc(1, sizeof *t);
     if (t == NULL) {
-        brk_topic_unref(topic);
+        broker_topic_unref(topic);
         return sti_err_set(err, STI_E_NO_MEMORY, "topic %.249s: out of memory", call->topic);
     }
-    brk_await_init(&t->await, broker, call->request, topic_resume);
+    broker_await_init(&t->await, broker, call->request, topic_resume);
     t->call = call;
     t->topic = topic;
-    struct brk_partition *part;
-    for (int32_t at = 0; (part = brk_partition_next(topic, &at)) != NULL;) {
-        brk_open_queue_prioritize(part); /* prioritize all partitions before the first wait */
-        brk_partition_unref(part);
+    struct broker_partition *part;
+    for (int32_t at = 0; (part = broker_partition_next(topic, &at)) != NULL;) {
+        broker_open_queue_prioritize(part); /* prioritize all partitions before the first wait */
+        broker_partition_unref(part);
     }
     topic_resume(&t->await);
     return STI_OK;

@@ -36,7 +36,7 @@
  * it returns.
  *
  * Turns. One append or one tick can wake all fetches of a client. So if a fetch, or the other fetches
- * of its client, hold more than BRK_FETCH_ROWS_FREE partitions, it begins and continues in the turns
+ * of its client, hold more than BROKER_FETCH_ROWS_FREE partitions, it begins and continues in the turns
  * of that client. So does one that reads the same records again, after it has waited for min_bytes.
  * Reads that must wait for the disk have turns in another queue.
  *
@@ -55,7 +55,7 @@ enum {
 
 /* The broker's part of a struct sti_fetch. It lets a cancellation find the fetch. */
 struct fetch_call_state {
-    struct brk_fetch *parked; /* the fetch while it is parked, else NULL. @locks parked_mu */
+    struct broker_fetch *parked; /* the fetch while it is parked, else NULL. @locks parked_mu */
     _Atomic bool cancelled;
 };
 _Static_assert(sizeof(struct fetch_call_state) <= sizeof(((struct sti_fetch *)NULL)->state),
@@ -66,18 +66,18 @@ static struct fetch_call_state *call_state(struct sti_fetch *call)
     return (struct fetch_call_state *)(void *)call->state;
 }
 
-static void fetch_begin_in_turn(struct brk_fetch *f);
-static void rows_open(struct brk_fetch *f, uint32_t first);
-static void read_rows(struct brk_fetch *f);
-static void fetch_continue(struct brk_fetch *f);
+static void fetch_begin_in_turn(struct broker_fetch *f);
+static void rows_open(struct broker_fetch *f, uint32_t first);
+static void read_rows(struct broker_fetch *f);
+static void fetch_continue(struct broker_fetch *f);
 static void fetch_task_run(struct sti_task *task);
 
-static void fetch_unref(struct brk_fetch *f)
+static void fetch_unref(struct broker_fetch *f)
 {
     if (atomic_fetch_sub_explicit(&f->refs, 1, memory_order_acq_rel) == 1) {
         for (uint32_t i = 0; f->watch == NULL && i < f->row_count; i++) {
             if (f->rows[i]->part != NULL) {
-                brk_partition_unref(f->rows[i]->part);
+                broker_partition_unref(f->rows[i]->part);
             }
         }
         free(f);
@@ -87,16 +87,16 @@ static void fetch_unref(struct brk_fetch *f)
 /* ---- responding ------------------------------------------------------------------------------ */
 
 /* Add the returned rows and bytes to the metrics. */
-static void fetch_count(struct brk_fetch *f)
+static void fetch_count(struct broker_fetch *f)
 {
     sti_metric_add(f->broker->metrics.fetch_bytes, f->bytes);
     uint64_t ok = 0;
     for (uint32_t i = 0; i < f->row_count; i++) {
-        struct brk_partition *part = f->rows[i]->part;
+        struct broker_partition *part = f->rows[i]->part;
         ok += f->rows[i]->row->status == STI_OK ? 1 : 0;
         if (part != NULL && f->rows[i]->row->slice_count > 0) {
-            (void)__atomic_fetch_add(&brk_partition_counts(part)->fetched, f->rows[i]->row->bytes,
-                                     __ATOMIC_RELAXED);
+            (void)__atomic_fetch_add(&broker_partition_counts(part)->fetched,
+                                     f->rows[i]->row->bytes, __ATOMIC_RELAXED);
             if (f->rows[i]->reader.follows) {
                 sti_metric_add(f->broker->metrics.fetch_follower_bytes, f->rows[i]->row->bytes);
             }
@@ -105,16 +105,16 @@ static void fetch_count(struct brk_fetch *f)
     sti_metric_add(f->broker->metrics.fetch_rows_ok, ok);
 }
 
-static void fetch_respond(struct brk_fetch *f)
+static void fetch_respond(struct broker_fetch *f)
 {
     struct broker *broker = f->broker;
     const struct sti_host *host = broker->host;
-    if (f->timer_armed && brk_timeout_cancel(&broker->timeouts, &f->timeout)) {
+    if (f->timer_armed && broker_timeout_cancel(&broker->timeouts, &f->timeout)) {
         fetch_unref(f);
     }
-    brk_budget_leave(&broker->limits->fetch_budget, &f->claim);
+    broker_budget_leave(&broker->limits->fetch_budget, &f->claim);
     uint64_t now = sti_now_us(host);
-    bool nested = (f->call->flags & BRK_FETCH_NESTED) != 0;
+    bool nested = (f->call->flags & BROKER_FETCH_NESTED) != 0;
     if (!nested && f->bytes > 0 && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES)) {
         quota_charge(&broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES,
                      f->bytes + f->listed, now);
@@ -123,37 +123,37 @@ static void fetch_respond(struct brk_fetch *f)
         fetch_count(f);
     }
     sti_histogram_record(broker->metrics.fetch_us, now - f->started_us);
-    brk_timings_fetched(broker, f->call, f->started_us, &f->times, f->bytes, now);
+    broker_timings_fetched(broker, f->call, f->started_us, &f->times, f->bytes, now);
     STI_ASSERT(atomic_load(&f->state) == FETCH_RUNNING && !f->parked);
     if (f->watch != NULL) {
-        brk_watch_return(f);
+        broker_watch_return(f);
     }
     f->call->done(f->call);
     fetch_unref(f);
 }
 
-static void row_fail(struct brk_fetch_row *row, int status, const struct sti_err *err)
+static void row_fail(struct broker_fetch_row *row, int status, const struct sti_err *err)
 {
     row->row->status = status;
     row->row->err = *err;
     if (row->fetch->rack != NULL) {
-        brk_row_refer_to_leader(row);
+        broker_row_refer_to_leader(row);
         status = row->row->status;
     }
     row->row->high_watermark = -1;
     row->row->last_stable = -1;
     row->row->retry_after_ms =
-        status == STI_E_UNAVAILABLE || status == STI_E_THROTTLED ? BRK_RETRY_AFTER_MS : 0;
+        status == STI_E_UNAVAILABLE || status == STI_E_THROTTLED ? BROKER_RETRY_AFTER_MS : 0;
     row->fetch->respond_now = true;
-    brk_metrics_failed(row->fetch->broker, BRK_CALL_FETCH, status);
+    broker_metrics_failed(row->fetch->broker, BROKER_CALL_FETCH, status);
 }
 
-static bool fetch_cancelled(const struct brk_fetch *f)
+static bool fetch_cancelled(const struct broker_fetch *f)
 {
     return atomic_load_explicit(&call_state(f->call)->cancelled, memory_order_acquire);
 }
 
-static void fetch_fail_cancelled(struct brk_fetch *f)
+static void fetch_fail_cancelled(struct broker_fetch *f)
 {
     struct sti_err err;
     sti_err_set(&err, STI_E_CANCELLED, "fetch: the client has disconnected");
@@ -171,10 +171,10 @@ static void fetch_fail_cancelled(struct brk_fetch *f)
 /* Return the lock that protects `parked` in the state of a call. */
 static pthread_mutex_t *parked_mu(struct broker *broker, const struct sti_fetch *call)
 {
-    return &broker->requests->parked_mu[((uintptr_t)call >> 6) % BRK_SHARDS];
+    return &broker->requests->parked_mu[((uintptr_t)call >> 6) % BROKER_SHARDS];
 }
 
-static void parked_set(struct brk_fetch *f, struct brk_fetch *parked)
+static void parked_set(struct broker_fetch *f, struct broker_fetch *parked)
 {
     pthread_mutex_t *mu = parked_mu(f->broker, f->call);
     pthread_mutex_lock(mu);
@@ -183,7 +183,7 @@ static void parked_set(struct brk_fetch *f, struct brk_fetch *parked)
 }
 
 /* True if any row waits for its partition to be opened, or for the object store. */
-static bool fetch_opening(const struct brk_fetch *f)
+static bool fetch_opening(const struct broker_fetch *f)
 {
     bool opening = false;
     for (uint32_t i = 0; i < f->row_count; i++) {
@@ -193,14 +193,14 @@ static bool fetch_opening(const struct brk_fetch *f)
 }
 
 /* Return the time at which the fetch stops waiting. */
-static uint64_t fetch_due(const struct brk_fetch *f)
+static uint64_t fetch_due(const struct broker_fetch *f)
 {
     return fetch_opening(f) ? MAX(f->open_due_us, f->due_us) : f->due_us;
 }
 
 static void fetch_turn_run(struct sti_task *task)
 {
-    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
+    struct broker_fetch *f = STI_CONTAINER_OF(task, struct broker_fetch, turn.task);
     struct broker *broker = f->broker;
     uint64_t owner = f->turn.owner;
     struct quota_timer timer;
@@ -211,25 +211,25 @@ static void fetch_turn_run(struct sti_task *task)
         fetch_begin_in_turn(f);
     }
     quota_timer_stop(&timer);
-    brk_fetch_turn_leave(broker, &broker->fair_queues.cpu, owner);
+    broker_fetch_turn_leave(broker, &broker->fair_queues.cpu, owner);
 }
 
 /* Continue a claimed fetch on another thread. */
-static void fetch_resume(struct brk_fetch *f)
+static void fetch_resume(struct broker_fetch *f)
 {
     struct broker *broker = f->broker;
     if (f->takes_turns) {
-        brk_fetch_turn_enter(broker, &broker->fair_queues.cpu, &f->turn, f->claim.owner,
-                             fetch_turn_run);
+        broker_fetch_turn_enter(broker, &broker->fair_queues.cpu, &f->turn, f->claim.owner,
+                                fetch_turn_run);
     } else {
         f->turn.task.run = fetch_task_run;
         broker->host->post(broker->host->ctx, &f->turn.task);
     }
 }
 
-static void on_timeout(struct brk_timeout *timeout)
+static void on_timeout(struct broker_timeout *timeout)
 {
-    struct brk_fetch *f = STI_CONTAINER_OF(timeout, struct brk_fetch, timeout);
+    struct broker_fetch *f = STI_CONTAINER_OF(timeout, struct broker_fetch, timeout);
     /* Clear the flag before the claim, so that the next park starts the timeout again. */
     atomic_store(&f->timer_armed, false);
     if (fetch_claim(f)) {
@@ -242,7 +242,7 @@ static void on_timeout(struct brk_timeout *timeout)
  * state becomes PARKED; records that arrive meanwhile are found by the check after it. From then on
  * another thread may own the call: only `f` itself may be used.
  * @param bytes_needed  0: any record is enough */
-static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
+static void fetch_park(struct broker_fetch *f, uint64_t bytes_needed)
 {
     const struct sti_host *host = f->broker->host;
     uint64_t now = sti_now_us(host);
@@ -254,7 +254,7 @@ static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
     parked_set(f, f);
     sti_metric_add(f->broker->metrics.fetches_parked, 1);
     for (uint32_t i = 0; i < f->row_count; i++) {
-        brk_row_link(f->rows[i], f->claim.owner);
+        broker_row_link(f->rows[i], f->claim.owner);
     }
     uint64_t due = fetch_due(f);
     if (!atomic_load(&f->timer_armed)) {
@@ -262,25 +262,25 @@ static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
         atomic_store(&f->timer_armed, true);
         /* The timeout for records comes first; the longer one for opening follows it. */
         uint64_t wake_us = now < f->due_us ? f->due_us : due;
-        brk_timeout_start(&f->broker->timeouts, &f->timeout,
-                          f->in_rack ? MIN(wake_us, f->recheck_us) : wake_us);
+        broker_timeout_start(&f->broker->timeouts, &f->timeout,
+                             f->in_rack ? MIN(wake_us, f->recheck_us) : wake_us);
     }
     bool cancelled = fetch_cancelled(f);
-    bool ready = brk_rows_park(f);
+    bool ready = broker_rows_park(f);
     if ((ready || cancelled || atomic_load(&f->cancelled) || now >= due ||
-         !atomic_load(&f->timer_armed) || atomic_load(&f->broker->state) != BRK_SERVING) &&
+         !atomic_load(&f->timer_armed) || atomic_load(&f->broker->state) != BROKER_SERVING) &&
         fetch_claim(f)) {
         fetch_resume(f);
     }
     fetch_unref(f);
 }
 
-struct sti_task *brk_fetch_on_news(struct brk_reader *reader, enum brk_news news, int64_t grown,
-                                   bool may_inline)
+struct sti_task *broker_fetch_on_news(struct broker_reader *reader, enum broker_news news,
+                                      int64_t grown, bool may_inline)
 {
-    struct brk_fetch *f =
-        brk_row_notify(STI_CONTAINER_OF(reader, struct brk_fetch_row, reader), news, grown);
-    if (f != NULL && may_inline && f->copied == 0 && brk_fetch_work(f) <= INLINE_ROWS_MAX) {
+    struct broker_fetch *f =
+        broker_row_notify(STI_CONTAINER_OF(reader, struct broker_fetch_row, reader), news, grown);
+    if (f != NULL && may_inline && f->copied == 0 && broker_fetch_work(f) <= INLINE_ROWS_MAX) {
         f->turn.task.run = fetch_task_run;
         return &f->turn.task;
     }
@@ -290,12 +290,12 @@ struct sti_task *brk_fetch_on_news(struct brk_reader *reader, enum brk_news news
     return NULL;
 }
 
-void brk_fetch_cancel(void *self, struct sti_fetch *call)
+void broker_fetch_cancel(void *self, struct sti_fetch *call)
 {
     pthread_mutex_t *mu = parked_mu(self, call);
     atomic_store_explicit(&call_state(call)->cancelled, true, memory_order_release);
     pthread_mutex_lock(mu);
-    struct brk_fetch *f = call_state(call)->parked;
+    struct broker_fetch *f = call_state(call)->parked;
     if (f != NULL) {
         atomic_store(&f->cancelled, true);
     }
@@ -308,18 +308,18 @@ void brk_fetch_cancel(void *self, struct sti_fetch *call)
 /* ---- reading ------------------------------------------------------------------------------- */
 
 /* Return the byte limit of the response, at least 1. The first batch may exceed it. */
-static uint64_t fetch_limit(const struct brk_fetch *f)
+static uint64_t fetch_limit(const struct broker_fetch *f)
 {
     uint64_t limit = MIN(f->call->max_bytes, (uint64_t)f->broker->requests->conf->fetch_bytes_max);
     return MAX(MIN(limit, f->quota_left), 1);
 }
 
 /* Fail the rows whose partitions are still being opened, or whose load has taken too long. */
-static void fetch_fail_opening(struct brk_fetch *f)
+static void fetch_fail_opening(struct broker_fetch *f)
 {
-    bool polls = (f->call->flags & BRK_FETCH_POLL) != 0;
+    bool polls = (f->call->flags & BROKER_FETCH_POLL) != 0;
     for (uint32_t i = 0; i < f->row_count; i++) {
-        struct brk_fetch_row *row = f->rows[i];
+        struct broker_fetch_row *row = f->rows[i];
         struct sti_err err;
         bool is_late =
             !polls && row->reader.loading && sti_now_us(f->broker->host) >= f->open_due_us;
@@ -332,11 +332,11 @@ static void fetch_fail_opening(struct brk_fetch *f)
 }
 
 /* All rows have been read. Respond, or park the fetch until there are more records. */
-static void fetch_finish(struct brk_fetch *f)
+static void fetch_finish(struct broker_fetch *f)
 {
     /* A response never exceeds its limit, so min_bytes is capped. */
     uint64_t limit = fetch_limit(f), min = MIN(MAX(f->call->min_bytes, 1), limit);
-    bool serving = atomic_load(&f->broker->state) == BRK_SERVING;
+    bool serving = atomic_load(&f->broker->state) == BROKER_SERVING;
     bool may_wait = f->may_wait || fetch_opening(f);
     if (fetch_cancelled(f)) {
         fetch_fail_cancelled(f);
@@ -353,11 +353,11 @@ static void fetch_finish(struct brk_fetch *f)
     fetch_respond(f);
 }
 
-static void row_fail_out_of_range(struct brk_fetch_row *row, int64_t log_start, int64_t end)
+static void row_fail_out_of_range(struct broker_fetch_row *row, int64_t log_start, int64_t end)
 {
     struct sti_err err;
-    if (row->row->offset < log_start && brk_start_is_unknown(row->part)) {
-        row_fail(row, brk_start_unknown_error(row->part, &err), &err);
+    if (row->row->offset < log_start && broker_start_is_unknown(row->part)) {
+        row_fail(row, broker_start_unknown_error(row->part, &err), &err);
         return;
     }
     sti_err_set(&err, STI_E_OFFSET_OUT_OF_RANGE,
@@ -367,7 +367,7 @@ static void row_fail_out_of_range(struct brk_fetch_row *row, int64_t log_start, 
     row_fail(row, STI_E_OFFSET_OUT_OF_RANGE, &err);
     if (!row->reader.follows) {
         row->row->log_start = log_start;
-        row->row->high_watermark = brk_partition_snapshot(row->part).high_known ? end : -1;
+        row->row->high_watermark = broker_partition_snapshot(row->part).high_known ? end : -1;
     }
 }
 
@@ -379,9 +379,9 @@ enum row_step {
 
 /* Return the status for a read of corrupted data. If another replica is in sync, it is about to
  * become the leader, so the error is retriable. */
-static int corruption_status(struct brk_partition *part, int64_t offset, struct sti_err *err)
+static int corruption_status(struct broker_partition *part, int64_t offset, struct sti_err *err)
 {
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     if (snapshot.leads && snapshot.isr_count > 1) {
         return sti_err_set(
             err, STI_E_UNAVAILABLE,
@@ -392,10 +392,11 @@ static int corruption_status(struct brk_partition *part, int64_t offset, struct 
 }
 
 /* Start to load the last stable offset; its end wakes the fetch. Returns false if the row has failed. */
-static bool row_await_stable(struct brk_fetch_row *row)
+static bool row_await_stable(struct broker_fetch_row *row)
 {
     struct sti_err err;
-    if (brk_stable_offset_load(row->part) >= 0 || brk_stable_check(row->part, &err) == STI_OK) {
+    if (broker_stable_offset_load(row->part) >= 0 ||
+        broker_stable_check(row->part, &err) == STI_OK) {
         return true;
     }
     row_fail(row, corruption_status(row->part, row->row->offset, &err), &err);
@@ -403,7 +404,7 @@ static bool row_await_stable(struct brk_fetch_row *row)
 }
 
 /* Report the offsets of the partition, and compare the position of the row with them. */
-static enum row_step row_locate(struct brk_fetch_row *row, const struct brk_range *range)
+static enum row_step row_locate(struct broker_fetch_row *row, const struct broker_range *range)
 {
     struct sti_fetch_row *out = row->row;
     out->high_watermark = range->high_known ? range->high_watermark : -1;
@@ -412,7 +413,7 @@ static enum row_step row_locate(struct brk_fetch_row *row, const struct brk_rang
         return ROW_ANSWERED;
     }
     out->log_start = range->start;
-    if (row->reader.follows && (range->diverges || out->offset < brk_local_start(row->part))) {
+    if (row->reader.follows && (range->diverges || out->offset < broker_local_start(row->part))) {
         row_fail_out_of_range(row, range->start, range->high_watermark); /* the leader decides */
         return ROW_ANSWERED;
     }
@@ -427,7 +428,7 @@ static enum row_step row_locate(struct brk_fetch_row *row, const struct brk_rang
         return ROW_ANSWERED;
     }
     if (row->fetch->rack != NULL && !row->fetch->in_rack && range->high_known &&
-        brk_row_redirect(row)) {
+        broker_row_redirect(row)) {
         return ROW_ANSWERED;
     }
     return row->from < row->reader.end ? ROW_READ : ROW_ANSWERED;
@@ -435,15 +436,15 @@ static enum row_step row_locate(struct brk_fetch_row *row, const struct brk_rang
 
 /* Fill the row with the state of its partition, and decide what to do with it.
  * @param loaded  row_load has just run */
-static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
+static enum row_step row_prepare(struct broker_fetch_row *row, bool loaded)
 {
-    struct brk_partition *part = row->part;
+    struct broker_partition *part = row->part;
     struct sti_fetch_row *out = row->row;
     struct sti_err err;
-    struct brk_range range = {.committed = row->fetch->call->isolation == STI_READ_COMMITTED,
-                              .drops_empty = drops_empty(row),
-                              .in_rack = row->fetch->in_rack};
-    int rc = brk_readable_range(part, &row->reader, out, &range, &err);
+    struct broker_range range = {.committed = row->fetch->call->isolation == STI_READ_COMMITTED,
+                                 .drops_empty = drops_empty(row),
+                                 .in_rack = row->fetch->in_rack};
+    int rc = broker_readable_range(part, &row->reader, out, &range, &err);
     if (rc == STI_OK && !row->reader.opening &&
         (range.needs_epochs || (range.empty_end < 0 && !loaded))) {
         return ROW_LOAD;
@@ -457,7 +458,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     out->next_offset = out->offset;
     out->next_last_epoch = -1;
     if (row->reader.opening) {
-        brk_open_queue_prioritize(part);
+        broker_open_queue_prioritize(part);
         return ROW_ANSWERED;
     }
     if (rc != STI_OK) {
@@ -469,18 +470,18 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
 
 /* Load the leader epochs and the cleaner checkpoint, if the row needs them. Returns false if the row
  * has failed. */
-static bool row_load(struct brk_fetch_row *row)
+static bool row_load(struct broker_fetch_row *row)
 {
-    struct brk_log *log = brk_log_get(row->part);
+    struct broker_log *log = broker_log_get(row->part);
     struct sti_err err;
     if (log == NULL) {
         return true; /* closed meanwhile: row_prepare reports it */
     }
     if (drops_empty(row)) {
-        brk_compacted_load(log);
+        broker_compacted_load(log);
     }
-    int rc = row->row->last_epoch < 0 ? STI_OK : brk_epochs_load(row->part, log, &err);
-    brk_log_put(log);
+    int rc = row->row->last_epoch < 0 ? STI_OK : broker_epochs_load(row->part, log, &err);
+    broker_log_put(log);
     if (rc != STI_OK) {
         row_fail(row, rc, &err);
     }
@@ -488,15 +489,15 @@ static bool row_load(struct brk_fetch_row *row)
 }
 
 /* Remove the empty batches from the read that has just ended. Skipping them counts towards
- * BRK_FETCH_COPY_MAX.
- * @return as brk_fetch_drop_empty; STI_E_WOULD_BLOCK: read on behind them, on the executor */
-static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row, struct sti_err *err)
+ * BROKER_FETCH_COPY_MAX.
+ * @return as broker_fetch_drop_empty; STI_E_WOULD_BLOCK: read on behind them, on the executor */
+static int drop_empty(struct broker_fetch *f, struct broker_fetch_row *row, struct sti_err *err)
 {
     struct sti_storage_read *op = &f->read;
     uint64_t read_bytes = op->bytes;
     bool at_end = op->next_offset >= op->end_offset;
     int rc =
-        brk_fetch_drop_empty(row, at_end && (f->call->flags & STI_FETCH_NO_EMPTY_END) == 0, err);
+        broker_fetch_drop_empty(row, at_end && (f->call->flags & STI_FETCH_NO_EMPTY_END) == 0, err);
 
     bool all_empty = rc == STI_OK && op->bytes == 0;
     uint64_t cost = all_empty ? MAX(read_bytes, (uint64_t)SKIP_BYTES_MIN) : read_bytes;
@@ -511,21 +512,22 @@ static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row, struct sti
 }
 
 /* True if the next read of a row is inside the log, but below the local one of a leader. */
-static bool row_is_remote(const struct brk_fetch_row *row)
+static bool row_is_remote(const struct broker_fetch_row *row)
 {
-    return brk_has_remote(row->part) && !row->reader.follows &&
-           row->from >= brk_log_start(row->part) && row->from < brk_local_start(row->part);
+    return broker_has_remote(row->part) && !row->reader.follows &&
+           row->from >= broker_log_start(row->part) && row->from < broker_local_start(row->part);
 }
 
 /* Fail a row whose read has failed. `err` may be NULL. */
-static void row_fail_read(struct brk_fetch_row *row, int status, const struct sti_err *err)
+static void row_fail_read(struct broker_fetch_row *row, int status, const struct sti_err *err)
 {
     struct sti_err own;
     if (status == STI_E_DATA_LOSS && !row->fetch->is_remote &&
         (status = corruption_status(row->part, row->from, &own)) != STI_E_DATA_LOSS) {
         err = &own;
     }
-    if (status == STI_E_IO && !row->fetch->is_remote && brk_replica_report_read_error(row->part)) {
+    if (status == STI_E_IO && !row->fetch->is_remote &&
+        broker_replica_report_read_error(row->part)) {
         status = sti_err_set(
             &own, STI_E_UNAVAILABLE,
             "%s-%d cannot be read from the disk of this node: another replica takes over",
@@ -537,37 +539,37 @@ static void row_fail_read(struct brk_fetch_row *row, int status, const struct st
                     (long long)row->from, sti_status_text(status));
         err = &own;
     }
-    brk_metrics_failed_and_log(row->part->broker, BRK_CALL_FETCH, row->part->topic,
-                               row->part->index, status, err);
+    broker_metrics_failed_and_log(row->part->broker, BROKER_CALL_FETCH, row->part->topic,
+                                  row->part->index, status, err);
     row_fail(row, status, err);
 }
 
 /* Add the aborted transactions to a read that has ended, drop its log, and charge or filter its batches.
  * @return the new status; `err` is set with STI_E_THROTTLED */
-static int read_complete(struct brk_fetch *f, struct brk_fetch_row *row, int status,
+static int read_complete(struct broker_fetch *f, struct broker_fetch_row *row, int status,
                          struct sti_err *err)
 {
     const struct sti_storage_read *op = &f->read;
     if (status == STI_OK && row->reader.committed && op->bytes > 0) {
-        status = brk_fetch_list_aborted(row, f->may_scan ? f->log : NULL, err);
+        status = broker_fetch_list_aborted(row, f->may_scan ? f->log : NULL, err);
         f->needs_scan = status == STI_E_WOULD_BLOCK;
         f->listed += status == STI_OK ? row->row->aborted.len : 0;
     }
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
-        brk_log_start_refresh(row->part, f->log);
+        broker_log_start_refresh(row->part, f->log);
         status = !f->is_remote && row_is_remote(row) ? STI_E_WOULD_BLOCK : status;
     }
-    brk_log_put(f->log);
+    broker_log_put(f->log);
     if (status == STI_OK && f->compacted && op->bytes > 0) {
         status = drop_empty(f, row, err);
     } else if (status == STI_OK && op->bytes > 0) {
-        status = brk_fetch_charge_stored(row, err);
+        status = broker_fetch_charge_stored(row, err);
     }
     return status;
 }
 
 /* Put the batches of a successful read into the response, if they fit. */
-static void row_accept(struct brk_fetch *f, struct brk_fetch_row *row)
+static void row_accept(struct broker_fetch *f, struct broker_fetch_row *row)
 {
     const struct sti_storage_read *op = &f->read;
     if (f->bytes > 0 && f->bytes + op->bytes > fetch_limit(f)) {
@@ -576,7 +578,7 @@ static void row_accept(struct brk_fetch *f, struct brk_fetch_row *row)
             sti_slice_release(&op->slices[i]);
         }
         f->respond_now = true;
-        f->is_full = f->storage_copied > f->bytes + BRK_FETCH_EXCESS_MAX;
+        f->is_full = f->storage_copied > f->bytes + BROKER_FETCH_EXCESS_MAX;
     } else {
         /* There is more than fits, so waiting would not help. */
         f->respond_now = f->respond_now || (op->bytes > 0 && op->next_offset < op->end_offset);
@@ -590,8 +592,8 @@ static void row_accept(struct brk_fetch *f, struct brk_fetch_row *row)
 
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
-    struct brk_fetch *f = STI_CONTAINER_OF(op, struct brk_fetch, read);
-    struct brk_fetch_row *row = f->rows[f->next_row];
+    struct broker_fetch *f = STI_CONTAINER_OF(op, struct broker_fetch, read);
+    struct broker_fetch_row *row = f->rows[f->next_row];
     struct sti_err own;
     sti_err_clear(&own);
     status = read_complete(f, row, status, &own);
@@ -599,7 +601,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     if (status == STI_OK) {
         row_accept(f, row);
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
-        row_fail_out_of_range(row, brk_log_start(row->part), op->end_offset);
+        row_fail_out_of_range(row, broker_log_start(row->part), op->end_offset);
     } else if (f->is_full && f->bytes > 0) {
         f->respond_now = true;
     } else if (status == STI_E_THROTTLED && !sti_request_delays(f->call->request)) {
@@ -621,7 +623,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
 
 /* True if other fetches have taken the client far over its quota since this one was admitted.
  * Thousands can wait for the same batch, and each would get it. */
-static bool is_overdrawn(const struct brk_fetch *f)
+static bool is_overdrawn(const struct broker_fetch *f)
 {
     struct quota_refusal refusal;
     return f->quota_left != UINT64_MAX &&
@@ -630,16 +632,16 @@ static bool is_overdrawn(const struct brk_fetch *f)
 }
 
 /* Serve f->read from the cache of the object store. @return as read_start */
-static bool read_remote(struct brk_fetch *f, struct brk_fetch_row *row)
+static bool read_remote(struct broker_fetch *f, struct broker_fetch_row *row)
 {
     struct sti_err err;
     f->remote =
-        (struct brk_remote_read){.owner = f->claim.owner, .committed = row->reader.committed};
-    int rc = brk_remote_read(row->part, &f->read, &f->remote, &err);
+        (struct broker_remote_read){.owner = f->claim.owner, .committed = row->reader.committed};
+    int rc = broker_remote_read(row->part, &f->read, &f->remote, &err);
     row->reader.loading = rc == STI_E_WOULD_BLOCK;
     f->compacted = f->remote.has_empty && drops_empty(row);
     if (row->reader.loading) {
-        brk_log_put(f->log);
+        broker_log_put(f->log);
     } else {
         read_done(&f->read, rc, rc == STI_OK ? NULL : &err);
     }
@@ -648,9 +650,9 @@ static bool read_remote(struct brk_fetch *f, struct brk_fetch_row *row)
 
 /* Start the read of row next_row.
  * @return false if no read was started: the row has its result, or would_block is set */
-static bool read_start(struct brk_fetch *f, uint32_t flags)
+static bool read_start(struct broker_fetch *f, uint32_t flags)
 {
-    struct brk_fetch_row *row = f->rows[f->next_row];
+    struct broker_fetch_row *row = f->rows[f->next_row];
     struct sti_fetch_row *out = row->row;
     uint64_t limit = fetch_limit(f);
     row->reader.loading = false;
@@ -677,8 +679,8 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     uint64_t wanted = MIN(out->max_bytes, left);
 
     /* Long copies run on the executor, in several tasks, so that other clients do not wait. */
-    bool long_copy = f->compacted && wanted > BRK_FETCH_COPY_MAX;
-    if (f->task_copied >= BRK_FETCH_COPY_MAX || (long_copy && !f->may_block)) {
+    bool long_copy = f->compacted && wanted > BROKER_FETCH_COPY_MAX;
+    if (f->task_copied >= BROKER_FETCH_COPY_MAX || (long_copy && !f->may_block)) {
         f->task_copied = 0;
         f->may_block = false;
         f->would_block = true;
@@ -686,7 +688,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     }
 
     if (f->compacted) {
-        left = brk_fetch_copy_room(f, wanted);
+        left = broker_fetch_copy_room(f, wanted);
         flags |= STI_READ_MEMORY;
     }
     /* One small batch can come with a list of a thousand aborted transactions. */
@@ -694,7 +696,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
         f->respond_now = true;
         return false;
     }
-    struct brk_log *log = brk_log_get(row->part);
+    struct broker_log *log = broker_log_get(row->part);
     if (log == NULL) {
         return false; /* closed meanwhile: return nothing */
     }
@@ -720,18 +722,18 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
 }
 
 /* Read the remaining rows. Reads block only in the turns for the disk and for scans. */
-static void read_rows(struct brk_fetch *f)
+static void read_rows(struct broker_fetch *f)
 {
     uint32_t memory = (f->call->flags & STI_FETCH_MEMORY) != 0 ? STI_READ_MEMORY : 0u;
     while (f->next_row < f->row_count) {
         if (f->needs_scan) {
             f->may_scan = true; /* a search for aborted transactions can take long */
             f->needs_scan = false;
-            brk_fetch_post_read(f);
+            broker_fetch_post_read(f);
             return;
         }
         if (f->would_block && !f->may_block) {
-            brk_fetch_post_read(f);
+            broker_fetch_post_read(f);
             return;
         }
         f->would_block = false;
@@ -747,7 +749,7 @@ static void read_rows(struct brk_fetch *f)
 
 static void read_turn_run(struct sti_task *task)
 {
-    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
+    struct broker_fetch *f = STI_CONTAINER_OF(task, struct broker_fetch, turn.task);
     struct broker *broker = f->broker;
     uint64_t owner = f->turn.owner;
     struct quota_timer timer;
@@ -756,24 +758,24 @@ static void read_turn_run(struct sti_task *task)
     f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
     read_rows(f);
     quota_timer_stop(&timer);
-    brk_fetch_turn_leave(broker, &broker->fair_queues.reads, owner);
+    broker_fetch_turn_leave(broker, &broker->fair_queues.reads, owner);
 }
 
-void brk_fetch_post_read(struct brk_fetch *f)
+void broker_fetch_post_read(struct broker_fetch *f)
 {
-    brk_fetch_turn_enter(f->broker, &f->broker->fair_queues.reads, &f->turn, f->claim.owner,
-                         read_turn_run);
+    broker_fetch_turn_enter(f->broker, &f->broker->fair_queues.reads, &f->turn, f->claim.owner,
+                            read_turn_run);
 }
 
 /* Start to read from the first row. */
-static void read_begin(struct brk_fetch *f)
+static void read_begin(struct broker_fetch *f)
 {
     struct quota *quota = &f->broker->limits->quota;
     f->next_row = fetch_cancelled(f) ? f->row_count : 0;
     f->copied = f->task_copied = f->storage_copied = f->listed = 0;
     f->may_scan = f->is_full = false;
     if (f->watch == NULL) {
-        f->recheck_us = f->times.mark_us + BRK_RECHECK_US;
+        f->recheck_us = f->times.mark_us + BROKER_RECHECK_US;
     }
     for (uint32_t i = 0; i < f->row_count; i++) {
         f->rows[i]->from = f->rows[i]->row->offset;
@@ -787,18 +789,19 @@ static void read_begin(struct brk_fetch *f)
 }
 
 /* Check the permission again, because it may have been revoked while the fetch was parked. */
-static void row_authorize_again(struct brk_fetch *f, struct brk_fetch_row *row)
+static void row_authorize_again(struct broker_fetch *f, struct broker_fetch_row *row)
 {
     const char *topic = row->part == NULL ? row->row->topic : row->part->topic;
     struct sti_err err;
-    if (!brk_is_authorized(f->broker, f->call->request, STI_OP_READ, STI_RESOURCE_TOPIC, topic) &&
-        brk_authorize(f->broker, f->call->request, STI_OP_READ, topic, &err) != STI_OK) {
+    if (!broker_is_authorized(f->broker, f->call->request, STI_OP_READ, STI_RESOURCE_TOPIC,
+                              topic) &&
+        broker_authorize(f->broker, f->call->request, STI_OP_READ, topic, &err) != STI_OK) {
         row_fail(row, err.code, &err);
     }
 }
 
 /* Continue a fetch that was parked, from its first row. */
-static void fetch_continue(struct brk_fetch *f)
+static void fetch_continue(struct broker_fetch *f)
 {
     uint64_t now = sti_now_us(f->broker->host);
     f->parked = false;
@@ -806,7 +809,7 @@ static void fetch_continue(struct brk_fetch *f)
     f->times.wait_us += now - f->times.mark_us;
     f->times.mark_us = now;
     for (uint32_t i = 0; i < f->row_count; i++) {
-        brk_row_unlink(f->rows[i]);
+        broker_row_unlink(f->rows[i]);
         if (!fetch_cancelled(f)) {
             row_authorize_again(f, f->rows[i]);
         }
@@ -821,12 +824,12 @@ static void fetch_continue(struct brk_fetch *f)
 
 static void fetch_task_run(struct sti_task *task)
 {
-    fetch_continue(STI_CONTAINER_OF(task, struct brk_fetch, turn.task));
+    fetch_continue(STI_CONTAINER_OF(task, struct broker_fetch, turn.task));
 }
 
 /* ---- the call ------------------------------------------------------------------------------ */
 
-static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
+static void row_open(struct broker_fetch *f, struct broker_fetch_row *row)
 {
     struct broker *broker = f->broker;
     struct sti_fetch_row *in = row->row;
@@ -837,14 +840,14 @@ static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
     row->reader.opening = row->reader.loading = false;
     row->reader.follows = row->reader.redirected = false;
     row_clear(in);
-    int rc = brk_authorize_row(broker, f->call->request, STI_OP_READ, NULL, &topic, in->topic_id,
-                               name, &err);
+    int rc = broker_authorize_row(broker, f->call->request, STI_OP_READ, NULL, &topic, in->topic_id,
+                                  name, &err);
     if (rc == STI_OK && row->part == NULL) { /* a row of a watch keeps its partition */
-        rc = brk_lookup(broker, topic, in->topic_id, in->partition, &row->part, &err);
+        rc = broker_lookup(broker, topic, in->topic_id, in->partition, &row->part, &err);
     }
     if (rc == STI_E_NOT_LEADER) {
-        rc = brk_not_leader_error(broker, topic, in->partition, &in->leader_hint,
-                                  &in->current_leader_epoch, &err);
+        rc = broker_not_leader_error(broker, topic, in->partition, &in->leader_hint,
+                                     &in->current_leader_epoch, &err);
     }
     if (rc != STI_OK) {
         row_fail(row, rc, &err);
@@ -852,25 +855,25 @@ static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
 }
 
 /* Open the rows from `first` on. With a watch, these are the rows with news. */
-static void rows_open(struct brk_fetch *f, uint32_t first)
+static void rows_open(struct broker_fetch *f, uint32_t first)
 {
     if (f->watch != NULL) {
-        brk_watch_take(f);
+        broker_watch_take(f);
     }
     for (uint32_t i = first; i < f->row_count; i++) {
         row_open(f, f->rows[i]);
     }
 }
 
-/* @return as brk_fetch_check_unique */
-static int fetch_open(struct brk_fetch *f, struct sti_err *err)
+/* @return as broker_fetch_check_unique */
+static int fetch_open(struct broker_fetch *f, struct sti_err *err)
 {
     rows_open(f, 0);
-    return f->row_count > 1 ? brk_fetch_check_unique(f, err) : STI_OK;
+    return f->row_count > 1 ? broker_fetch_check_unique(f, err) : STI_OK;
 }
 
 /* The call has already been accepted, so an error of the whole request goes into each row. */
-static void fetch_begin_in_turn(struct brk_fetch *f)
+static void fetch_begin_in_turn(struct broker_fetch *f)
 {
     struct sti_err err;
     int rc = fetch_open(f, &err);
@@ -880,22 +883,23 @@ static void fetch_begin_in_turn(struct brk_fetch *f)
     read_begin(f);
 }
 
-static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call, uint64_t now_us)
+static struct broker_fetch *fetch_new(struct broker *broker, struct sti_fetch *call,
+                                      uint64_t now_us)
 {
-    const struct brk_requests_conf *conf = broker->requests->conf;
-    struct brk_fetch *f =
+    const struct broker_requests_conf *conf = broker->requests->conf;
+    struct broker_fetch *f =
         calloc(1, sizeof *f + call->row_count * (sizeof f->own[0] + sizeof(void *)));
     if (f == NULL) {
         return NULL;
     }
     uint64_t wait_ms = MIN(call->max_wait_ms, (uint64_t)conf->fetch_wait_max_ms);
-    uint64_t deadline = brk_deadline_us(call->request);
+    uint64_t deadline = broker_deadline_us(call->request);
     atomic_init(&f->refs, 1);
     f->broker = broker;
     f->call = call;
     f->watch = call->watch;
     f->row_count = call->row_count;
-    f->rows = (struct brk_fetch_row **)(void *)(f->own + f->row_count);
+    f->rows = (struct broker_fetch_row **)(void *)(f->own + f->row_count);
     for (uint32_t i = 0; i < f->row_count; i++) {
         f->rows[i] = &f->own[i];
         f->own[i].row = call->rows[i];
@@ -907,16 +911,16 @@ static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call
     f->open_due_us = now_us + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
     f->open_due_us = MIN(f->open_due_us, deadline);
     f->may_wait = wait_ms > 0;
-    if ((call->flags & BRK_FETCH_POLL) != 0) {
+    if ((call->flags & BROKER_FETCH_POLL) != 0) {
         f->open_due_us = f->due_us;
         f->may_wait = false;
     }
 
-    brk_fetch_set_rack(f);
+    broker_fetch_set_rack(f);
     return f;
 }
 
-int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
+int broker_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
 {
     struct broker *broker = self;
     uint64_t now = sti_now_us(broker->host);
@@ -928,24 +932,24 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     if (call->watch != NULL) {
         call->row_count = 0;
     }
-    struct brk_claim claim = {0};
-    int rc = brk_fetch_enter(broker, call, now, &claim, &retry_after_ms, err);
+    struct broker_claim claim = {0};
+    int rc = broker_fetch_enter(broker, call, now, &claim, &retry_after_ms, err);
     if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
-        brk_fetch_throttle(broker, call, err, retry_after_ms);
+        broker_fetch_throttle(broker, call, err, retry_after_ms);
         return STI_OK;
     }
     if (rc != STI_OK) {
         return rc;
     }
-    struct brk_fetch *f = fetch_new(broker, call, now);
+    struct broker_fetch *f = fetch_new(broker, call, now);
     if (f == NULL) {
-        brk_budget_leave(&broker->limits->fetch_budget, &claim);
+        broker_budget_leave(&broker->limits->fetch_budget, &claim);
         return sti_err_set(err, STI_E_NO_MEMORY, "fetch: out of memory");
     }
     f->claim = claim;
     sti_metric_add(broker->metrics.fetch_requests, 1);
-    if (brk_fetch_work(f) > BRK_FETCH_ROWS_FREE ||
-        pool_held(claim.account) > claim.amount + BRK_FETCH_ROWS_FREE) {
+    if (broker_fetch_work(f) > BROKER_FETCH_ROWS_FREE ||
+        pool_held(claim.account) > claim.amount + BROKER_FETCH_ROWS_FREE) {
         f->takes_turns = true;
         fetch_resume(f);
         return STI_OK;
@@ -953,10 +957,10 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     rc = fetch_open(f, err);
     if (rc != STI_OK) {
         if (f->watch != NULL) {
-            brk_watch_return(f);
+            broker_watch_return(f);
             call->row_count = 0; /* the caller may close the watch before it releases the call */
         }
-        brk_budget_leave(&broker->limits->fetch_budget, &claim);
+        broker_budget_leave(&broker->limits->fetch_budget, &claim);
         fetch_unref(f);
         return rc;
     }

@@ -5,22 +5,22 @@
 
 enum { FEW_SLOTS = 32 /* the check of a small request does not allocate */ };
 
-int brk_fetch_check_unique(const struct brk_fetch *f, struct sti_err *err)
+int broker_fetch_check_unique(const struct broker_fetch *f, struct sti_err *err)
 {
-    const struct brk_partition *few[FEW_SLOTS] = {NULL}, **seen = few;
+    const struct broker_partition *few[FEW_SLOTS] = {NULL}, **seen = few;
     size_t size = FEW_SLOTS;
     int rc = STI_OK;
     while (size < 2 * (size_t)f->row_count) {
         size *= 2;
     }
     if (size > FEW_SLOTS) {
-        seen = (const struct brk_partition **)calloc(size, sizeof(*seen));
+        seen = (const struct broker_partition **)calloc(size, sizeof(*seen));
     }
     if (seen == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "fetch: out of memory");
     }
     for (uint32_t i = 0; i < f->row_count && rc == STI_OK; i++) {
-        const struct brk_partition *part = f->rows[i]->part;
+        const struct broker_partition *part = f->rows[i]->part;
         size_t at = (size_t)(((uint64_t)(uintptr_t)part * UINT64_C(0x9e3779b97f4a7c15)) >> 32);
         while (seen[at & (size - 1)] != NULL && seen[at & (size - 1)] != part) {
             at++;
@@ -37,11 +37,11 @@ int brk_fetch_check_unique(const struct brk_fetch *f, struct sti_err *err)
     return rc;
 }
 
-void brk_fetch_throttle(struct broker *broker, struct sti_fetch *call, const struct sti_err *reason,
-                        uint32_t retry_after_ms)
+void broker_fetch_throttle(struct broker *broker, struct sti_fetch *call,
+                           const struct sti_err *reason, uint32_t retry_after_ms)
 {
     if (call->watch != NULL) {
-        brk_watch_list_all(call->watch, call);
+        broker_watch_list_all(call->watch, call);
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_fetch_row *row = call->rows[i];
@@ -50,31 +50,31 @@ void brk_fetch_throttle(struct broker *broker, struct sti_fetch *call, const str
                                   row->partition, reason->msg);
         row->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
         row->retry_after_ms = retry_after_ms;
-        brk_metrics_failed(broker, BRK_CALL_FETCH, row->status);
+        broker_metrics_failed(broker, BROKER_CALL_FETCH, row->status);
     }
     call->done(call);
 }
 
-int brk_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_t now_us,
-                    struct brk_claim *claim, uint32_t *retry_after_ms, struct sti_err *err)
+int broker_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_t now_us,
+                       struct broker_claim *claim, uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct quota_refusal refusal;
-    uint32_t count = call->watch != NULL ? brk_watch_count(call->watch) : call->row_count;
+    uint32_t count = call->watch != NULL ? broker_watch_count(call->watch) : call->row_count;
     if (count == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "fetch: no partitions");
     }
-    bool nested = (call->flags & BRK_FETCH_NESTED) != 0;
-    int rc = nested ? brk_node_check_serving(broker, err)
-                    : brk_request_enter(broker, call->request, now_us, retry_after_ms, err);
+    bool nested = (call->flags & BROKER_FETCH_NESTED) != 0;
+    int rc = nested ? broker_node_check_serving(broker, err)
+                    : broker_request_enter(broker, call->request, now_us, retry_after_ms, err);
     if (rc == STI_OK && !nested && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES) &&
         !quota_take(&broker->limits->quota, call->request, QUOTA_FETCH_BYTES, 0, now_us,
                     &refusal)) {
         *retry_after_ms = refusal.retry_after_ms;
-        rc = brk_quota_refused(call->request, &refusal, err);
+        rc = broker_quota_refused(call->request, &refusal, err);
     }
     if (rc == STI_OK) {
-        *retry_after_ms = BRK_RETRY_AFTER_MS;
-        rc = brk_budget_enter(&broker->limits->fetch_budget, call->request, count, claim, err);
+        *retry_after_ms = BROKER_RETRY_AFTER_MS;
+        rc = broker_budget_enter(&broker->limits->fetch_budget, call->request, count, claim, err);
     }
     return rc;
 }

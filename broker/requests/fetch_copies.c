@@ -31,17 +31,17 @@ struct copy {
 };
 
 /* @return NULL if memory has run out */
-static struct pool_account *account_open(const struct brk_fetch *f)
+static struct pool_account *account_open(const struct broker_fetch *f)
 {
     char owner[CLIENT_NAME_SIZE];
     client_name_of(f->call->request, owner);
     return pool_open(&f->broker->requests->copies, owner);
 }
 
-uint64_t brk_fetch_copy_room(const struct brk_fetch *f, uint64_t wanted)
+uint64_t broker_fetch_copy_room(const struct broker_fetch *f, uint64_t wanted)
 {
     /* A response that has records does not wait for a long search among empty batches. */
-    if (f->bytes > 0 && f->copied > f->bytes + BRK_FETCH_EXCESS_MAX) {
+    if (f->bytes > 0 && f->copied > f->bytes + BROKER_FETCH_EXCESS_MAX) {
         return 0;
     }
 
@@ -53,7 +53,7 @@ uint64_t brk_fetch_copy_room(const struct brk_fetch *f, uint64_t wanted)
 
 /* Charge `len` bytes to the client of a fetch, and allocate `capacity` bytes.
  * @param rc  out, with NULL: STI_E_THROTTLED, STI_E_NO_MEMORY */
-static struct copy *copy_new(const struct brk_fetch *f, size_t len, size_t capacity, int *rc,
+static struct copy *copy_new(const struct broker_fetch *f, size_t len, size_t capacity, int *rc,
                              struct sti_err *err)
 {
     struct pool_account *account = account_open(f);
@@ -140,10 +140,10 @@ static void copy_take(struct copy *copy, struct sti_storage_read *read)
  * after ten responses with only an empty batch. So there the reader gets a marker, as from the source.
  * That marker has no producer, and ends no transaction.
  * @return the length of the batch */
-static size_t put_end_gap(const struct brk_partition *part, uint8_t *to, const uint8_t *from,
+static size_t put_end_gap(const struct broker_partition *part, uint8_t *to, const uint8_t *from,
                           const struct sti_batch_header *header)
 {
-    if (atomic_load(&brk_live_config(part)->append_mode) == TOPIC_APPEND_MIRROR) {
+    if (atomic_load(&broker_live_config(part)->append_mode) == TOPIC_APPEND_MIRROR) {
         sti_batch_marker(to, -1, -1, true, 0, header->max_timestamp);
         sti_batch_patch(to, sti_batch_last_offset(header), STI_MARKER_LEN, header->leader_epoch);
         return STI_MARKER_LEN;
@@ -156,9 +156,9 @@ static size_t put_end_gap(const struct brk_partition *part, uint8_t *to, const u
     return STI_BATCH_HEADER_LEN;
 }
 
-int brk_fetch_drop_empty(struct brk_fetch_row *row, bool keeps_last, struct sti_err *err)
+int broker_fetch_drop_empty(struct broker_fetch_row *row, bool keeps_last, struct sti_err *err)
 {
-    struct brk_fetch *f = row->fetch;
+    struct broker_fetch *f = row->fetch;
     struct sti_storage_read *read = &f->read;
     size_t len = read->bytes, capacity = MAX(len, STI_MARKER_LEN), kept = 0;
     int rc = STI_OK;
@@ -193,9 +193,9 @@ int brk_fetch_drop_empty(struct brk_fetch_row *row, bool keeps_last, struct sti_
     return STI_OK;
 }
 
-int brk_fetch_charge_stored(struct brk_fetch_row *row, struct sti_err *err)
+int broker_fetch_charge_stored(struct broker_fetch_row *row, struct sti_err *err)
 {
-    struct brk_fetch *f = row->fetch;
+    struct broker_fetch *f = row->fetch;
     struct sti_storage_read *read = &f->read;
     size_t len = 0;
     int rc = STI_OK;
@@ -221,7 +221,8 @@ int brk_fetch_charge_stored(struct brk_fetch_row *row, struct sti_err *err)
     return STI_OK;
 }
 
-int brk_fetch_list_aborted(struct brk_fetch_row *row, struct brk_log *log, struct sti_err *err)
+int broker_fetch_list_aborted(struct broker_fetch_row *row, struct broker_log *log,
+                              struct sti_err *err)
 {
     struct sti_storage_read *read = &row->fetch->read;
     struct buffer found = {0};
@@ -230,8 +231,8 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct brk_log *log, struc
         found = row->fetch->remote.aborted;
         rc = found.failed ? STI_E_NO_MEMORY : STI_OK;
     } else {
-        rc = brk_aborted_find(row->part, log, read->offset, read->next_offset, &found);
-        rc = row->fetch->version != brk_transactions_version(row->part) ? STI_E_WOULD_BLOCK : rc;
+        rc = broker_aborted_find(row->part, log, read->offset, read->next_offset, &found);
+        rc = row->fetch->version != broker_transactions_version(row->part) ? STI_E_WOULD_BLOCK : rc;
     }
     if (rc == STI_OK && found.len > 0) {
         struct copy *copy = copy_new(row->fetch, found.len, found.len, &rc, err);

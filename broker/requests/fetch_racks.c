@@ -11,15 +11,15 @@
 /* True if this node is drained or stops. Its followers then send their consumers back. */
 static bool is_going_away(struct broker *broker)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_node *self = cat_node(image, broker->host->node->node_id);
-    bool drained = self != NULL && cat_node_avoids_leading(self);
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_node *self = catalog_node(image, broker->host->node->node_id);
+    bool drained = self != NULL && catalog_node_avoids_leading(self);
+    catalog_unref(image);
 
-    return drained || brk_is_leaving(broker);
+    return drained || broker_is_leaving(broker);
 }
 
-void brk_fetch_set_rack(struct brk_fetch *f)
+void broker_fetch_set_rack(struct broker_fetch *f)
 {
     const struct sti_fetch *call = f->call;
     if (f->broker->clustered && call->struct_size > offsetof(struct sti_fetch, rack) &&
@@ -31,29 +31,31 @@ void brk_fetch_set_rack(struct brk_fetch *f)
 }
 
 /* Keep the nodes that are in the consumer's rack, and that it can reach. @return their number */
-static uint32_t keep_near(const struct brk_fetch *f, int32_t *nodes, uint32_t count)
+static uint32_t keep_near(const struct broker_fetch *f, int32_t *nodes, uint32_t count)
 {
-    const struct cat_image *image = cat_get(f->broker->catalog);
+    const struct catalog_image *image = catalog_get(f->broker->catalog);
     uint32_t kept = 0;
-    for (uint32_t i = 0; i < count && cat_level_finalized(image, CAT_LEVEL_FOLLOWER_READS); i++) {
-        const struct cat_node *node = cat_node(image, nodes[i]);
-        if (node != NULL && !node->fenced && !cat_node_avoids_leading(node) &&
-            strcmp(node->rack, f->rack) == 0 && brk_listener_of(node, f->call->request) != NULL) {
+    for (uint32_t i = 0; i < count && catalog_level_finalized(image, CATALOG_LEVEL_FOLLOWER_READS);
+         i++) {
+        const struct catalog_node *node = catalog_node(image, nodes[i]);
+        if (node != NULL && !node->fenced && !catalog_node_avoids_leading(node) &&
+            strcmp(node->rack, f->rack) == 0 &&
+            broker_listener_of(node, f->call->request) != NULL) {
             nodes[kept++] = nodes[i];
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     return kept;
 }
 
-bool brk_row_redirect(struct brk_fetch_row *row)
+bool broker_row_redirect(struct broker_fetch_row *row)
 {
-    struct brk_fetch *f = row->fetch;
-    int32_t nodes[CAT_REPLICATION_MAX];
+    struct broker_fetch *f = row->fetch;
+    int32_t nodes[CATALOG_REPLICATION_MAX];
     if (!f->broker->requests->conf->follower_reads) {
         return false;
     }
-    uint32_t count = brk_serving_followers(row->part, row->row->offset, nodes);
+    uint32_t count = broker_serving_followers(row->part, row->row->offset, nodes);
     if (count == 0 || (count = keep_near(f, nodes, count)) == 0) {
         return false;
     }
@@ -71,11 +73,11 @@ static bool depends_on_replica(int status)
            status == STI_E_UNAVAILABLE;
 }
 
-void brk_row_refer_to_leader(struct brk_fetch_row *row)
+void broker_row_refer_to_leader(struct broker_fetch_row *row)
 {
     struct sti_fetch_row *out = row->row;
     if (row->reader.follows && depends_on_replica(out->status)) {
-        out->leader_hint = brk_partition_snapshot(row->part).leader;
+        out->leader_hint = broker_partition_snapshot(row->part).leader;
         out->status =
             sti_err_set(&out->err, STI_E_NOT_LEADER,
                         "%s-%d: this follower cannot serve offset %lld: fetch from the leader",

@@ -38,11 +38,11 @@ enum {
 
 enum request_kind { LISTS, DELETES, UPLOADS };
 
-struct brk_list_offsets {
+struct broker_list_offsets {
     struct fair_task turn;
     struct fair_queue *turns; /* NULL: the request is quick */
     uint64_t turn_ends_us;
-    struct brk_await await;
+    struct broker_await await;
     struct broker *broker;
     struct sti_list_offsets *call;
     uint32_t next;       /* the index of the current row */
@@ -52,8 +52,8 @@ struct brk_list_offsets {
     bool is_last_pass;   /* the time for loads is over */
     /* The search of row `next`. */
     int64_t resume_offset, resume_ms; /* its state from the pass before; the offset is -1 if none */
-    struct brk_partition *part;       /* holds a reference; NULL without a search */
-    struct brk_log *log;              /* its log, while a batch is read; else NULL */
+    struct broker_partition *part;    /* holds a reference; NULL without a search */
+    struct broker_log *log;           /* its log, while a batch is read; else NULL */
     int64_t timestamp_ms;
     struct sti_storage_read read; /* reads one batch at a time */
     struct sti_slice slices[STI_FETCH_SLICES_MAX];
@@ -68,13 +68,13 @@ struct brk_list_offsets {
     bool in_row;          /* row `next` has begun, so its status is that of this pass */
     bool unfinished;      /* a row of this pass waits for its commit */
     uint64_t goal_due_us; /* the end of that wait */
-    struct brk_deletion deletion;
+    struct broker_deletion deletion;
 };
 
 /* ---- turns ----------------------------------------------------------------------------------- */
 
 /* Continue a request on the executor when it has its turn. The caller must not use it any more. */
-static void turn_enter(struct brk_list_offsets *o)
+static void turn_enter(struct broker_list_offsets *o)
 {
     if (o->turns != NULL) {
         /* A search decompresses, so more of them than cores would only take memory. */
@@ -93,9 +93,9 @@ static void turn_leave(struct fair_queue *turns, uint64_t owner)
 
 /* Queue the request again if its turn is over, or is one of the wrong queue.
  * Returns true if so; `o` must then not be used. */
-static bool turn_yield(struct brk_list_offsets *o)
+static bool turn_yield(struct broker_list_offsets *o)
 {
-    struct brk_fair_queues *queues = &o->broker->fair_queues;
+    struct broker_fair_queues *queues = &o->broker->fair_queues;
     bool moves = o->large != (o->turns == &queues->large);
     if (o->turns == NULL || (!moves && sti_now_us(o->broker->host) < o->turn_ends_us)) {
         return false;
@@ -111,9 +111,9 @@ static bool turn_yield(struct brk_list_offsets *o)
 /* ---- search by timestamp ------------------------------------------------------------------- */
 
 /* Set the row's status to the reason why the partition has no storage handle. */
-static void row_not_open(struct brk_partition *part, struct sti_list_offsets_row *row)
+static void row_not_open(struct broker_partition *part, struct sti_list_offsets_row *row)
 {
-    row->status = brk_partition_not_open_error(part, &row->err);
+    row->status = broker_partition_not_open_error(part, &row->err);
 }
 
 static bool has_flag(const struct sti_list_offsets_row *row, uint32_t flag)
@@ -145,7 +145,7 @@ static bool reads_headers(const struct sti_list_offsets_row *row)
 
 /* Find the largest timestamp below `end` by a binary search in the time index; 0 if there is none.
  * @return STI_OK, or an error of storage's `offset_for_time` */
-static int find_max_timestamp(struct brk_list_offsets *o, struct brk_log *log, int64_t end,
+static int find_max_timestamp(struct broker_list_offsets *o, struct broker_log *log, int64_t end,
                               struct sti_err *err)
 {
     int64_t low = 0, high = INT64_MAX;
@@ -166,7 +166,7 @@ static int find_max_timestamp(struct brk_list_offsets *o, struct brk_log *log, i
 }
 
 /* End the search with a result. Offset -1: no record has such a timestamp, which is no error. */
-static void search_end(struct brk_list_offsets *o, int status, int64_t offset, int64_t found_ms)
+static void search_end(struct broker_list_offsets *o, int status, int64_t offset, int64_t found_ms)
 {
     struct sti_list_offsets_row *row = o->call->rows[o->next];
     row->status = status;
@@ -175,7 +175,7 @@ static void search_end(struct brk_list_offsets *o, int status, int64_t offset, i
     if (has_epochs(row)) {
         row->leader_epoch = offset < 0 ? -1 : o->read.last_epoch;
     }
-    brk_partition_unref(o->part);
+    broker_partition_unref(o->part);
     o->part = NULL;
 }
 
@@ -183,15 +183,16 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
 
 /* Return a reference to the log, or fail the lookup and return NULL. On a disk that hangs, each retry
  * of a client would take one more shared thread. */
-static struct brk_log *log_for_lookup(struct brk_partition *part, struct sti_list_offsets_row *row)
+static struct broker_log *log_for_lookup(struct broker_partition *part,
+                                         struct sti_list_offsets_row *row)
 {
-    int rc = brk_disk_check_usable(brk_partition_disk(part), &row->err);
+    int rc = broker_disk_check_usable(broker_partition_disk(part), &row->err);
     if (rc != STI_OK) {
         row->status = rc;
         return NULL;
     }
 
-    struct brk_log *log = brk_log_get(part);
+    struct broker_log *log = broker_log_get(part);
     if (log == NULL) {
         row_not_open(part, row);
     }
@@ -199,14 +200,14 @@ static struct brk_log *log_for_lookup(struct brk_partition *part, struct sti_lis
 }
 
 /* Start a search. If o->part is NULL afterwards, the row has its result. */
-static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
+static void search_begin(struct broker_list_offsets *o, struct broker_partition *part,
                          struct sti_list_offsets_row *row, int64_t end)
 {
-    struct brk_log *log = log_for_lookup(part, row);
+    struct broker_log *log = log_for_lookup(part, row);
     if (log == NULL) {
         return;
     }
-    brk_partition_ref(part);
+    broker_partition_ref(part);
     o->part = part;
     o->searched = true;
     o->located = false;
@@ -214,9 +215,9 @@ static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
     int rc = STI_OK;
     if (o->timestamp_ms < 0) {
         rc = find_max_timestamp(o, log, end, &row->err);
-        o->timestamp_ms = MAX(o->timestamp_ms, brk_remote_max_timestamp(part));
+        o->timestamp_ms = MAX(o->timestamp_ms, broker_remote_max_timestamp(part));
     }
-    brk_log_put(log);
+    broker_log_put(log);
     if (rc != STI_OK) {
         search_end(o, rc, -1, -1);
         return;
@@ -233,7 +234,7 @@ static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
 
 static void search_read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
-    struct brk_list_offsets *o = STI_CONTAINER_OF(op, struct brk_list_offsets, read);
+    struct broker_list_offsets *o = STI_CONTAINER_OF(op, struct broker_list_offsets, read);
     const struct sti_host *host = o->broker->host;
     o->read_status = status;
     sti_err_clear(&o->read_err);
@@ -246,28 +247,28 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
 }
 
 /* Read the next batch that may have the record from the remote log.
- * @return as brk_remote_read; STI_E_END if the search must continue in the local log */
-static int search_remote(struct brk_list_offsets *o, int64_t local_start, struct sti_err *err)
+ * @return as broker_remote_read; STI_E_END if the search must continue in the local log */
+static int search_remote(struct broker_list_offsets *o, int64_t local_start, struct sti_err *err)
 {
-    struct brk_remote_read remote = {
+    struct broker_remote_read remote = {
         .owner = o->turn.owner, .searches = true, .timestamp_ms = o->timestamp_ms};
     o->located = false;
-    int rc = brk_remote_find_time(o->part, o->turn.owner, o->timestamp_ms, &o->read.offset, err);
+    int rc = broker_remote_find_time(o->part, o->turn.owner, o->timestamp_ms, &o->read.offset, err);
     return rc != STI_OK                    ? rc
            : o->read.offset >= local_start ? STI_E_END
-                                           : brk_remote_read(o->part, &o->read, &remote, err);
+                                           : broker_remote_read(o->part, &o->read, &remote, err);
 }
 
 /* Move the search to the first local batch that may have the record.
  * @return STI_OK; STI_E_NOT_FOUND; STI_E_OFFSET_OUT_OF_RANGE (the records that were skipped have just
  * been deleted); an error of storage's `offset_for_time` */
-static int search_locate(struct brk_list_offsets *o, struct sti_err *err)
+static int search_locate(struct broker_list_offsets *o, struct sti_err *err)
 {
     const struct sti_storage *vt = o->log->vt;
     int64_t offset = -1, found_ms;
     int rc = vt->offset_for_time(o->log->store, o->timestamp_ms, &offset, &found_ms, err);
-    struct sti_storage_state state = brk_log_state(o->log);
-    if (brk_has_remote(o->part) && state.log_start > o->read.offset) {
+    struct sti_storage_state state = broker_log_state(o->log);
+    if (broker_has_remote(o->part) && state.log_start > o->read.offset) {
         return STI_E_OFFSET_OUT_OF_RANGE;
     }
     o->located = true;
@@ -277,12 +278,12 @@ static int search_locate(struct brk_list_offsets *o, struct sti_err *err)
 
 /* Start to read one batch.
  * @return false if search_read_done will run; otherwise the read has ended with *status */
-static bool search_start_read(struct brk_list_offsets *o, int *status, struct sti_err *err)
+static bool search_start_read(struct broker_list_offsets *o, int *status, struct sti_err *err)
 {
     const struct sti_storage *vt = o->log->vt;
-    struct sti_storage_state state = brk_log_state(o->log);
-    bool tiered = brk_has_remote(o->part);
-    o->read.offset = MAX(o->read.offset, tiered ? brk_log_start(o->part) : state.log_start);
+    struct sti_storage_state state = broker_log_state(o->log);
+    bool tiered = broker_has_remote(o->part);
+    o->read.offset = MAX(o->read.offset, tiered ? broker_log_start(o->part) : state.log_start);
     if (o->read.offset < state.log_start &&
         (*status = search_remote(o, state.log_start, err)) != STI_E_END) {
         return true;
@@ -296,7 +297,7 @@ static bool search_start_read(struct brk_list_offsets *o, int *status, struct st
 }
 
 /* Read one batch. Returns false if the search has to wait; a callback then continues it. */
-static bool search_read(struct brk_list_offsets *o)
+static bool search_read(struct broker_list_offsets *o)
 {
     struct sti_err err;
     int status;
@@ -304,7 +305,7 @@ static bool search_read(struct brk_list_offsets *o)
     o->searched = false;
     o->read.slice_count = 0;
     o->read.bytes = 0;
-    o->log = brk_log_get(o->part);
+    o->log = broker_log_get(o->part);
     if (o->log == NULL) {
         return true;
     }
@@ -316,7 +317,7 @@ static bool search_read(struct brk_list_offsets *o)
 }
 
 /* Leave a search that needs a load from the object store. Its row keeps the state for the next pass. */
-static void search_defer(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
+static void search_defer(struct broker_list_offsets *o, struct sti_list_offsets_row *row)
 {
     if (o->is_last_pass) {
         sti_err_set(&row->err, STI_E_UNAVAILABLE, "%s-%d is still being read from the object store",
@@ -330,7 +331,7 @@ static void search_defer(struct brk_list_offsets *o, struct sti_list_offsets_row
 
 /* Find the first record in the batch with that timestamp or a later one.
  * @return STI_OK, STI_E_END (there is none), FOUND_LARGE, STI_E_DATA_LOSS, STI_E_NO_MEMORY */
-static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti_record *record,
+static int batch_find(const struct broker_list_offsets *o, bool markers, struct sti_record *record,
                       int64_t *next_offset, struct sti_err *err)
 {
     const struct sti_storage_read *read = &o->read;
@@ -363,15 +364,15 @@ static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti
 }
 
 /* True if retention has deleted the batch. The next read then finds where the search continues. */
-static bool search_skip_deleted(struct brk_list_offsets *o)
+static bool search_skip_deleted(struct broker_list_offsets *o)
 {
-    struct sti_storage_state state = brk_log_state(o->log);
+    struct sti_storage_state state = broker_log_state(o->log);
     return o->read_status == STI_E_OFFSET_OUT_OF_RANGE && state.log_start > o->read.offset &&
            state.log_start <= o->read.end_offset;
 }
 
 /* Search the batch that was read. If o->part stays set, the next batch must be read. */
-static void search_batch(struct brk_list_offsets *o)
+static void search_batch(struct broker_list_offsets *o)
 {
     struct sti_list_offsets_row *row = o->call->rows[o->next];
     struct sti_record record = {.offset = -1};
@@ -385,7 +386,7 @@ static void search_batch(struct brk_list_offsets *o)
         return;
     }
     bool skipped = o->read_status != STI_OK && search_skip_deleted(o);
-    brk_log_put(o->log);
+    broker_log_put(o->log);
     o->log = NULL;
     if (skipped || o->read_status == STI_E_WOULD_BLOCK) {
         return;
@@ -421,9 +422,9 @@ static void search_batch(struct brk_list_offsets *o)
 
 /* Return true if the search may read its next batch. Otherwise end it: its client has gone, or its
  * deadline has passed. */
-static bool search_continues(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
+static bool search_continues(struct broker_list_offsets *o, struct sti_list_offsets_row *row)
 {
-    int rc = brk_request_check_alive(o->broker, o->call->request);
+    int rc = broker_request_check_alive(o->broker, o->call->request);
     if (rc != STI_OK) {
         sti_err_set(&row->err, rc, "%s-%d: no record at or after %lld ms up to offset %lld",
                     o->part->topic, o->part->index, (long long)row->timestamp_ms,
@@ -446,39 +447,40 @@ static void row_clear(struct sti_list_offsets_row *row)
 }
 
 /* Authorize a row and return its partition, with a reference. Returns NULL if the row fails. */
-static struct brk_partition *row_partition(struct brk_list_offsets *o,
-                                           struct sti_list_offsets_row *row)
+static struct broker_partition *row_partition(struct broker_list_offsets *o,
+                                              struct sti_list_offsets_row *row)
 {
-    struct brk_partition *part = NULL;
+    struct broker_partition *part = NULL;
     int64_t before = row->offset;
     row_clear(row);
     row->offset = o->deletes ? before : -1; /* for a deletion the offset is an input */
     /* A wait repeats this function, but not the check. */
     const struct sti_request *request =
-        o->authorized <= o->next ? o->call->request : &brk_internal_request;
+        o->authorized <= o->next ? o->call->request : &broker_internal_request;
     const char *topic = row->topic;
     char name[STI_TOPIC_NAME_MAX + 1];
     int operation = o->uploads ? STI_OP_ALTER : o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE;
     const char *action = o->uploads ? "upload records" : o->deletes ? "delete records" : NULL;
-    row->status = brk_authorize_row(o->broker, request, operation, action, &topic, row->topic_id,
-                                    name, &row->err);
+    row->status = broker_authorize_row(o->broker, request, operation, action, &topic, row->topic_id,
+                                       name, &row->err);
     o->authorized = MAX(o->authorized, o->next + 1);
     if (row->status == STI_OK && o->deletes) {
-        row->status = brk_topic_check_not_reserved(topic, &row->err);
+        row->status = broker_topic_check_not_reserved(topic, &row->err);
     }
     if (row->status == STI_OK) {
-        row->status = brk_lookup(o->broker, topic, row->topic_id, row->partition, &part, &row->err);
+        row->status =
+            broker_lookup(o->broker, topic, row->topic_id, row->partition, &part, &row->err);
     }
     if (row->status == STI_E_NOT_LEADER) {
         int32_t leader;
-        row->status = brk_not_leader_error(o->broker, topic, row->partition, &leader,
-                                           &row->leader_epoch, &row->err);
+        row->status = broker_not_leader_error(o->broker, topic, row->partition, &leader,
+                                              &row->leader_epoch, &row->err);
     }
     return part;
 }
 
 /* True unless the row asks for the log start offset or the end of an epoch. */
-static bool needs_watermark(const struct brk_list_offsets *o,
+static bool needs_watermark(const struct broker_list_offsets *o,
                             const struct sti_list_offsets_row *row)
 {
     return o->deletes ||
@@ -486,68 +488,68 @@ static bool needs_watermark(const struct brk_list_offsets *o,
 }
 
 /* Return the offset at which the log ends for a row; -1 while its transactions are not loaded. */
-static int64_t row_end(const struct brk_list_offsets *o, struct brk_partition *part,
+static int64_t row_end(const struct broker_list_offsets *o, struct broker_partition *part,
                        const struct sti_list_offsets_row *row)
 {
-    return o->deletes ? brk_deletable_end(part)
-           : has_flag(row, STI_OFFSETS_COMMITTED) && brk_is_isolated(part) &&
+    return o->deletes ? broker_deletable_end(part)
+           : has_flag(row, STI_OFFSETS_COMMITTED) && broker_is_isolated(part) &&
                    needs_watermark(o, row)
-               ? brk_stable_offset_load(part)
-               : brk_high_watermark(part);
+               ? broker_stable_offset_load(part)
+               : broker_high_watermark(part);
 }
 
 /* Find the end of an epoch, or else the epoch of the batch at the row's offset. Both read headers. */
-static void row_read_epoch(struct brk_partition *part, struct sti_list_offsets_row *row)
+static void row_read_epoch(struct broker_partition *part, struct sti_list_offsets_row *row)
 {
     struct sti_batch_header header = {.leader_epoch = -1}; /* stays so if it was just deleted */
-    struct brk_log *log = log_for_lookup(part, row);
+    struct broker_log *log = log_for_lookup(part, row);
     if (log == NULL) {
         return;
     }
     if (row->timestamp_ms == STI_OFFSET_EPOCH_END) {
-        row->status = brk_epochs_find_end(part, log, row->ended_epoch, &row->offset,
-                                          &row->leader_epoch, &row->err);
+        row->status = broker_epochs_find_end(part, log, row->ended_epoch, &row->offset,
+                                             &row->leader_epoch, &row->err);
     } else {
-        (void)brk_read_header(log, row->offset, &header, NULL);
+        (void)broker_read_header(log, row->offset, &header, NULL);
         row->leader_epoch = header.leader_epoch;
     }
-    brk_log_put(log);
+    broker_log_put(log);
 }
 
 /* Charge a row that may move the start of a log to the produce quota. The end of the log is no test
  * for that, because it can grow before the deletion runs.
  * @return STI_OK, STI_E_THROTTLED */
-static int deletion_charge(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
+static int deletion_charge(struct broker_list_offsets *o, struct sti_list_offsets_row *row)
 {
     struct quota *quota = &o->broker->limits->quota;
     const struct sti_request *request = o->call->request;
     struct quota_refusal refusal;
     uint64_t now_us = sti_now_us(o->broker->host);
-    if (request == &brk_internal_request || !quota_active(quota, QUOTA_PRODUCE_BYTES)) {
+    if (request == &broker_internal_request || !quota_active(quota, QUOTA_PRODUCE_BYTES)) {
         return STI_OK;
     }
     if (quota_is_overdrawn(quota, request, QUOTA_PRODUCE_BYTES, now_us, &refusal)) {
         row->retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
-        return brk_quota_refused(request, &refusal, &row->err);
+        return broker_quota_refused(request, &refusal, &row->err);
     }
     quota_charge(quota, request, QUOTA_PRODUCE_BYTES, DELETION_BYTES, now_us);
     return STI_OK;
 }
 
 /* Process a row. It has its result afterwards, unless o->part is set for a search or deletion. */
-static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
+static void row_answer(struct broker_list_offsets *o, struct broker_partition *part,
                        struct sti_list_offsets_row *row)
 {
-    struct brk_partition_snapshot snapshot;
-    row->status = brk_partition_check_serving(part, has_epochs(row) ? row->known_epoch : -1,
-                                              &snapshot, &row->err);
+    struct broker_partition_snapshot snapshot;
+    row->status = broker_partition_check_serving(part, has_epochs(row) ? row->known_epoch : -1,
+                                                 &snapshot, &row->err);
     row->leader_epoch = snapshot.leader_epoch;
     if (row->status != STI_OK) {
         return;
     }
     int64_t end = row_end(o, part, row);
     if (end < 0 && snapshot.isr_count <= 1 &&
-        (row->status = brk_stable_check(part, &row->err)) != STI_OK) {
+        (row->status = broker_stable_check(part, &row->err)) != STI_OK) {
         return;
     }
     if (snapshot.readable && needs_watermark(o, row) && (!snapshot.high_known || end < 0)) {
@@ -558,11 +560,11 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
     } else if (o->deletes) {
         bool deleted = row->offset >= 0 && row->offset <= snapshot.log_start;
         if (deleted || o->next < o->visited || (row->status = deletion_charge(o, row)) == STI_OK) {
-            brk_partition_ref(part);
+            broker_partition_ref(part);
             o->part = part;
         }
-    } else if (row->timestamp_ms != STI_OFFSET_LATEST && brk_start_is_unknown(part)) {
-        row->status = brk_start_unknown_error(part, &row->err);
+    } else if (row->timestamp_ms != STI_OFFSET_LATEST && broker_start_is_unknown(part)) {
+        row->status = broker_start_unknown_error(part, &row->err);
     } else if (is_search(row)) {
         search_begin(o, part, row, end);
     } else if (asks_for(row, STI_OFFSET_EPOCH_END)) {
@@ -586,9 +588,10 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
 
 /* Store the result of a deletion in the current row, and continue the request. The row is repeated
  * until the other replicas have deleted the records too. */
-static void deletion_done(struct brk_deletion *deletion, int status, const struct sti_err *err)
+static void deletion_done(struct broker_deletion *deletion, int status, const struct sti_err *err)
 {
-    struct brk_list_offsets *o = STI_CONTAINER_OF(deletion, struct brk_list_offsets, deletion);
+    struct broker_list_offsets *o =
+        STI_CONTAINER_OF(deletion, struct broker_list_offsets, deletion);
     struct sti_list_offsets_row *row = o->call->rows[o->next];
     row->status = status;
     row->offset = deletion->offset;
@@ -597,31 +600,31 @@ static void deletion_done(struct brk_deletion *deletion, int status, const struc
     }
     o->part = NULL;
     turn_leave(o->turns, o->turn.owner);
-    if (status == STI_E_NOT_ENOUGH_REPLICAS && brk_await_pause(&o->await)) {
+    if (status == STI_E_NOT_ENOUGH_REPLICAS && broker_await_pause(&o->await)) {
         return;
     }
     /* Each row has the full time. */
-    brk_await_init(&o->await, o->broker, o->call->request, o->await.resume);
+    broker_await_init(&o->await, o->broker, o->call->request, o->await.resume);
     o->deleted = true;
     turn_enter(o);
 }
 
 /* Start the current row. Returns false if it waits for its partition; `o` must then not be used. */
-static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
+static bool row_begin(struct broker_list_offsets *o, struct sti_list_offsets_row *row)
 {
     struct fair_queue *turns = o->turns;
     uint64_t owner = o->turn.owner;
-    struct brk_partition *part = row_partition(o, row);
-    bool waits = part != NULL && brk_await_partition(&o->await, part, needs_watermark(o, row));
+    struct broker_partition *part = row_partition(o, row);
+    bool waits = part != NULL && broker_await_partition(&o->await, part, needs_watermark(o, row));
     if (part != NULL && !waits && row_end(o, part, row) < 0 &&
-        brk_partition_snapshot(part).readable && brk_stable_check(part, NULL) == STI_OK) {
-        waits = brk_await_pause(&o->await);
+        broker_partition_snapshot(part).readable && broker_stable_check(part, NULL) == STI_OK) {
+        waits = broker_await_pause(&o->await);
     }
     if (part != NULL && !waits) {
         row_answer(o, part, row);
     }
     if (part != NULL) {
-        brk_partition_unref(part);
+        broker_partition_unref(part);
     }
     if (waits) {
         turn_leave(turns, owner);
@@ -630,13 +633,14 @@ static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *r
 }
 
 /* True if a row waits for a load, or for the commit of its upload or deletion. */
-static bool is_unfinished(const struct brk_list_offsets *o, const struct sti_list_offsets_row *row)
+static bool is_unfinished(const struct broker_list_offsets *o,
+                          const struct sti_list_offsets_row *row)
 {
     return row->status == (o->deletes ? STI_E_TIMED_OUT : STI_E_WOULD_BLOCK);
 }
 
 /* Continue the current row. Returns false if it has to wait; a callback then continues it. */
-static bool row_continue(struct brk_list_offsets *o)
+static bool row_continue(struct broker_list_offsets *o)
 {
     struct sti_list_offsets_row *row = o->call->rows[o->next];
     if (o->part != NULL && !o->searched) { /* a batch was read */
@@ -646,9 +650,9 @@ static bool row_continue(struct brk_list_offsets *o)
     }
     o->deleted = false;
     if (o->deletes && o->part != NULL) {
-        o->deletion = (struct brk_deletion){
+        o->deletion = (struct broker_deletion){
             .offset = row->offset, .uploads = o->uploads, .done = deletion_done};
-        brk_records_delete(o->part, &o->deletion);
+        broker_records_delete(o->part, &o->deletion);
         return false;
     }
     while (o->part != NULL && search_continues(o, row)) {
@@ -660,8 +664,8 @@ static bool row_continue(struct brk_list_offsets *o)
             search_defer(o, row);
         }
         if (o->read_status == STI_OK &&
-            brk_await_has_paused(&o->await)) { /* each load has the full time */
-            brk_await_init(&o->await, o->broker, o->call->request, o->await.resume);
+            broker_await_has_paused(&o->await)) { /* each load has the full time */
+            broker_await_init(&o->await, o->broker, o->call->request, o->await.resume);
         }
     }
     if (is_unfinished(o, row)) {
@@ -670,7 +674,7 @@ static bool row_continue(struct brk_list_offsets *o)
         row->offset = -1;
     }
     if (row->status == STI_E_UNAVAILABLE) {
-        row->retry_after_ms = BRK_RETRY_AFTER_MS;
+        row->retry_after_ms = BROKER_RETRY_AFTER_MS;
     }
     return true;
 }
@@ -678,7 +682,7 @@ static bool row_continue(struct brk_list_offsets *o)
 /* ---- the call ------------------------------------------------------------------------------ */
 
 /* Fail the remaining rows, because the client has disconnected or the deadline has passed. */
-static void fail_remaining_rows(struct brk_list_offsets *o, int status)
+static void fail_remaining_rows(struct broker_list_offsets *o, int status)
 {
     for (; o->next < o->call->row_count; o->next++) {
         struct sti_list_offsets_row *row = o->call->rows[o->next];
@@ -694,7 +698,7 @@ static void fail_remaining_rows(struct brk_list_offsets *o, int status)
 }
 
 /* Repeat the unfinished rows after a pause. Returns true if so; `o` must then not be used. */
-static bool repeat_unfinished(struct brk_list_offsets *o)
+static bool repeat_unfinished(struct broker_list_offsets *o)
 {
     struct fair_queue *turns = o->turns;
     uint64_t owner = o->turn.owner;
@@ -703,7 +707,7 @@ static bool repeat_unfinished(struct brk_list_offsets *o)
     o->next = 0;
     o->await.due_us = o->goal_due_us;
     o->await.pause_us = GOAL_PAUSE_US;
-    if (unfinished && brk_await_pause(&o->await)) {
+    if (unfinished && broker_await_pause(&o->await)) {
         turn_leave(turns, owner);
         return true;
     }
@@ -716,7 +720,7 @@ static bool repeat_unfinished(struct brk_list_offsets *o)
 
 /* Repeat the searches that wait for loads, and go on with the other rows. When the time is over, a
  * last pass fails them. Returns true if the request continues; `o` must then not be used. */
-static bool repeat_loading(struct brk_list_offsets *o)
+static bool repeat_loading(struct broker_list_offsets *o)
 {
     struct fair_queue *turns = o->turns;
     uint64_t owner = o->turn.owner;
@@ -724,7 +728,7 @@ static bool repeat_loading(struct brk_list_offsets *o)
         return false;
     }
     o->loading = o->next = 0;
-    bool waits = brk_await_pause(&o->await);
+    bool waits = broker_await_pause(&o->await);
     turn_leave(turns, owner);
     if (!waits) {
         o->is_last_pass = true;
@@ -733,7 +737,7 @@ static bool repeat_loading(struct brk_list_offsets *o)
     return true;
 }
 
-static void offsets_continue(struct brk_list_offsets *o)
+static void offsets_continue(struct broker_list_offsets *o)
 {
     struct sti_list_offsets *call = o->call;
     o->turn_ends_us = sti_now_us(o->broker->host) + FAIR_SLICE_US;
@@ -743,8 +747,9 @@ static void offsets_continue(struct brk_list_offsets *o)
         if (repeats && !o->in_row && !is_unfinished(o, row)) {
             continue;
         }
-        int rc = o->part == NULL && !o->deleted ? brk_request_check_alive(o->broker, call->request)
-                                                : STI_OK;
+        int rc = o->part == NULL && !o->deleted
+                     ? broker_request_check_alive(o->broker, call->request)
+                     : STI_OK;
         if (rc != STI_OK) {
             fail_remaining_rows(o, rc);
             break;
@@ -770,7 +775,7 @@ static void offsets_continue(struct brk_list_offsets *o)
 
 static void offsets_run(struct sti_task *task)
 {
-    struct brk_list_offsets *o = STI_CONTAINER_OF(task, struct brk_list_offsets, turn.task);
+    struct broker_list_offsets *o = STI_CONTAINER_OF(task, struct broker_list_offsets, turn.task);
     struct broker *broker = o->broker;
     struct quota_timer timer;
     quota_timer_start(&timer, &broker->limits->quota, o->call->request);
@@ -781,9 +786,9 @@ static void offsets_run(struct sti_task *task)
 }
 
 /* Check again whether the partition is open. */
-static void offsets_resume(struct brk_await *await)
+static void offsets_resume(struct broker_await *await)
 {
-    turn_enter(STI_CONTAINER_OF(await, struct brk_list_offsets, await));
+    turn_enter(STI_CONTAINER_OF(await, struct broker_list_offsets, await));
 }
 
 /* Return the queue of a request, or NULL if it is quick. */
@@ -793,7 +798,7 @@ static struct fair_queue *turns_of(struct broker *broker, const struct sti_list_
     if (deletes) {
         return &broker->fair_queues.syncs;
     }
-    bool slow = call->row_count > BRK_QUICK_ROWS_MAX;
+    bool slow = call->row_count > BROKER_QUICK_ROWS_MAX;
     for (uint32_t i = 0; i < call->row_count && !slow; i++) {
         slow = is_search(call->rows[i]) || reads_headers(call->rows[i]);
     }
@@ -818,7 +823,7 @@ static void offsets_throttle(struct sti_list_offsets *call, const struct sti_err
 static int offsets_start(struct broker *broker, struct sti_list_offsets *call,
                          enum request_kind kind, uint32_t authorized, struct sti_err *err)
 {
-    struct brk_list_offsets *o = calloc(1, sizeof *o);
+    struct broker_list_offsets *o = calloc(1, sizeof *o);
     if (o == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "list offsets: out of memory");
     }
@@ -830,7 +835,7 @@ static int offsets_start(struct broker *broker, struct sti_list_offsets *call,
     o->deletes = kind != LISTS;
     o->uploads = kind == UPLOADS;
     o->turns = turns_of(broker, call, o->deletes);
-    brk_await_init(&o->await, broker, call->request, offsets_resume);
+    broker_await_init(&o->await, broker, call->request, offsets_resume);
     o->goal_due_us = o->await.due_us;
     turn_enter(o);
     return STI_OK;
@@ -845,7 +850,7 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call,
         err = &own;
     }
     int rc =
-        brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+        broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
         offsets_throttle(call, err, retry_after_ms);
         return STI_OK;
@@ -856,23 +861,23 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call,
     return offsets_start(broker, call, kind, 0, err);
 }
 
-int brk_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *err)
+int broker_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *err)
 {
     return offsets_call(self, call, LISTS, err);
 }
 
-int brk_search_offsets(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err)
+int broker_search_offsets(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err)
 {
-    int rc = brk_node_check_serving(broker, err);
+    int rc = broker_node_check_serving(broker, err);
     return rc != STI_OK ? rc : offsets_start(broker, call, LISTS, call->row_count, err);
 }
 
-int brk_delete_records(void *self, struct sti_list_offsets *call, struct sti_err *err)
+int broker_delete_records(void *self, struct sti_list_offsets *call, struct sti_err *err)
 {
     return offsets_call(self, call, DELETES, err);
 }
 
-int brk_upload_records(void *self, struct sti_list_offsets *call, struct sti_err *err)
+int broker_upload_records(void *self, struct sti_list_offsets *call, struct sti_err *err)
 {
     return offsets_call(self, call, UPLOADS, err);
 }

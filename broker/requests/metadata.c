@@ -23,14 +23,14 @@ struct metadata_call {
     struct fair_task turn;
     struct broker *broker;
     struct sti_topology *call;
-    const struct cat_image *image;
-    const struct brk_disks *disks; /* those of cluster.disks */
+    const struct catalog_image *image;
+    const struct broker_disks *disks; /* those of cluster.disks */
     struct sti_topology_cluster cluster;
     int32_t *listed; /* the IDs of those of cluster.nodes that are not fenced */
     uint32_t listed_count;
     bool in_turn, begun;
-    uint32_t next;            /* the index of the next topic */
-    struct cat_cursor cursor; /* the next of all topics */
+    uint32_t next;                /* the index of the next topic */
+    struct catalog_cursor cursor; /* the next of all topics */
     uint32_t creations, logged;
     size_t slot_count;
     /* A hash set of the named topics: 1 + their first index, or 0. For all topics: a bit for each
@@ -50,7 +50,7 @@ static uint32_t permitted(const struct metadata_call *m, uint32_t operations, in
     uint32_t set = 0;
     for (; operations != 0; operations &= operations - 1) {
         int operation = __builtin_ctz(operations);
-        if (brk_is_authorized(m->broker, m->call->request, operation, resource, name)) {
+        if (broker_is_authorized(m->broker, m->call->request, operation, resource, name)) {
             set |= 1u << operation;
         }
     }
@@ -72,12 +72,12 @@ static bool is_listed(const struct metadata_call *m, int32_t node_id)
 /* Fill in the nodes that clients can use. A standalone node is not registered. */
 static void list_nodes(struct metadata_call *m, struct sti_topology_node *nodes)
 {
-    const struct cat_nodes *all = m->image->nodes;
-    const struct cat_node alone = {.id = m->broker->host->node->node_id,
-                                   .rack = m->broker->cluster->conf->rack};
+    const struct catalog_nodes *all = m->image->nodes;
+    const struct catalog_node alone = {.id = m->broker->host->node->node_id,
+                                       .rack = m->broker->cluster->conf->rack};
     for (uint32_t i = 0; i < (all == NULL ? 1 : all->count); i++) {
-        const struct cat_node *node = all == NULL ? &alone : all->rows[i];
-        const struct cat_listener *listener = brk_listener_of(node, m->call->request);
+        const struct catalog_node *node = all == NULL ? &alone : all->rows[i];
+        const struct catalog_listener *listener = broker_listener_of(node, m->call->request);
         if ((!node->fenced || has_flag(m, STI_TOPOLOGY_FENCED)) && !node->controller_only &&
             (listener != NULL || node->id == alone.id)) {
             if (!node->fenced) {
@@ -104,7 +104,7 @@ static int32_t listed_controller(const struct metadata_call *m)
     return is_listed(m, controller) ? controller : is_listed(m, self) ? self : m->listed[0];
 }
 
-static struct sti_topology_disk disk_of(const struct brk_disk *disk)
+static struct sti_topology_disk disk_of(const struct broker_disk *disk)
 {
     return (struct sti_topology_disk){
         .struct_size = sizeof(struct sti_topology_disk),
@@ -128,7 +128,7 @@ static int show_cluster(struct metadata_call *m)
     cluster.cluster_id = cluster_id;
     cluster.controller = listed_controller(m);
     if (call->cluster_operations != 0 &&
-        brk_is_authorized(m->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "")) {
+        broker_is_authorized(m->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "")) {
         cluster.operations = permitted(m, call->cluster_operations, STI_RESOURCE_CLUSTER, "");
     }
     return call->begin(call, &cluster)
@@ -174,32 +174,32 @@ static int begin(struct metadata_call *m)
 /* ---- topics --------------------------------------------------------------------------------- */
 
 /* Fill in the disk and the size of the local replica, if there is one. */
-static void describe_replica(const struct metadata_call *m, const struct cat_topic *topic,
+static void describe_replica(const struct metadata_call *m, const struct catalog_topic *topic,
                              struct sti_topology_partition *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    struct brk_partition *part;
-    if (brk_lookup(m->broker, topic->name, topic->id, out->partition, &part, NULL) != STI_OK) {
+    struct broker_partition *part;
+    if (broker_lookup(m->broker, topic->name, topic->id, out->partition, &part, NULL) != STI_OK) {
         return;
     }
-    struct brk_log *log = brk_log_get(part);
+    struct broker_log *log = broker_log_get(part);
     if (log != NULL) {
-        state = brk_log_state(log);
+        state = broker_log_state(log);
         out->disk = (int32_t)m->disks->count - 1;
         while (out->disk >= 0 && m->disks->rows[out->disk] != log->disk) {
             out->disk--;
         }
         out->bytes = state.bytes;
-        brk_log_put(log);
+        broker_log_put(log);
     }
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
-static void show_partition(const struct metadata_call *m, const struct cat_topic *topic,
+static void show_partition(const struct metadata_call *m, const struct catalog_topic *topic,
                            int32_t index)
 {
-    const struct cat_partition *p = &topic->partitions[index];
-    uint32_t staying = cat_replica_mask(cat_final_replica_count(p));
+    const struct catalog_partition *p = &topic->partitions[index];
+    uint32_t staying = catalog_replica_mask(catalog_final_replica_count(p));
     struct sti_topology_partition out = {.struct_size = sizeof out,
                                          .partition = index,
                                          .leader = is_listed(m, p->leader) ? p->leader : -1,
@@ -210,7 +210,8 @@ static void show_partition(const struct metadata_call *m, const struct cat_topic
                                          .eligible = p->eligible,
                                          .doubtful = p->doubtful,
                                          .adding = p->joining & staying,
-                                         .removing = cat_replica_mask(p->replica_count) & ~staying,
+                                         .removing =
+                                             catalog_replica_mask(p->replica_count) & ~staying,
                                          .moving = p->target > 0,
                                          .disk = -1};
     for (uint32_t i = 0; i < p->replica_count; i++) {
@@ -222,7 +223,7 @@ static void show_partition(const struct metadata_call *m, const struct cat_topic
     m->call->partition(m->call, &out);
 }
 
-static void show_topic(const struct metadata_call *m, const struct cat_topic *topic)
+static void show_topic(const struct metadata_call *m, const struct catalog_topic *topic)
 {
     struct sti_topology_topic out = {
         .struct_size = sizeof out,
@@ -255,17 +256,17 @@ static bool is_first(struct metadata_call *m, uint32_t index)
     return true;
 }
 
-static const struct cat_topic *find_named(const struct metadata_call *m, uint32_t index)
+static const struct catalog_topic *find_named(const struct metadata_call *m, uint32_t index)
 {
-    return m->call->names != NULL ? cat_find(m->image, m->call->names[index])
-                                  : cat_find_id(m->image, m->call->ids[index]);
+    return m->call->names != NULL ? catalog_find(m->image, m->call->names[index])
+                                  : catalog_find_id(m->image, m->call->ids[index]);
 }
 
 /* Returns the status of a topic that does not exist, and may start its creation. */
 static int missing_status(struct metadata_call *m, const char *name)
 {
     struct sti_err err;
-    int rc = brk_topic_name_check(name, NULL);
+    int rc = broker_topic_name_check(name, NULL);
     if (rc != STI_OK || !has_flag(m, STI_TOPOLOGY_CREATE)) {
         return rc != STI_OK ? rc : STI_E_UNKNOWN_TOPIC;
     }
@@ -275,11 +276,11 @@ static int missing_status(struct metadata_call *m, const char *name)
 
     if (!m->broker->topics->conf->auto_create_topics && m->call->request != NULL &&
         m->logged++ < CREATIONS_MAX) {
-        brk_topic_log_missing(m->broker, m->call->request, name);
-        brk_missing_topics_note(m->broker, name, sti_now_us(m->broker->host));
+        broker_topic_log_missing(m->broker, m->call->request, name);
+        broker_missing_topics_note(m->broker, name, sti_now_us(m->broker->host));
     }
 
-    rc = brk_auto_create_asked(m->broker, m->call->request, name, &err);
+    rc = broker_auto_create_asked(m->broker, m->call->request, name, &err);
     m->creations += rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_PERMISSION_DENIED;
     return rc;
 }
@@ -287,15 +288,15 @@ static int missing_status(struct metadata_call *m, const char *name)
 static void show_named(struct metadata_call *m, uint32_t index)
 {
     struct sti_topology *call = m->call;
-    const struct cat_topic *topic = find_named(m, index);
+    const struct catalog_topic *topic = find_named(m, index);
     const char *given = call->names == NULL ? NULL : call->names[index];
     const char *name = topic == NULL ? given : topic->name;
     struct sti_topology_topic out = {.struct_size = sizeof out, .name = given};
     if (name == NULL) {
         out.status = STI_E_UNKNOWN_TOPIC;
     } else if (!has_flag(m, STI_TOPOLOGY_OPERATOR)) {
-        out.status = brk_authorize_action(m->broker, call->request, STI_OP_DESCRIBE,
-                                          STI_RESOURCE_TOPIC, name, NULL, NULL);
+        out.status = broker_authorize_action(m->broker, call->request, STI_OP_DESCRIBE,
+                                             STI_RESOURCE_TOPIC, name, NULL, NULL);
     }
     if (out.status == STI_OK && topic != NULL) {
         show_topic(m, topic);
@@ -312,7 +313,7 @@ static void show_named(struct metadata_call *m, uint32_t index)
 
 /* ---- the call ------------------------------------------------------------------------------- */
 
-static bool may_describe(const struct metadata_call *m, const struct cat_topic *topic)
+static bool may_describe(const struct metadata_call *m, const struct catalog_topic *topic)
 {
     return has_flag(m, STI_TOPOLOGY_OPERATOR) ||
            permitted(m, 1u << STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name) != 0;
@@ -321,7 +322,7 @@ static bool may_describe(const struct metadata_call *m, const struct cat_topic *
 /* As `step`, for a call for all topics. */
 static bool step_all(struct metadata_call *m)
 {
-    const struct cat_topic *topic = cat_next(m->image, &m->cursor);
+    const struct catalog_topic *topic = catalog_next(m->image, &m->cursor);
     if (topic == NULL) {
         return false;
     }
@@ -353,7 +354,7 @@ static bool step(struct metadata_call *m)
     if (m->begun) {
         show_named(m, index);
     } else {
-        const struct cat_topic *topic = find_named(m, index);
+        const struct catalog_topic *topic = find_named(m, index);
         m->cluster.topic_count++;
         /* The size must not reveal a topic that the client may not see. */
         if (topic != NULL && may_describe(m, topic)) {
@@ -369,18 +370,18 @@ static int admit(struct metadata_call *m)
     struct broker *broker = m->broker;
     struct sti_topology *call = m->call;
     uint32_t retry_after_ms;
-    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms,
-                               &call->err);
+    int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms,
+                                  &call->err);
     return rc == STI_OK && has_flag(m, STI_TOPOLOGY_ALL) && !has_flag(m, STI_TOPOLOGY_OPERATOR)
-               ? brk_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_TOPIC,
-                                        &call->err)
+               ? broker_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_TOPIC,
+                                           &call->err)
                : rc;
 }
 
 static bool is_large(const struct metadata_call *m)
 {
     uint64_t topics = has_flag(m, STI_TOPOLOGY_ALL) ? m->image->topic_count : m->call->count;
-    return topics > BRK_QUICK_ROWS_MAX ||
+    return topics > BROKER_QUICK_ROWS_MAX ||
            (m->begun && m->cluster.partition_count > QUICK_PARTITIONS_MAX);
 }
 
@@ -389,7 +390,7 @@ static bool advance(struct metadata_call *m)
 {
     struct sti_topology *call = m->call;
     uint64_t ends_us = sti_now_us(m->broker->host) + FAIR_SLICE_US;
-    int rc = brk_request_check_alive(m->broker, call->request);
+    int rc = broker_request_check_alive(m->broker, call->request);
     if (rc != STI_OK) {
         (void)sti_err_set(&call->err, rc, "metadata: %s", sti_status_text(rc));
     }
@@ -408,7 +409,7 @@ static bool advance(struct metadata_call *m)
             rc = rc == STI_OK ? admit(m) : rc;
             m->begun = true;
             m->next = 0;
-            m->cursor = (struct cat_cursor){0};
+            m->cursor = (struct catalog_cursor){0};
         }
     }
     call->status = rc;
@@ -425,7 +426,7 @@ static void run(struct sti_task *task)
     struct quota_timer timer;
     quota_timer_start(&timer, &broker->limits->quota, had_turn ? call->request : NULL);
     if (advance(m)) {
-        cat_unref(m->image);
+        catalog_unref(m->image);
         free(m->listed);
         free(m);
         call->done(call); /* within the turn, because the transport encodes the answer here */
@@ -444,15 +445,15 @@ static void run(struct sti_task *task)
 static int check_access(struct broker *broker, const struct sti_topology *call, struct sti_err *err)
 {
     bool is_operator = (call->flags & (STI_TOPOLOGY_OPERATOR | STI_TOPOLOGY_STORAGE)) != 0;
-    int rc = brk_node_check_serving(broker, err);
+    int rc = broker_node_check_serving(broker, err);
     if (rc == STI_OK) {
-        rc = is_operator ? brk_authorize(broker, call->request, STI_OP_DESCRIBE, "", err)
-                         : brk_check_auth_plugin(broker, err);
+        rc = is_operator ? broker_authorize(broker, call->request, STI_OP_DESCRIBE, "", err)
+                         : broker_check_auth_plugin(broker, err);
     }
-    return rc == STI_OK ? brk_check_metadata_current(broker, err) : rc;
+    return rc == STI_OK ? broker_check_metadata_current(broker, err) : rc;
 }
 
-int brk_metadata(void *self, struct sti_topology *call, struct sti_err *err)
+int broker_metadata(void *self, struct sti_topology *call, struct sti_err *err)
 {
     struct broker *broker = self;
     bool all = (call->flags & STI_TOPOLOGY_ALL) != 0;
@@ -460,11 +461,11 @@ int brk_metadata(void *self, struct sti_topology *call, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     size_t slot_count = all ? image->topic_count / SLOT_BITS + 1u : 2 * (size_t)call->count;
     struct metadata_call *m = calloc(1, sizeof *m + slot_count * sizeof m->slots[0]);
     if (m == NULL) {
-        cat_unref(image);
+        catalog_unref(image);
         return sti_err_set(err, STI_E_NO_MEMORY, "metadata: out of memory");
     }
     m->turn.task.run = run;

@@ -6,7 +6,7 @@
 #include "lib/base/units.h"
 #include "streamit/broker.h"
 
-int64_t brk_offset_header_parse(const struct sti_record *record)
+int64_t broker_offset_header_parse(const struct sti_record *record)
 {
     const uint8_t *pos = record->headers, *end = pos + record->headers_len, *value;
     const char *name;

@@ -6,6 +6,6 @@
 
 /* Return the offset in the last STI_EXPECTED_OFFSET_HEADER of a record; -1 if that is missing, or is
  * not a decimal number of at most 19 digits below 2^63. */
-int64_t brk_offset_header_parse(const struct sti_record *record);
+int64_t broker_offset_header_parse(const struct sti_record *record);
 
 #endif /* STREAMIT_BROKER_REQUESTS_OFFSET_HEADER_H */

@@ -33,12 +33,12 @@ enum { PAUSE_MAX_MS = 100 }; /* a paused request sees a cancellation or a stop a
 
 /* ---- answering ----------------------------------------------------------------------------- */
 
-static void produce_unref(struct brk_produce *p)
+static void produce_unref(struct broker_produce *p)
 {
     if (atomic_fetch_sub_explicit(&p->refs, 1, memory_order_acq_rel) == 1) {
         for (uint32_t i = 0; i < p->row_count; i++) {
             if (p->rows[i].batch.part != NULL) {
-                brk_partition_unref(p->rows[i].batch.part);
+                broker_partition_unref(p->rows[i].batch.part);
             }
         }
         free(p);
@@ -46,39 +46,39 @@ static void produce_unref(struct brk_produce *p)
 }
 
 /* Decrement `pending`, and respond to the request when it reaches zero. */
-static void produce_row_finished(struct brk_produce *p)
+static void produce_row_finished(struct broker_produce *p)
 {
     struct broker *broker = p->broker;
     const struct sti_host *host = broker->host;
     if (atomic_fetch_sub_explicit(&p->pending, 1, memory_order_acq_rel) != 1) {
         return;
     }
-    if (p->timer_armed && brk_timeout_cancel(&broker->timeouts, &p->timeout)) {
+    if (p->timer_armed && broker_timeout_cancel(&broker->timeouts, &p->timeout)) {
         produce_unref(p);
     }
     uint64_t now = sti_now_us(host);
     sti_histogram_record(broker->metrics.produce_us, now - p->started_us);
-    brk_timings_produced(p, now);
+    broker_timings_produced(p, now);
     struct sti_produce *call = p->call;
     /* Release the budget first, because the broker may be freed after its last response. */
-    brk_admission_leave(broker, &p->claim);
+    broker_admission_leave(broker, &p->claim);
     call->done(call);
     produce_unref(p);
 }
 
 /* Store the result of a row. @locks none */
-static void row_done(struct brk_batch *batch, int status, const struct sti_err *err)
+static void row_done(struct broker_batch *batch, int status, const struct sti_err *err)
 {
-    struct brk_produce *p = STI_CONTAINER_OF(batch, struct brk_produce_row, batch)->produce;
-    struct brk_metrics *m = &p->broker->metrics;
+    struct broker_produce *p = STI_CONTAINER_OF(batch, struct broker_produce_row, batch)->produce;
+    struct broker_metrics *m = &p->broker->metrics;
     struct sti_produce_row *out = batch->row;
     out->status = status;
     if (status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY) {
         sti_metric_add(m->produce_rows_ok, 1);
         sti_err_clear(&out->err); /* a duplicate may have the reason of a refusal */
     } else {
-        brk_metrics_failed(p->broker, BRK_CALL_PRODUCE, status);
-        brk_refusal_note(p->broker, batch->request, out);
+        broker_metrics_failed(p->broker, BROKER_CALL_PRODUCE, status);
+        broker_refusal_note(p->broker, batch->request, out);
         if (err != NULL && err->msg[0] != '\0') {
             out->err = *err;
         } else {
@@ -86,31 +86,31 @@ static void row_done(struct brk_batch *batch, int status, const struct sti_err *
                         sti_status_text(status));
         }
         if (status == STI_E_UNAVAILABLE || status == STI_E_CONCURRENT_TRANSACTIONS) {
-            out->retry_after_ms = BRK_RETRY_AFTER_MS;
+            out->retry_after_ms = BROKER_RETRY_AFTER_MS;
         }
     }
     produce_row_finished(p);
 }
 
 /* Return the time at which the request times out: after timeout_ms, or at its deadline. */
-static uint64_t produce_due_us(const struct brk_produce *p)
+static uint64_t produce_due_us(const struct broker_produce *p)
 {
     uint64_t due = p->started_us + (uint64_t)p->call->timeout_ms * 1000u;
-    uint64_t deadline = brk_deadline_us(p->call->request);
+    uint64_t deadline = broker_deadline_us(p->call->request);
     return MIN(due, deadline);
 }
 
 /* The acks did not arrive in time. Fail the rows that storage is not writing now; the others get
  * their result when they are written. */
-static void on_timeout(struct brk_timeout *timeout)
+static void on_timeout(struct broker_timeout *timeout)
 {
-    struct brk_produce *p = STI_CONTAINER_OF(timeout, struct brk_produce, timeout);
+    struct broker_produce *p = STI_CONTAINER_OF(timeout, struct broker_produce, timeout);
     for (uint32_t i = 0; i < p->row_count; i++) {
-        struct brk_batch *batch = &p->rows[i].batch;
+        struct broker_batch *batch = &p->rows[i].batch;
         struct sti_err err;
-        struct brk_partition *part = batch->part;
+        struct broker_partition *part = batch->part;
         /* `call` is valid only while a row has no result: check the row first. */
-        if (part != NULL && brk_batch_cancel(part, batch)) {
+        if (part != NULL && broker_batch_cancel(part, batch)) {
             sti_err_set(&err, STI_E_TIMED_OUT,
                         "%s-%d: not acknowledged within %llu ms; the records may be stored",
                         part->topic, part->index,
@@ -136,13 +136,13 @@ static void row_clear(struct sti_produce_row *row)
     row->retry_after_ms = 0;
     row->bytes_needed = 0;
     sti_err_clear(&row->err);
-    if (brk_row_has_conditions(row)) {
+    if (broker_row_has_conditions(row)) {
         row->log_end = -1;
         row->refused_record = -1;
     }
 }
 
-static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool queued,
+static int batch_submit(struct broker_produce *p, struct broker_batch *batch, bool queued,
                         struct sti_err *err)
 {
     struct broker *broker = p->broker;
@@ -150,49 +150,49 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool que
     const struct sti_produce_row *in = batch->row;
     const char *topic = in->topic;
     char name[STI_TOPIC_NAME_MAX + 1];
-    int rc = brk_authorize_row(broker, call->request, STI_OP_WRITE, NULL, &topic, in->topic_id,
-                               name, err);
+    int rc = broker_authorize_row(broker, call->request, STI_OP_WRITE, NULL, &topic, in->topic_id,
+                                  name, err);
     if (rc == STI_OK) {
-        rc = brk_lookup(broker, topic, in->topic_id, in->partition, &batch->part, err);
+        rc = broker_lookup(broker, topic, in->topic_id, in->partition, &batch->part, err);
     }
-    if (rc == STI_E_UNKNOWN_TOPIC && brk_id_is_zero(in->topic_id) &&
+    if (rc == STI_E_UNKNOWN_TOPIC && broker_id_is_zero(in->topic_id) &&
         (in->flags & STI_PRODUCE_NO_CREATE) == 0) {
-        return brk_auto_create(broker, call->request, in->topic, err); /* the topic is missing */
+        return broker_auto_create(broker, call->request, in->topic, err); /* the topic is missing */
     }
     if (rc == STI_E_NOT_LEADER) {
-        return brk_not_leader_error(broker, topic, in->partition, &batch->row->leader_hint,
-                                    &batch->row->leader_epoch, err);
+        return broker_not_leader_error(broker, topic, in->partition, &batch->row->leader_hint,
+                                       &batch->row->leader_epoch, err);
     }
     if (rc == STI_OK) {
-        rc = brk_topic_check_not_reserved(topic, err);
+        rc = broker_topic_check_not_reserved(topic, err);
     }
     if (rc == STI_OK) {
-        rc = brk_produce_check_batch(p, batch, queued, err);
+        rc = broker_produce_check_batch(p, batch, queued, err);
     }
     if (rc == STI_OK) {
-        rc = brk_disk_admit(brk_partition_disk(batch->part), batch->header.total_len,
-                            &batch->row->retry_after_ms, err);
+        rc = broker_disk_admit(broker_partition_disk(batch->part), batch->header.total_len,
+                               &batch->row->retry_after_ms, err);
         if (rc != STI_OK) {
             (void)sti_err_wrap(err, rc, "%.80s-%d", topic, in->partition);
         }
         batch->row->bytes_needed = rc == STI_E_DISK_FULL ? batch->header.total_len : 0;
         if (rc == STI_E_DISK_FULL) {
-            brk_replica_report_disk_full(batch->part);
+            broker_replica_report_disk_full(batch->part);
         }
     }
     if (rc == STI_OK) {
-        brk_batch_set_payload(batch, in->slices, in->slice_count);
+        broker_batch_set_payload(batch, in->slices, in->slice_count);
         /* The append of a batch without records also writes a checkpoint. */
         bool may_inline = p->may_inline && batch->header.record_count > 0;
-        rc = brk_log_append(batch->part, batch, may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW,
-                            err);
+        rc = broker_log_append(batch->part, batch,
+                               may_inline ? BROKER_APPEND_INLINE : BROKER_APPEND_NEW, err);
     }
     return rc;
 }
 
 /* A request with STI_REQUEST_DELAY can outlive its connection, and has no deadline. Its limit is
  * later than that of may_pause, so that a throttled row still fails with its own reason. */
-static int check_queue_time(const struct brk_produce *p, const struct sti_produce_row *row,
+static int check_queue_time(const struct broker_produce *p, const struct sti_produce_row *row,
                             struct sti_err *err)
 {
     long long timeout_ms = p->broker->requests->conf->produce_timeout_ms;
@@ -207,13 +207,13 @@ static int check_queue_time(const struct brk_produce *p, const struct sti_produc
 }
 
 /* Check that a queued request may continue with `row`. */
-static int check_continues(const struct brk_produce *p, struct sti_produce_row *row,
+static int check_continues(const struct broker_produce *p, struct sti_produce_row *row,
                            struct sti_err *err)
 {
     long long max = p->broker->requests->conf->inflate_bytes_max;
-    int rc = brk_node_check_serving(p->broker, err);
+    int rc = broker_node_check_serving(p->broker, err);
     if (rc == STI_OK) {
-        rc = brk_request_check_alive(p->broker, p->call->request);
+        rc = broker_request_check_alive(p->broker, p->call->request);
     }
     if (rc == STI_OK) {
         rc = check_queue_time(p, row, err);
@@ -222,7 +222,7 @@ static int check_continues(const struct brk_produce *p, struct sti_produce_row *
         char owner[CLIENT_NAME_SIZE];
         client_name_of(p->call->request, owner);
         sti_limit_reached(p->broker->host, "broker.inflate_bytes_max", owner);
-        row->retry_after_ms = BRK_RETRY_AFTER_MS;
+        row->retry_after_ms = BROKER_RETRY_AFTER_MS;
         rc = sti_err_set(err, STI_E_THROTTLED,
                          "%.60s-%d: this request of %.60s decompresses to too many bytes "
                          "(broker.inflate_bytes_max = %lld); send the batch again",
@@ -232,7 +232,7 @@ static int check_continues(const struct brk_produce *p, struct sti_produce_row *
 }
 
 /* The client chooses the timeout of its request, so the node's default limits the pauses too. */
-static bool may_pause(const struct brk_produce *p)
+static bool may_pause(const struct broker_produce *p)
 {
     uint64_t limit_us =
         p->started_us + (uint64_t)p->broker->requests->conf->produce_timeout_ms * 1000u;
@@ -242,7 +242,7 @@ static bool may_pause(const struct brk_produce *p)
 
 /* Decide whether a row waits for its validator. The wait ends after half of the timeout, so that the
  * client gets the reason. The pauses grow, because each check decompresses the batch again. */
-static bool awaits_validator(const struct brk_produce *p, struct sti_produce_row *row)
+static bool awaits_validator(const struct broker_produce *p, struct sti_produce_row *row)
 {
     uint64_t now = sti_now_us(p->broker->host), waited_us = now - p->started_us;
     uint64_t timeout_us = (uint64_t)p->broker->requests->conf->produce_timeout_ms * 1000u;
@@ -252,15 +252,15 @@ static bool awaits_validator(const struct brk_produce *p, struct sti_produce_row
 
 static void pause_ended(struct sti_task *task)
 {
-    struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, pause.task);
-    fair_queue_enter(brk_produce_turns(p), &p->turn);
+    struct broker_produce *p = STI_CONTAINER_OF(task, struct broker_produce, pause.task);
+    fair_queue_enter(broker_produce_turns(p), &p->turn);
 }
 
 /* Repeat the next row later. The request must be queued, and the caller must not use it any more. */
-static void produce_pause(struct brk_produce *p)
+static void produce_pause(struct broker_produce *p)
 {
     const struct sti_host *host = p->broker->host;
-    struct brk_batch *batch = &p->rows[p->next_row].batch;
+    struct broker_batch *batch = &p->rows[p->next_row].batch;
     uint32_t asked_ms = batch->row->retry_after_ms;
     uint64_t pause_ms = asked_ms == 0 ? PAUSE_MAX_MS : MIN(asked_ms, PAUSE_MAX_MS);
     p->inflated = 0;
@@ -272,58 +272,58 @@ static void produce_pause(struct brk_produce *p)
 enum next_step { STEP_CONTINUE, STEP_PAUSE, STEP_TURN };
 
 /* Let the request check a row again, after a pause or in another turn. */
-static enum next_step row_repeat(struct brk_batch *batch, enum next_step step)
+static enum next_step row_repeat(struct broker_batch *batch, enum next_step step)
 {
     if (batch->part != NULL) {
-        brk_partition_unref(batch->part);
+        broker_partition_unref(batch->part);
         batch->part = NULL;
     }
     return step;
 }
 
 /* Check the next row, and queue it at its partition, unless it must be checked again. */
-static enum next_step row_submit(struct brk_produce *p, bool queued)
+static enum next_step row_submit(struct broker_produce *p, bool queued)
 {
-    struct brk_batch *batch = &p->rows[p->next_row].batch;
+    struct broker_batch *batch = &p->rows[p->next_row].batch;
     struct sti_err err;
     sti_err_clear(&err);
     int rc = queued ? check_continues(p, batch->row, &err) : STI_OK;
     if (rc == STI_OK) {
         rc = batch_submit(p, batch, queued, &err);
     }
-    if (rc == BRK_FOUND_LARGE || rc == BRK_NEEDS_TURN) {
-        p->large = rc == BRK_FOUND_LARGE;
+    if (rc == BROKER_FOUND_LARGE || rc == BROKER_NEEDS_TURN) {
+        p->large = rc == BROKER_FOUND_LARGE;
         return row_repeat(batch, STEP_TURN);
     }
     if ((rc == STI_E_THROTTLED && may_pause(p)) ||
-        (rc == BRK_VALIDATOR_WAITS && awaits_validator(p, batch->row))) {
+        (rc == BROKER_VALIDATOR_WAITS && awaits_validator(p, batch->row))) {
         return row_repeat(batch, STEP_PAUSE);
     }
     p->next_row++;
     p->large = false;
     if (rc != STI_OK) {
-        row_done(batch, rc == BRK_VALIDATOR_WAITS ? STI_E_UNAVAILABLE : rc, &err);
+        row_done(batch, rc == BROKER_VALIDATOR_WAITS ? STI_E_UNAVAILABLE : rc, &err);
     }
     return STEP_CONTINUE;
 }
 
 /* Go on with a queued request later. The caller must not use it any more. */
-static void produce_defer(struct brk_produce *p, enum next_step step)
+static void produce_defer(struct broker_produce *p, enum next_step step)
 {
     if (step == STEP_PAUSE) {
         produce_pause(p);
     } else {
-        fair_queue_enter(brk_produce_turns(p), &p->turn);
+        fair_queue_enter(broker_produce_turns(p), &p->turn);
     }
 }
 
 /* Wait for the acks, after the last row was submitted. The caller must not use `p` afterwards. */
-static void produce_submitted(struct brk_produce *p)
+static void produce_submitted(struct broker_produce *p)
 {
     if (atomic_load(&p->pending) > 1) {
         atomic_fetch_add(&p->refs, 1); /* the reference of the timeout */
         p->timer_armed = true;
-        brk_timeout_start(&p->broker->timeouts, &p->timeout, produce_due_us(p));
+        broker_timeout_start(&p->broker->timeouts, &p->timeout, produce_due_us(p));
     }
     produce_row_finished(p);
 }
@@ -331,37 +331,37 @@ static void produce_submitted(struct brk_produce *p)
 /* Submit rows of a queued request for one turn. @thread executor */
 static void on_turn(struct sti_task *task)
 {
-    struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, turn.task);
-    struct fair_queue *turns = brk_produce_turns(p);
+    struct broker_produce *p = STI_CONTAINER_OF(task, struct broker_produce, turn.task);
+    struct fair_queue *turns = broker_produce_turns(p);
     uint64_t ends_us = sti_now_us(p->broker->host) + FAIR_SLICE_US;
     enum next_step step;
     struct quota_timer timer;
     quota_timer_start(&timer, &p->broker->limits->quota, p->call->request);
     do {
         step = row_submit(p, true);
-    } while (step == STEP_CONTINUE && p->next_row < p->row_count && brk_produce_turns(p) == turns &&
-             sti_now_us(p->broker->host) < ends_us);
+    } while (step == STEP_CONTINUE && p->next_row < p->row_count &&
+             broker_produce_turns(p) == turns && sti_now_us(p->broker->host) < ends_us);
     quota_timer_stop(&timer);
     fair_queue_leave(turns, p->turn.owner);
     if (p->next_row < p->row_count) {
         produce_defer(p, step);
     } else {
-        brk_produce_dequeue(p);
+        broker_produce_dequeue(p);
         produce_submitted(p);
     }
 }
 
 /* ---- the call ------------------------------------------------------------------------------ */
 
-static struct brk_produce *produce_new(struct broker *broker, struct sti_produce *call,
-                                       uint64_t now_us)
+static struct broker_produce *produce_new(struct broker *broker, struct sti_produce *call,
+                                          uint64_t now_us)
 {
     size_t slices = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         slices += call->rows[i]->slice_count + 1u;
     }
-    size_t rows_len = call->row_count * sizeof(struct brk_produce_row);
-    struct brk_produce *p = calloc(1, sizeof *p + rows_len + slices * sizeof(struct sti_slice));
+    size_t rows_len = call->row_count * sizeof(struct broker_produce_row);
+    struct broker_produce *p = calloc(1, sizeof *p + rows_len + slices * sizeof(struct sti_slice));
     if (p == NULL) {
         return NULL;
     }
@@ -375,17 +375,17 @@ static struct brk_produce *produce_new(struct broker *broker, struct sti_produce
     p->slices = (struct sti_slice *)(void *)((char *)p->rows + rows_len);
     uint32_t first = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct brk_produce_row *row = &p->rows[i];
+        struct broker_produce_row *row = &p->rows[i];
         row->produce = p;
-        row->batch = (struct brk_batch){.row = call->rows[i],
-                                        .request = call->request,
-                                        .transaction = call->transaction,
-                                        .done = row_done,
-                                        .acks = call->acks,
-                                        .replicas_min = call->replicas_min,
-                                        .replicas_synced_min = call->replicas_synced_min,
-                                        .started_us = now_us,
-                                        .slices = p->slices + first};
+        row->batch = (struct broker_batch){.row = call->rows[i],
+                                           .request = call->request,
+                                           .transaction = call->transaction,
+                                           .done = row_done,
+                                           .acks = call->acks,
+                                           .replicas_min = call->replicas_min,
+                                           .replicas_synced_min = call->replicas_synced_min,
+                                           .started_us = now_us,
+                                           .slices = p->slices + first};
         first += call->rows[i]->slice_count + 1u;
     }
     return p;
@@ -401,7 +401,7 @@ static void produce_throttle(struct broker *broker, struct sti_produce *call,
                                   row->partition, reason->msg);
         row->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
         row->retry_after_ms = retry_after_ms;
-        brk_metrics_failed(broker, BRK_CALL_PRODUCE, row->status);
+        broker_metrics_failed(broker, BROKER_CALL_PRODUCE, row->status);
     }
     call->done(call);
 }
@@ -410,19 +410,19 @@ static void produce_throttle(struct broker *broker, struct sti_produce *call,
  * request, so this comes before all other work on its rows.
  * @param bytes  out: the length of its batches */
 static int produce_admit(struct broker *broker, const struct sti_produce *call, uint64_t now_us,
-                         struct brk_claim *claim, uint64_t *bytes, uint32_t *retry_after_ms,
+                         struct broker_claim *claim, uint64_t *bytes, uint32_t *retry_after_ms,
                          struct sti_err *err)
 {
-    struct brk_limits *limits = broker->limits;
+    struct broker_limits *limits = broker->limits;
     struct quota_refusal refusal;
     uint64_t cost = sti_produce_cost(call);
-    int rc = brk_budget_enter(&limits->produce_budget, call->request, cost, claim, err);
+    int rc = broker_budget_enter(&limits->produce_budget, call->request, cost, claim, err);
     *bytes = cost - (uint64_t)call->row_count * STI_PRODUCE_ROW_COST;
-    *retry_after_ms = BRK_RETRY_AFTER_MS;
+    *retry_after_ms = BROKER_RETRY_AFTER_MS;
     if (rc == STI_OK && quota_active(&limits->quota, QUOTA_PRODUCE_BYTES) &&
         !quota_take(&limits->quota, call->request, QUOTA_PRODUCE_BYTES, *bytes, now_us, &refusal)) {
-        brk_admission_leave(broker, claim);
-        rc = brk_quota_refused(call->request, &refusal, err);
+        broker_admission_leave(broker, claim);
+        rc = broker_quota_refused(call->request, &refusal, err);
         *retry_after_ms = refusal.retry_after_ms;
     }
     return rc;
@@ -439,25 +439,26 @@ static int produce_check(const struct sti_produce *call, struct sti_err *err)
     return STI_OK;
 }
 
-int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
+int broker_produce(void *self, struct sti_produce *call, struct sti_err *err)
 {
     struct broker *broker = self;
     const struct sti_host *host = broker->host;
     uint64_t now = sti_now_us(host);
     uint32_t retry_after_ms = 0;
     uint64_t bytes = 0;
-    struct brk_claim claim;
+    struct broker_claim claim;
     struct sti_err own;
     if (err == NULL) {
         err = &own;
     }
     int rc = produce_check(call, err);
     if (rc == STI_OK) {
-        rc = brk_request_enter(broker, call->request, now, &retry_after_ms, err);
+        rc = broker_request_enter(broker, call->request, now, &retry_after_ms, err);
     }
     if (rc == STI_OK && call->transaction != NULL) {
-        rc = brk_authorize_action(broker, call->request, STI_OP_WRITE,
-                                  STI_RESOURCE_TRANSACTIONAL_ID, call->transaction->id, NULL, err);
+        rc = broker_authorize_action(broker, call->request, STI_OP_WRITE,
+                                     STI_RESOURCE_TRANSACTIONAL_ID, call->transaction->id, NULL,
+                                     err);
     }
     if (rc == STI_OK) {
         sti_metric_add(broker->metrics.produce_requests, 1);
@@ -475,13 +476,13 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     }
     if (rc != STI_OK) {
         for (uint32_t i = 0; i < call->row_count; i++) {
-            brk_refusal_note(broker, call->request, call->rows[i]);
+            broker_refusal_note(broker, call->request, call->rows[i]);
         }
         return rc;
     }
-    struct brk_produce *p = produce_new(broker, call, now);
+    struct broker_produce *p = produce_new(broker, call, now);
     if (p == NULL) {
-        brk_admission_leave(broker, &claim);
+        broker_admission_leave(broker, &claim);
         return sti_err_set(err, STI_E_NO_MEMORY, "produce: out of memory");
     }
     p->claim = claim;
@@ -489,17 +490,17 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     if (call->timeout_ms == 0) {
         call->timeout_ms = (uint32_t)broker->requests->conf->produce_timeout_ms;
     }
-    p->may_inline = p->row_count <= BRK_INLINE_ROWS &&
+    p->may_inline = p->row_count <= BROKER_INLINE_ROWS &&
                     p->bytes <= (uint64_t)broker->partitions->conf->inline_append_bytes_max;
     p->turn.task.run = on_turn;
     p->turn.owner = p->claim.owner;
-    if (brk_produce_enqueue(p)) {
+    if (broker_produce_enqueue(p)) {
         return STI_OK;
     }
     while (p->next_row < p->row_count) {
         enum next_step step = row_submit(p, false);
         if (step != STEP_CONTINUE) {
-            brk_produce_hold(p);
+            broker_produce_hold(p);
             produce_defer(p, step);
             return STI_OK;
         }

@@ -4,7 +4,7 @@
  *
  * The check of the format decompresses and decodes all records, once. A rule that needs the records
  * gets a copy of that iterator, so a topic without such a rule does not read them again. With
- * brk_batch_refuse a rule names a record and a reason, and spares the retry of a stored batch.
+ * broker_batch_refuse a rule names a record and a reason, and spares the retry of a stored batch.
  *
  * The records of a mirror were accepted by their source, perhaps under other settings. A refusal would
  * stop the copy forever. So only the limits of replication and compaction apply to them.
@@ -24,11 +24,11 @@
 enum { DECOMPRESSED_PERCENT = 20 };
 
 /* Check the condition that a row has in its flags. */
-static int condition_check(struct brk_batch *batch, struct sti_err *err)
+static int condition_check(struct broker_batch *batch, struct sti_err *err)
 {
     const struct sti_produce_row *row = batch->row;
-    struct brk_partition *part = batch->part;
-    if (!batch->conditional || !brk_row_has_conditions(row) || row->expected_offset < 0 ||
+    struct broker_partition *part = batch->part;
+    if (!batch->conditional || !broker_row_has_conditions(row) || row->expected_offset < 0 ||
         row->expected_offset > EXPECTED_OFFSET_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "%.80s-%d: expected_offset is missing, or is not from 0 to 2^62",
@@ -37,21 +37,21 @@ static int condition_check(struct brk_batch *batch, struct sti_err *err)
     batch->expected_offset = row->expected_offset;
 
     /* An older leader would ignore the condition. */
-    const struct cat_image *image = cat_get(part->broker->catalog);
-    int rc = cat_level_require(image, CAT_LEVEL_CONDITIONS, "conditional appends", err);
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(part->broker->catalog);
+    int rc = catalog_level_require(image, CATALOG_LEVEL_CONDITIONS, "conditional appends", err);
+    catalog_unref(image);
     if (rc != STI_OK || !batch->mirrored) {
         return rc;
     }
 
     /* A copy is exempt from the rules of its topic, so it needs the right that sets that mode. */
-    return brk_authorize(part->broker, batch->request, STI_OP_ALTER, "", err);
+    return broker_authorize(part->broker, batch->request, STI_OP_ALTER, "", err);
 }
 
-static int size_check(const struct brk_batch *batch, uint64_t len, struct sti_err *err)
+static int size_check(const struct broker_batch *batch, uint64_t len, struct sti_err *err)
 {
-    const struct brk_partition *part = batch->part;
-    uint64_t max = (uint64_t)atomic_load_explicit(&brk_live_config(part)->max_message_bytes,
+    const struct broker_partition *part = batch->part;
+    uint64_t max = (uint64_t)atomic_load_explicit(&broker_live_config(part)->max_message_bytes,
                                                   memory_order_relaxed);
     if (len > max && !batch->mirrored) {
         sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
@@ -60,7 +60,7 @@ static int size_check(const struct brk_batch *batch, uint64_t len, struct sti_er
                            part->topic, part->index, (unsigned long long)len,
                            (unsigned long long)max);
     }
-    uint64_t replicable = brk_replicable_bytes_max(part->broker);
+    uint64_t replicable = broker_replicable_bytes_max(part->broker);
     if (len > replicable) {
         sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
@@ -76,7 +76,7 @@ static int size_check(const struct brk_batch *batch, uint64_t len, struct sti_er
  * only two fixed limits, so a node with little memory decompresses a large batch twice.
  * @thread in the slot for large batches */
 __attribute__((noinline)) static int
-memory_check(struct brk_produce *p, const struct brk_batch *batch, struct sti_err *err)
+memory_check(struct broker_produce *p, const struct broker_batch *batch, struct sti_err *err)
 {
     const struct sti_host *host = p->broker->host;
     size_t max = pool_decompressed_max(host, DECOMPRESSED_PERCENT);
@@ -92,7 +92,7 @@ memory_check(struct brk_produce *p, const struct brk_batch *batch, struct sti_er
         return STI_OK;
     }
 
-    const struct brk_partition *part = batch->part;
+    const struct broker_partition *part = batch->part;
     p->inflated += max;
     if (rc != STI_E_MESSAGE_TOO_LARGE) {
         return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
@@ -109,11 +109,11 @@ memory_check(struct brk_produce *p, const struct brk_batch *batch, struct sti_er
 }
 
 /* @param records  out: at the first record */
-static int format_check(struct brk_produce *p, struct brk_batch *batch, uint64_t len, bool queued,
-                        struct sti_batch_iter *records, struct sti_err *err)
+static int format_check(struct broker_produce *p, struct broker_batch *batch, uint64_t len,
+                        bool queued, struct sti_batch_iter *records, struct sti_err *err)
 {
-    struct brk_partition *part = batch->part;
-    bool compacts = atomic_load_explicit(&brk_live_config(part)->compacts, memory_order_relaxed);
+    struct broker_partition *part = batch->part;
+    bool compacts = atomic_load_explicit(&broker_live_config(part)->compacts, memory_order_relaxed);
     uint32_t checks = STI_CHECK_CRC | STI_CHECK_PRODUCER | STI_CHECK_RECORDS;
     checks |= p->large && !p->validated ? 0 : STI_CHECK_SMALL;
     checks |= batch->mirrored ? STI_CHECK_SPARSE : 0;
@@ -128,7 +128,7 @@ static int format_check(struct brk_produce *p, struct brk_batch *batch, uint64_t
                             part->topic, part->index);
     }
     if (rc == STI_E_MESSAGE_TOO_LARGE && queued && !p->large) {
-        return BRK_FOUND_LARGE;
+        return BROKER_FOUND_LARGE;
     }
 
     p->inflated += inflated;
@@ -137,14 +137,14 @@ static int format_check(struct brk_produce *p, struct brk_batch *batch, uint64_t
     }
 
     if (compacts &&
-        (rc = brk_compaction_check_batch(part, &batch->header, inflated, err)) != STI_OK) {
+        (rc = broker_compaction_check_batch(part, &batch->header, inflated, err)) != STI_OK) {
         sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
         return rc;
     }
 
     bool has_producer = batch->transaction != NULL || batch->header.producer_id >= 0 ||
                         (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0;
-    return has_producer ? brk_transaction_check(batch, err) : STI_OK;
+    return has_producer ? broker_transaction_check(batch, err) : STI_OK;
 }
 
 /* ---- the rules of the topic ------------------------------------------------------------------ */
@@ -161,10 +161,10 @@ __attribute__((noinline)) static int64_t oldest_timestamp(struct sti_batch_iter 
 }
 
 /* Return the index of the first record whose timestamp the topic does not accept, or -1. */
-__attribute__((noinline)) static int32_t first_invalid_timestamp(struct brk_partition *part,
+__attribute__((noinline)) static int32_t first_invalid_timestamp(struct broker_partition *part,
                                                                  struct sti_batch_iter records)
 {
-    const struct brk_live_config *config = brk_live_config(part);
+    const struct broker_live_config *config = broker_live_config(part);
     uint64_t before_max = (uint64_t)atomic_load(&config->timestamp_before);
     uint64_t after_max = (uint64_t)atomic_load(&config->timestamp_after);
     int64_t now = sti_now_ms(part->broker->host);
@@ -181,61 +181,63 @@ __attribute__((noinline)) static int32_t first_invalid_timestamp(struct brk_part
     return -1;
 }
 
-__attribute__((noinline)) static void keys_check(struct brk_batch *batch,
+__attribute__((noinline)) static void keys_check(struct broker_batch *batch,
                                                  struct sti_batch_iter records)
 {
     struct sti_record record;
     for (int32_t i = 0; sti_batch_iter_next(&records, &record, NULL) == STI_OK; i++) {
         if (record.key == NULL) {
-            brk_batch_refuse(batch, i, "it has no key, which cleanup.policy=compact needs");
+            broker_batch_refuse(batch, i, "it has no key, which cleanup.policy=compact needs");
             return;
         }
     }
 }
 
 /* Take the condition of a batch from the headers of its records, which must count up. */
-__attribute__((noinline)) static void condition_read(struct brk_batch *batch,
+__attribute__((noinline)) static void condition_read(struct broker_batch *batch,
                                                      struct sti_batch_iter records)
 {
     struct sti_record record;
     batch->conditional = true;
     for (int32_t i = 0; !batch->refused && sti_batch_iter_next(&records, &record, NULL) == STI_OK;
          i++) {
-        int64_t offset = brk_offset_header_parse(&record);
+        int64_t offset = broker_offset_header_parse(&record);
         if (offset < 0) {
-            brk_batch_refuse(batch, i,
-                             "append.mode=conditional needs the header %s with a decimal offset",
-                             STI_EXPECTED_OFFSET_HEADER);
+            broker_batch_refuse(batch, i,
+                                "append.mode=conditional needs the header %s with a decimal offset",
+                                STI_EXPECTED_OFFSET_HEADER);
         } else if (i == 0) {
             batch->expected_offset = offset;
         } else if (offset - i != batch->expected_offset) {
-            brk_batch_refuse(batch, i, "expected offset %lld does not follow the previous record",
-                             (long long)offset);
+            broker_batch_refuse(batch, i,
+                                "expected offset %lld does not follow the previous record",
+                                (long long)offset);
         }
     }
 }
 
-static void mode_check(struct brk_batch *batch, int mode, const struct sti_batch_iter *records)
+static void mode_check(struct broker_batch *batch, int mode, const struct sti_batch_iter *records)
 {
     if (batch->mirrored && mode != TOPIC_APPEND_MIRROR) {
-        brk_batch_refuse(batch, -1, "keep_offsets needs a topic with append.mode=mirror");
+        broker_batch_refuse(batch, -1, "keep_offsets needs a topic with append.mode=mirror");
     } else if (!batch->mirrored && mode == TOPIC_APPEND_MIRROR) {
-        brk_batch_refuse(batch, -1,
-                         "the topic is being copied from another cluster (append.mode=mirror), and "
-                         "takes no other records until `streamit-mirror --finish`");
+        broker_batch_refuse(
+            batch, -1,
+            "the topic is being copied from another cluster (append.mode=mirror), and "
+            "takes no other records until `streamit-mirror --finish`");
     } else if (batch->mirrored && batch->header.producer_id >= 0) {
-        brk_batch_refuse(batch, -1, "a batch with keep_offsets cannot have a producer id");
+        broker_batch_refuse(batch, -1, "a batch with keep_offsets cannot have a producer id");
     } else if (batch->transaction != NULL) {
-        brk_batch_refuse(batch, -1, "a conditional append cannot be part of a transaction");
+        broker_batch_refuse(batch, -1, "a conditional append cannot be part of a transaction");
     } else if (!batch->conditional) {
         condition_read(batch, *records);
     }
 }
 
-static int rules_check(struct brk_batch *batch, const struct sti_batch_iter *records,
+static int rules_check(struct broker_batch *batch, const struct sti_batch_iter *records,
                        struct sti_err *err)
 {
-    const struct brk_live_config *config = brk_live_config(batch->part);
+    const struct broker_live_config *config = broker_live_config(batch->part);
     int mode = atomic_load_explicit(&config->append_mode, memory_order_relaxed);
     if (mode != TOPIC_APPEND_ANY || batch->conditional) {
         mode_check(batch, mode, records);
@@ -254,15 +256,16 @@ static int rules_check(struct brk_batch *batch, const struct sti_batch_iter *rec
     bool limits_age =
         atomic_load_explicit(&config->timestamp_before, memory_order_relaxed) < INT64_MAX &&
         atomic_load_explicit(&config->timestamp_type, memory_order_relaxed) == TOPIC_CREATE_TIME;
-    int rc = brk_timestamp_check(batch, limits_age ? oldest_timestamp(*records) : INT64_MAX, err);
-    if (rc != STI_OK && brk_row_has_conditions(batch->row)) {
+    int rc =
+        broker_timestamp_check(batch, limits_age ? oldest_timestamp(*records) : INT64_MAX, err);
+    if (rc != STI_OK && broker_row_has_conditions(batch->row)) {
         batch->row->refused_record = first_invalid_timestamp(batch->part, *records);
     }
     return rc;
 }
 
-int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool queued,
-                            struct sti_err *err)
+int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *batch, bool queued,
+                               struct sti_err *err)
 {
     const struct sti_produce_row *row = batch->row;
     struct sti_batch_iter records = {0};
@@ -272,10 +275,10 @@ int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool
     batch->refused = false;           /* a paused row is checked again */
     bool may_validate = p->validated; /* the request has the right kind of turn */
     p->validated =
-        atomic_load_explicit(&brk_live_config(batch->part)->validated, memory_order_relaxed) &&
+        atomic_load_explicit(&broker_live_config(batch->part)->validated, memory_order_relaxed) &&
         !batch->mirrored;
     if (p->validated && !may_validate) {
-        return BRK_NEEDS_TURN;
+        return BROKER_NEEDS_TURN;
     }
     int rc = batch->conditional || batch->mirrored ? condition_check(batch, err) : STI_OK;
     if (rc == STI_OK) {
@@ -291,8 +294,8 @@ int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool
         rc = rules_check(batch, &records, err);
     }
     if (p->validated && rc == STI_OK && !batch->refused) {
-        rc = brk_validator_check_batch(batch, &records, &batch->row->retry_after_ms, err);
-        rc = row->retry_after_ms > 0 ? BRK_VALIDATOR_WAITS : rc;
+        rc = broker_validator_check_batch(batch, &records, &batch->row->retry_after_ms, err);
+        rc = row->retry_after_ms > 0 ? BROKER_VALIDATOR_WAITS : rc;
     }
     sti_batch_iter_fini(&records);
     return rc;

@@ -2,7 +2,7 @@
  *
  * A compressed batch is decompressed to check its records, and a few kilobytes can grow to
  * STI_BATCH_INFLATED_MAX. So a request with such a batch takes turns with those of other clients
- * (lib/limits/fair_queue.h). So does one with more than BRK_PRODUCE_ROWS_FREE rows. Later requests of its
+ * (lib/limits/fair_queue.h). So does one with more than BROKER_PRODUCE_ROWS_FREE rows. Later requests of its
  * connection wait behind it, which keeps the order of their appends. All of them count towards
  * inflight_bytes_max, which limits the queue.
  *
@@ -27,21 +27,22 @@ static bool is_compressed(const struct sti_produce_row *row)
     return false;
 }
 
-static struct brk_produce_queue *queue_of(const struct brk_produce *p)
+static struct broker_produce_queue *queue_of(const struct broker_produce *p)
 {
-    return &p->broker->requests->queues[p->claim.connection % BRK_SHARDS];
+    return &p->broker->requests->queues[p->claim.connection % BROKER_SHARDS];
 }
 
-static const char *listener_of(const struct brk_produce *p)
+static const char *listener_of(const struct broker_produce *p)
 {
     const struct sti_request *request = p->call->request;
     return request == NULL || request->listener == NULL ? "" : request->listener;
 }
 
 /* Return the first queued request of the same connection, or NULL. @locks queue->mu held */
-static struct brk_produce *first_of(struct brk_produce_queue *queue, const struct brk_produce *p)
+static struct broker_produce *first_of(struct broker_produce_queue *queue,
+                                       const struct broker_produce *p)
 {
-    LIST_FOR_EACH (first, &queue->firsts, struct brk_produce, node) {
+    LIST_FOR_EACH (first, &queue->firsts, struct broker_produce, node) {
         if (first->claim.connection == p->claim.connection &&
             strcmp(listener_of(first), listener_of(p)) == 0) {
             return first;
@@ -50,10 +51,10 @@ static struct brk_produce *first_of(struct brk_produce_queue *queue, const struc
     return NULL;
 }
 
-bool brk_produce_enqueue(struct brk_produce *p)
+bool broker_produce_enqueue(struct broker_produce *p)
 {
-    struct brk_produce_queue *queue = queue_of(p);
-    bool slow = p->row_count > BRK_PRODUCE_ROWS_FREE;
+    struct broker_produce_queue *queue = queue_of(p);
+    bool slow = p->row_count > BROKER_PRODUCE_ROWS_FREE;
     for (uint32_t i = 0; i < p->row_count && !slow; i++) {
         slow = is_compressed(p->call->rows[i]);
     }
@@ -62,7 +63,7 @@ bool brk_produce_enqueue(struct brk_produce *p)
         return false;
     }
     pthread_mutex_lock(&queue->mu);
-    struct brk_produce *first = first_of(queue, p);
+    struct broker_produce *first = first_of(queue, p);
     if (first != NULL) {
         list_push_back(&first->later, &p->node);
     } else if (slow) {
@@ -76,20 +77,21 @@ bool brk_produce_enqueue(struct brk_produce *p)
     return first != NULL || slow;
 }
 
-void brk_produce_hold(struct brk_produce *p)
+void broker_produce_hold(struct broker_produce *p)
 {
-    struct brk_produce_queue *queue = queue_of(p);
+    struct broker_produce_queue *queue = queue_of(p);
     pthread_mutex_lock(&queue->mu);
     list_push_back(&queue->firsts, &p->node);
     atomic_fetch_add(&queue->count, 1);
     pthread_mutex_unlock(&queue->mu);
 }
 
-void brk_produce_dequeue(struct brk_produce *p)
+void broker_produce_dequeue(struct broker_produce *p)
 {
-    struct brk_produce_queue *queue = queue_of(p);
+    struct broker_produce_queue *queue = queue_of(p);
     pthread_mutex_lock(&queue->mu);
-    struct brk_produce *next = LIST_OBJECT(list_pop_front(&p->later), struct brk_produce, node);
+    struct broker_produce *next =
+        LIST_OBJECT(list_pop_front(&p->later), struct broker_produce, node);
     list_remove(&p->node);
     if (next != NULL) {
         list_move_all(&next->later, &p->later);
@@ -100,6 +102,6 @@ void brk_produce_dequeue(struct brk_produce *p)
     pthread_mutex_unlock(&queue->mu);
     if (next != NULL) {
         next->validated = p->validated; /* it is probably for the same topic, which saves a turn */
-        fair_queue_enter(brk_produce_turns(next), &next->turn);
+        fair_queue_enter(broker_produce_turns(next), &next->turn);
     }
 }

@@ -1,10 +1,10 @@
 /* requests.c -- initializes and destroys the state of this folder. */
 #include "broker/requests/requests.h"
 
-bool brk_requests_init(struct broker *broker, const void *options)
+bool broker_requests_init(struct broker *broker, const void *options)
 {
-    const struct brk_requests_conf *conf = options;
-    struct brk_requests *requests = broker->requests;
+    const struct broker_requests_conf *conf = options;
+    struct broker_requests *requests = broker->requests;
     requests->conf = conf;
     fair_queue_init_cpu(&requests->validations, broker->host);
     pool_init_shared(&requests->copies, broker->host,
@@ -13,29 +13,29 @@ bool brk_requests_init(struct broker *broker, const void *options)
                                            .total_option = "broker.fetch_copy_bytes_max",
                                            .total = pool_total(broker->host, POOL_FETCH_COPIES,
                                                                conf->fetch_copy_bytes_max)});
-    for (int i = 0; i < BRK_SHARDS; i++) {
+    for (int i = 0; i < BROKER_SHARDS; i++) {
         pthread_mutex_init(&requests->parked_mu[i], NULL);
         pthread_mutex_init(&requests->queues[i].mu, NULL);
     }
     return true;
 }
 
-void brk_requests_start(struct broker *broker)
+void broker_requests_start(struct broker *broker)
 {
     pool_publish(&broker->requests->copies, broker->host);
 }
 
-void brk_requests_stop(struct broker *broker)
+void broker_requests_stop(struct broker *broker)
 {
     pool_unpublish(&broker->requests->copies);
 }
 
-void brk_requests_fini(struct broker *broker)
+void broker_requests_fini(struct broker *broker)
 {
-    struct brk_requests *requests = broker->requests;
+    struct broker_requests *requests = broker->requests;
     pool_fini(&requests->copies);
     fair_queue_fini(&requests->validations);
-    for (int i = 0; i < BRK_SHARDS; i++) {
+    for (int i = 0; i < BROKER_SHARDS; i++) {
         pthread_mutex_destroy(&requests->parked_mu[i]);
         pthread_mutex_destroy(&requests->queues[i].mu);
     }

@@ -24,42 +24,43 @@ enum { STAMPS = 5 }; /* the stages of a row from ADMIT to ACK */
 
 /* Compute the time of each stage of a row. If the row was not acknowledged, its last stage lasted
  * until the end of the request. @return the stamp at which the row was finished */
-static uint32_t row_times(const struct brk_produce_row *row, uint32_t end,
-                          uint64_t us[BRK_PRODUCE_STAGES])
+static uint32_t row_times(const struct broker_produce_row *row, uint32_t end,
+                          uint64_t us[BROKER_PRODUCE_STAGES])
 {
     const uint32_t stamps[STAMPS] = {row->batch.stamps.queued, row->batch.stamps.taken,
                                      row->batch.stamps.written, row->batch.stamps.synced,
                                      row->batch.stamps.acked};
     uint32_t last = 1; /* the stamp of the start of the request */
-    int stage = BRK_PRODUCE_ADMIT;
-    memset(us, 0, BRK_PRODUCE_STAGES * sizeof us[0]);
+    int stage = BROKER_PRODUCE_ADMIT;
+    memset(us, 0, BROKER_PRODUCE_STAGES * sizeof us[0]);
     for (int i = 0; i < STAMPS; i++) {
         if (stamps[i] != 0) {
-            us[BRK_PRODUCE_ADMIT + i] = stamps[i] > last ? stamps[i] - last : 0;
+            us[BROKER_PRODUCE_ADMIT + i] = stamps[i] > last ? stamps[i] - last : 0;
             last = MAX(stamps[i], last);
-            stage = BRK_PRODUCE_ADMIT + i + 1;
+            stage = BROKER_PRODUCE_ADMIT + i + 1;
         }
     }
-    if (stage == BRK_PRODUCE_SYNC &&
-        !atomic_load_explicit(&brk_live_config(row->batch.part)->acks_need_sync,
+    if (stage == BROKER_PRODUCE_SYNC &&
+        !atomic_load_explicit(&broker_live_config(row->batch.part)->acks_need_sync,
                               memory_order_relaxed)) {
-        stage = BRK_PRODUCE_ACK;
+        stage = BROKER_PRODUCE_ACK;
     }
     us[stage] += end > last ? end - last : 0;
-    return stage == BRK_PRODUCE_ANSWER ? last : end;
+    return stage == BROKER_PRODUCE_ANSWER ? last : end;
 }
 
-static void row_record(const struct brk_stages *stages, const struct brk_stamps *at,
-                       const uint64_t us[BRK_PRODUCE_STAGES])
+static void row_record(const struct broker_stages *stages, const struct broker_stamps *at,
+                       const uint64_t us[BROKER_PRODUCE_STAGES])
 {
     const uint32_t stamps[STAMPS] = {at->queued, at->taken, at->written, at->synced, at->acked};
     for (int i = 0; i < STAMPS; i++) {
         if (stamps[i] != 0) {
-            sti_histogram_record(stages->produce[BRK_PRODUCE_ADMIT + i], us[BRK_PRODUCE_ADMIT + i]);
+            sti_histogram_record(stages->produce[BROKER_PRODUCE_ADMIT + i],
+                                 us[BROKER_PRODUCE_ADMIT + i]);
         }
     }
     if (at->acked != 0) {
-        sti_histogram_record(stages->produce[BRK_PRODUCE_ANSWER], us[BRK_PRODUCE_ANSWER]);
+        sti_histogram_record(stages->produce[BROKER_PRODUCE_ANSWER], us[BROKER_PRODUCE_ANSWER]);
     }
 }
 
@@ -68,8 +69,8 @@ static double ms(uint64_t us)
     return (double)us / 1e3;
 }
 
-static void log_produce(const struct brk_produce *p, const struct brk_produce_row *slowest,
-                        uint64_t took_us, const uint64_t us[BRK_PRODUCE_STAGES])
+static void log_produce(const struct broker_produce *p, const struct broker_produce_row *slowest,
+                        uint64_t took_us, const uint64_t us[BROKER_PRODUCE_STAGES])
 {
     const struct sti_host *host = p->broker->host;
     const struct sti_request *request = p->call->request;
@@ -84,24 +85,24 @@ static void log_produce(const struct brk_produce *p, const struct brk_produce_ro
             STI_F_UINT("bytes", p->bytes), STI_F_INT("acks", p->call->acks),
             STI_F_STR("status", sti_status_name(row->status)),
             STI_F_DOUBLE("total_ms", ms(took_us)),
-            STI_F_DOUBLE("receive_ms", ms(us[BRK_PRODUCE_RECEIVE])),
-            STI_F_DOUBLE("admit_ms", ms(us[BRK_PRODUCE_ADMIT])),
-            STI_F_DOUBLE("queue_ms", ms(us[BRK_PRODUCE_QUEUE])),
-            STI_F_DOUBLE("append_ms", ms(us[BRK_PRODUCE_APPEND])),
-            STI_F_DOUBLE("sync_ms", ms(us[BRK_PRODUCE_SYNC])),
-            STI_F_DOUBLE("ack_ms", ms(us[BRK_PRODUCE_ACK])),
-            STI_F_DOUBLE("answer_ms", ms(us[BRK_PRODUCE_ANSWER])));
+            STI_F_DOUBLE("receive_ms", ms(us[BROKER_PRODUCE_RECEIVE])),
+            STI_F_DOUBLE("admit_ms", ms(us[BROKER_PRODUCE_ADMIT])),
+            STI_F_DOUBLE("queue_ms", ms(us[BROKER_PRODUCE_QUEUE])),
+            STI_F_DOUBLE("append_ms", ms(us[BROKER_PRODUCE_APPEND])),
+            STI_F_DOUBLE("sync_ms", ms(us[BROKER_PRODUCE_SYNC])),
+            STI_F_DOUBLE("ack_ms", ms(us[BROKER_PRODUCE_ACK])),
+            STI_F_DOUBLE("answer_ms", ms(us[BROKER_PRODUCE_ANSWER])));
 }
 
-void brk_timings_produced(const struct brk_produce *p, uint64_t now_us)
+void broker_timings_produced(const struct broker_produce *p, uint64_t now_us)
 {
-    const struct brk_stages *stages = &p->broker->metrics.stages;
-    const struct brk_produce_row *slowest = &p->rows[0];
-    uint64_t us[BRK_PRODUCE_STAGES], slowest_us[BRK_PRODUCE_STAGES] = {0};
+    const struct broker_stages *stages = &p->broker->metrics.stages;
+    const struct broker_produce_row *slowest = &p->rows[0];
+    uint64_t us[BROKER_PRODUCE_STAGES], slowest_us[BROKER_PRODUCE_STAGES] = {0};
     uint32_t latest = 0;
     uint64_t received = receive_us(p->call->request, p->started_us);
-    uint32_t end = brk_stamp(p->started_us, now_us);
-    sti_histogram_record(stages->produce[BRK_PRODUCE_RECEIVE], received);
+    uint32_t end = broker_stamp(p->started_us, now_us);
+    sti_histogram_record(stages->produce[BROKER_PRODUCE_RECEIVE], received);
     for (uint32_t i = 0; i < p->row_count; i++) {
         uint32_t done_at = row_times(&p->rows[i], end, us);
         row_record(stages, &p->rows[i].batch.stamps, us);
@@ -113,14 +114,14 @@ void brk_timings_produced(const struct brk_produce *p, uint64_t now_us)
     }
     uint64_t took = received + end - 1;
     if (is_slow(p->broker, took)) {
-        slowest_us[BRK_PRODUCE_RECEIVE] = received;
+        slowest_us[BROKER_PRODUCE_RECEIVE] = received;
         sti_metric_add(stages->slow_produce, 1);
         log_produce(p, slowest, took, slowest_us);
     }
 }
 
 static void log_fetch(const struct broker *broker, const struct sti_fetch *call, uint64_t received,
-                      uint64_t read, const struct brk_fetch_times *times, uint64_t bytes)
+                      uint64_t read, const struct broker_fetch_times *times, uint64_t bytes)
 {
     const struct sti_request *request = call->request;
     static const struct sti_fetch_row none = {.topic = "", .partition = -1}; /* a quiet watch */
@@ -143,16 +144,17 @@ static void log_fetch(const struct broker *broker, const struct sti_fetch *call,
             STI_F_DOUBLE("wait_ms", ms(times->wait_us)));
 }
 
-void brk_timings_fetched(struct broker *broker, const struct sti_fetch *call, uint64_t started_us,
-                         const struct brk_fetch_times *times, uint64_t bytes, uint64_t now_us)
+void broker_timings_fetched(struct broker *broker, const struct sti_fetch *call,
+                            uint64_t started_us, const struct broker_fetch_times *times,
+                            uint64_t bytes, uint64_t now_us)
 {
-    const struct brk_stages *stages = &broker->metrics.stages;
+    const struct broker_stages *stages = &broker->metrics.stages;
     uint64_t received = receive_us(call->request, started_us);
     uint64_t read = times->read_us + (now_us > times->mark_us ? now_us - times->mark_us : 0);
-    sti_histogram_record(stages->fetch[BRK_FETCH_RECEIVE], received);
-    sti_histogram_record(stages->fetch[BRK_FETCH_READ], read);
+    sti_histogram_record(stages->fetch[BROKER_FETCH_RECEIVE], received);
+    sti_histogram_record(stages->fetch[BROKER_FETCH_READ], read);
     if (times->wait_us > 0) {
-        sti_histogram_record(stages->fetch[BRK_FETCH_WAIT], times->wait_us);
+        sti_histogram_record(stages->fetch[BROKER_FETCH_WAIT], times->wait_us);
     }
     if (is_slow(broker, received + read)) {
         sti_metric_add(stages->slow_fetch, 1);

@@ -10,9 +10,10 @@
 #include "broker/requests/produce.h"
 
 /* Record the timings of a produce request. Call it when all rows have results, before `done`. */
-void brk_timings_produced(const struct brk_produce *produce, uint64_t now_us);
+void broker_timings_produced(const struct broker_produce *produce, uint64_t now_us);
 /* Record the timings of a fetch request, before `done`. */
-void brk_timings_fetched(struct broker *broker, const struct sti_fetch *call, uint64_t started_us,
-                         const struct brk_fetch_times *times, uint64_t bytes, uint64_t now_us);
+void broker_timings_fetched(struct broker *broker, const struct sti_fetch *call,
+                            uint64_t started_us, const struct broker_fetch_times *times,
+                            uint64_t bytes, uint64_t now_us);
 
 #endif /* STREAMIT_BROKER_REQUESTS_TIMINGS_H */

@@ -15,7 +15,7 @@
  * its first news unlinks it. So a watch that nobody reads costs each partition one check.
  *
  * Permissions and the contact to the cluster can change without an event at a partition. So a fetch
- * checks them for the quiet rows, but only every BRK_RECHECK_US, while the node is impaired, or when
+ * checks them for the quiet rows, but only every BROKER_RECHECK_US, while the node is impaired, or when
  * a follower has not heard from its leader in time.
  *
  * Locks. part->mu > watch->mu. What they do not protect belongs to the one user of the watch.
@@ -29,21 +29,21 @@ enum { CAPACITY_MIN = 4 };
 
 struct sti_watch {
     pthread_mutex_t mu;
-    struct list news;        /* of struct watch_row, in the order of reading. @locks mu */
-    uint32_t news_count;     /* @locks mu */
-    struct brk_fetch *fetch; /* the one in progress, or NULL. @locks mu */
-    int64_t grown;           /* bytes that have arrived since it took the news. @locks mu */
-    bool changed;            /* since then, a row has news that ends a wait. @locks mu */
+    struct list news;           /* of struct watch_row, in the order of reading. @locks mu */
+    uint32_t news_count;        /* @locks mu */
+    struct broker_fetch *fetch; /* the one in progress, or NULL. @locks mu */
+    int64_t grown;              /* bytes that have arrived since it took the news. @locks mu */
+    bool changed;               /* since then, a row has news that ends a wait. @locks mu */
 
     struct list all; /* of struct watch_row */
     uint32_t count, capacity;
     uint64_t recheck_us;
-    struct brk_fetch_row **taken;   /* the rows of `fetch`; both arrays have `capacity` entries */
-    struct sti_fetch_row **results; /* the same rows, for its caller */
+    struct broker_fetch_row **taken; /* the rows of `fetch`; both arrays have `capacity` entries */
+    struct sti_fetch_row **results;  /* the same rows, for its caller */
 };
 
 struct watch_row {
-    struct brk_fetch_row base; /* first */
+    struct broker_fetch_row base; /* first */
     struct list_node all_node;
     struct list_node news_node; /* @locks watch->mu */
     bool quiet;                 /* @locks watch->mu */
@@ -51,7 +51,7 @@ struct watch_row {
 _Static_assert(sizeof(struct watch_row) + 6 * sizeof(void *) <= STI_WATCH_ROW_COST,
                "the cost covers a row, its allocation, and arrays that are half empty");
 
-static struct watch_row *watch_row_of(struct brk_fetch_row *row)
+static struct watch_row *watch_row_of(struct broker_fetch_row *row)
 {
     return STI_CONTAINER_OF(row, struct watch_row, base);
 }
@@ -74,17 +74,19 @@ static bool is_due(const struct sti_watch *watch)
            (watch->grown > 0 && watch->grown >= atomic_load(&watch->fetch->bytes_needed));
 }
 
-/* Record the news of a row in its watch. @return as brk_row_notify  @locks part->mu held */
-static struct brk_fetch *watch_notify(struct brk_fetch_row *row, enum brk_news news, int64_t grown)
+/* Record the news of a row in its watch. @return as broker_row_notify  @locks part->mu held */
+static struct broker_fetch *watch_notify(struct broker_fetch_row *row, enum broker_news news,
+                                         int64_t grown)
 {
     struct sti_watch *watch = row->watch;
     pthread_mutex_lock(&watch->mu);
-    struct brk_fetch *f = watch->fetch;
+    struct broker_fetch *f = watch->fetch;
     if (watch_row_of(row)->quiet) {
         news_append(watch, watch_row_of(row));
     }
-    watch->changed = watch->changed || news == BRK_NEWS_STATE;
-    watch->grown += news == BRK_NEWS_RECORDS ? MAX(grown, 1) : 0; /* the count of bytes can lag */
+    watch->changed = watch->changed || news == BROKER_NEWS_STATE;
+    watch->grown +=
+        news == BROKER_NEWS_RECORDS ? MAX(grown, 1) : 0; /* the count of bytes can lag */
     if (f == NULL) {
         list_remove(&row->reader.node);
     }
@@ -94,13 +96,15 @@ static struct brk_fetch *watch_notify(struct brk_fetch_row *row, enum brk_news n
 }
 
 /* True if the news is enough for a row without a watch. */
-static bool ends_wait(struct brk_fetch_row *row, enum brk_news news, int64_t grown)
+static bool ends_wait(struct broker_fetch_row *row, enum broker_news news, int64_t grown)
 {
-    return news == BRK_NEWS_STATE || (news == BRK_NEWS_RECORDS &&
-                                      atomic_fetch_sub(&row->fetch->bytes_needed, grown) <= grown);
+    return news == BROKER_NEWS_STATE ||
+           (news == BROKER_NEWS_RECORDS &&
+            atomic_fetch_sub(&row->fetch->bytes_needed, grown) <= grown);
 }
 
-struct brk_fetch *brk_row_notify(struct brk_fetch_row *row, enum brk_news news, int64_t grown)
+struct broker_fetch *broker_row_notify(struct broker_fetch_row *row, enum broker_news news,
+                                       int64_t grown)
 {
     if (row->watch != NULL) {
         return watch_notify(row, news, grown);
@@ -108,20 +112,20 @@ struct brk_fetch *brk_row_notify(struct brk_fetch_row *row, enum brk_news news, 
     return ends_wait(row, news, grown) && fetch_claim(row->fetch) ? row->fetch : NULL;
 }
 
-void brk_row_link(struct brk_fetch_row *row, uint64_t owner)
+void broker_row_link(struct broker_fetch_row *row, uint64_t owner)
 {
     /* The fetch is not parked, so the check only records the news in the watch. */
-    brk_reader_link(row->part, &row->reader, row->row, owner, row->watch != NULL);
+    broker_reader_link(row->part, &row->reader, row->row, owner, row->watch != NULL);
 }
 
-void brk_row_unlink(struct brk_fetch_row *row)
+void broker_row_unlink(struct broker_fetch_row *row)
 {
     if (row->part != NULL) {
-        brk_reader_unlink(row->part, &row->reader);
+        broker_reader_unlink(row->part, &row->reader);
     }
 }
 
-bool brk_rows_park(struct brk_fetch *f)
+bool broker_rows_park(struct broker_fetch *f)
 {
     struct sti_watch *watch = f->watch;
     bool ready = false;
@@ -134,9 +138,9 @@ bool brk_rows_park(struct brk_fetch *f)
     }
     atomic_store(&f->state, FETCH_PARKED);
     for (uint32_t i = 0; i < f->row_count; i++) {
-        struct brk_fetch_row *row = f->rows[i];
+        struct broker_fetch_row *row = f->rows[i];
         int64_t grown;
-        enum brk_news news = brk_reader_poll(row->part, &row->reader, &grown);
+        enum broker_news news = broker_reader_poll(row->part, &row->reader, &grown);
         ready = ends_wait(row, news, grown) || ready;
     }
     return ready;
@@ -147,7 +151,7 @@ bool brk_rows_park(struct brk_fetch *f)
 static bool must_recheck(const struct broker *broker, const struct sti_watch *watch)
 {
     uint64_t now = sti_now_us(broker->host);
-    return now >= watch->recheck_us || brk_is_cut_off(broker, now) ||
+    return now >= watch->recheck_us || broker_is_cut_off(broker, now) ||
            atomic_load_explicit(&broker->stalled, memory_order_relaxed);
 }
 
@@ -162,21 +166,22 @@ static void row_stir(struct sti_watch *watch, struct watch_row *row)
 }
 
 /* Find the quiet rows that would fail if they were read. */
-static void recheck(struct brk_fetch *f)
+static void recheck(struct broker_fetch *f)
 {
     struct broker *broker = f->broker;
     const char *topic = "";
     bool allowed = false;
-    uint64_t next_us = sti_now_us(broker->host) + BRK_RECHECK_US;
+    uint64_t next_us = sti_now_us(broker->host) + BROKER_RECHECK_US;
     LIST_FOR_EACH (row, &f->watch->all, struct watch_row, all_node) {
-        struct brk_partition *part = row->base.part;
+        struct broker_partition *part = row->base.part;
         if (part != NULL && strcmp(part->topic, topic) != 0) {
             topic = part->topic;
-            allowed =
-                brk_is_authorized(broker, f->call->request, STI_OP_READ, STI_RESOURCE_TOPIC, topic);
+            allowed = broker_is_authorized(broker, f->call->request, STI_OP_READ,
+                                           STI_RESOURCE_TOPIC, topic);
         }
-        uint64_t until_us =
-            part != NULL && broker->clustered ? brk_serves_until(part, f->in_rack) : BRK_NEVER;
+        uint64_t until_us = part != NULL && broker->clustered
+                                ? broker_serves_until(part, f->in_rack)
+                                : BROKER_NEVER;
         if (part != NULL && (!allowed || until_us == 0)) {
             row_stir(f->watch, row);
         } else {
@@ -186,12 +191,12 @@ static void recheck(struct brk_fetch *f)
     f->watch->recheck_us = next_us;
 }
 
-uint32_t brk_watch_count(const struct sti_watch *watch)
+uint32_t broker_watch_count(const struct sti_watch *watch)
 {
     return watch->count;
 }
 
-uint32_t brk_fetch_work(struct brk_fetch *f)
+uint32_t broker_fetch_work(struct broker_fetch *f)
 {
     struct sti_watch *watch = f->watch;
     if (watch == NULL) {
@@ -203,7 +208,7 @@ uint32_t brk_fetch_work(struct brk_fetch *f)
     return must_recheck(f->broker, watch) ? watch->count : count;
 }
 
-void brk_watch_take(struct brk_fetch *f)
+void broker_watch_take(struct broker_fetch *f)
 {
     struct sti_watch *watch = f->watch;
     uint32_t first = f->row_count;
@@ -221,7 +226,7 @@ void brk_watch_take(struct brk_fetch *f)
     }
     pthread_mutex_unlock(&watch->mu);
     for (uint32_t i = first; i < f->row_count; i++) {
-        brk_row_unlink(watch->taken[i]);
+        broker_row_unlink(watch->taken[i]);
         watch->results[i] = watch->taken[i]->row;
     }
     f->recheck_us = watch->recheck_us;
@@ -231,7 +236,7 @@ void brk_watch_take(struct brk_fetch *f)
 }
 
 /* True if reading the row again would give the same result, as long as its partition stays. */
-static bool is_settled(const struct brk_fetch_row *row)
+static bool is_settled(const struct broker_fetch_row *row)
 {
     const struct sti_fetch_row *out = row->row;
     return out->status == STI_OK && out->high_watermark >= 0 && out->offset == row->reader.end &&
@@ -239,15 +244,15 @@ static bool is_settled(const struct brk_fetch_row *row)
 }
 
 /* Give up the partition of an unlinked row. If the row is read again, it is looked up again. */
-static void row_detach(struct brk_fetch_row *row)
+static void row_detach(struct broker_fetch_row *row)
 {
     if (row->part != NULL) {
-        brk_partition_unref(row->part);
+        broker_partition_unref(row->part);
         row->part = NULL;
     }
 }
 
-void brk_watch_return(struct brk_fetch *f)
+void broker_watch_return(struct broker_fetch *f)
 {
     struct sti_watch *watch = f->watch;
     struct watch_row *first_served = NULL;
@@ -269,19 +274,19 @@ void brk_watch_return(struct brk_fetch *f)
     pthread_mutex_unlock(&watch->mu);
     for (uint32_t i = 0; i < f->row_count; i++) {
         if (is_settled(f->rows[i])) {
-            brk_row_link(f->rows[i], f->claim.owner);
+            broker_row_link(f->rows[i], f->claim.owner);
         } else if (f->rows[i]->row->status != STI_OK) {
             row_detach(f->rows[i]);
         }
     }
 }
 
-void brk_watch_list_all(struct sti_watch *watch, struct sti_fetch *call)
+void broker_watch_list_all(struct sti_watch *watch, struct sti_fetch *call)
 {
     call->rows = watch->results;
     call->row_count = 0;
     LIST_FOR_EACH (row, &watch->all, struct watch_row, all_node) {
-        brk_row_unlink(&row->base);
+        broker_row_unlink(&row->base);
         row_stir(watch, row);
         watch->results[call->row_count++] = row->base.row;
     }
@@ -289,13 +294,13 @@ void brk_watch_list_all(struct sti_watch *watch, struct sti_fetch *call)
 
 /* ---- the calls ------------------------------------------------------------------------------- */
 
-struct sti_watch *brk_watch_open(void *self)
+struct sti_watch *broker_watch_open(void *self)
 {
     const struct broker *broker = self;
     struct sti_watch *watch = calloc(1, sizeof *watch);
     if (watch != NULL) {
         pthread_mutex_init(&watch->mu, NULL);
-        watch->recheck_us = sti_now_us(broker->host) + BRK_RECHECK_US;
+        watch->recheck_us = sti_now_us(broker->host) + BROKER_RECHECK_US;
     }
     return watch;
 }
@@ -311,7 +316,7 @@ static bool watch_grow(struct sti_watch *watch)
     if (taken == NULL) {
         return false;
     }
-    watch->taken = (struct brk_fetch_row **)taken;
+    watch->taken = (struct broker_fetch_row **)taken;
     void *results = realloc((void *)watch->results, capacity * sizeof(void *));
     if (results == NULL) {
         return false;
@@ -321,7 +326,7 @@ static bool watch_grow(struct sti_watch *watch)
     return true;
 }
 
-int brk_watch_update(void *self, struct sti_watch *watch, struct sti_fetch_row *in)
+int broker_watch_update(void *self, struct sti_watch *watch, struct sti_fetch_row *in)
 {
     struct watch_row *row = in->state;
     (void)self;
@@ -342,11 +347,11 @@ int brk_watch_update(void *self, struct sti_watch *watch, struct sti_fetch_row *
     return STI_OK;
 }
 
-void brk_watch_remove(void *self, struct sti_watch *watch, struct sti_fetch_row *in)
+void broker_watch_remove(void *self, struct sti_watch *watch, struct sti_fetch_row *in)
 {
     struct watch_row *row = in->state;
     (void)self;
-    brk_row_unlink(&row->base);
+    broker_row_unlink(&row->base);
     row_detach(&row->base);
     pthread_mutex_lock(&watch->mu);
     watch->news_count -= list_is_linked(&row->news_node) ? 1 : 0;
@@ -358,10 +363,10 @@ void brk_watch_remove(void *self, struct sti_watch *watch, struct sti_fetch_row 
     free(row);
 }
 
-void brk_watch_close(void *self, struct sti_watch *watch)
+void broker_watch_close(void *self, struct sti_watch *watch)
 {
     LIST_FOR_EACH_SAFE (row, &watch->all, struct watch_row, all_node) {
-        brk_watch_remove(self, watch, row->base.row);
+        broker_watch_remove(self, watch, row->base.row);
     }
     pthread_mutex_destroy(&watch->mu);
     free((void *)watch->taken);

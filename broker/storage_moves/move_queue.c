@@ -25,20 +25,20 @@ struct round {
 
 /* Check that a running move gets on, and end a hold that lasts too long.
  * @return STI_OK, STI_E_TIMED_OUT, STI_E_THROTTLED */
-static int progress_check(struct brk_partition *part, struct sti_err *err)
+static int progress_check(struct broker_partition *part, struct sti_err *err)
 {
-    struct brk_moves *moves = part->broker->moves;
-    uint64_t bytes = brk_log_bytes(part), now_us = sti_now_us(part->broker->host);
+    struct broker_moves *moves = part->broker->moves;
+    uint64_t bytes = broker_log_bytes(part), now_us = sti_now_us(part->broker->host);
     uint64_t left = bytes - MIN(bytes, atomic_load(&moves->copied));
-    bool held =
-        brk_log_is_held_for(part, BRK_HOLD_MOVE); /* first: hold_started_us is set before a hold */
+    bool held = broker_log_is_held_for(
+        part, BROKER_HOLD_MOVE); /* first: hold_started_us is set before a hold */
     bool late =
         atomic_load(&moves->hold_started_us) + ((uint64_t)HOLD_US << moves->releases) < now_us;
-    if (held && late && brk_move_release(part, BRK_HOLD_MOVE)) {
+    if (held && late && broker_move_release(part, BROKER_HOLD_MOVE)) {
         moves->releases = (uint8_t)MIN(moves->releases + 1, DOUBLINGS_MAX);
         return sti_err_set(err, STI_E_TIMED_OUT, "that storage is too slow for the last step");
     }
-    if (late && brk_log_is_held_for(part, BRK_HOLD_SWITCH)) {
+    if (late && broker_log_is_held_for(part, BROKER_HOLD_SWITCH)) {
         return sti_err_set(err, STI_E_TIMED_OUT,
                            "appends wait, because the end of the move is not stored yet");
     }
@@ -55,13 +55,13 @@ static int progress_check(struct brk_partition *part, struct sti_err *err)
 
 /* Check that the log fits into the instance `to`, without slowing the appends there.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_DISK_FULL */
-static int target_check(struct brk_partition *part, const char *to, struct sti_err *err)
+static int target_check(struct broker_partition *part, const char *to, struct sti_err *err)
 {
-    const struct brk_disk *disk = brk_disk_find(part->broker, to);
+    const struct broker_disk *disk = broker_disk_find(part->broker, to);
     if (disk == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "this node has no such storage instance");
     }
-    uint64_t free_bytes = atomic_load(&disk->free_bytes), needed = brk_log_bytes(part);
+    uint64_t free_bytes = atomic_load(&disk->free_bytes), needed = broker_log_bytes(part);
     if (disk->enforced) {
         needed += atomic_load(&disk->refuse_until) + atomic_load(&disk->gap_bytes);
     }
@@ -73,10 +73,10 @@ static int target_check(struct brk_partition *part, const char *to, struct sti_e
 }
 
 /* Count a replica that cannot move. A new reason is logged, but only one in each round. */
-static void report(struct round *round, struct brk_partition *part, const char *to,
+static void report(struct round *round, struct broker_partition *part, const char *to,
                    struct sti_err *err)
 {
-    struct brk_move_result *result = brk_partition_extension(part, part->broker->moves->key);
+    struct broker_move_result *result = broker_partition_extension(part, part->broker->moves->key);
     bool is_new = result->code != err->code;
     result->code = err->code;
     if (err->code == STI_OK) {
@@ -94,18 +94,19 @@ static void report(struct round *round, struct brk_partition *part, const char *
     }
 }
 
-static void consider(struct round *round, struct brk_partition *part)
+static void consider(struct round *round, struct broker_partition *part)
 {
     struct broker *broker = part->broker;
     struct sti_err failure = {.code = STI_OK}, err = failure;
-    struct brk_location location;
-    struct brk_moves *moves = broker->moves;
-    const struct brk_move_result *result = brk_partition_extension(part, moves->key);
-    bool active = brk_is_moving(part); /* first, because the end of a move changes what follows */
-    const struct brk_partition_snapshot now = brk_partition_snapshot(part);
-    const struct topic_config values = brk_partition_config(part);
+    struct broker_location location;
+    struct broker_moves *moves = broker->moves;
+    const struct broker_move_result *result = broker_partition_extension(part, moves->key);
+    bool active =
+        broker_is_moving(part); /* first, because the end of a move changes what follows */
+    const struct broker_partition_snapshot now = broker_partition_snapshot(part);
+    const struct topic_config values = broker_partition_config(part);
     const char *to = values.storage;
-    (void)brk_location_get(broker, part->topic_id, part->index, &location);
+    (void)broker_location_get(broker, part->topic_id, part->index, &location);
     bool must_move = now.storage.name != NULL && strcmp(now.storage.name, to) != 0;
     bool waits = (must_move || location.other[0] != '\0') && !now.closing;
     pthread_mutex_lock(&moves->mu);
@@ -115,7 +116,7 @@ static void consider(struct round *round, struct brk_partition *part)
     }
     pthread_mutex_unlock(&moves->mu);
     round->waiting += waits;
-    if (waits && now.state == BRK_PART_OFFLINE) {
+    if (waits && now.state == BROKER_PART_OFFLINE) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "the replica is offline");
     } else if (active) {
         (void)progress_check(part, &err);
@@ -124,7 +125,7 @@ static void consider(struct round *round, struct brk_partition *part)
     }
     if (due && err.code == STI_OK && atomic_load(&moves->current) == NULL) {
         moves->progress_us = moves->releases = 0;
-        brk_move_begin(part);
+        broker_move_begin(part);
     }
     report(round, part, to, err.code != STI_OK ? &err : &failure);
 }
@@ -132,23 +133,23 @@ static void consider(struct round *round, struct brk_partition *part)
 static uint64_t moves_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_moves *moves = broker->moves;
+    struct broker_moves *moves = broker->moves;
     struct round round = {.waiting = 0};
-    struct brk_topic **topics = NULL;
+    struct broker_topic **topics = NULL;
     struct sti_err err;
     char detail[320];
-    int64_t count = brk_table_all(broker, &topics);
+    int64_t count = broker_table_all(broker, &topics);
     for (int64_t i = 0; i < count; i++) {
-        struct brk_partition *part;
-        for (int32_t at = 0; (part = brk_partition_next(topics[i], &at)) != NULL;) {
+        struct broker_partition *part;
+        for (int32_t at = 0; (part = broker_partition_next(topics[i], &at)) != NULL;) {
             consider(&round, part);
-            brk_partition_unref(part);
+            broker_partition_unref(part);
         }
-        brk_topic_unref(topics[i]);
+        broker_topic_unref(topics[i]);
     }
     free((void *)topics);
     bool saved =
-        brk_locations_save(broker, &err) == STI_OK; /* a move that waits for it reports errors */
+        broker_locations_save(broker, &err) == STI_OK; /* a move that waits for it reports errors */
     if (round.blocked > 0 || moves->reported) {
         moves->reported = round.blocked > 0;
         (void)snprintf(detail, sizeof detail, "%u replicas cannot move: %s", round.blocked,
@@ -157,36 +158,36 @@ static uint64_t moves_run(void *ctx)
                              moves->reported ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
     }
     sti_metric_set(broker->metrics.moving_replicas, round.waiting);
-    return round.waiting > 0 || !saved ? sti_now_us(broker->host) + RECHECK_US : BRK_NEVER;
+    return round.waiting > 0 || !saved ? sti_now_us(broker->host) + RECHECK_US : BROKER_NEVER;
 }
 
-bool brk_moves_init(struct broker *broker, const void *conf)
+bool broker_moves_init(struct broker *broker, const void *conf)
 {
     (void)conf;
-    broker->moves->key = brk_partitions_extend(broker, sizeof(struct brk_move_result));
+    broker->moves->key = broker_partitions_extend(broker, sizeof(struct broker_move_result));
     pthread_mutex_init(&broker->moves->mu, NULL);
-    brk_ticker_init(&broker->moves->ticker, broker->host, moves_run, broker);
+    broker_ticker_init(&broker->moves->ticker, broker->host, moves_run, broker);
     return true;
 }
 
-void brk_moves_fini(struct broker *broker)
+void broker_moves_fini(struct broker *broker)
 {
-    brk_ticker_fini(&broker->moves->ticker);
+    broker_ticker_fini(&broker->moves->ticker);
     pthread_mutex_destroy(&broker->moves->mu);
 }
 
-void brk_moves_start(struct broker *broker)
+void broker_moves_start(struct broker *broker)
 {
-    brk_locations_prune(broker);
+    broker_locations_prune(broker);
     atomic_store(&broker->moves->started, true);
-    brk_moves_schedule(broker, 0);
+    broker_moves_schedule(broker, 0);
 }
 
-void brk_moves_stop(struct broker *broker)
+void broker_moves_stop(struct broker *broker)
 {
     struct sti_err err;
-    brk_ticker_stop(&broker->moves->ticker);
-    (void)brk_locations_save(broker, &err);
+    broker_ticker_stop(&broker->moves->ticker);
+    (void)broker_locations_save(broker, &err);
 }
 
 /* ---- the use of an instance ------------------------------------------------------------------ */
@@ -194,18 +195,18 @@ void brk_moves_stop(struct broker *broker)
 /* True if a topic with a replica on this node names the instance. */
 static bool is_wanted(struct broker *broker, const char *name)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     bool wanted = false;
-    while (!wanted && (topic = cat_next(image, &at)) != NULL) {
-        const char *storage = cat_setting(topic, "storage", NULL);
+    while (!wanted && (topic = catalog_next(image, &at)) != NULL) {
+        const char *storage = catalog_setting(topic, "storage", NULL);
         bool names = strcmp(storage != NULL ? storage : broker->defaults->storage, name) == 0;
         for (int32_t i = 0; names && !wanted && i < topic->partition_count; i++) {
-            wanted = cat_replica_index(&topic->partitions[i], broker->host->node->node_id) >= 0;
+            wanted = catalog_replica_index(&topic->partitions[i], broker->host->node->node_id) >= 0;
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     return wanted;
 }
 
@@ -215,16 +216,16 @@ struct use {
 };
 
 /* Look in the order in which a name passes through a move, so that it is not missed on its way. */
-static void note_use(struct brk_partition *part, void *arg)
+static void note_use(struct broker_partition *part, void *arg)
 {
     struct use *use = arg;
-    struct brk_moves *moves = part->broker->moves;
-    const struct topic_config values = brk_partition_config(part);
+    struct broker_moves *moves = part->broker->moves;
+    const struct topic_config values = broker_partition_config(part);
     use->found |= strcmp(values.storage, use->name) == 0;
     pthread_mutex_lock(&moves->mu);
     use->found |= moves->target != NULL && strcmp(moves->target, use->name) == 0;
     pthread_mutex_unlock(&moves->mu);
-    const char *current = brk_partition_snapshot(part).storage.name;
+    const char *current = broker_partition_snapshot(part).storage.name;
     use->found |= current != NULL && strcmp(current, use->name) == 0;
 }
 
@@ -235,13 +236,13 @@ static int refuse_any(void *arg, const struct sti_partition_id *id)
     return STI_E_IN_USE;
 }
 
-bool brk_storage_is_used(struct broker *broker, const char *name)
+bool broker_storage_is_used(struct broker *broker, const char *name)
 {
     struct use use = {.name = name, .found = is_wanted(broker, name)};
     struct sti_binding storage;
-    brk_table_visit(broker, note_use, &use);
+    broker_table_visit(broker, note_use, &use);
     /* Only storage knows the logs that are not open yet, or are being deleted. */
-    return use.found || brk_locations_use(broker, name) ||
-           (brk_storage_bind(broker, name, &storage, NULL) == STI_OK &&
+    return use.found || broker_locations_use(broker, name) ||
+           (broker_storage_bind(broker, name, &storage, NULL) == STI_OK &&
             sti_storage_of(&storage)->list(storage.self, refuse_any, NULL, NULL) != STI_OK);
 }

@@ -9,11 +9,11 @@
 #include "broker/partition/partition.h"
 
 /* The moves of this node. One runs at a time. */
-struct brk_moves {
-    struct brk_ticker ticker;
-    size_t key; /* of struct brk_move_result in a partition */
+struct broker_moves {
+    struct broker_ticker ticker;
+    size_t key; /* of struct broker_move_result in a partition */
     _Atomic bool started;
-    struct brk_partition *_Atomic current;    /* the partition that is moving, or NULL */
+    struct broker_partition *_Atomic current; /* the partition that is moving, or NULL */
     _Atomic uint64_t copied, hold_started_us; /* the size of its copy; when its last hold began */
     pthread_mutex_t mu;                       /* a leaf; protects `target` and the results */
     const char *target;                       /* the instance that it copies to, or NULL */
@@ -24,45 +24,45 @@ struct brk_moves {
 };
 
 /* How the last move of a partition has ended. */
-struct brk_move_result {
+struct broker_move_result {
     struct sti_err *failure; /* NULL if it has not failed */
     uint64_t retry_us;       /* no move starts before this time */
     uint8_t failures;        /* consecutive failed moves */
     int code;                /* the last reported obstacle. @thread the ticker */
 };
 
-/* The lifecycle: see struct brk_module. A running move ends at its next step after the stop. */
-bool brk_moves_init(struct broker *broker, const void *conf);
-void brk_moves_start(struct broker *broker);
-void brk_moves_stop(struct broker *broker);
-void brk_moves_fini(struct broker *broker);
-/* Implement schedule_moves and forget_move of struct brk_partitions_callbacks. */
-void brk_moves_schedule(struct broker *broker, uint64_t delay_us);
-void brk_move_forget(struct brk_partition *part);
+/* The lifecycle: see struct broker_module. A running move ends at its next step after the stop. */
+bool broker_moves_init(struct broker *broker, const void *conf);
+void broker_moves_start(struct broker *broker);
+void broker_moves_stop(struct broker *broker);
+void broker_moves_fini(struct broker *broker);
+/* Implement schedule_moves and forget_move of struct broker_partitions_callbacks. */
+void broker_moves_schedule(struct broker *broker, uint64_t delay_us);
+void broker_move_forget(struct broker_partition *part);
 /* True if a replica on this node is in the storage instance `name`, has a copy there, or should
  * move there. That includes logs that are not open yet, are being deleted, or are orphans. A
  * command that is applied later can change the answer.
  * @thread any that may wait for the disk @locks none */
-bool brk_storage_is_used(struct broker *broker, const char *name);
+bool broker_storage_is_used(struct broker *broker, const char *name);
 
 /* True from the start of a move until the other copy is removed. Any thread. */
-static inline bool brk_is_moving(const struct brk_partition *part)
+static inline bool broker_is_moving(const struct broker_partition *part)
 {
     return atomic_load(&part->broker->moves->current) == part;
 }
 
 /* Return the size of the copy that a move is making, or 0. Any thread. */
-static inline uint64_t brk_move_copied(const struct brk_partition *part)
+static inline uint64_t broker_move_copied(const struct broker_partition *part)
 {
-    return brk_is_moving(part) ? atomic_load(&part->broker->moves->copied) : 0;
+    return broker_is_moving(part) ? atomic_load(&part->broker->moves->copied) : 0;
 }
 
 /* ---- for this folder ------------------------------------------------------------------------- */
 
 /* Start to remove the other copy of an online replica, and then to move it if it must. The end
  * schedules the ticker. Does nothing if memory has run out. @thread the ticker */
-void brk_move_begin(struct brk_partition *part);
+void broker_move_begin(struct broker_partition *part);
 /* End the hold of a move, if it has this reason. Returns true if so. Any thread. */
-bool brk_move_release(struct brk_partition *part, enum brk_hold reason);
+bool broker_move_release(struct broker_partition *part, enum broker_hold reason);
 
 #endif /* STREAMIT_BROKER_STORAGE_MOVES_STORAGE_MOVES_H */

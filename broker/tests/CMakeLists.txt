@@ -31,12 +31,12 @@ foreach(area heartbeats groups classic group_limits group_quota group_slices gro
   target_link_libraries(test_broker_${area} PRIVATE streamit_virtual_host)
 endforeach()
 
-target_link_options(test_broker_queue_store PRIVATE "LINKER:--wrap=brk_queues_resume")
+target_link_options(test_broker_queue_store PRIVATE "LINKER:--wrap=broker_queues_resume")
 streamit_unit_test(test_broker_queue_records test_queue_records.c LINK broker_fixture)
 streamit_unit_test(test_broker_queue_threads test_queue_threads.c LINK broker_fixture)
 streamit_unit_test(test_broker_queue_delivery test_queue_delivery.c LINK broker_fixture streamit_virtual_host)
 target_sources(test_broker_queue_delivery PRIVATE group_fixture.c transaction_fixture.c)
-target_link_options(test_broker_queue_delivery PRIVATE "LINKER:--wrap=grp_queue_store")
+target_link_options(test_broker_queue_delivery PRIVATE "LINKER:--wrap=group_queue_store")
 
 streamit_unit_test(test_broker_remote_format test_remote_format.c LINK streamit_broker)
 streamit_unit_test(test_broker_producers test_producers.c LINK streamit_broker)

@@ -16,9 +16,9 @@ static void commit(struct fixture *fix, uint8_t *command, size_t len)
     int rc = STI_OK;
     assert_non_null(command);
     if (fix->started) {
-        rc = fm_commit(fix->fm, command, len, &index, &err);
+        rc = fake_metadata_commit(fix->fm, command, len, &index, &err);
     } else {
-        fm_append(fix->fm, command, len);
+        fake_metadata_append(fix->fm, command, len);
     }
     free(command);
     assert_int_equal(rc, STI_OK);
@@ -26,16 +26,16 @@ static void commit(struct fixture *fix, uint8_t *command, size_t len)
 
 void cl_join(struct fixture *fix, int32_t id)
 {
-    const struct cat_node node = {.id = id,
-                                  .disk_id = {(uint8_t)id},
-                                  .incarnation = 100 + (uint64_t)id,
-                                  .level = CAT_LEVEL,
-                                  .address = "",
-                                  .rack = "",
-                                  .version = ""};
-    const struct cat_register reg = {.node = &node};
+    const struct catalog_node node = {.id = id,
+                                      .disk_id = {(uint8_t)id},
+                                      .incarnation = 100 + (uint64_t)id,
+                                      .level = CATALOG_LEVEL,
+                                      .address = "",
+                                      .rack = "",
+                                      .version = ""};
+    const struct catalog_register reg = {.node = &node};
     size_t len = 0;
-    uint8_t *command = cat_encode_register(&reg, &len);
+    uint8_t *command = catalog_encode_register(&reg, &len);
     commit(fix, command, len);
 }
 
@@ -60,29 +60,29 @@ void cl_restart(struct fixture *fix)
 
 void cl_create(struct fixture *fix, const char *name, const int32_t *nodes, int32_t count)
 {
-    const struct cat_create create = {.name = name,
-                                      .id = (const uint8_t *)"0123456789abcdef",
-                                      .partitions = count,
-                                      .replication = 1,
-                                      .replicas = nodes};
+    const struct catalog_create create = {.name = name,
+                                          .id = (const uint8_t *)"0123456789abcdef",
+                                          .partitions = count,
+                                          .replication = 1,
+                                          .replicas = nodes};
     size_t len = 0;
-    uint8_t *command = cat_encode_create(&create, &len);
+    uint8_t *command = catalog_encode_create(&create, &len);
     commit(fix, command, len);
     fix_wait_idle(fix);
 }
 
-static struct cat_partition last; /* that was agreed, also while the node is down */
+static struct catalog_partition last; /* that was agreed, also while the node is down */
 
-struct cat_partition cl_agreed(struct fixture *fix, uint8_t id[16])
+struct catalog_partition cl_agreed(struct fixture *fix, uint8_t id[16])
 {
     static uint8_t last_id[16];
     if (fix->started) {
         struct broker *broker = fix->self;
-        const struct cat_image *image = cat_get(broker->catalog);
-        const struct cat_topic *topic = cat_find(image, "t");
+        const struct catalog_image *image = catalog_get(broker->catalog);
+        const struct catalog_topic *topic = catalog_find(image, "t");
         last = topic->partitions[0];
         memcpy(last_id, topic->id, sizeof last_id);
-        cat_unref(image);
+        catalog_unref(image);
     }
     memcpy(id, last_id, sizeof last_id);
     return last;
@@ -91,11 +91,11 @@ struct cat_partition cl_agreed(struct fixture *fix, uint8_t id[16])
 void cl_move(struct fixture *fix, const int32_t *replicas, uint32_t count)
 {
     uint8_t id[16];
-    struct cat_partition now = cl_agreed(fix, id);
-    const struct cat_move row = {
+    struct catalog_partition now = cl_agreed(fix, id);
+    const struct catalog_move row = {
         .id = id, .partition_epoch = now.epoch, .replicas = replicas, .replica_count = count};
     size_t len = 0;
-    uint8_t *command = cat_encode_reassign(&row, 1, &len);
+    uint8_t *command = catalog_encode_reassign(&row, 1, &len);
     commit(fix, command, len);
     last.leader_epoch++; /* a new replica begins a new epoch */
 }
@@ -103,31 +103,31 @@ void cl_move(struct fixture *fix, const int32_t *replicas, uint32_t count)
 void cl_in_sync(struct fixture *fix, const int32_t *nodes, uint32_t count)
 {
     uint8_t id[16];
-    struct cat_partition now = cl_agreed(fix, id);
-    const struct cat_isr row = {.id = id,
-                                .partition_epoch = now.epoch,
-                                .leader_epoch = now.leader_epoch,
-                                .nodes = nodes,
-                                .count = count};
+    struct catalog_partition now = cl_agreed(fix, id);
+    const struct catalog_isr row = {.id = id,
+                                    .partition_epoch = now.epoch,
+                                    .leader_epoch = now.leader_epoch,
+                                    .nodes = nodes,
+                                    .count = count};
     size_t len = 0;
-    uint8_t *command = cat_encode_isr(&row, 1, &len);
+    uint8_t *command = catalog_encode_isr(&row, 1, &len);
     commit(fix, command, len);
 }
 
 void cl_elect(struct fixture *fix, int32_t node)
 {
     uint8_t id[16];
-    const struct cat_elect row = {
+    const struct catalog_elect row = {
         .id = id, .partition_epoch = cl_agreed(fix, id).epoch, .leader = node};
     size_t len = 0;
-    uint8_t *command = cat_encode_elect(&row, 1, 0, &len);
+    uint8_t *command = catalog_encode_elect(&row, 1, 0, &len);
     commit(fix, command, len);
 }
 
 void cl_fence(struct fixture *fix, int32_t node)
 {
     size_t len = 0;
-    uint8_t *command = cat_encode_node(node, 0, CAT_FENCE, 0, &len);
+    uint8_t *command = catalog_encode_node(node, 0, CATALOG_FENCE, 0, &len);
     commit(fix, command, len);
 }
 

@@ -20,7 +20,7 @@ void cl_join(struct fixture *fix, int32_t id);
 void cl_create(struct fixture *fix, const char *name, const int32_t *nodes, int32_t count);
 /* The state of t-0, as last read from a running broker. Its `replicas` pointer is invalid.
  * @param id  out: the topic ID */
-struct cat_partition cl_agreed(struct fixture *fix, uint8_t id[16]);
+struct catalog_partition cl_agreed(struct fixture *fix, uint8_t id[16]);
 /* Start moving t-0 to these replicas. The move completes when they are in sync. */
 void cl_move(struct fixture *fix, const int32_t *replicas, uint32_t count);
 /* Set the ISR of t-0. */

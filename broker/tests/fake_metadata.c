@@ -5,15 +5,15 @@
 
 #include "fakes.h"
 
-struct fm_command {
-    struct fm_command *next;
+struct fake_metadata_command {
+    struct fake_metadata_command *next;
     size_t len;
     uint8_t bytes[];
 };
 
 static void command_keep(struct fake_metadata *fm, const void *bytes, size_t len)
 {
-    struct fm_command *command = malloc(sizeof *command + len), **at = &fm->commands;
+    struct fake_metadata_command *command = malloc(sizeof *command + len), **at = &fm->commands;
     if (command == NULL) {
         abort();
     }
@@ -39,7 +39,7 @@ static int fake_open(void *self, const struct sti_metadata_fsm *fsm, void *ctx, 
     if (fm->snapshot != NULL) {
         rc = fsm->restore(ctx, fm->index, fm->snapshot, fm->snapshot_len, err);
     }
-    for (struct fm_command *c = fm->commands; rc == STI_OK && c != NULL; c = c->next) {
+    for (struct fake_metadata_command *c = fm->commands; rc == STI_OK && c != NULL; c = c->next) {
         int verdict;
         rc = fsm->apply(ctx, ++fm->index, c->bytes, c->len, &verdict, err);
     }
@@ -47,8 +47,8 @@ static int fake_open(void *self, const struct sti_metadata_fsm *fsm, void *ctx, 
     return rc;
 }
 
-int fm_commit(struct fake_metadata *fm, const void *command, size_t len, uint64_t *index,
-              struct sti_err *err)
+int fake_metadata_commit(struct fake_metadata *fm, const void *command, size_t len, uint64_t *index,
+                         struct sti_err *err)
 {
     pthread_mutex_lock(&fm->apply_mu);
     command_keep(fm, command, len);
@@ -71,7 +71,7 @@ static void commit(struct fake_metadata *fm, struct sti_proposal *proposal)
         proposal->done(proposal, rc, &err);
         return;
     }
-    rc = fm_commit(fm, proposal->command, (size_t)proposal->len, &proposal->index, &err);
+    rc = fake_metadata_commit(fm, proposal->command, (size_t)proposal->len, &proposal->index, &err);
     proposal->done(proposal, rc, &err);
 }
 
@@ -157,7 +157,7 @@ static int fake_note_get(void *self, const char *name, void **data, size_t *len,
     return *data != NULL ? STI_OK : sti_err_set(err, STI_E_NOT_FOUND, "there is no note %s", name);
 }
 
-struct fake_metadata *fm_new(void)
+struct fake_metadata *fake_metadata_new(void)
 {
     struct fake_metadata *fm = calloc(1, sizeof *fm);
     if (fm == NULL) {
@@ -183,13 +183,13 @@ struct fake_metadata *fm_new(void)
 static void commands_drop(struct fake_metadata *fm)
 {
     while (fm->commands != NULL) {
-        struct fm_command *command = fm->commands;
+        struct fake_metadata_command *command = fm->commands;
         fm->commands = command->next;
         free(command);
     }
 }
 
-void fm_free(struct fake_metadata *fm)
+void fake_metadata_free(struct fake_metadata *fm)
 {
     commands_drop(fm);
     free(fm->snapshot);
@@ -199,7 +199,7 @@ void fm_free(struct fake_metadata *fm)
     free(fm);
 }
 
-unsigned fm_release(struct fake_metadata *fm)
+unsigned fake_metadata_release(struct fake_metadata *fm)
 {
     unsigned count = 0;
     pthread_mutex_lock(&fm->mu);
@@ -229,7 +229,7 @@ static int snapshot_write(void *ctx, const void *data, size_t len, struct sti_er
     return STI_OK;
 }
 
-void fm_compact(struct fake_metadata *fm)
+void fake_metadata_compact(struct fake_metadata *fm)
 {
     const struct sti_metadata_sink sink = {.write = snapshot_write, .ctx = fm};
     struct sti_err err;
@@ -245,14 +245,14 @@ void fm_compact(struct fake_metadata *fm)
     pthread_mutex_unlock(&fm->apply_mu);
 }
 
-void fm_append(struct fake_metadata *fm, const void *command, size_t len)
+void fake_metadata_append(struct fake_metadata *fm, const void *command, size_t len)
 {
     command_keep(fm, command, len);
 }
 
-void fm_drop_last(struct fake_metadata *fm)
+void fake_metadata_drop_last(struct fake_metadata *fm)
 {
-    struct fm_command **at = &fm->commands;
+    struct fake_metadata_command **at = &fm->commands;
     while (*at != NULL && (*at)->next != NULL) {
         at = &(*at)->next;
     }

@@ -34,7 +34,7 @@ static int fake_dial(void *self, const struct sti_peer_dial *args, struct sti_pe
     struct fake_peer *fp = self;
     struct sti_peer_connection *connection = malloc(sizeof *connection);
     (void)err;
-    if (connection == NULL || args->node_id < 0 || args->node_id >= FP_NODES) {
+    if (connection == NULL || args->node_id < 0 || args->node_id >= FAKE_PEER_NODES) {
         abort();
     }
     *connection = (struct sti_peer_connection){
@@ -44,9 +44,9 @@ static int fake_dial(void *self, const struct sti_peer_dial *args, struct sti_pe
         return STI_OK;
     }
     pthread_mutex_lock(&fp->mu);
-    struct fp_node *node = &fp->nodes[args->node_id];
+    struct fake_peer_node *node = &fp->nodes[args->node_id];
     fp->violations += node->dialed;
-    *node = (struct fp_node){.dial = *args, .dialed = true};
+    *node = (struct fake_peer_node){.dial = *args, .dialed = true};
     pthread_mutex_unlock(&fp->mu);
     return STI_OK;
 }
@@ -56,7 +56,7 @@ static int fake_call(struct sti_peer_connection *connection, struct sti_peer_cal
 {
     struct fake_peer *fp = connection->fp;
     pthread_mutex_lock(&fp->mu);
-    struct fp_node *node = &fp->nodes[connection->node];
+    struct fake_peer_node *node = &fp->nodes[connection->node];
     bool up = node->up;
     if (up) {
         struct sti_peer_call **held = &node->held[strcmp(call->method, "ping") == 0];
@@ -81,14 +81,14 @@ static void fake_sever(struct sti_peer_connection *connection)
     pthread_mutex_lock(&fp->mu);
     fp->nodes[connection->node].severed++;
     pthread_mutex_unlock(&fp->mu);
-    fp_state(fp, connection->node, STI_PEER_DOWN, 0);
+    fake_peer_state(fp, connection->node, STI_PEER_DOWN, 0);
 }
 
 static void fake_hang_up(struct sti_peer_connection *connection)
 {
     struct fake_peer *fp = connection->fp;
-    (void)fp_answer(fp, connection->node, true, STI_E_CANCELLED, NULL, 0);
-    (void)fp_answer(fp, connection->node, false, STI_E_CANCELLED, NULL, 0);
+    (void)fake_peer_answer(fp, connection->node, true, STI_E_CANCELLED, NULL, 0);
+    (void)fake_peer_answer(fp, connection->node, false, STI_E_CANCELLED, NULL, 0);
     FAKE_SET(fp, nodes[connection->node].dialed, false);
     free(connection);
 }
@@ -101,7 +101,7 @@ static int fake_info(void *self, struct sti_peer_info *out, struct sti_err *err)
     return STI_OK;
 }
 
-void fp_state(struct fake_peer *fp, int32_t id, int state, uint64_t incarnation)
+void fake_peer_state(struct fake_peer *fp, int32_t id, int state, uint64_t incarnation)
 {
     struct sti_err err;
     sti_err_set(&err, STI_E_UNAVAILABLE, "the test says so");
@@ -111,7 +111,7 @@ void fp_state(struct fake_peer *fp, int32_t id, int state, uint64_t incarnation)
                                          .incarnation = incarnation,
                                          .err = &err};
     pthread_mutex_lock(&fp->mu);
-    struct fp_node *node = &fp->nodes[id];
+    struct fake_peer_node *node = &fp->nodes[id];
     node->up = state == STI_PEER_UP;
     struct sti_peer_dial dial = node->dial;
     if (!node->dialed) {
@@ -119,14 +119,14 @@ void fp_state(struct fake_peer *fp, int32_t id, int state, uint64_t incarnation)
     }
     pthread_mutex_unlock(&fp->mu);
     if (state != STI_PEER_UP) {
-        (void)fp_answer(fp, id, true, STI_E_CONNECTION_LOST, NULL, 0);
-        (void)fp_answer(fp, id, false, STI_E_CONNECTION_LOST, NULL, 0);
+        (void)fake_peer_answer(fp, id, true, STI_E_CONNECTION_LOST, NULL, 0);
+        (void)fake_peer_answer(fp, id, false, STI_E_CONNECTION_LOST, NULL, 0);
     }
     dial.state(dial.ctx, NULL, &event);
 }
 
-bool fp_answer(struct fake_peer *fp, int32_t id, bool ping, int status, const void *data,
-               size_t len)
+bool fake_peer_answer(struct fake_peer *fp, int32_t id, bool ping, int status, const void *data,
+                      size_t len)
 {
     const struct sti_slice slice = sti_slice_borrow(data, len);
     struct sti_err err;
@@ -165,8 +165,8 @@ static void fake_respond(struct sti_peer_incoming *incoming, int status, const s
     flag_raise(&question->answered);
 }
 
-int fp_ask(struct fake_peer *fp, const char *method, const void *data, size_t len, uint8_t *out,
-           size_t *out_len)
+int fake_peer_ask(struct fake_peer *fp, const char *method, const void *data, size_t len,
+                  uint8_t *out, size_t *out_len)
 {
     const struct sti_slice slice = sti_slice_borrow(data, len);
     struct question question = {.incoming = {.struct_size = sizeof question.incoming,
@@ -184,7 +184,7 @@ int fp_ask(struct fake_peer *fp, const char *method, const void *data, size_t le
     return question.status;
 }
 
-struct fake_peer *fp_new(void)
+struct fake_peer *fake_peer_new(void)
 {
     struct fake_peer *fp = calloc(1, sizeof *fp);
     if (fp == NULL) {
@@ -206,7 +206,7 @@ struct fake_peer *fp_new(void)
     return fp;
 }
 
-void fp_free(struct fake_peer *fp)
+void fake_peer_free(struct fake_peer *fp)
 {
     pthread_mutex_destroy(&fp->mu);
     free(fp);

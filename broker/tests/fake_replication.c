@@ -97,7 +97,7 @@ static void fake_nodes(void *self, const struct sti_replication_node *const *nod
     FAKE_SET(fr, nodes, count);
 }
 
-struct fake_replication *fr_new(void)
+struct fake_replication *fake_replication_new(void)
 {
     struct fake_replication *fr = calloc(1, sizeof *fr);
     if (fr == NULL) {
@@ -117,13 +117,13 @@ struct fake_replication *fr_new(void)
     return fr;
 }
 
-void fr_free(struct fake_replication *fr)
+void fake_replication_free(struct fake_replication *fr)
 {
     pthread_mutex_destroy(&fr->mu);
     free(fr);
 }
 
-void fr_release(struct fake_replication *fr)
+void fake_replication_release(struct fake_replication *fr)
 {
     struct sti_replication_partition *parts[64];
     unsigned count = 0;
@@ -139,13 +139,14 @@ void fr_release(struct fake_replication *fr)
     }
 }
 
-struct fr_partition fr_partition(struct fake_replication *fr, const char *topic, int32_t partition)
+struct fake_replication_partition fake_replication_partition(struct fake_replication *fr,
+                                                             const char *topic, int32_t partition)
 {
-    struct fr_partition out = {.ops = NULL};
+    struct fake_replication_partition out = {.ops = NULL};
     pthread_mutex_lock(&fr->mu);
     for (struct sti_replication_partition *part = fr->parts; part != NULL; part = part->next) {
         if (part->args.partition == partition && strcmp(part->args.topic, topic) == 0) {
-            out = (struct fr_partition){
+            out = (struct fake_replication_partition){
                 .ops = part->args.ops, .ctx = part->args.ctx, .role = part->role};
         }
     }

@@ -10,21 +10,21 @@
 
 static void batch_ref(struct sti_slice_owner *owner)
 {
-    struct fs_batch *batch = (struct fs_batch *)(void *)owner;
+    struct fake_storage_batch *batch = (struct fake_storage_batch *)(void *)owner;
     atomic_fetch_add(&batch->refs, 1);
 }
 
 static void batch_unref(struct sti_slice_owner *owner)
 {
-    struct fs_batch *batch = (struct fs_batch *)(void *)owner;
+    struct fake_storage_batch *batch = (struct fake_storage_batch *)(void *)owner;
     if (atomic_fetch_sub(&batch->refs, 1) == 1) {
         free(batch);
     }
 }
 
-static struct fs_batch *batch_new(const struct sti_append_batch *from)
+static struct fake_storage_batch *batch_new(const struct sti_append_batch *from)
 {
-    struct fs_batch *batch = calloc(1, sizeof *batch + from->len);
+    struct fake_storage_batch *batch = calloc(1, sizeof *batch + from->len);
     size_t at = STI_BATCH_PATCH_LEN;
     if (batch == NULL) {
         abort();
@@ -45,10 +45,10 @@ static struct fs_batch *batch_new(const struct sti_append_batch *from)
 }
 
 /* @locks fs->mu held */
-static void log_put(struct fake_storage *fs, struct fs_log *log,
+static void log_put(struct fake_storage *fs, struct fake_storage_log *log,
                     const struct sti_append_batch *from)
 {
-    struct fs_batch **at = &log->batches, *batch = batch_new(from);
+    struct fake_storage_batch **at = &log->batches, *batch = batch_new(from);
     for (; *at != NULL; at = &(*at)->next) {
     }
     if (fs->segment_batches > 0 && log->in_segment == fs->segment_batches) {
@@ -64,28 +64,29 @@ static void log_put(struct fake_storage *fs, struct fs_log *log,
     log->epoch = from->leader_epoch;
 }
 
-static void log_clear(struct fs_log *log)
+static void log_clear(struct fake_storage_log *log)
 {
     while (log->batches != NULL) {
-        struct fs_batch *batch = log->batches;
+        struct fake_storage_batch *batch = log->batches;
         log->batches = batch->next;
         batch_unref(&batch->owner);
     }
     blobs_clear(&log->blobs);
 }
 
-struct fs_log *fs_log_find(struct fake_storage *fs, const char *topic, int32_t partition)
+struct fake_storage_log *fake_storage_log_find(struct fake_storage *fs, const char *topic,
+                                               int32_t partition)
 {
-    struct fs_log *log = fs->logs;
+    struct fake_storage_log *log = fs->logs;
     while (log != NULL && (log->partition != partition || strcmp(log->topic, topic) != 0)) {
         log = log->next;
     }
     return log;
 }
 
-void fs_log_drop(struct fake_storage *fs, struct fs_log *log)
+void fake_storage_log_drop(struct fake_storage *fs, struct fake_storage_log *log)
 {
-    for (struct fs_log **at = &fs->logs; *at != NULL; at = &(*at)->next) {
+    for (struct fake_storage_log **at = &fs->logs; *at != NULL; at = &(*at)->next) {
         if (*at == log) {
             *at = log->next;
             log_clear(log);
@@ -95,21 +96,24 @@ void fs_log_drop(struct fake_storage *fs, struct fs_log *log)
     }
 }
 
-static uint64_t log_bytes(const struct fs_log *log)
+static uint64_t log_bytes(const struct fake_storage_log *log)
 {
     uint64_t bytes = 0;
-    for (const struct fs_batch *batch = log->batches; batch != NULL; batch = batch->next) {
+    for (const struct fake_storage_batch *batch = log->batches; batch != NULL;
+         batch = batch->next) {
         bytes += batch->len;
     }
     return bytes;
 }
 
 /* What retention goes by. @locks fs->mu held */
-static int64_t newest_of(const struct fake_storage *fs, const struct fs_log *log, uint32_t segment)
+static int64_t newest_of(const struct fake_storage *fs, const struct fake_storage_log *log,
+                         uint32_t segment)
 {
     int64_t newest = -1;
     bool empty = true;
-    for (const struct fs_batch *batch = log->batches; batch != NULL; batch = batch->next) {
+    for (const struct fake_storage_batch *batch = log->batches; batch != NULL;
+         batch = batch->next) {
         if (batch->segment == segment) {
             empty = false;
             newest = batch->max_timestamp > newest ? batch->max_timestamp : newest;
@@ -120,7 +124,7 @@ static int64_t newest_of(const struct fake_storage *fs, const struct fs_log *log
 
 /* ---- open, close ----------------------------------------------------------------------------- */
 
-static void state_fill(const struct fake_storage *fs, struct fs_log *log,
+static void state_fill(const struct fake_storage *fs, struct fake_storage_log *log,
                        struct sti_storage_state *out)
 {
     *out = (struct sti_storage_state){.struct_size = sizeof *out,
@@ -133,9 +137,9 @@ static void state_fill(const struct fake_storage *fs, struct fs_log *log,
                                       .segment_count = log->segment + 1};
 }
 
-static struct fs_log *log_make(struct fake_storage *fs, const struct sti_partition_id *id)
+static struct fake_storage_log *log_make(struct fake_storage *fs, const struct sti_partition_id *id)
 {
-    struct fs_log *log = calloc(1, sizeof *log);
+    struct fake_storage_log *log = calloc(1, sizeof *log);
     if (log == NULL) {
         abort();
     }
@@ -183,7 +187,7 @@ static int fake_open(void *self, const struct sti_storage_open *args,
     }
     bool meant = fs->open_topic == NULL || strcmp(fs->open_topic, args->id->topic) == 0;
     int rc = meant ? fs->open_status : STI_OK;
-    struct fs_log *log = fs_log_find(fs, args->id->topic, args->id->partition);
+    struct fake_storage_log *log = fake_storage_log_find(fs, args->id->topic, args->id->partition);
     if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
         sti_err_set(err, rc, "the fake does not open");
     } else if (log == NULL && (args->flags & STI_STORAGE_CREATE) == 0) {
@@ -214,7 +218,7 @@ static int fake_open(void *self, const struct sti_storage_open *args,
     fs->fail_on_open = fs->fail_on_open && !fails;
     pthread_mutex_unlock(&fs->mu);
     if (fails) {
-        fs_fail(fs, args->id->topic, args->id->partition);
+        fake_storage_fail(fs, args->id->topic, args->id->partition);
     }
     return rc;
 }
@@ -260,12 +264,12 @@ static int fake_remove(void *self, const struct sti_partition_id *id, struct sti
         nanosleep(&moment, NULL);
         pthread_mutex_lock(&fs->mu);
     }
-    struct fs_log *log = fs_log_find(fs, id->topic, id->partition);
+    struct fake_storage_log *log = fake_storage_log_find(fs, id->topic, id->partition);
     int rc = fs->remove_status;
     /* Another topic's is left alone. */
     if (rc == STI_OK && log != NULL && memcmp(log->topic_id, id->topic_id, 16) == 0) {
         fs->violations += log->handle != NULL ? 1u : 0u;
-        fs_log_drop(fs, log);
+        fake_storage_log_drop(fs, log);
     }
     fs->removes++;
     pthread_mutex_unlock(&fs->mu);
@@ -281,17 +285,17 @@ static int fake_list(void *self, int (*visit)(void *arg, const struct sti_partit
     int rc = STI_OK;
     (void)err;
     pthread_mutex_lock(&fs->mu);
-    for (struct fs_log *log = fs->logs; log != NULL && count < 32; log = log->next) {
+    for (struct fake_storage_log *log = fs->logs; log != NULL && count < 32; log = log->next) {
         ids[count] = (struct sti_partition_id){
             .struct_size = sizeof *ids, .partition = log->partition, .topic = strdup(log->topic)};
         memcpy(ids[count++].topic_id, log->topic_id, sizeof log->topic_id);
     }
-    struct fs_log *lost = fs->lose_between_lists ? fs->logs : NULL;
+    struct fake_storage_log *lost = fs->lose_between_lists ? fs->logs : NULL;
     while (lost != NULL && lost->handle != NULL) {
         lost = lost->next;
     }
     if (lost != NULL) {
-        fs_log_drop(fs, lost);
+        fake_storage_log_drop(fs, lost);
     }
     pthread_mutex_unlock(&fs->mu);
     for (unsigned i = 0; i < count; i++) {
@@ -425,12 +429,12 @@ static int fake_append(struct sti_storage_partition *part, struct sti_storage_ap
     return rc;
 }
 
-unsigned fs_release_appends(struct fake_storage *fs)
+unsigned fake_storage_release_appends(struct fake_storage *fs)
 {
     unsigned count = 0;
     pthread_mutex_lock(&fs->mu);
     fs->hold_appends = false;
-    for (struct fs_log *log = fs->logs; log != NULL;) {
+    for (struct fake_storage_log *log = fs->logs; log != NULL;) {
         struct sti_storage_partition *part = log->handle;
         struct sti_storage_append *op = part == NULL ? NULL : part->append;
         log = log->next;
@@ -448,10 +452,10 @@ unsigned fs_release_appends(struct fake_storage *fs)
     return count;
 }
 
-void fs_release_append(struct fake_storage *fs, const char *topic, int32_t partition)
+void fake_storage_release_append(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = fs_log_find(fs, topic, partition);
+    struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     struct sti_storage_partition *part = log == NULL ? NULL : log->handle;
     struct sti_storage_append *op = part == NULL ? NULL : part->append;
     if (op != NULL) {
@@ -468,7 +472,7 @@ void fs_release_append(struct fake_storage *fs, const char *topic, int32_t parti
 /* ---- read ------------------------------------------------------------------------------------ */
 
 /* @locks fs->mu held */
-static int read_fill(struct fs_log *log, struct sti_storage_read *op)
+static int read_fill(struct fake_storage_log *log, struct sti_storage_read *op)
 {
     op->end_offset = op->end_offset < log->end ? op->end_offset : log->end;
     if (op->offset < log->start || op->offset > op->end_offset) {
@@ -476,7 +480,7 @@ static int read_fill(struct fs_log *log, struct sti_storage_read *op)
     }
     op->next_offset = op->offset;
     op->last_epoch = -1;
-    for (struct fs_batch *batch = log->batches; batch != NULL; batch = batch->next) {
+    for (struct fake_storage_batch *batch = log->batches; batch != NULL; batch = batch->next) {
         if (batch->last < op->offset || batch->base >= op->end_offset) {
             continue;
         }
@@ -529,12 +533,12 @@ static int fake_read(struct sti_storage_partition *part, struct sti_storage_read
     return rc;
 }
 
-unsigned fs_release_reads(struct fake_storage *fs)
+unsigned fake_storage_release_reads(struct fake_storage *fs)
 {
     unsigned count = 0;
     pthread_mutex_lock(&fs->mu);
     fs->hold_reads = false;
-    for (struct fs_log *log = fs->logs; log != NULL;) {
+    for (struct fake_storage_log *log = fs->logs; log != NULL;) {
         struct sti_storage_partition *part = log->handle;
         log = log->next;
         if (part != NULL && part->read_count > 0) {
@@ -564,7 +568,8 @@ static int fake_offset_for_time(struct sti_storage_partition *part, int64_t time
 {
     int rc = STI_E_NOT_FOUND;
     pthread_mutex_lock(&part->fs->mu);
-    for (struct fs_batch *b = part->log->batches; b != NULL && rc != STI_OK; b = b->next) {
+    for (struct fake_storage_batch *b = part->log->batches; b != NULL && rc != STI_OK;
+         b = b->next) {
         if (b->max_timestamp >= timestamp_ms && b->last >= part->log->start) {
             *offset = b->base < part->log->start ? part->log->start : b->base;
             *found_ms = b->max_timestamp;
@@ -577,9 +582,9 @@ static int fake_offset_for_time(struct sti_storage_partition *part, int64_t time
 
 /* ---- trimming, blobs ------------------------------------------------------------------------- */
 
-bool fs_log_cut(struct fs_log *log, int64_t end)
+bool fake_storage_log_cut(struct fake_storage_log *log, int64_t end)
 {
-    struct fs_batch **at = &log->batches;
+    struct fake_storage_batch **at = &log->batches;
     int32_t epoch = -1;
     while (*at != NULL && (*at)->last < end) {
         struct sti_batch_header header;
@@ -592,7 +597,7 @@ bool fs_log_cut(struct fs_log *log, int64_t end)
         return false;
     }
     while (*at != NULL) {
-        struct fs_batch *batch = *at;
+        struct fake_storage_batch *batch = *at;
         *at = batch->next;
         batch_unref(&batch->owner);
     }
@@ -606,7 +611,7 @@ static int fake_truncate(struct sti_storage_partition *part, int64_t offset, str
 {
     pthread_mutex_lock(&part->fs->mu);
     part->fs->violations += part->appending ? 1u : 0u;
-    bool cut = offset >= part->log->end || fs_log_cut(part->log, offset);
+    bool cut = offset >= part->log->end || fake_storage_log_cut(part->log, offset);
     int rc = cut ? part->fs->truncate_status : STI_E_INVALID_ARGUMENT;
     pthread_mutex_unlock(&part->fs->mu);
     return rc == STI_OK ? rc
@@ -615,11 +620,11 @@ static int fake_truncate(struct sti_storage_partition *part, int64_t offset, str
 
 static int fake_trim(struct sti_storage_partition *part, int64_t start, struct sti_err *err)
 {
-    struct fs_log *log = part->log;
+    struct fake_storage_log *log = part->log;
     pthread_mutex_lock(&part->fs->mu);
     int rc = part->fs->trim_status;
     while (rc == STI_OK && log->batches != NULL && log->batches->last < start) {
-        struct fs_batch *batch = log->batches;
+        struct fake_storage_batch *batch = log->batches;
         log->batches = batch->next;
         batch_unref(&batch->owner);
     }
@@ -633,16 +638,17 @@ static int fake_trim(struct sti_storage_partition *part, int64_t start, struct s
 static int fake_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end,
                         uint64_t *bytes, int64_t *max_timestamp)
 {
-    struct fs_log *log = part->log;
+    struct fake_storage_log *log = part->log;
     int rc = STI_E_NOT_FOUND;
     pthread_mutex_lock(&part->fs->mu);
-    struct fs_batch *first = log->batches;
-    for (struct fs_batch *b = first; b != NULL && b->base <= offset; b = b->next) {
+    struct fake_storage_batch *first = log->batches;
+    for (struct fake_storage_batch *b = first; b != NULL && b->base <= offset; b = b->next) {
         first = b->segment != first->segment ? b : first;
     }
     *bytes = 0;
     *max_timestamp = first == NULL ? -1 : newest_of(part->fs, log, first->segment);
-    for (struct fs_batch *batch = first; batch != NULL && rc != STI_OK; batch = batch->next) {
+    for (struct fake_storage_batch *batch = first; batch != NULL && rc != STI_OK;
+         batch = batch->next) {
         *end = batch->base;
         rc = batch->segment != first->segment ? STI_OK : rc;
         *bytes += rc == STI_OK ? 0 : batch->len;
@@ -682,7 +688,7 @@ static int fake_headers(struct sti_storage_partition *part, int64_t offset, int6
     int rc = offset < part->log->start || offset > part->log->end
                  ? sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE, "no such offset")
                  : STI_OK;
-    struct fs_batch *batch = part->log->batches;
+    struct fake_storage_batch *batch = part->log->batches;
     while (batch != NULL && batch->last < offset) {
         batch = batch->next;
     }
@@ -694,7 +700,8 @@ static int fake_headers(struct sti_storage_partition *part, int64_t offset, int6
         rc = sti_batch_header_decode(batch->bytes, (size_t)batch->len, &header, err);
         rc = rc == STI_OK ? visit(arg, &header) : rc;
         pthread_mutex_lock(&part->fs->mu);
-        struct fs_batch *next = batch->next; /* nobody trims meanwhile: that is for the strand */
+        struct fake_storage_batch *next =
+            batch->next; /* nobody trims meanwhile: that is for the strand */
         batch_unref(&batch->owner);
         batch = next;
     }
@@ -706,9 +713,9 @@ static int fake_reset(struct sti_storage_partition *part, int64_t offset, struct
 {
     (void)err;
     pthread_mutex_lock(&part->fs->mu);
-    struct fs_log *log = part->log;
+    struct fake_storage_log *log = part->log;
     while (log->batches != NULL) {
-        struct fs_batch *batch = log->batches;
+        struct fake_storage_batch *batch = log->batches;
         log->batches = batch->next;
         batch_unref(&batch->owner);
     }
@@ -742,7 +749,7 @@ static int fake_space(void *self, struct sti_storage_space *out, struct sti_err 
 
 /* ---- creation -------------------------------------------------------------------------------- */
 
-struct fake_storage *fs_new(void)
+struct fake_storage *fake_storage_new(void)
 {
     struct fake_storage *fs = calloc(1, sizeof *fs);
     if (fs == NULL) {
@@ -781,10 +788,10 @@ struct fake_storage *fs_new(void)
     return fs;
 }
 
-void fs_free(struct fake_storage *fs)
+void fake_storage_free(struct fake_storage *fs)
 {
     while (fs->logs != NULL) {
-        fs_log_drop(fs, fs->logs);
+        fake_storage_log_drop(fs, fs->logs);
     }
     pthread_cond_destroy(&fs->changed);
     pthread_mutex_destroy(&fs->mu);

@@ -6,10 +6,10 @@
 
 #include "fakes.h"
 
-struct fs_batch {
+struct fake_storage_batch {
     struct sti_slice_owner owner; /* slices hold references */
     _Atomic uint32_t refs;
-    struct fs_batch *next;
+    struct fake_storage_batch *next;
     int64_t base, last, max_timestamp;
     uint32_t segment;
     int32_t epoch;
@@ -17,12 +17,12 @@ struct fs_batch {
     uint8_t bytes[];
 };
 
-struct fs_log {
-    struct fs_log *next;
+struct fake_storage_log {
+    struct fake_storage_log *next;
     char topic[256];
     int32_t partition;
     uint8_t topic_id[16];
-    struct fs_batch *batches;
+    struct fake_storage_batch *batches;
     int64_t start, end, synced;
     int32_t epoch;
     uint32_t segment, in_segment; /* the newest, and its batches */
@@ -33,7 +33,7 @@ struct fs_log {
 
 struct sti_storage_partition {
     struct fake_storage *fs;
-    struct fs_log *log;
+    struct fake_storage_log *log;
     const struct sti_storage_events *events;
     void *ctx;
     struct sti_storage_append *append; /* held */
@@ -46,10 +46,11 @@ struct sti_storage_partition {
 };
 
 /* Return the log of a partition, or NULL. @locks fs->mu held */
-struct fs_log *fs_log_find(struct fake_storage *fs, const char *topic, int32_t partition);
+struct fake_storage_log *fake_storage_log_find(struct fake_storage *fs, const char *topic,
+                                               int32_t partition);
 /* Remove a log and free it. @locks fs->mu held */
-void fs_log_drop(struct fake_storage *fs, struct fs_log *log);
+void fake_storage_log_drop(struct fake_storage *fs, struct fake_storage_log *log);
 /* Remove the records from `end` on. @return false if `end` is inside a batch @locks fs->mu held */
-bool fs_log_cut(struct fs_log *log, int64_t end);
+bool fake_storage_log_cut(struct fake_storage_log *log, int64_t end);
 
 #endif /* STREAMIT_BROKER_TESTS_FAKE_STORAGE_H */

@@ -6,7 +6,7 @@
 #include "fake_storage.h"
 #include "fixture.h"
 
-void fs_wait(struct fake_storage *fs, const unsigned *counter, unsigned at_least)
+void fake_storage_wait(struct fake_storage *fs, const unsigned *counter, unsigned at_least)
 {
     struct timespec until;
     int rc = 0;
@@ -21,7 +21,7 @@ void fs_wait(struct fake_storage *fs, const unsigned *counter, unsigned at_least
     assert_true(reached);
 }
 
-unsigned fs_get(struct fake_storage *fs, const unsigned *counter)
+unsigned fake_storage_get(struct fake_storage *fs, const unsigned *counter)
 {
     pthread_mutex_lock(&fs->mu);
     unsigned value = *counter;
@@ -29,7 +29,7 @@ unsigned fs_get(struct fake_storage *fs, const unsigned *counter)
     return value;
 }
 
-struct sti_storage_settings fs_settings(struct fake_storage *fs)
+struct sti_storage_settings fake_storage_settings(struct fake_storage *fs)
 {
     pthread_mutex_lock(&fs->mu);
     struct sti_storage_settings settings = fs->settings;
@@ -38,7 +38,7 @@ struct sti_storage_settings fs_settings(struct fake_storage *fs)
 }
 
 /* Tell the broker of something that has happened to an open log. @locks fs->mu held */
-static struct sti_storage_partition *event_begin(const struct fs_log *log)
+static struct sti_storage_partition *event_begin(const struct fake_storage_log *log)
 {
     log->handle->events_running++;
     return log->handle;
@@ -53,31 +53,32 @@ static void event_end(struct sti_storage_partition *part)
     pthread_mutex_unlock(&fs->mu);
 }
 
-void fs_sync(struct fake_storage *fs, const char *topic, int32_t partition)
+void fake_storage_sync(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = fs_log_find(fs, topic, partition);
+    struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     assert_non_null(log);
     log->synced = log->end;
     int64_t end = log->end;
     pthread_mutex_unlock(&fs->mu);
-    fs_sync_late(fs, topic, partition, end);
+    fake_storage_sync_late(fs, topic, partition, end);
 }
 
-void fs_sync_late(struct fake_storage *fs, const char *topic, int32_t partition, int64_t end)
+void fake_storage_sync_late(struct fake_storage *fs, const char *topic, int32_t partition,
+                            int64_t end)
 {
     pthread_mutex_lock(&fs->mu);
-    struct sti_storage_partition *part = event_begin(fs_log_find(fs, topic, partition));
+    struct sti_storage_partition *part = event_begin(fake_storage_log_find(fs, topic, partition));
     pthread_mutex_unlock(&fs->mu);
     part->events->synced(part->ctx, end);
     event_end(part);
 }
 
-void fs_fail(struct fake_storage *fs, const char *topic, int32_t partition)
+void fake_storage_fail(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     struct sti_err err;
     pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = fs_log_find(fs, topic, partition);
+    struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     assert_non_null(log);
     log->poisoned = true;
     struct sti_storage_partition *part = event_begin(log);
@@ -87,18 +88,19 @@ void fs_fail(struct fake_storage *fs, const char *topic, int32_t partition)
     event_end(part);
 }
 
-void fs_move_start(struct fake_storage *fs, const char *topic, int32_t partition, int64_t start)
+void fake_storage_move_start(struct fake_storage *fs, const char *topic, int32_t partition,
+                             int64_t start)
 {
     pthread_mutex_lock(&fs->mu);
-    fs_log_find(fs, topic, partition)->start = start;
+    fake_storage_log_find(fs, topic, partition)->start = start;
     pthread_mutex_unlock(&fs->mu);
 }
 
-void fs_damage(struct fake_storage *fs, const char *topic, int32_t partition)
+void fake_storage_damage(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     struct sti_err err;
     pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = fs_log_find(fs, topic, partition);
+    struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     assert_non_null(log);
     log->poisoned = true; /* refuses appends; syncs go on */
     struct sti_storage_partition *part = event_begin(log);
@@ -108,39 +110,39 @@ void fs_damage(struct fake_storage *fs, const char *topic, int32_t partition)
     event_end(part);
 }
 
-void fs_lose(struct fake_storage *fs, const char *topic, int32_t partition)
+void fake_storage_lose(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = fs_log_find(fs, topic, partition);
+    struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     assert_non_null(log);
     assert_null(log->handle);
-    fs_log_drop(fs, log);
+    fake_storage_log_drop(fs, log);
     pthread_mutex_unlock(&fs->mu);
 }
 
-void fs_cut(struct fake_storage *fs, const char *topic, int32_t partition, int64_t end)
+void fake_storage_cut(struct fake_storage *fs, const char *topic, int32_t partition, int64_t end)
 {
     pthread_mutex_lock(&fs->mu);
-    assert_true(fs_log_cut(fs_log_find(fs, topic, partition), end));
+    assert_true(fake_storage_log_cut(fake_storage_log_find(fs, topic, partition), end));
     pthread_mutex_unlock(&fs->mu);
 }
 
-bool fs_has(struct fake_storage *fs, const char *topic, int32_t partition)
+bool fake_storage_has(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     pthread_mutex_lock(&fs->mu);
-    bool has = fs_log_find(fs, topic, partition) != NULL;
+    bool has = fake_storage_log_find(fs, topic, partition) != NULL;
     pthread_mutex_unlock(&fs->mu);
     return has;
 }
 
-int64_t fs_check_dense(struct fake_storage *fs, const char *topic, int32_t partition)
+int64_t fake_storage_check_dense(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     int64_t at = -1;
     pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = fs_log_find(fs, topic, partition);
+    struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     if (log != NULL) {
         at = log->start;
-        for (struct fs_batch *b = log->batches; b != NULL; b = b->next) {
+        for (struct fake_storage_batch *b = log->batches; b != NULL; b = b->next) {
             struct sti_slice slice = sti_slice_borrow(b->bytes, (size_t)b->len);
             struct sti_batch_header header;
             struct sti_err err;
@@ -156,11 +158,11 @@ int64_t fs_check_dense(struct fake_storage *fs, const char *topic, int32_t parti
     return at;
 }
 
-bool fs_same(struct fake_storage *fs, const char *topic, int32_t a, int32_t b)
+bool fake_storage_same(struct fake_storage *fs, const char *topic, int32_t a, int32_t b)
 {
     pthread_mutex_lock(&fs->mu);
-    const struct fs_batch *left = fs_log_find(fs, topic, a)->batches;
-    const struct fs_batch *right = fs_log_find(fs, topic, b)->batches;
+    const struct fake_storage_batch *left = fake_storage_log_find(fs, topic, a)->batches;
+    const struct fake_storage_batch *right = fake_storage_log_find(fs, topic, b)->batches;
     while (left != NULL && right != NULL && left->len == right->len &&
            memcmp(left->bytes, right->bytes, (size_t)left->len) == 0) {
         left = left->next;
@@ -170,20 +172,21 @@ bool fs_same(struct fake_storage *fs, const char *topic, int32_t a, int32_t b)
     return left == NULL && right == NULL;
 }
 
-void fs_blob_set(struct fake_storage *fs, const char *topic, int32_t partition, const char *name,
-                 const char *text)
+void fake_storage_blob_set(struct fake_storage *fs, const char *topic, int32_t partition,
+                           const char *name, const char *text)
 {
     pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = fs_log_find(fs, topic, partition);
+    struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     assert_non_null(log);
     blobs_set(&log->blobs, name, text, strlen(text));
     pthread_mutex_unlock(&fs->mu);
 }
 
-char *fs_blob(struct fake_storage *fs, const char *topic, int32_t partition, const char *name)
+char *fake_storage_blob(struct fake_storage *fs, const char *topic, int32_t partition,
+                        const char *name)
 {
     pthread_mutex_lock(&fs->mu);
-    const struct fs_log *log = fs_log_find(fs, topic, partition);
+    const struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     size_t len;
     char *copy = log == NULL ? NULL : blobs_get(&log->blobs, name, &len);
     pthread_mutex_unlock(&fs->mu);

@@ -43,13 +43,13 @@ void blobs_set(struct fake_blobs *blobs, const char *name, const void *data, siz
 char *blobs_get(const struct fake_blobs *blobs, const char *name, size_t *len);
 void blobs_clear(struct fake_blobs *blobs);
 
-struct fs_log;
+struct fake_storage_log;
 
 struct fake_storage {
     struct sti_storage vtable; /* its caps are a knob until the broker starts */
     pthread_mutex_t mu;
     pthread_cond_t changed;
-    struct fs_log *logs; /* survive a restart of the broker */
+    struct fake_storage_log *logs; /* survive a restart of the broker */
     /* knobs, @locks mu */
     bool hold_appends, hold_reads, auto_sync;
     bool hold_opens;          /* opens block until the broker cancels them */
@@ -92,45 +92,48 @@ struct fake_storage {
     pthread_t append_thread;              /* of the newest append */
 };
 
-struct fake_storage *fs_new(void);
-void fs_free(struct fake_storage *fs);
+struct fake_storage *fake_storage_new(void);
+void fake_storage_free(struct fake_storage *fs);
 /* Complete every held append, in the order of arrival. @return how many */
-unsigned fs_release_appends(struct fake_storage *fs);
+unsigned fake_storage_release_appends(struct fake_storage *fs);
 /* Complete the held append of one partition; the next ones are held again. */
-void fs_release_append(struct fake_storage *fs, const char *topic, int32_t partition);
-unsigned fs_release_reads(struct fake_storage *fs);
+void fake_storage_release_append(struct fake_storage *fs, const char *topic, int32_t partition);
+unsigned fake_storage_release_reads(struct fake_storage *fs);
 /* Wait until a counter of `fs` has reached a value; fails the test after ten seconds. */
-void fs_wait(struct fake_storage *fs, const unsigned *counter, unsigned at_least);
-unsigned fs_get(struct fake_storage *fs, const unsigned *counter);
+void fake_storage_wait(struct fake_storage *fs, const unsigned *counter, unsigned at_least);
+unsigned fake_storage_get(struct fake_storage *fs, const unsigned *counter);
 /* The settings of the last open or change, read under the lock. */
-struct sti_storage_settings fs_settings(struct fake_storage *fs);
+struct sti_storage_settings fake_storage_settings(struct fake_storage *fs);
 /* Sync everything that was written to a partition, and send the event. */
-void fs_sync(struct fake_storage *fs, const char *topic, int32_t partition);
+void fake_storage_sync(struct fake_storage *fs, const char *topic, int32_t partition);
 /* Send a sync event without changing the log, like an event that arrives late. */
-void fs_sync_late(struct fake_storage *fs, const char *topic, int32_t partition, int64_t end);
+void fake_storage_sync_late(struct fake_storage *fs, const char *topic, int32_t partition,
+                            int64_t end);
 /* Poison a partition, and send the event. */
-void fs_fail(struct fake_storage *fs, const char *topic, int32_t partition);
+void fake_storage_fail(struct fake_storage *fs, const char *topic, int32_t partition);
 /* Move the log start without the broker's knowledge, like a trim that is still in progress. */
-void fs_move_start(struct fake_storage *fs, const char *topic, int32_t partition, int64_t start);
+void fake_storage_move_start(struct fake_storage *fs, const char *topic, int32_t partition,
+                             int64_t start);
 /* Report corruption, as a scrub would. Appends are refused from then on; syncs continue. */
-void fs_damage(struct fake_storage *fs, const char *topic, int32_t partition);
+void fake_storage_damage(struct fake_storage *fs, const char *topic, int32_t partition);
 /* Remove a partition, as if its folder had been deleted. */
-void fs_lose(struct fake_storage *fs, const char *topic, int32_t partition);
+void fake_storage_lose(struct fake_storage *fs, const char *topic, int32_t partition);
 /* Remove the records from the batch boundary `end` on, as a power failure would. */
-void fs_cut(struct fake_storage *fs, const char *topic, int32_t partition, int64_t end);
-bool fs_has(struct fake_storage *fs, const char *topic, int32_t partition);
+void fake_storage_cut(struct fake_storage *fs, const char *topic, int32_t partition, int64_t end);
+bool fake_storage_has(struct fake_storage *fs, const char *topic, int32_t partition);
 /* Assert that the offsets have no gaps. Returns the log end, or -1 if there is no such log. */
-int64_t fs_check_dense(struct fake_storage *fs, const char *topic, int32_t partition);
+int64_t fake_storage_check_dense(struct fake_storage *fs, const char *topic, int32_t partition);
 /* True if two partitions contain the same batches. */
-bool fs_same(struct fake_storage *fs, const char *topic, int32_t a, int32_t b);
+bool fake_storage_same(struct fake_storage *fs, const char *topic, int32_t a, int32_t b);
 /* A copy of a text blob, NULL without; the caller frees. */
-char *fs_blob(struct fake_storage *fs, const char *topic, int32_t partition, const char *name);
-void fs_blob_set(struct fake_storage *fs, const char *topic, int32_t partition, const char *name,
-                 const char *text);
+char *fake_storage_blob(struct fake_storage *fs, const char *topic, int32_t partition,
+                        const char *name);
+void fake_storage_blob_set(struct fake_storage *fs, const char *topic, int32_t partition,
+                           const char *name, const char *text);
 
 /* ---- metadata ------------------------------------------------------------------------------- */
 
-struct fm_command;
+struct fake_metadata_command;
 
 struct fake_metadata {
     struct sti_metadata vtable;
@@ -138,7 +141,7 @@ struct fake_metadata {
     pthread_mutex_t apply_mu; /* one apply at a time; held over it */
     const struct sti_metadata_fsm *fsm;
     void *fsm_ctx;
-    struct fm_command *commands; /* committed, oldest first */
+    struct fake_metadata_command *commands; /* committed, oldest first */
     struct sti_proposal *held[64];
     unsigned held_count;
     uint64_t index;
@@ -156,19 +159,19 @@ struct fake_metadata {
     bool opened;
 };
 
-struct fake_metadata *fm_new(void);
-void fm_free(struct fake_metadata *fm);
+struct fake_metadata *fake_metadata_new(void);
+void fake_metadata_free(struct fake_metadata *fm);
 /* Commit and apply a command, as if another node had proposed it. @return its verdict */
-int fm_commit(struct fake_metadata *fm, const void *command, size_t len, uint64_t *index,
-              struct sti_err *err);
+int fake_metadata_commit(struct fake_metadata *fm, const void *command, size_t len, uint64_t *index,
+                         struct sti_err *err);
 /* Commit what was held. @return how many */
-unsigned fm_release(struct fake_metadata *fm);
+unsigned fake_metadata_release(struct fake_metadata *fm);
 /* Take a snapshot of the broker's state and drop the commands before it. */
-void fm_compact(struct fake_metadata *fm);
+void fake_metadata_compact(struct fake_metadata *fm);
 /* Append a command for the next open, as a broker of another version might have left it. */
-void fm_append(struct fake_metadata *fm, const void *command, size_t len);
+void fake_metadata_append(struct fake_metadata *fm, const void *command, size_t len);
 /* Drop the newest command, as if the node had died before it was committed. */
-void fm_drop_last(struct fake_metadata *fm);
+void fake_metadata_drop_last(struct fake_metadata *fm);
 
 /* ---- assignment ----------------------------------------------------------------------------- */
 
@@ -176,32 +179,32 @@ extern const struct sti_assignment fake_assignment; /* needs no self */
 
 /* ---- peer ----------------------------------------------------------------------------------- */
 
-enum { FP_NODES = 8 };
+enum { FAKE_PEER_NODES = 8 };
 
-/* Connections to nodes 0 to FP_NODES - 1, and what was sent over them. */
+/* Connections to nodes 0 to FAKE_PEER_NODES - 1, and what was sent over them. */
 struct fake_peer {
     struct sti_peer vtable;
     pthread_mutex_t mu;
     struct sti_peer_service service; /* the broker's */
-    struct fp_node {
+    struct fake_peer_node {
         struct sti_peer_dial dial;
-        struct sti_peer_call *held[2]; /* until fp_answer: a ping, and another call */
+        struct sti_peer_call *held[2]; /* until fake_peer_answer: a ping, and another call */
         bool dialed, up;
         unsigned calls, severed;
-    } nodes[FP_NODES];
+    } nodes[FAKE_PEER_NODES];
     unsigned violations;
 };
 
-struct fake_peer *fp_new(void);
-void fp_free(struct fake_peer *fp);
+struct fake_peer *fake_peer_new(void);
+void fake_peer_free(struct fake_peer *fp);
 /* Report the state of a dialed connection to the broker: enum sti_peer_state. */
-void fp_state(struct fake_peer *fp, int32_t id, int state, uint64_t incarnation);
+void fake_peer_state(struct fake_peer *fp, int32_t id, int state, uint64_t incarnation);
 /* End the ping, or the other call, that is held for a node. @return false: there is none */
-bool fp_answer(struct fake_peer *fp, int32_t id, bool ping, int status, const void *data,
-               size_t len);
+bool fake_peer_answer(struct fake_peer *fp, int32_t id, bool ping, int status, const void *data,
+                      size_t len);
 /* Call the broker's service. @param out  room for the answer @return its status */
-int fp_ask(struct fake_peer *fp, const char *method, const void *data, size_t len, uint8_t *out,
-           size_t *out_len);
+int fake_peer_ask(struct fake_peer *fp, const char *method, const void *data, size_t len,
+                  uint8_t *out, size_t *out_len);
 
 /* ---- replication ---------------------------------------------------------------------------- */
 
@@ -216,17 +219,18 @@ struct fake_replication {
     uint32_t nodes; /* the last reported number of cluster nodes */
 };
 
-struct fake_replication *fr_new(void);
-void fr_free(struct fake_replication *fr);
+struct fake_replication *fake_replication_new(void);
+void fake_replication_free(struct fake_replication *fr);
 /* Move the watermark of every partition to its local end (durable: synced end). */
-void fr_release(struct fake_replication *fr);
+void fake_replication_release(struct fake_replication *fr);
 
 /* The plugin's view of an open partition. `role` is the last one received, without its lists. */
-struct fr_partition {
+struct fake_replication_partition {
     const struct sti_replication_ops *ops;
     void *ctx;
     struct sti_replication_role role;
 };
-struct fr_partition fr_partition(struct fake_replication *fr, const char *topic, int32_t partition);
+struct fake_replication_partition fake_replication_partition(struct fake_replication *fr,
+                                                             const char *topic, int32_t partition);
 
 #endif /* STREAMIT_BROKER_TESTS_FAKES_H */

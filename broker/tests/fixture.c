@@ -12,7 +12,7 @@
 /* ---- the broker ---------------------------------------------------------------------------------
  */
 
-void fix_conf_defaults(struct brk_conf *conf)
+void fix_conf_defaults(struct broker_conf *conf)
 {
     memset(conf, 0, sizeof *conf);
     for (const struct sti_option *const *o = sti_broker_plugin.options; *o != NULL; o++) {
@@ -39,12 +39,12 @@ static uint64_t clock_read(void *ctx, int clock_id)
 {
     uint64_t stopped = atomic_load(&stopped_us);
     (void)ctx;
-    return clock_id == STI_CLOCK_MONOTONIC && stopped != 0 ? stopped : krn_clock_us(clock_id);
+    return clock_id == STI_CLOCK_MONOTONIC && stopped != 0 ? stopped : kernel_clock_us(clock_id);
 }
 
 void fix_clock_stop(void)
 {
-    atomic_store(&stopped_us, krn_clock_us(STI_CLOCK_MONOTONIC));
+    atomic_store(&stopped_us, kernel_clock_us(STI_CLOCK_MONOTONIC));
 }
 
 void fix_clock_resume(void)
@@ -56,10 +56,10 @@ struct fixture *fix_new_on(const struct sti_host *host)
 {
     struct fixture *fix = calloc(1, sizeof *fix);
     assert_non_null(fix);
-    fix->fs = fs_new();
-    fix->fm = fm_new();
-    fix->fr = fr_new();
-    fix->fp = fp_new();
+    fix->fs = fake_storage_new();
+    fix->fm = fake_metadata_new();
+    fix->fr = fake_replication_new();
+    fix->fp = fake_peer_new();
     fix_conf_defaults(&fix->conf);
     fix->host = *host;
     fix->node = *fix->host.node;
@@ -110,10 +110,11 @@ void fix_wait_serving(struct fixture *fix)
 {
     struct broker *broker = fix->self;
     const struct timespec moment = {.tv_nsec = 1000000};
-    for (int i = 0; atomic_load(&broker->state) != BRK_SERVING && i < FIX_PATIENCE_S * 1000; i++) {
+    for (int i = 0; atomic_load(&broker->state) != BROKER_SERVING && i < FIX_PATIENCE_S * 1000;
+         i++) {
         nanosleep(&moment, NULL);
     }
-    assert_int_equal(atomic_load(&broker->state), BRK_SERVING);
+    assert_int_equal(atomic_load(&broker->state), BROKER_SERVING);
     fix_wait_idle(fix);
 }
 
@@ -158,10 +159,10 @@ void fix_free(struct fixture *fix)
     assert_int_equal(fix->fr->opens, fix->fr->closes);
     assert_int_equal(fix->fm->held_count, 0);
     assert_int_equal(fix->fp->violations, 0);
-    fs_free(fix->fs);
-    fm_free(fix->fm);
-    fr_free(fix->fr);
-    fp_free(fix->fp);
+    fake_storage_free(fix->fs);
+    fake_metadata_free(fix->fm);
+    fake_replication_free(fix->fr);
+    fake_peer_free(fix->fp);
     free(fix);
 }
 
@@ -476,13 +477,13 @@ void fix_wait_parked(struct fixture *fix, uint64_t count)
 }
 
 /* The partition with a reference. */
-static struct brk_partition *partition_get(struct fixture *fix, const char *topic,
-                                           int32_t partition)
+static struct broker_partition *partition_get(struct fixture *fix, const char *topic,
+                                              int32_t partition)
 {
     static const uint8_t any[16];
-    struct brk_partition *part = NULL;
+    struct broker_partition *part = NULL;
     struct sti_err err;
-    assert_int_equal(brk_lookup(fix->self, topic, any, partition, &part, &err), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, topic, any, partition, &part, &err), STI_OK);
     return part;
 }
 
@@ -498,11 +499,11 @@ static void barrier_run(struct sti_task *task)
 
 void fix_settle(struct fixture *fix, const char *topic, int32_t partition)
 {
-    struct brk_partition *part = partition_get(fix, topic, partition);
+    struct broker_partition *part = partition_get(fix, topic, partition);
     struct barrier barrier = {.task.run = barrier_run};
     fix->host.strand_post(fix->host.ctx, &part->strand, &barrier.task);
     flag_wait(&barrier.done, 1);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 struct find_partition {
@@ -530,33 +531,33 @@ int32_t fix_role_begin(struct fixture *fix, const char *topic, int32_t partition
                        int32_t replicas)
 {
     int32_t nodes[] = {fix->node.node_id, 2, 3};
-    struct brk_partition *part = partition_get(fix, topic, partition);
+    struct broker_partition *part = partition_get(fix, topic, partition);
     pthread_mutex_lock(&part->mu);
-    struct cat_partition next = {.leader = leader,
-                                 .leader_epoch = part->role->leader_epoch + 1,
-                                 .epoch = part->role->partition_epoch + 1,
-                                 .loss_epoch = fix->loss ? part->role->leader_epoch + 1
-                                                         : part->role->loss_epoch,
-                                 .isr = (1u << replicas) - 1u,
-                                 .min_insync = (uint32_t)part->role->min_insync,
-                                 .replica_count = (uint32_t)replicas,
-                                 .replicas = nodes};
+    struct catalog_partition next = {.leader = leader,
+                                     .leader_epoch = part->role->leader_epoch + 1,
+                                     .epoch = part->role->partition_epoch + 1,
+                                     .loss_epoch = fix->loss ? part->role->leader_epoch + 1
+                                                             : part->role->loss_epoch,
+                                     .isr = (1u << replicas) - 1u,
+                                     .min_insync = (uint32_t)part->role->min_insync,
+                                     .replica_count = (uint32_t)replicas,
+                                     .replicas = nodes};
     pthread_mutex_unlock(&part->mu);
-    brk_partition_update_role(part, brk_role_new(&next));
-    brk_partition_unref(part);
+    broker_partition_update_role(part, broker_role_new(&next));
+    broker_partition_unref(part);
     return next.leader_epoch;
 }
 
 int32_t fix_leader(struct fixture *fix, const char *topic, int32_t partition, int32_t *leader)
 {
-    struct brk_partition *part = partition_get(fix, topic, partition);
+    struct broker_partition *part = partition_get(fix, topic, partition);
     pthread_mutex_lock(&part->mu);
     int32_t epoch = part->role->leader_epoch;
     if (leader != NULL) {
         *leader = part->role->leader;
     }
     pthread_mutex_unlock(&part->mu);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     return epoch;
 }
 

@@ -24,7 +24,7 @@ struct fixture {
     struct test_host *th;
     struct sti_host host; /* the test host's, with services that a test may replace */
     struct sti_node node; /* and its facts: last_end is ORDERLY unless a test says otherwise */
-    struct brk_conf conf;
+    struct broker_conf conf;
     struct fake_storage *fs;
     struct fake_metadata *fm;
     struct fake_replication *fr;
@@ -55,14 +55,14 @@ void fix_stop_unsaved(struct fixture *fix);
 void fix_restart(struct fixture *fix);
 
 /* Set the total of a pool of requests in flight. One client gets half of it. */
-static inline void fix_budget(struct brk_budget *budget, uint64_t total)
+static inline void fix_budget(struct broker_budget *budget, uint64_t total)
 {
     budget->pool.limits.total = total;
     budget->pool.limits.per_client = (total + 1) / 2;
 }
 void fix_free(struct fixture *fix);
 /* The options' own defaults as the kernel would fill them. */
-void fix_conf_defaults(struct brk_conf *conf);
+void fix_conf_defaults(struct broker_conf *conf);
 /* Lower node.client_share_percent. @return the total of a pool that then has this limit per client */
 static inline int64_t fix_total_for(struct fixture *fix, int64_t client_limit)
 {

@@ -218,20 +218,20 @@ void leave(struct fixture *fix, const struct reader *r)
     assert_int_equal(offsets_run(fix, &o), STI_OK);
 }
 
-struct grp_shard *shard_of_g(struct fixture *fix)
+struct group_shard *shard_of_g(struct fixture *fix)
 {
-    return grp_shard_of(((struct broker *)fix->self)->groups->coordinator.shards['g' % 2]);
+    return group_shard_of(((struct broker *)fix->self)->groups->coordinator.shards['g' % 2]);
 }
 
-static void (*calls_ran)(struct brk_journal_queue *queue);
+static void (*calls_ran)(struct broker_journal_queue *queue);
 
-static void ran_slowly(struct brk_journal_queue *queue)
+static void ran_slowly(struct broker_journal_queue *queue)
 {
-    assert_int_equal(nanosleep(&(struct timespec){.tv_nsec = GRP_RETRY_US * 1000L}, NULL), 0);
+    assert_int_equal(nanosleep(&(struct timespec){.tv_nsec = GROUP_RETRY_US * 1000L}, NULL), 0);
     calls_ran(queue);
 }
 
-void slow_down(struct brk_journal_queue *queue)
+void slow_down(struct broker_journal_queue *queue)
 {
     calls_ran = queue->ran;
     queue->ran = ran_slowly;

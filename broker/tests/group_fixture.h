@@ -67,11 +67,11 @@ void leave(struct fixture *fix, const struct reader *r);
 #define TEST_FIRST_LEVEL(name) cmocka_unit_test_setup_teardown(name, setup_first_level, teardown)
 
 /* From now on, a coordinator blocks for 100 ms after each round of its waiting calls. */
-void slow_down(struct brk_journal_queue *queue);
+void slow_down(struct broker_journal_queue *queue);
 /* The same for the coordinator of "g". */
 void slow_down_slices(struct fixture *fix);
 
 /* The shard of the group "g". It is idle while the test runs. */
-struct grp_shard *shard_of_g(struct fixture *fix);
+struct group_shard *shard_of_g(struct fixture *fix);
 
 #endif /* STREAMIT_BROKER_TESTS_GROUP_FIXTURE_H */

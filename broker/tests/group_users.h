@@ -13,9 +13,9 @@
 static const struct sti_request eve = USER("eve"), bob = USER("bob");
 
 /* The group "g". The shard is idle while the test runs. */
-static inline const struct grp_group *group_g(struct fixture *fix)
+static inline const struct consumer_group *group_g(struct fixture *fix)
 {
-    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
+    const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     assert_non_null(group);
     return group;
 }

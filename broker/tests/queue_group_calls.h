@@ -78,7 +78,7 @@ static inline int queue_call(struct fixture *fix, int operation, int64_t offset)
 static inline void reload(struct fixture *fix)
 {
     fix_restart(fix);
-    virtual_host_run(vh, GRP_RETRY_US);
+    virtual_host_run(vh, GROUP_RETRY_US);
 }
 
 #endif /* STREAMIT_BROKER_TESTS_QUEUE_GROUP_CALLS_H */

@@ -56,7 +56,7 @@ static void test_quorum_waits_for_the_watermark(void **state)
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 1);
     FAKE_SET(fix->fr, replicas, 3);
     FAKE_SET(fix->fr, replicas_synced, 2);
-    fr_release(fix->fr);
+    fake_replication_release(fix->fr);
     produce_wait(&quorum);
     assert_int_equal(quorum.rows[0].replicas, 3);
     ends(&quorum, STI_OK);
@@ -67,13 +67,13 @@ static void test_commit_waits_for_the_sync(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call leader, quorum;
-    assert_int_equal(fs_settings(fix->fs).flush_policy, STI_FLUSH_COMMIT);
+    assert_int_equal(fake_storage_settings(fix->fs).flush_policy, STI_FLUSH_COMMIT);
     start(fix, &leader, STI_ACKS_LEADER);
     start(fix, &quorum, STI_ACKS_QUORUM);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 2);
     assert_int_equal(flag_get(&leader.done) + flag_get(&quorum.done), 0);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 0);
-    fs_sync(fix->fs, "t", 0);
+    fake_storage_sync(fix->fs, "t", 0);
     produce_wait(&leader);
     assert_int_equal(leader.rows[0].replicas_synced, 1);
     ends(&leader, STI_OK);
@@ -101,16 +101,16 @@ static void test_policy_changes_overtake_nothing(void **state)
     struct produce_call before, after;
     FAKE_SET(fix->fs, hold_configures, true);
     assert_int_equal(fix_alter(fix, "t", -1, "flush.policy", "onroll"), STI_OK);
-    fs_wait(fix->fs, &fix->fs->configures_begun, 1);
+    fake_storage_wait(fix->fs, &fix->fs->configures_begun, 1);
     start(fix, &before, STI_ACKS_NONE); /* posted between the two */
     assert_int_equal(fix_alter(fix, "t", -1, "flush.policy", "commit"), STI_OK);
     start(fix, &after, STI_ACKS_LEADER);
     FAKE_SET(fix->fs, hold_configures, false);
-    fs_wait(fix->fs, &fix->fs->configures, 2);
+    fake_storage_wait(fix->fs, &fix->fs->configures, 2);
     fix_settle(fix, "t", 0);
     ends(&before, STI_OK);
     assert_int_equal(flag_get(&after.done), 0);
-    fs_sync(fix->fs, "t", 0);
+    fake_storage_sync(fix->fs, "t", 0);
     produce_wait(&after);
     assert_int_equal(after.rows[0].replicas_synced, 1);
     ends(&after, STI_OK);
@@ -159,7 +159,7 @@ static void test_min_insync(void **state)
     produce_wait(&p);
     assert_string_equal(p.rows[0].err.msg, "t-0: 1 replicas are in sync, min.insync.replicas is 2");
     ends(&p, STI_E_NOT_ENOUGH_REPLICAS);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 0);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 0);
     start(fix, &p, STI_ACKS_LEADER);
     ends(&p, STI_OK);
     fix_role(fix, "t", 0, 1, 2);
@@ -188,7 +188,7 @@ static void test_timeout_while_queued_and_appending(void **state)
     appending.call.timeout_ms = 1;
     fix_clock_stop();
     produce_send(fix, &appending);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     fix_clock_resume();
     produce_init(&queued, STI_ACKS_LEADER);
     produce_add(&queued, "t", 0, 1, 10, 0);
@@ -201,10 +201,10 @@ static void test_timeout_while_queued_and_appending(void **state)
     /* Storage holds the bytes of the other: its time is up, but it is not answered. */
     test_host_settle(fix->th, NULL);
     assert_int_equal(flag_get(&appending.done), 0);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     ends(&appending, STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 1);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 2);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 2);
 }
 
 /* Its acks do not come, and nothing looks at its time again. */
@@ -219,7 +219,7 @@ static void test_timeout_while_appending_for_a_quorum(void **state)
     p.call.timeout_ms = 1;
     fix_clock_stop();
     produce_send(fix, &p);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     fix_clock_resume();
     produce_init(&queued, STI_ACKS_QUORUM);
     produce_add(&queued, "t", 0, 1, 10, 0);
@@ -228,7 +228,7 @@ static void test_timeout_while_appending_for_a_quorum(void **state)
     ends(&queued, STI_E_TIMED_OUT);
     test_host_settle(fix->th, NULL);
     assert_int_equal(flag_get(&p.done), 0);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     produce_wait(&p);
     assert_int_equal(p.rows[0].base_offset, 0);
     assert_true((p.rows[0].err.traits & STI_TRAIT_INDEFINITE) != 0);
@@ -249,7 +249,7 @@ static void test_timeout_while_waiting(void **state)
     produce_wait(&p);
     assert_true((p.rows[0].err.traits & STI_TRAIT_INDEFINITE) != 0);
     ends(&p, STI_E_TIMED_OUT);
-    fs_sync(fix->fs, "t", 0); /* no request waits any more */
+    fake_storage_sync(fix->fs, "t", 0); /* no request waits any more */
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 0);
 }
 
@@ -284,15 +284,15 @@ static void test_timeouts_leave_the_rest_of_a_queue(void **state)
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 3);
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &stays[3], STI_ACKS_QUORUM);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     time_out_behind(fix, &stays[4], 3); /* they wait for that append */
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 7);
-    fs_sync(fix->fs, "t", 0);
+    fake_storage_sync(fix->fs, "t", 0);
     for (int i = 0; i < 7; i++) {
         ends(&stays[i], STI_OK);
     }
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 11);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 11);
 }
 
 /* ---- storage fails
@@ -331,7 +331,7 @@ static void test_poison(void **state)
     struct produce_call waiting, late;
     start(fix, &waiting, STI_ACKS_LEADER);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
-    fs_fail(fix->fs, "t", 0);
+    fake_storage_fail(fix->fs, "t", 0);
     produce_wait(&waiting);
     assert_string_equal(waiting.rows[0].err.msg,
                         "t-0 takes no appends after a failed write or sync; the records may be "
@@ -356,9 +356,9 @@ static void test_poison_before_the_append_is_done(void **state)
     struct produce_call early;
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &early, STI_ACKS_LEADER);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
-    fs_fail(fix->fs, "t", 0);
-    assert_int_equal(fs_release_appends(fix->fs), 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_fail(fix->fs, "t", 0);
+    assert_int_equal(fake_storage_release_appends(fix->fs), 1);
     ends(&early, STI_E_IO);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 0);
     fix_stop_unsaved(fix);
@@ -371,8 +371,8 @@ static void test_damage(void **state)
     struct produce_call waiting, late;
     start(fix, &waiting, STI_ACKS_LEADER);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
-    fs_damage(fix->fs, "t", 0);
-    fs_damage(fix->fs, "t", 0); /* a second range changes nothing */
+    fake_storage_damage(fix->fs, "t", 0);
+    fake_storage_damage(fix->fs, "t", 0); /* a second range changes nothing */
     start(fix, &late, STI_ACKS_LEADER);
     produce_wait(&late);
     assert_string_equal(late.rows[0].err.msg, "t-0 takes no appends: offsets 0 to 0 are damaged");
@@ -380,7 +380,7 @@ static void test_damage(void **state)
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DATA_LOSS);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 1);
     assert_int_equal(test_host_logged(fix->th, "partition_offline"), 2);
-    fs_sync(fix->fs, "t", 0);
+    fake_storage_sync(fix->fs, "t", 0);
     produce_wait(&waiting);
     assert_int_equal(waiting.rows[0].base_offset, 0);
     ends(&waiting, STI_OK);
@@ -395,10 +395,10 @@ static void test_damage_beside_an_append(void **state)
     struct produce_call first, queued;
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &first, STI_ACKS_LEADER);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     start(fix, &queued, STI_ACKS_LEADER);
-    fs_damage(fix->fs, "t", 0);
-    fs_release_appends(fix->fs);
+    fake_storage_damage(fix->fs, "t", 0);
+    fake_storage_release_appends(fix->fs);
     produce_wait(&first);
     assert_int_equal(first.rows[0].base_offset, 0);
     ends(&first, STI_OK);

@@ -22,11 +22,11 @@ static void test_create(void **state)
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
     assert_int_equal(t.call.partition_count, 3);
     assert_int_equal(t.call.replication_factor, 1);
-    assert_false(brk_id_is_zero(t.call.topic_id));
+    assert_false(broker_id_is_zero(t.call.topic_id));
     assert_int_equal(t.call.topic_id[6] >> 4, 4); /* a UUID of version 4 */
     assert_int_equal(t.call.topic_id[8] >> 6, 2);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->creates), 3);
-    assert_int_equal(fs_settings(fix->fs).segment_bytes, 20000);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->creates), 3);
+    assert_int_equal(fake_storage_settings(fix->fs).segment_bytes, 20000);
     assert_int_equal(fix_produce(fix, "orders", 2, 1), 0); /* served once it is answered */
     topic_call_init(&t, "orders", 1);
     refused(fix, fix->vt->create_topic, &t, STI_E_ALREADY_EXISTS, "topic orders already exists");
@@ -166,12 +166,12 @@ static void test_alter(void **state)
     for (int i = 0; i < 4; i++) {
         fix_settle(fix, "t", i);
     }
-    assert_int_equal(fs_settings(fix->fs).segment_bytes, 30000);
+    assert_int_equal(fake_storage_settings(fix->fs).segment_bytes, 30000);
     assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", NULL), STI_OK);
     for (int i = 0; i < 4; i++) {
         fix_settle(fix, "t", i);
     }
-    assert_int_equal(fs_settings(fix->fs).segment_bytes, 128 << 20);
+    assert_int_equal(fake_storage_settings(fix->fs).segment_bytes, 128 << 20);
     FAKE_SET(fix->fs, configure_status, STI_E_UNSUPPORTED);
     assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", "40000"), STI_OK);
     for (int i = 0; i < 4; i++) {
@@ -215,7 +215,7 @@ static void visit_name(void *arg, const struct sti_topic_info *topic)
     snprintf(names->text + len, sizeof names->text - len, "%s:%u ", topic->name,
              topic->partition_count);
     assert_null(topic->partitions);
-    assert_false(brk_id_is_zero(topic->topic_id));
+    assert_false(broker_id_is_zero(topic->topic_id));
 }
 
 static void visit_whole(void *arg, const struct sti_topic_info *topic)
@@ -298,7 +298,7 @@ static void test_create_twice_at_once(void **state)
         send_with_id(fix, &t[i], ids[i]);
     }
     FAKE_SET(fix->fm, hold, false);
-    fm_release(fix->fm);
+    fake_metadata_release(fix->fm);
     for (int i = 0; i < 3; i++) {
         flag_wait(&t[i].done, 1);
         assert_int_equal(t[i].call.status, i < 2 ? STI_OK : STI_E_ALREADY_EXISTS);
@@ -428,7 +428,7 @@ static void test_the_log_decides(void **state)
     topic_call_send(fix, fix->vt->create_topic, &first);
     topic_call_send(fix, fix->vt->create_topic, &second);
     assert_int_equal(flag_get(&first.done) + flag_get(&second.done), 0);
-    fm_release(fix->fm);
+    fake_metadata_release(fix->fm);
     flag_wait(&first.done, 1);
     flag_wait(&second.done, 1);
     assert_int_equal(first.call.status, STI_OK);
@@ -438,7 +438,7 @@ static void test_the_log_decides(void **state)
         topic_call_init(&gone[i], "t", -1);
         topic_call_send(fix, fix->vt->delete_topic, &gone[i]);
     }
-    fm_release(fix->fm);
+    fake_metadata_release(fix->fm);
     flag_wait(&gone[0].done, 1);
     flag_wait(&gone[1].done, 1);
     assert_int_equal(gone[0].call.status, STI_OK);
@@ -454,14 +454,14 @@ static void test_open_fails(void **state)
     topic_call_init(&t, "t", 3);
     refused(fix, fix->vt->create_topic, &t, STI_E_DISK_FULL, "the fake does not open");
     assert_int_equal(t.call.err.traits & STI_TRAIT_INDEFINITE, 0);
-    assert_null(brk_topic_get(fix->self, "t"));
+    assert_null(broker_topic_get(fix->self, "t"));
     fix_wait_metric(fix, "streamit_partitions_offline", 0);
     FAKE_SET(fix->fs, open_status, STI_OK);
     FAKE_SET(fix->fr, open_status, STI_E_NO_MEMORY); /* with storage that was made */
     topic_call_init(&t, "t", 2);
     refused(fix, fix->vt->create_topic, &t, STI_E_NO_MEMORY, "replication does not open");
-    assert_false(fs_has(fix->fs, "t", 0));
-    assert_false(fs_has(fix->fs, "t", 1));
+    assert_false(fake_storage_has(fix->fs, "t", 0));
+    assert_false(fake_storage_has(fix->fs, "t", 1));
     FAKE_SET(fix->fr, open_status, STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
@@ -479,7 +479,7 @@ static void test_open_fails_for_good(void **state)
     topic_call_send(fix, fix->vt->create_topic, &t);
     FAKE_SET(fix->fm, propose_status, STI_E_UNAVAILABLE); /* of the deletion */
     FAKE_SET(fix->fm, hold, false);
-    fm_release(fix->fm);
+    fake_metadata_release(fix->fm);
     flag_wait(&t.done, 1);
     assert_int_equal(t.call.status, STI_E_DISK_FULL);
     assert_true((t.call.err.traits & STI_TRAIT_INDEFINITE) != 0);
@@ -532,7 +532,7 @@ static void test_repeated_creation_deletes_nothing(void **state)
     assert_int_equal(create_with_id(fix), STI_E_IO);
     FAKE_SET(fix->fs, open_status, STI_OK);
     fix_restart(fix);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 1);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 1);
 }
 
 static void test_settings_ignore_an_earlier_failure(void **state)

@@ -461,9 +461,9 @@ static int setup_logins(void **state)
     fix->conf.limits.logins_waiting_max = 100;
     fix_start(fix);
     struct broker *broker = fix->self;
-    brk_ticker_stop(&broker->users->ticker);
-    brk_ticker_stop(&broker->users->logins.ticker);
-    brk_logins_pause(broker, 0);
+    broker_ticker_stop(&broker->users->ticker);
+    broker_ticker_stop(&broker->users->logins.ticker);
+    broker_logins_pause(broker, 0);
     fix_clock_stop();
     return 0;
 }
@@ -517,19 +517,19 @@ static int login_try(struct fixture *fix, struct login *login, uint32_t ip, cons
                      struct sti_exchange *exchange)
 {
     login_send(fix, login, ip, "bob", password, exchange);
-    (void)brk_logins_run(fix->self);
+    (void)broker_logins_run(fix->self);
     return login->status;
 }
 
 static bool share_a_counter(uint64_t key, uint64_t other)
 {
-    return key % BRK_LOGIN_COUNTERS == other % BRK_LOGIN_COUNTERS;
+    return key % BROKER_LOGIN_COUNTERS == other % BROKER_LOGIN_COUNTERS;
 }
 
 /* The floods differ from the user only in the name, or only in the network. They fill the queue. */
 static void test_a_first_login_passes_a_flood(void **state)
 {
-    enum { FLOOD = 150, ROUND = BRK_LOGIN_KEYS + 1 };
+    enum { FLOOD = 150, ROUND = BROKER_LOGIN_KEYS + 1 };
     static struct login guesses[FLOOD], user;
     struct fixture *fix = *state;
     /* The hashes differ from run to run, and the user must not get the counter of a flood. */
@@ -546,10 +546,10 @@ static void test_a_first_login_passes_a_flood(void **state)
             login_send(fix, &guesses[i], kind == 0 ? i << 24 : i << 8, "bob", "wrong", NULL);
         }
         for (int i = 0; i < 3 * ROUND; i++) { /* more than one, because counters can collide */
-            (void)brk_logins_run(fix->self);
+            (void)broker_logins_run(fix->self);
         }
         assert_int_equal(user.status, STI_OK);
-        while (brk_logins_run(fix->self) != BRK_NEVER) {
+        while (broker_logins_run(fix->self) != BROKER_NEVER) {
         }
     }
 }
@@ -557,24 +557,24 @@ static void test_a_first_login_passes_a_flood(void **state)
 /* The user is first unknown and needs a turn. Then it is known, and the turns are paused. */
 static void test_a_login_passes_a_flood_of_right_passwords(void **state)
 {
-    enum { FLOOD = 60, ROUND = BRK_LOGIN_KEYS + 1 };
+    enum { FLOOD = 60, ROUND = BROKER_LOGIN_KEYS + 1 };
     static struct login flood[FLOOD], user;
     struct fixture *fix = *state;
-    for (int i = 0; i < BRK_LOGIN_KEYS; i++) { /* the next turn goes to the oldest login */
-        brk_logins_pause(fix->self, 0);
+    for (int i = 0; i < BROKER_LOGIN_KEYS; i++) { /* the next turn goes to the oldest login */
+        broker_logins_pause(fix->self, 0);
         assert_int_equal(login_try(fix, &user, 1, "wrong", NULL), STI_E_UNAUTHENTICATED);
     }
     for (int known = 0; known < 2; known++) {
-        brk_logins_pause(fix->self, known ? BRK_NEVER - 1 : 0);
+        broker_logins_pause(fix->self, known ? BROKER_NEVER - 1 : 0);
         for (int i = 0; i < FLOOD; i++) {
             login_send(fix, &flood[i], 1, "eve", "right", NULL);
         }
         login_send(fix, &user, 2 << 24, "alice", "right", NULL);
         for (int i = 0; i < ROUND; i++) {
-            (void)brk_logins_run(fix->self);
+            (void)broker_logins_run(fix->self);
         }
         assert_int_equal(user.status, STI_OK);
-        while (brk_logins_run(fix->self) != BRK_NEVER) {
+        while (broker_logins_run(fix->self) != BROKER_NEVER) {
         }
     }
 }
@@ -584,7 +584,7 @@ static void test_a_known_user_needs_no_turn(void **state)
     static struct login user, guess, paused, old;
     struct fixture *fix = *state;
     assert_int_equal(login_try(fix, &user, 1, "right", NULL), STI_OK);
-    brk_logins_pause(fix->self, BRK_NEVER - 1);
+    broker_logins_pause(fix->self, BROKER_NEVER - 1);
     assert_int_equal(login_try(fix, &user, 2, "right", NULL), STI_OK);
     assert_int_equal(login_try(fix, &guess, 3, "wrong", NULL), WAITS);
     assert_int_equal(login_try(fix, &paused, 4, "right", NULL), WAITS); /* it could be a guess */
@@ -592,10 +592,10 @@ static void test_a_known_user_needs_no_turn(void **state)
     right_password = "changed";
     assert_int_equal(login_try(fix, &old, 1, "right", NULL), WAITS);
     paused.request.cancelled = 1;
-    (void)brk_logins_run(fix->self);
+    (void)broker_logins_run(fix->self);
     assert_int_equal(paused.status, STI_E_CANCELLED);
-    brk_logins_pause(fix->self, 0);
-    while (brk_logins_run(fix->self) != BRK_NEVER) {
+    broker_logins_pause(fix->self, 0);
+    while (broker_logins_run(fix->self) != BROKER_NEVER) {
     }
     assert_int_equal(guess.status, STI_E_UNAUTHENTICATED);
     assert_int_equal(old.status, STI_E_UNAUTHENTICATED);
@@ -611,10 +611,10 @@ static void test_a_known_user_needs_no_turn_with_scram(void **state)
         assert_int_equal(login_try(fix, &logins[i], i, "", &exchanges[i]), STI_OK);
         assert_int_equal(login_try(fix, &logins[i], i, proofs[i], &exchanges[i]),
                          i < 2 ? STI_OK : WAITS);
-        brk_logins_pause(fix->self, BRK_NEVER - 1);
+        broker_logins_pause(fix->self, BROKER_NEVER - 1);
     }
     logins[2].request.cancelled = 1; /* it ends like the login of a user that does not exist */
-    (void)brk_logins_run(fix->self);
+    (void)broker_logins_run(fix->self);
     assert_int_equal(logins[2].status, STI_E_CANCELLED);
 }
 

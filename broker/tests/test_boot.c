@@ -12,13 +12,13 @@ static void test_log_is_there_again(void **state)
     assert_int_equal(fix_produce(fix, "t", 1, 3), 0);
     fix_restart(fix);
     assert_int_equal(fix_partition(fix, "t", 1).high_watermark, 3);
-    assert_int_equal(fs_settings(fix->fs).flush_policy, STI_FLUSH_COMMIT);
+    assert_int_equal(fake_storage_settings(fix->fs).flush_policy, STI_FLUSH_COMMIT);
     assert_int_equal(fix_produce(fix, "t", 1, 1), 3);
-    fm_compact(fix->fm); /* the same from a snapshot */
+    fake_metadata_compact(fix->fm); /* the same from a snapshot */
     fix_restart(fix);
     assert_int_equal(fix_partition(fix, "t", 1).high_watermark, 4);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->creates), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->creates), 2);
 }
 
 static void test_lost_partition(void **state)
@@ -29,7 +29,7 @@ static void test_lost_partition(void **state)
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 1);
     fix_stop(fix);
-    fs_lose(fix->fs, "t", 0);
+    fake_storage_lose(fix->fs, "t", 0);
     fix_start(fix); /* and does start */
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DATA_LOSS);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 1);
@@ -50,7 +50,7 @@ static void test_lost_partition(void **state)
     fetch_send(fix, &f);
     assert_int_equal(f.rows[0].status, STI_E_DATA_LOSS);
     fetch_fini(&f);
-    assert_false(fs_has(fix->fs, "t", 0)); /* nothing was made in its place */
+    assert_false(fake_storage_has(fix->fs, "t", 0)); /* nothing was made in its place */
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
 }
 
@@ -59,7 +59,7 @@ static void test_lost_partition(void **state)
 static bool wait_compared(struct fixture *fix)
 {
     const struct timespec moment = {.tv_nsec = 100000};
-    struct brk_ticker *ticker = &((struct broker *)fix->self)->topics->orphans.ticker;
+    struct broker_ticker *ticker = &((struct broker *)fix->self)->topics->orphans.ticker;
     bool over = false, again = false;
     for (int i = 0; i < FIX_PATIENCE_S * 10000 && !over && !again; i++) {
         nanosleep(&moment, NULL);
@@ -80,14 +80,14 @@ static void test_orphans(void **state)
     assert_int_equal(fix_create(fix, "lost", 2, NULL, NULL), STI_OK);
     assert_false(wait_compared(fix));
     fix_stop(fix);
-    fm_drop_last(fix->fm);
+    fake_metadata_drop_last(fix->fm);
     fix_start(fix);
     assert_true(wait_compared(fix));
     fix_stop(fix);
     assert_int_equal(test_host_logged(fix->th, "topic_orphaned"), 1);
     assert_int_equal(test_host_logged(fix->th, "topics_orphaned"), 1);
     /* One that was on its way out when storage listed it is none. */
-    fs_lose(fix->fs, "lost", 0);
+    fake_storage_lose(fix->fs, "lost", 0);
     FAKE_SET(fix->fs, lose_between_lists, true);
     fix_start(fix);
     assert_false(wait_compared(fix));
@@ -103,7 +103,7 @@ static void test_lost_memory(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 5);
     fix_stop(fix);
-    fs_lose(fix->fs, "t", 0);
+    fake_storage_lose(fix->fs, "t", 0);
     fix_start(fix);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
@@ -121,11 +121,11 @@ static void test_memory_raises_the_epoch(void **state)
     assert_int_equal(fix_partition(fix, "t", 0).leader_epoch, 0);
     for (int32_t epoch = 1; epoch <= 2; epoch++) {
         if (epoch == 2) {
-            fm_compact(fix->fm); /* the same from a snapshot */
+            fake_metadata_compact(fix->fm); /* the same from a snapshot */
         }
         fix_stop(fix);
-        fs_lose(fix->fs, "t", 0);
-        fs_lose(fix->fs, "t", 1);
+        fake_storage_lose(fix->fs, "t", 0);
+        fake_storage_lose(fix->fs, "t", 1);
         fix_start(fix);
         assert_int_equal(fix_partition(fix, "t", 0).leader_epoch, epoch);
         assert_int_equal(fix_partition(fix, "t", 1).leader_epoch, epoch);
@@ -205,13 +205,13 @@ static void test_unfinished_creation(void **state)
     fix_stop(fix); /* tries once more */
     assert_in_range(test_host_logged(fix->th, "topic_note_failed"), failed + 1, 3);
     FAKE_SET(fix->fm, note_status, STI_OK);
-    fs_lose(fix->fs, "t", 1);
+    fake_storage_lose(fix->fs, "t", 1);
     fix_start(fix);
     assert_int_equal(fix_partition(fix, "t", 1).status, STI_OK);
-    assert_true(fs_has(fix->fs, "t", 1));
+    assert_true(fake_storage_has(fix->fs, "t", 1));
     fix_produce(fix, "t", 1, 1);
     fix_stop(fix); /* noted by now: from here on it is a loss */
-    fs_lose(fix->fs, "t", 1);
+    fake_storage_lose(fix->fs, "t", 1);
     fix_start(fix);
     assert_int_equal(fix_partition(fix, "t", 1).status, STI_E_DATA_LOSS);
 }
@@ -224,8 +224,8 @@ static void test_unfinished_growth(void **state)
     assert_int_equal(fix_alter(fix, "t", 3, NULL, NULL), STI_OK);
     fix_stop(fix);
     FAKE_SET(fix->fm, note_status, STI_OK);
-    fs_lose(fix->fs, "t", 0); /* existed before the growth */
-    fs_lose(fix->fs, "t", 2);
+    fake_storage_lose(fix->fs, "t", 0); /* existed before the growth */
+    fake_storage_lose(fix->fs, "t", 2);
     fix_start(fix);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DATA_LOSS);
     assert_int_equal(fix_partition(fix, "t", 1).status, STI_OK);
@@ -239,16 +239,16 @@ static void test_unfinished_deletion(void **state)
     fix_produce(fix, "t", 0, 1);
     FAKE_SET(fix->fs, remove_status, STI_E_IO); /* as if the node had died in between */
     assert_int_equal(fix_delete(fix, "t"), STI_E_IO);
-    fm_compact(fix->fm);
+    fake_metadata_compact(fix->fm);
     fix_stop(fix);
-    assert_true(fs_has(fix->fs, "t", 0));
+    assert_true(fake_storage_has(fix->fs, "t", 0));
     FAKE_SET(fix->fs, remove_status, STI_OK);
-    unsigned removes = fs_get(fix->fs, &fix->fs->removes);
+    unsigned removes = fake_storage_get(fix->fs, &fix->fs->removes);
     fix_start(fix); /* does not wait for it */
-    fs_wait(fix->fs, &fix->fs->removes, removes + 2);
+    fake_storage_wait(fix->fs, &fix->fs->removes, removes + 2);
     fix_wait_idle(fix);
-    assert_false(fs_has(fix->fs, "t", 0));
-    assert_false(fs_has(fix->fs, "t", 1));
+    assert_false(fake_storage_has(fix->fs, "t", 0));
+    assert_false(fake_storage_has(fix->fs, "t", 1));
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
 }
@@ -264,9 +264,10 @@ static void test_a_deletion_is_repeated(void **state)
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 1, 3), 0);
     for (int life = 0; life < 2; life++) {
-        unsigned removes = fs_get(fix->fs, &fix->fs->removes);
+        unsigned removes = fake_storage_get(fix->fs, &fix->fs->removes);
         fix_restart(fix);
-        assert_int_equal(fs_get(fix->fs, &fix->fs->removes), life == 0 ? removes + 2 : removes);
+        assert_int_equal(fake_storage_get(fix->fs, &fix->fs->removes),
+                         life == 0 ? removes + 2 : removes);
         assert_int_equal(fix_partition(fix, "t", 1).high_watermark, 3);
         FAKE_SET(fix->fm, note_status, STI_OK);
         fix_restart(fix);
@@ -288,10 +289,10 @@ static void test_missed_deletions_are_bounded(void **state)
     }
     assert_int_equal(fix_alter(fix, "old", 6, NULL, NULL), STI_OK);
     assert_int_equal(fix_delete(fix, "old"), STI_OK);
-    unsigned removes = fs_get(fix->fs, &fix->fs->removes);
+    unsigned removes = fake_storage_get(fix->fs, &fix->fs->removes);
     fix_restart(fix);
     fix_wait_idle(fix);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->removes), removes + PARTITIONS_MAX + 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->removes), removes + PARTITIONS_MAX + 2);
 }
 
 /* A partition that could not be created is created later, and one that was is a loss, whatever
@@ -307,12 +308,12 @@ static void test_what_is_left_is_noted(void **state)
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK); /* notes t-1 as not done */
     fix_stop(fix);
     FAKE_SET(fix->fs, open_status, STI_OK);
-    fs_lose(fix->fs, "u", 0);
+    fake_storage_lose(fix->fs, "u", 0);
     fix_start(fix);
     assert_int_equal(fix_partition(fix, "t", 1).status, STI_OK);
     assert_int_equal(fix_partition(fix, "u", 0).status, STI_E_DATA_LOSS);
     fix_stop(fix);
-    fs_lose(fix->fs, "t", 1);
+    fake_storage_lose(fix->fs, "t", 1);
     fix_start(fix);
     assert_int_equal(fix_partition(fix, "t", 1).status, STI_E_DATA_LOSS);
 }
@@ -356,9 +357,9 @@ static void test_metadata_does_not_open(void **state)
     FAKE_SET(fix->fm, open_status, STI_E_DATA_LOSS);
     start_fails(fix, STI_E_DATA_LOSS);
     FAKE_SET(fix->fm, open_status, STI_OK);
-    fm_append(fix->fm, "\xff", 1);
+    fake_metadata_append(fix->fm, "\xff", 1);
     start_fails(fix, STI_E_DATA_LOSS);
-    fm_drop_last(fix->fm);
+    fake_metadata_drop_last(fix->fm);
     size_t len;
     char *note = blobs_get(&fix->fm->notes, "done", &len);
     blobs_set(&fix->fm->notes, "done", "\xff\xff", 2);
@@ -393,24 +394,25 @@ static int snapshot_write(void *ctx, const void *data, size_t len, struct sti_er
 /* Commit a command that the broker learns of only through a snapshot. `command` is given. */
 static void commit_by_snapshot(struct fixture *fix, uint8_t *command, size_t len)
 {
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
     struct catalog remote = {.mu = PTHREAD_MUTEX_INITIALIZER};
     struct buffer before = {0}, after = {0};
     struct sti_metadata_sink sink = {.write = snapshot_write, .ctx = &before};
-    struct cat_image *next;
+    struct catalog_image *next;
     struct sti_err err;
     int verdict;
-    assert_int_equal(cat_snapshot(image, &sink, &err), STI_OK);
-    assert_int_equal(cat_restore(image->index, before.data, before.len, &remote.image, &err),
+    assert_int_equal(catalog_snapshot(image, &sink, &err), STI_OK);
+    assert_int_equal(catalog_restore(image->index, before.data, before.len, &remote.image, &err),
                      STI_OK);
-    cat_unref(image);
+    catalog_unref(image);
     uint64_t index = ++fix->fm->index;
-    assert_int_equal(cat_apply(remote.image, index, command, len, &next, &verdict, &err), STI_OK);
+    assert_int_equal(catalog_apply(remote.image, index, command, len, &next, &verdict, &err),
+                     STI_OK);
     assert_int_equal(verdict, STI_OK);
-    cat_publish(&remote, next);
+    catalog_publish(&remote, next);
     sink.ctx = &after;
-    assert_int_equal(cat_snapshot(next, &sink, &err), STI_OK);
-    cat_unref(next);
+    assert_int_equal(catalog_snapshot(next, &sink, &err), STI_OK);
+    catalog_unref(next);
     assert_int_equal(fix->fm->fsm->restore(fix->fm->fsm_ctx, index, after.data, after.len, &err),
                      STI_OK);
     free(before.data);
@@ -422,21 +424,21 @@ static void commit_by_snapshot(struct fixture *fix, uint8_t *command, size_t len
 static void test_altered_between_snapshots(void **state)
 {
     struct fixture *fix = *state;
-    const struct cat_setting setting = {.key = "segment.bytes", .value = "2000000"};
+    const struct catalog_setting setting = {.key = "segment.bytes", .value = "2000000"};
     struct topic_call t;
     size_t len = 0;
     topic_call_init(&t, "t", 1);
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
-    fm_compact(fix->fm);
+    fake_metadata_compact(fix->fm);
     fix_restart(fix);
-    struct cat_alter alter = {.id = t.call.topic_id, .settings = &setting, .setting_count = 1};
-    uint8_t *command = cat_encode_alter(&alter, &len);
+    struct catalog_alter alter = {.id = t.call.topic_id, .settings = &setting, .setting_count = 1};
+    uint8_t *command = catalog_encode_alter(&alter, &len);
     commit_by_snapshot(fix, command, len);
     fix_settle(fix, "t", 0);
-    assert_int_equal(fs_settings(fix->fs).segment_bytes, 2000000);
-    alter = (struct cat_alter){
+    assert_int_equal(fake_storage_settings(fix->fs).segment_bytes, 2000000);
+    alter = (struct catalog_alter){
         .id = alter.id, .partitions = 2, .replicas = &fix->node.node_id, .replica_count = 1};
-    command = cat_encode_alter(&alter, &len);
+    command = catalog_encode_alter(&alter, &len);
     commit_by_snapshot(fix, command, len);
     assert_int_equal(fix_produce(fix, "t", 1, 1), 0);
 }

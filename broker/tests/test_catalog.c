@@ -10,12 +10,13 @@ static const uint8_t id_a[16] = {1}, id_b[16] = {2}, id_c[16] = {3};
 /* A state machine: the current image, and how the last command changed it. */
 struct machine {
     struct catalog catalog;
-    const struct cat_image *image; /* the same */
+    const struct catalog_image *image; /* the same */
     uint64_t index;
     unsigned created, altered, gone; /* topics, by the last command */
 };
 
-static void on_changed(void *ctx, const struct cat_topic *before, const struct cat_topic *after)
+static void on_changed(void *ctx, const struct catalog_topic *before,
+                       const struct catalog_topic *after)
 {
     struct machine *m = ctx;
     m->created += before == NULL ? 1u : 0u;
@@ -24,12 +25,12 @@ static void on_changed(void *ctx, const struct cat_topic *before, const struct c
 }
 
 /* Go on with another image. */
-static void take(struct machine *m, struct cat_image *next)
+static void take(struct machine *m, struct catalog_image *next)
 {
     m->created = m->altered = m->gone = 0;
     assert_non_null(next);
-    cat_diff(m->image, next, on_changed, m);
-    cat_publish(&m->catalog, next);
+    catalog_diff(m->image, next, on_changed, m);
+    catalog_publish(&m->catalog, next);
     m->image = next;
 }
 
@@ -37,22 +38,22 @@ static int setup(void **state)
 {
     static struct machine m;
     m = (struct machine){.catalog = {.mu = PTHREAD_MUTEX_INITIALIZER}};
-    take(&m, cat_image_copy(NULL, 0));
+    take(&m, catalog_image_copy(NULL, 0));
     *state = &m;
     return 0;
 }
 
 static int teardown(void **state)
 {
-    cat_unref(((struct machine *)*state)->image);
+    catalog_unref(((struct machine *)*state)->image);
     return 0;
 }
 
 static int apply_bytes(struct machine *m, const void *command, size_t len, int *verdict,
                        struct sti_err *err)
 {
-    struct cat_image *next;
-    int rc = cat_apply(m->image, m->index + 1, command, len, &next, verdict, err);
+    struct catalog_image *next;
+    int rc = catalog_apply(m->image, m->index + 1, command, len, &next, verdict, err);
     assert_true((rc == STI_OK) == (next != NULL));
     if (next != NULL) {
         m->index++;
@@ -77,16 +78,16 @@ static uint8_t *create_bytes(const char *name, const uint8_t id[16], int32_t par
                              size_t *len)
 {
     static char key[] = "segment.bytes", value[] = "20000", key2[] = "retention.ms", value2[] = "5";
-    static const struct cat_setting settings[] = {{key, value}, {key2, value2}};
+    static const struct catalog_setting settings[] = {{key, value}, {key2, value2}};
     static const int32_t replicas[] = {7, 7, 7};
-    struct cat_create create = {.name = name,
-                                .id = id,
-                                .partitions = partitions,
-                                .replication = 1,
-                                .replicas = replicas,
-                                .settings = settings,
-                                .setting_count = 2};
-    return cat_encode_create(&create, len);
+    struct catalog_create create = {.name = name,
+                                    .id = id,
+                                    .partitions = partitions,
+                                    .replication = 1,
+                                    .replicas = replicas,
+                                    .settings = settings,
+                                    .setting_count = 2};
+    return catalog_encode_create(&create, len);
 }
 
 static int create(struct machine *m, const char *name, const uint8_t id[16], int32_t partitions,
@@ -102,9 +103,9 @@ static void test_create(void **state)
     struct machine *m = *state;
     struct sti_err err;
     assert_int_equal(create(m, "a", id_a, 3, &err), STI_OK);
-    const struct cat_topic *topic = cat_find(m->image, "a");
+    const struct catalog_topic *topic = catalog_find(m->image, "a");
     assert_non_null(topic);
-    assert_ptr_equal(topic, cat_find_id(m->image, id_a));
+    assert_ptr_equal(topic, catalog_find_id(m->image, id_a));
     assert_int_equal(topic->partition_count, 3);
     assert_int_equal(topic->partitions[2].added, 1);
     assert_int_equal(topic->partitions[2].leader, 7);
@@ -120,8 +121,8 @@ static void test_create(void **state)
     assert_int_equal(create(m, "a", id_b, 1, &err), STI_E_ALREADY_EXISTS);
     assert_string_equal(err.msg, "topic a already exists");
     assert_int_equal(m->image->topic_count, 1);
-    assert_null(cat_find(m->image, "b"));
-    assert_null(cat_find_id(m->image, id_b));
+    assert_null(catalog_find(m->image, "b"));
+    assert_null(catalog_find_id(m->image, id_b));
 }
 
 static void test_raise(void **state)
@@ -133,45 +134,48 @@ static void test_raise(void **state)
     const uint8_t *ids[] = {id_a, gone, id_b};
     assert_int_equal(create(m, "a", id_a, 2, &err), STI_OK);
     assert_int_equal(create(m, "b", id_b, 1, &err), STI_OK);
-    int32_t leader = cat_find(m->image, "a")->partitions[0].leader;
-    uint8_t *bytes = cat_encode_epoch_bump(ids, 3, leader, &len);
+    int32_t leader = catalog_find(m->image, "a")->partitions[0].leader;
+    uint8_t *bytes = catalog_encode_epoch_bump(ids, 3, leader, &len);
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
-    assert_int_equal(cat_find(m->image, "a")->partitions[0].leader_epoch, 1);
-    assert_int_equal(cat_find(m->image, "a")->partitions[1].leader_epoch, 1);
-    assert_int_equal(cat_find(m->image, "a")->partitions[1].epoch, 1);
-    assert_int_equal(cat_find(m->image, "b")->partitions[0].leader_epoch, 1);
+    assert_int_equal(catalog_find(m->image, "a")->partitions[0].leader_epoch, 1);
+    assert_int_equal(catalog_find(m->image, "a")->partitions[1].leader_epoch, 1);
+    assert_int_equal(catalog_find(m->image, "a")->partitions[1].epoch, 1);
+    assert_int_equal(catalog_find(m->image, "b")->partitions[0].leader_epoch, 1);
     assert_int_equal(m->altered, 2);
-    bytes = cat_encode_epoch_bump(ids, 1, leader + 1, &len); /* another node's are not touched */
+    bytes =
+        catalog_encode_epoch_bump(ids, 1, leader + 1, &len); /* another node's are not touched */
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
-    assert_int_equal(cat_find(m->image, "a")->partitions[0].leader_epoch, 1);
-    bytes = cat_encode_epoch_bump(ids, 1, leader, &len);
+    assert_int_equal(catalog_find(m->image, "a")->partitions[0].leader_epoch, 1);
+    bytes = catalog_encode_epoch_bump(ids, 1, leader, &len);
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
-    assert_int_equal(cat_find(m->image, "b")->partitions[0].leader_epoch, 1);
-    bytes = cat_encode_epoch_bump(NULL, 0, leader, &len); /* all */
+    assert_int_equal(catalog_find(m->image, "b")->partitions[0].leader_epoch, 1);
+    bytes = catalog_encode_epoch_bump(NULL, 0, leader, &len); /* all */
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
-    assert_int_equal(cat_find(m->image, "a")->partitions[1].leader_epoch, 3);
-    assert_int_equal(cat_find(m->image, "b")->partitions[0].leader_epoch, 2);
+    assert_int_equal(catalog_find(m->image, "a")->partitions[1].leader_epoch, 3);
+    assert_int_equal(catalog_find(m->image, "b")->partitions[0].leader_epoch, 2);
     assert_int_equal(m->altered, 2);
-    assert_int_equal(cat_find(m->image, "a")->altered, 1); /* settings stay as they were */
-    bytes = cat_encode_recovery_bump(NULL, CAT_RECOVERED_EPOCHS, &len); /* of all leaders */
+    assert_int_equal(catalog_find(m->image, "a")->altered, 1); /* settings stay as they were */
+    bytes = catalog_encode_recovery_bump(NULL, CATALOG_RECOVERED_EPOCHS, &len); /* of all leaders */
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
-    assert_int_equal(cat_find(m->image, "a")->partitions[1].leader_epoch, 3 + CAT_RECOVERED_EPOCHS);
-    assert_int_equal(cat_find(m->image, "b")->partitions[0].leader_epoch, 2 + CAT_RECOVERED_EPOCHS);
+    assert_int_equal(catalog_find(m->image, "a")->partitions[1].leader_epoch,
+                     3 + CATALOG_RECOVERED_EPOCHS);
+    assert_int_equal(catalog_find(m->image, "b")->partitions[0].leader_epoch,
+                     2 + CATALOG_RECOVERED_EPOCHS);
 }
 
 static int alter(struct machine *m, const uint8_t id[16], int32_t partitions, int32_t more,
                  const char *key, const char *value, struct sti_err *err)
 {
-    struct cat_setting setting = {key, value};
+    struct catalog_setting setting = {key, value};
     size_t len = 0;
     static const int32_t replicas[] = {7, 7, 7};
-    const struct cat_alter change = {.id = id,
-                                     .partitions = partitions,
-                                     .replicas = replicas,
-                                     .replica_count = (uint32_t)more,
-                                     .settings = &setting,
-                                     .setting_count = key == NULL ? 0 : 1};
-    uint8_t *bytes = cat_encode_alter(&change, &len);
+    const struct catalog_alter change = {.id = id,
+                                         .partitions = partitions,
+                                         .replicas = replicas,
+                                         .replica_count = (uint32_t)more,
+                                         .settings = &setting,
+                                         .setting_count = key == NULL ? 0 : 1};
+    uint8_t *bytes = catalog_encode_alter(&change, &len);
     return apply(m, bytes, len, err);
 }
 
@@ -180,9 +184,9 @@ static void test_alter(void **state)
     struct machine *m = *state;
     struct sti_err err;
     assert_int_equal(create(m, "a", id_a, 2, &err), STI_OK);
-    const struct cat_image *before = cat_get(&m->catalog);
+    const struct catalog_image *before = catalog_get(&m->catalog);
     assert_int_equal(alter(m, id_a, 5, 3, NULL, NULL, &err), STI_OK);
-    assert_int_equal(cat_find(m->image, "a")->partition_count, 5);
+    assert_int_equal(catalog_find(m->image, "a")->partition_count, 5);
     assert_int_equal(m->image->partition_count, 5);
     assert_int_equal(alter(m, id_a, 5, 0, NULL, NULL, &err), STI_OK); /* as it is */
     assert_int_equal(alter(m, id_a, 4, 0, NULL, NULL, &err), STI_E_INVALID_ARGUMENT);
@@ -192,24 +196,24 @@ static void test_alter(void **state)
     assert_int_equal(alter(m, id_a, 9, 1, NULL, NULL, &err), STI_E_PRECONDITION);
     assert_string_equal(err.msg, "topic a was changed by another client; try again");
     assert_int_equal(alter(m, id_a, 0, 0, "flush.policy", "commit", &err), STI_OK);
-    assert_int_equal(cat_find(m->image, "a")->setting_count, 3);
+    assert_int_equal(catalog_find(m->image, "a")->setting_count, 3);
     assert_int_equal(alter(m, id_a, 0, 0, "segment.bytes", "30000", &err), STI_OK);
-    assert_string_equal(cat_find(m->image, "a")->settings[0].value, "30000");
+    assert_string_equal(catalog_find(m->image, "a")->settings[0].value, "30000");
     assert_int_equal(alter(m, id_a, 0, 0, "segment.bytes", NULL, &err), STI_OK);
     assert_int_equal(alter(m, id_a, 0, 0, "segment.bytes", NULL, &err), STI_OK);
-    assert_int_equal(cat_find(m->image, "a")->setting_count, 2);
+    assert_int_equal(catalog_find(m->image, "a")->setting_count, 2);
     assert_int_equal(alter(m, id_b, 0, 0, NULL, NULL, &err), STI_E_UNKNOWN_TOPIC);
     assert_string_equal(err.msg, "the topic was deleted in the meantime");
     /* Whoever still looks at an older image sees what was then. */
-    assert_int_equal(cat_find(before, "a")->partition_count, 2);
-    assert_string_equal(cat_find(before, "a")->settings[0].value, "20000");
-    cat_unref(before);
+    assert_int_equal(catalog_find(before, "a")->partition_count, 2);
+    assert_string_equal(catalog_find(before, "a")->settings[0].value, "20000");
+    catalog_unref(before);
 }
 
 static int drop(struct machine *m, const uint8_t id[16], struct sti_err *err)
 {
     size_t len;
-    uint8_t *bytes = cat_encode_delete(id, &len);
+    uint8_t *bytes = catalog_encode_delete(id, &len);
     return apply(m, bytes, len, err);
 }
 
@@ -237,13 +241,13 @@ static void test_many_deletions(void **state)
     enum { MORE = 30 };
     struct machine *m = *state;
     struct sti_err err;
-    for (int i = 0; i < CAT_DELETED_MAX + MORE; i++) {
+    for (int i = 0; i < CATALOG_DELETED_MAX + MORE; i++) {
         uint8_t id[16] = {(uint8_t)(i >> 8), (uint8_t)i};
         assert_int_equal(create(m, "d", id, 1, &err), STI_OK);
         assert_int_equal(drop(m, id, &err), STI_OK);
     }
-    assert_int_equal(m->image->deleted->count, CAT_DELETED_MAX);
-    for (uint32_t i = 0; i < CAT_DELETED_MAX; i++) {
+    assert_int_equal(m->image->deleted->count, CATALOG_DELETED_MAX);
+    for (uint32_t i = 0; i < CATALOG_DELETED_MAX; i++) {
         assert_int_equal(m->image->deleted->slots[i].topic->deleted, 2 * (i + MORE + 1));
     }
 }
@@ -251,23 +255,23 @@ static void test_many_deletions(void **state)
 /* The older of these keep their IDs, but only one partition. */
 static void test_wide_deletions(void **state)
 {
-    enum { WIDE = CAT_DELETED_PARTITIONS_MAX / 2 };
+    enum { WIDE = CATALOG_DELETED_PARTITIONS_MAX / 2 };
     static const int32_t replicas[WIDE];
     struct machine *m = *state;
     struct sti_err err;
     for (uint8_t i = 1; i <= 4; i++) {
         const uint8_t id[16] = {i};
-        const struct cat_create args = {
+        const struct catalog_create args = {
             .name = "d", .id = id, .partitions = WIDE, .replication = 1, .replicas = replicas};
         size_t len = 0;
-        uint8_t *bytes = cat_encode_create(&args, &len);
+        uint8_t *bytes = catalog_encode_create(&args, &len);
         assert_int_equal(apply(m, bytes, len, &err), STI_OK);
         assert_int_equal(drop(m, id, &err), STI_OK);
     }
     for (uint32_t i = 0; i < 4; i++) {
-        const struct cat_topic *topic = m->image->deleted->slots[i].topic;
+        const struct catalog_topic *topic = m->image->deleted->slots[i].topic;
         assert_int_equal(topic->partition_count, i < 2 ? 1 : WIDE);
-        assert_int_equal(cat_created_index(topic), 2 * i + 1);
+        assert_int_equal(catalog_created_index(topic), 2 * i + 1);
     }
     assert_int_equal(create(m, "a", id_a, 1, &err), STI_E_ALREADY_EXISTS);
 }
@@ -279,9 +283,9 @@ static void test_id_used_again(void **state)
     struct sti_err err;
     assert_int_equal(create(m, "a", id_a, 3, &err), STI_OK);
     assert_int_equal(create(m, "b", id_b, 1, &err), STI_OK);
-    const struct cat_image *lagging = cat_get(&m->catalog);
+    const struct catalog_image *lagging = catalog_get(&m->catalog);
     assert_int_equal(drop(m, id_a, &err), STI_OK);
-    for (int i = 0; i < CAT_DELETED_MAX; i++) {
+    for (int i = 0; i < CATALOG_DELETED_MAX; i++) {
         uint8_t id[16] = {9, (uint8_t)(i >> 8), (uint8_t)i};
         assert_int_equal(create(m, "d", id, 1, &err), STI_OK);
         assert_int_equal(drop(m, id, &err), STI_OK);
@@ -289,8 +293,8 @@ static void test_id_used_again(void **state)
     assert_int_equal(create(m, "c", id_a, 1, &err), STI_OK);
     assert_int_equal(alter(m, id_b, 0, 0, NULL, NULL, &err), STI_OK);
     m->created = m->altered = m->gone = 0;
-    cat_diff(lagging, m->image, on_changed, m);
-    cat_unref(lagging);
+    catalog_diff(lagging, m->image, on_changed, m);
+    catalog_unref(lagging);
     assert_int_equal(m->gone, 1);
     assert_int_equal(m->created, 1);
     assert_int_equal(m->altered, 1);
@@ -299,7 +303,7 @@ static void test_id_used_again(void **state)
 static int take_ids(struct machine *m, int64_t first, int32_t count, struct sti_err *err)
 {
     size_t len = 0;
-    uint8_t *bytes = cat_encode_producer_ids(first, count, &len);
+    uint8_t *bytes = catalog_encode_producer_ids(first, count, &len);
     return apply(m, bytes, len, err);
 }
 
@@ -316,7 +320,7 @@ static void test_producer_ids(void **state)
     assert_int_equal(take_ids(m, 2000, 10, &err), STI_OK); /* by the clock */
     assert_int_equal(take_ids(m, 1001, 10, &err), STI_E_PRECONDITION);
     assert_int_equal(m->image->next_producer_id, 2010);
-    struct cat_image *last = cat_image_copy(m->image, 0);
+    struct catalog_image *last = catalog_image_copy(m->image, 0);
     last->next_producer_id = INT64_MAX - 1;
     take(m, last);
     assert_int_equal(take_ids(m, INT64_MAX - 1, 2, &err), STI_E_INVALID_ARGUMENT);
@@ -325,14 +329,14 @@ static void test_producer_ids(void **state)
 static int change_isr(struct machine *m, int32_t partition, int32_t epoch, int32_t leader_epoch,
                       const int32_t *nodes, uint32_t count, struct sti_err *err)
 {
-    const struct cat_isr isr = {.id = id_a,
-                                .partition = partition,
-                                .partition_epoch = epoch,
-                                .leader_epoch = leader_epoch,
-                                .nodes = nodes,
-                                .count = count};
+    const struct catalog_isr isr = {.id = id_a,
+                                    .partition = partition,
+                                    .partition_epoch = epoch,
+                                    .leader_epoch = leader_epoch,
+                                    .nodes = nodes,
+                                    .count = count};
     size_t len = 0;
-    uint8_t *bytes = cat_encode_isr(&isr, 1, &len);
+    uint8_t *bytes = catalog_encode_isr(&isr, 1, &len);
     return apply(m, bytes, len, err);
 }
 
@@ -340,7 +344,7 @@ static void test_isr(void **state)
 {
     static const int32_t replicas[] = {4, 5, 6}, some[] = {5, 6}, other[] = {5, 7},
                          twice[] = {5, 5};
-    static const struct cat_partition partitions[] = {
+    static const struct catalog_partition partitions[] = {
         {.leader = 4, .isr = 7, .replica_count = 3, .replicas = replicas},
         {.leader = 5,
          .leader_epoch = 8,
@@ -348,14 +352,14 @@ static void test_isr(void **state)
          .isr = 7,
          .replica_count = 3,
          .replicas = replicas}};
-    struct cat_topic topic = {
+    struct catalog_topic topic = {
         .replication = 3, .partition_count = 2, .partitions = partitions, .name = "a"};
     struct machine *m = *state;
     struct sti_err err;
     memcpy(topic.id, id_a, sizeof topic.id);
     assert_int_equal(change_isr(m, 1, 9, 8, some, 2, &err), STI_E_UNKNOWN_TOPIC);
-    struct cat_image *image = cat_image_copy(m->image, 0);
-    assert_true(cat_image_put(image, NULL, &topic));
+    struct catalog_image *image = catalog_image_copy(m->image, 0);
+    assert_true(catalog_image_put(image, NULL, &topic));
     take(m, image);
     assert_int_equal(change_isr(m, 2, 9, 8, some, 2, &err), STI_E_UNKNOWN_PARTITION);
     assert_int_equal(change_isr(m, -1, 9, 8, some, 2, &err), STI_E_UNKNOWN_PARTITION);
@@ -369,7 +373,7 @@ static void test_isr(void **state)
     assert_int_equal(m->altered, 0);
     assert_int_equal(change_isr(m, 1, 9, 8, some, 2, &err), STI_OK);
     assert_int_equal(m->altered, 1);
-    const struct cat_partition *now = cat_find(m->image, "a")->partitions;
+    const struct catalog_partition *now = catalog_find(m->image, "a")->partitions;
     assert_int_equal(now[1].isr, 6);
     assert_int_equal(now[1].epoch, 10);
     assert_int_equal(now[1].leader_epoch, 8);
@@ -378,7 +382,7 @@ static void test_isr(void **state)
     assert_int_equal(change_isr(m, 1, 9, 8, some, 2, &err), STI_E_STALE_EPOCH); /* repeated */
     assert_int_equal(m->altered, 0);
     assert_int_equal(change_isr(m, 1, 10, 8, replicas, 3, &err), STI_OK);
-    assert_int_equal(cat_find(m->image, "a")->partitions[1].isr, 7);
+    assert_int_equal(catalog_find(m->image, "a")->partitions[1].isr, 7);
 }
 
 /* One command changes several partitions of a topic. Whoever has the image before sees none of it.
@@ -386,39 +390,39 @@ static void test_isr(void **state)
 static void test_isr_of_many(void **state)
 {
     static const int32_t replicas[] = {4, 5, 6};
-    static const struct cat_partition partitions[] = {
+    static const struct catalog_partition partitions[] = {
         {.leader = 4, .isr = 7, .replica_count = 3, .replicas = replicas},
         {.leader = 5, .isr = 7, .replica_count = 3, .replicas = replicas}};
-    struct cat_isr rows[] = {
+    struct catalog_isr rows[] = {
         {.partition = 0, .nodes = replicas, .count = 2},
         {.partition = 1, .nodes = replicas + 1, .count = 2},
         {.partition = 1, .nodes = replicas, .count = 3}, /* in an epoch that is over by then */
         {.partition = 0, .partition_epoch = 1, .nodes = replicas, .count = 1}};
-    struct cat_topic topic = {
+    struct catalog_topic topic = {
         .replication = 3, .partition_count = 2, .partitions = partitions, .name = "a"};
     struct machine *m = *state;
     struct sti_err err;
     size_t len = 0;
     memcpy(topic.id, id_a, sizeof topic.id);
-    struct cat_image *image = cat_image_copy(m->image, 0);
-    assert_true(cat_image_put(image, NULL, &topic));
+    struct catalog_image *image = catalog_image_copy(m->image, 0);
+    assert_true(catalog_image_put(image, NULL, &topic));
     take(m, image);
     for (int i = 0; i < 4; i++) {
         rows[i].id = id_a;
     }
-    const struct cat_topic *before = cat_find(m->image, "a");
+    const struct catalog_topic *before = catalog_find(m->image, "a");
     atomic_fetch_add(&image->refs, 1);
-    uint8_t *bytes = cat_encode_isr(rows, 4, &len);
+    uint8_t *bytes = catalog_encode_isr(rows, 4, &len);
     assert_int_equal(apply(m, bytes, len, &err), STI_E_STALE_EPOCH);
     assert_int_equal(m->altered, 1);
-    const struct cat_partition *now = cat_find(m->image, "a")->partitions;
+    const struct catalog_partition *now = catalog_find(m->image, "a")->partitions;
     assert_int_equal(now[0].isr, 1);
     assert_int_equal(now[0].epoch, 2);
     assert_int_equal(now[1].isr, 6);
     assert_int_equal(now[1].epoch, 1);
     assert_int_equal(before->partitions[0].isr, 7);
     assert_int_equal(before->partitions[1].epoch, 0);
-    cat_unref(image);
+    catalog_unref(image);
 }
 
 /* ---- snapshots
@@ -447,11 +451,11 @@ static int full_write(void *ctx, const void *data, size_t len, struct sti_err *e
     return sti_err_set(err, STI_E_DISK_FULL, "full");
 }
 
-static void snapshot(const struct cat_image *image, struct bytes *out)
+static void snapshot(const struct catalog_image *image, struct bytes *out)
 {
     const struct sti_metadata_sink sink = {.write = bytes_write, .ctx = out};
     out->len = 0;
-    assert_int_equal(cat_snapshot(image, &sink, NULL), STI_OK);
+    assert_int_equal(catalog_snapshot(image, &sink, NULL), STI_OK);
 }
 
 static void fill(struct machine *m)
@@ -466,22 +470,22 @@ static void test_snapshot(void **state)
 {
     static struct bytes first, second;
     struct machine *m = *state;
-    struct cat_image *again;
+    struct catalog_image *again;
     struct sti_err err;
     fill(m);
     assert_int_equal(take_ids(m, 0, 5, &err), STI_OK);
     snapshot(m->image, &first);
-    assert_int_equal(cat_restore(77, first.data, first.len, &again, &err), STI_OK);
+    assert_int_equal(catalog_restore(77, first.data, first.len, &again, &err), STI_OK);
     assert_int_equal(again->index, 77);
     assert_int_equal(again->next_producer_id, 5);
     assert_int_equal(again->topic_count, 1);
     assert_int_equal(again->partition_count, 2);
-    const struct cat_topic *a = cat_find(again, "a");
+    const struct catalog_topic *a = catalog_find(again, "a");
     assert_int_equal(a->partitions[1].added, 1);
     assert_int_equal(a->partitions[1].leader, 7);
     assert_int_equal(a->partitions[1].isr, 1);
     assert_int_equal(a->setting_count, 2);
-    assert_null(cat_find(again, "b"));
+    assert_null(catalog_find(again, "b"));
     assert_int_equal(again->deleted->count, 1);
     assert_int_equal(again->deleted->slots[0].topic->deleted, 3);
     assert_int_equal(again->deleted->slots[0].topic->partition_count, 3);
@@ -489,18 +493,18 @@ static void test_snapshot(void **state)
     assert_int_equal(second.len, first.len);
     assert_memory_equal(second.data, first.data, first.len);
     const struct sti_metadata_sink full = {.write = full_write};
-    assert_int_equal(cat_snapshot(again, &full, &err), STI_E_DISK_FULL);
-    cat_unref(again);
-    assert_int_equal(cat_restore(1, NULL, 0, &again, &err), STI_E_UNSUPPORTED);
+    assert_int_equal(catalog_snapshot(again, &full, &err), STI_E_DISK_FULL);
+    catalog_unref(again);
+    assert_int_equal(catalog_restore(1, NULL, 0, &again, &err), STI_E_UNSUPPORTED);
     assert_null(again);
 }
 
-static int alter_defaults(struct machine *m, const struct cat_setting *settings, uint32_t count)
+static int alter_defaults(struct machine *m, const struct catalog_setting *settings, uint32_t count)
 {
-    const struct cat_alter alter = {.settings = settings, .setting_count = count};
+    const struct catalog_alter alter = {.settings = settings, .setting_count = count};
     struct sti_err err;
     size_t len = 0;
-    uint8_t *command = cat_encode_alter(&alter, &len);
+    uint8_t *command = catalog_encode_alter(&alter, &len);
     return apply(m, command, len, &err);
 }
 
@@ -508,35 +512,37 @@ static int alter_defaults(struct machine *m, const struct cat_setting *settings,
  * their own, and are in snapshots. */
 static void test_defaults(void **state)
 {
-    static const struct cat_setting given[] = {
+    static const struct catalog_setting given[] = {
         {"retention.ms", "9"}, {"max.message.bytes", "5000"}, {"min.insync.replicas", "3"}};
-    static const struct cat_setting reset[] = {{"max.message.bytes", NULL}};
+    static const struct catalog_setting reset[] = {{"max.message.bytes", NULL}};
     static struct bytes first, second;
     struct machine *m = *state;
-    struct cat_image *again;
+    struct catalog_image *again;
     struct sti_err err;
     bool own = false;
     fill(m); /* and a deleted topic */
     assert_int_equal(alter_defaults(m, given, 3), STI_OK);
     assert_int_equal(m->altered, 1);
-    const struct cat_topic *a = cat_find(m->image, "a");
-    assert_string_equal(cat_setting(a, "retention.ms", &own), "5");
+    const struct catalog_topic *a = catalog_find(m->image, "a");
+    assert_string_equal(catalog_setting(a, "retention.ms", &own), "5");
     assert_true(own);
-    assert_string_equal(cat_setting(a, "max.message.bytes", &own), "5000");
+    assert_string_equal(catalog_setting(a, "max.message.bytes", &own), "5000");
     assert_false(own);
-    assert_null(cat_setting(a, "segment.ms", NULL));
+    assert_null(catalog_setting(a, "segment.ms", NULL));
     assert_int_equal(a->partitions[0].min_insync, 1); /* it has one replica */
     assert_int_equal(create(m, "c", id_c, 1, &err), STI_OK);
-    assert_string_equal(cat_setting(cat_find(m->image, "c"), "max.message.bytes", NULL), "5000");
+    assert_string_equal(catalog_setting(catalog_find(m->image, "c"), "max.message.bytes", NULL),
+                        "5000");
     snapshot(m->image, &first);
-    assert_int_equal(cat_restore(m->index, first.data, first.len, &again, &err), STI_OK);
-    assert_string_equal(cat_setting(cat_find(again, "a"), "max.message.bytes", NULL), "5000");
+    assert_int_equal(catalog_restore(m->index, first.data, first.len, &again, &err), STI_OK);
+    assert_string_equal(catalog_setting(catalog_find(again, "a"), "max.message.bytes", NULL),
+                        "5000");
     snapshot(again, &second);
     assert_int_equal(second.len, first.len);
     assert_memory_equal(second.data, first.data, first.len);
-    cat_unref(again);
+    catalog_unref(again);
     assert_int_equal(alter_defaults(m, reset, 1), STI_OK);
-    assert_null(cat_setting(cat_find(m->image, "a"), "max.message.bytes", NULL));
+    assert_null(catalog_setting(catalog_find(m->image, "a"), "max.message.bytes", NULL));
     assert_int_equal(m->image->defaults->setting_count, 2);
 }
 
@@ -545,36 +551,36 @@ static void test_snapshot_of_isr(void **state)
 {
     static struct bytes bytes;
     static const int32_t replicas[] = {4, 5, 6};
-    static const struct cat_partition partition = {.leader = 5,
-                                                   .leader_epoch = 8,
-                                                   .epoch = 9,
-                                                   .isr = 6,
-                                                   .replica_count = 3,
-                                                   .replicas = replicas};
-    const struct cat_topic topic = {
+    static const struct catalog_partition partition = {.leader = 5,
+                                                       .leader_epoch = 8,
+                                                       .epoch = 9,
+                                                       .isr = 6,
+                                                       .replica_count = 3,
+                                                       .replicas = replicas};
+    const struct catalog_topic topic = {
         .replication = 3, .partition_count = 1, .partitions = &partition, .name = "r"};
-    struct cat_image *image = cat_image_copy(NULL, 1), *again;
+    struct catalog_image *image = catalog_image_copy(NULL, 1), *again;
     struct sti_err err;
     (void)state;
     assert_non_null(image);
-    assert_true(cat_image_put(image, NULL, &topic));
+    assert_true(catalog_image_put(image, NULL, &topic));
     snapshot(image, &bytes);
-    assert_int_equal(cat_restore(1, bytes.data, bytes.len, &again, &err), STI_OK);
-    const struct cat_partition *found = cat_find(again, "r")->partitions;
+    assert_int_equal(catalog_restore(1, bytes.data, bytes.len, &again, &err), STI_OK);
+    const struct catalog_partition *found = catalog_find(again, "r")->partitions;
     assert_int_equal(found->leader, 5);
     assert_int_equal(found->leader_epoch, 8);
     assert_int_equal(found->epoch, 9);
     assert_int_equal(found->isr, 6);
     assert_memory_equal(found->replicas, replicas, sizeof replicas);
-    cat_unref(image);
-    cat_unref(again);
+    catalog_unref(image);
+    catalog_unref(again);
 }
 
 static void test_damaged_snapshots(void **state)
 {
     static struct bytes whole, copy;
     struct machine *m = *state;
-    struct cat_image *again;
+    struct catalog_image *again;
     struct sti_err err;
     fill(m);
     snapshot(m->image, &whole);
@@ -583,20 +589,20 @@ static void test_damaged_snapshots(void **state)
         assert_non_null(cut);
         memcpy(cut, whole.data, len);
         uint8_t *exact = realloc(cut, len == 0 ? 1 : len);
-        int rc = cat_restore(1, exact, len, &again, &err);
+        int rc = catalog_restore(1, exact, len, &again, &err);
         assert_true(rc == STI_OK || rc == STI_E_DATA_LOSS || rc == STI_E_UNSUPPORTED);
         assert_true((rc == STI_OK) == (again != NULL));
         assert_true(again == NULL || (again->topic_count <= 1 && again->partition_count <= 2));
-        cat_unref(again);
+        catalog_unref(again);
         free(exact);
     }
     for (size_t at = 0; at < whole.len; at++) {
         for (int bit = 0; bit < 8; bit++) {
             copy = whole;
             copy.data[at] ^= (uint8_t)(1 << bit);
-            int rc = cat_restore(1, copy.data, copy.len, &again, &err);
+            int rc = catalog_restore(1, copy.data, copy.len, &again, &err);
             assert_true((rc == STI_OK) == (again != NULL));
-            cat_unref(again);
+            catalog_unref(again);
         }
     }
 }
@@ -624,7 +630,7 @@ static void test_damaged_commands(void **state)
         memcpy(copy, whole, len);
         copy[at] ^= 0x81;
         (void)apply(m, copy, len, &err);
-        take(m, cat_image_copy(NULL, 0));
+        take(m, catalog_image_copy(NULL, 0));
     }
     free(whole);
 }
@@ -639,20 +645,20 @@ static void test_versions_and_shapes(void **state)
     uint8_t bytes[256];
     struct sti_err err;
     int verdict;
-    c.version = CAT_LEVEL_FIRST - 1;
+    c.version = CATALOG_LEVEL_FIRST - 1;
     size_t len = streamit__internal__command__pack(&c, bytes);
     assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_E_UNSUPPORTED);
     assert_non_null(strstr(err.msg, "by an earlier development build"));
-    c.version = CAT_LEVEL_FIRST; /* a kind that is not known */
+    c.version = CATALOG_LEVEL_FIRST; /* a kind that is not known */
     len = streamit__internal__command__pack(&c, bytes);
     assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_E_UNSUPPORTED);
     assert_string_equal(err.msg, "this version does not support a cluster command of feature level "
                                  "2: upgrade StreamIt");
-    c.version = CAT_LEVEL + 1; /* too early: refused by all nodes, also by those that know it */
+    c.version = CATALOG_LEVEL + 1; /* too early: refused by all nodes, also by those that know it */
     len = streamit__internal__command__pack(&c, bytes);
     assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_OK);
     assert_int_equal(verdict, STI_E_UNSUPPORTED);
-    c.version = CAT_LEVEL_FIRST;
+    c.version = CATALOG_LEVEL_FIRST;
     c.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CREATE_TOPIC;
     c.create_topic = &topic;
     topic.name = name;
@@ -665,14 +671,14 @@ static void test_versions_and_shapes(void **state)
         topic.topic_id.len = wrong == 0 ? 15 : 16;
         topic.n_replicas = wrong == 1 ? 2 : 3;
         topic.partitions = wrong == 2 ? -3 : 3;
-        topic.replication = wrong == 3 ? -1 : wrong == 4 ? CAT_REPLICATION_MAX + 1 : 1;
+        topic.replication = wrong == 3 ? -1 : wrong == 4 ? CATALOG_REPLICATION_MAX + 1 : 1;
         len = streamit__internal__command__pack(&c, bytes);
         assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_OK);
         assert_int_equal(verdict, STI_E_INVALID_ARGUMENT);
         assert_string_equal(err.msg, "topic x: malformed creation");
     }
-    struct cat_image *old = cat_image_copy(m->image, 0);
-    old->level = CAT_LEVEL_FIRST - 1; /* as if this level were new */
+    struct catalog_image *old = catalog_image_copy(m->image, 0);
+    old->level = CATALOG_LEVEL_FIRST - 1; /* as if this level were new */
     take(m, old);
     assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_OK);
     assert_int_equal(verdict, STI_E_UNSUPPORTED);
@@ -683,42 +689,42 @@ static void test_versions_and_shapes(void **state)
 
 static int join(struct machine *m, int32_t id, uint32_t level, struct sti_err *err)
 {
-    const struct cat_node node = {.id = id,
-                                  .disk_id = {(uint8_t)id},
-                                  .incarnation = m->index + 1,
-                                  .level = level,
-                                  .address = "",
-                                  .rack = "",
-                                  .version = ""};
-    const struct cat_register reg = {.node = &node, .seen = m->index};
+    const struct catalog_node node = {.id = id,
+                                      .disk_id = {(uint8_t)id},
+                                      .incarnation = m->index + 1,
+                                      .level = level,
+                                      .address = "",
+                                      .rack = "",
+                                      .version = ""};
+    const struct catalog_register reg = {.node = &node, .seen = m->index};
     size_t len = 0;
-    uint8_t *command = cat_encode_register(&reg, &len);
+    uint8_t *command = catalog_encode_register(&reg, &len);
     return apply(m, command, len, err);
 }
 
 static int finalize(struct machine *m, uint32_t level, struct sti_err *err)
 {
     size_t len = 0;
-    uint8_t *command = cat_encode_level(level, &len);
+    uint8_t *command = catalog_encode_level(level, &len);
     return apply(m, command, len, err);
 }
 
 /* The next version, seen by this one: it joins, and is only too new when its level is finalized. */
 static void test_levels(void **state)
 {
-    enum { NEXT = CAT_LEVEL + 1 };
+    enum { NEXT = CATALOG_LEVEL + 1 };
     struct machine *m = *state;
     struct sti_err err;
     assert_int_equal(join(m, 1, NEXT, &err), STI_OK);
-    assert_int_equal(join(m, 2, CAT_LEVEL, &err), STI_OK);
-    assert_int_equal(join(m, 3, CAT_LEVEL, &err), STI_OK);
+    assert_int_equal(join(m, 2, CATALOG_LEVEL, &err), STI_OK);
+    assert_int_equal(join(m, 3, CATALOG_LEVEL, &err), STI_OK);
     assert_int_equal(finalize(m, NEXT, &err), STI_E_PRECONDITION);
     assert_string_equal(err.msg, "not every node supports feature level 6: upgrade or remove "
                                  "node 2, node 3 first");
-    assert_int_equal(finalize(m, CAT_LEVEL, &err), STI_OK);
-    assert_int_equal(finalize(m, CAT_LEVEL, &err), STI_OK); /* as it is */
-    assert_int_equal(finalize(m, CAT_LEVEL - 1, &err), STI_E_PRECONDITION);
-    assert_int_equal(join(m, 1, CAT_LEVEL, &err), STI_OK); /* it goes back */
+    assert_int_equal(finalize(m, CATALOG_LEVEL, &err), STI_OK);
+    assert_int_equal(finalize(m, CATALOG_LEVEL, &err), STI_OK); /* as it is */
+    assert_int_equal(finalize(m, CATALOG_LEVEL - 1, &err), STI_E_PRECONDITION);
+    assert_int_equal(join(m, 1, CATALOG_LEVEL, &err), STI_OK); /* it goes back */
     for (int32_t id = 1; id <= 3; id++) {
         assert_int_equal(join(m, id, NEXT, &err), STI_OK);
     }
@@ -727,10 +733,10 @@ static void test_levels(void **state)
     assert_int_equal(m->index, index);
     assert_string_equal(err.msg, "the cluster uses feature level 6, but this version supports only "
                                  "levels up to 5: upgrade StreamIt");
-    struct cat_image *next = cat_image_copy(m->image, 0);
+    struct catalog_image *next = catalog_image_copy(m->image, 0);
     next->level = NEXT; /* as newer nodes go on */
     take(m, next);
-    assert_int_equal(join(m, 2, CAT_LEVEL, &err), STI_E_UNSUPPORTED);
+    assert_int_equal(join(m, 2, CATALOG_LEVEL, &err), STI_E_UNSUPPORTED);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
@@ -751,18 +757,18 @@ static void test_many(void **state)
         uint8_t id[16] = {(uint8_t)(i >> 8), (uint8_t)i, (uint8_t)(i * 7)};
         assert_int_equal(drop(m, id, &err), STI_OK);
     }
-    struct cat_cursor at = {0};
+    struct catalog_cursor at = {0};
     int listed = 0;
-    while (cat_next(m->image, &at) != NULL) {
+    while (catalog_next(m->image, &at) != NULL) {
         listed++;
     }
     assert_int_equal(listed, MANY - MANY / 3);
     for (int i = 0; i < MANY; i++) {
         uint8_t id[16] = {(uint8_t)(i >> 8), (uint8_t)i, (uint8_t)(i * 7)};
         snprintf(name, sizeof name, "m%d", i);
-        const struct cat_topic *topic = cat_find(m->image, name);
+        const struct catalog_topic *topic = catalog_find(m->image, name);
         assert_int_equal(topic == NULL, i % 3 == 0);
-        assert_ptr_equal(cat_find_id(m->image, id), topic);
+        assert_ptr_equal(catalog_find_id(m->image, id), topic);
     }
 }
 
@@ -777,9 +783,9 @@ static void test_chosen_ids(void **state)
         const uint8_t id[16] = {1, [15] = (uint8_t)i};
         snprintf(name, sizeof name, "c%d", i);
         assert_int_equal(create(m, name, id, 1, &err), STI_OK);
-        assert_string_equal(cat_find_id(m->image, id)->name, name);
+        assert_string_equal(catalog_find_id(m->image, id)->name, name);
     }
-    for (int i = 0; i < CAT_PAGES; i++) {
+    for (int i = 0; i < CATALOG_PAGES; i++) {
         assert_true(m->image->by_id[i] == NULL || m->image->by_id[i]->count < MANY / 4);
     }
 }
@@ -789,18 +795,18 @@ static void *look(void *arg)
 {
     struct catalog *catalog = arg;
     for (bool more = true; more;) {
-        struct cat_cursor at = {0};
-        const struct cat_topic *topic;
-        const struct cat_image *image = cat_get(catalog);
+        struct catalog_cursor at = {0};
+        const struct catalog_topic *topic;
+        const struct catalog_image *image = catalog_get(catalog);
         uint32_t partitions = 0;
-        while ((topic = cat_next(image, &at)) != NULL) {
+        while ((topic = catalog_next(image, &at)) != NULL) {
             partitions += (uint32_t)topic->partition_count;
             assert_string_equal(topic->settings[0].key, "segment.bytes");
-            assert_ptr_equal(cat_find(image, topic->name), topic);
+            assert_ptr_equal(catalog_find(image, topic->name), topic);
         }
         assert_int_equal(partitions, image->partition_count);
         more = partitions > 0;
-        cat_unref(image);
+        catalog_unref(image);
     }
     return NULL;
 }
@@ -838,8 +844,8 @@ static int change_access(struct machine *m, uint64_t version, const char *remove
     char *texts[] = {(char *)(uintptr_t)remove, (char *)(uintptr_t)a, (char *)(uintptr_t)b};
     struct sti_err err;
     size_t len;
-    uint8_t *command = cat_encode_access(version, &(struct cat_strings){texts, 1},
-                                         &(struct cat_strings){texts + 1, 2}, &len);
+    uint8_t *command = catalog_encode_access(version, &(struct catalog_strings){texts, 1},
+                                             &(struct catalog_strings){texts + 1, 2}, &len);
     return apply(m, command, len, &err);
 }
 
@@ -848,21 +854,21 @@ static void test_access(void **state)
     static struct bytes bytes;
     static const char *const expected[] = {"a", "b2", "c", "d"};
     struct machine *m = *state;
-    struct cat_image *again;
+    struct catalog_image *again;
     assert_int_equal(change_access(m, 0, "x", "c", "b1"), STI_OK);
     assert_int_equal(change_access(m, 0, "", "x", "y"), STI_E_STALE_EPOCH);
     assert_int_equal(change_access(m, 1, "x", "b2", "c"), STI_OK);
     assert_int_equal(change_access(m, 3, "x", "a", "a"), STI_OK);
     assert_int_equal(change_access(m, 4, "b", "d", "b2"), STI_OK);
     snapshot(m->image, &bytes);
-    assert_int_equal(cat_restore(9, bytes.data, bytes.len, &again, NULL), STI_OK);
+    assert_int_equal(catalog_restore(9, bytes.data, bytes.len, &again, NULL), STI_OK);
     assert_int_equal(again->access->version, 5);
     assert_int_equal(again->access->count, 4);
     for (size_t i = 0; i < 4; i++) {
         assert_string_equal(m->image->access->entries[i], expected[i]);
         assert_string_equal(again->access->entries[i], expected[i]);
     }
-    cat_unref(again);
+    catalog_unref(again);
 }
 
 int main(void)

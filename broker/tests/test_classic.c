@@ -163,22 +163,22 @@ static void repeated_rebalances_are_reported_until_the_group_is_calm(void **stat
 
 static void scaling_is_no_repeated_rebalance_but_a_slow_loop_is(void **state)
 {
-    struct grp_churn churn = {.count = 0};
+    struct group_churn churn = {.count = 0};
     uint64_t now_us = 0;
     (void)state;
     for (uint32_t i = 2; i < 200; i++) { /* up to 50 members and down, each with two rebalances */
-        grp_churn_note(&churn, i < 100 ? i / 2 : 100 - i / 2, now_us += SECOND_US);
-        assert_false(grp_churn_is_high(&churn, now_us));
+        group_churn_note(&churn, i < 100 ? i / 2 : 100 - i / 2, now_us += SECOND_US);
+        assert_false(group_churn_is_high(&churn, now_us));
     }
     now_us += UINT64_C(601) * SECOND_US;
     for (int i = 1; i <= 6; i++) { /* a member exceeds the default max.poll.interval.ms */
-        grp_churn_depart(&churn, "slow", "host", false, now_us);
+        group_churn_depart(&churn, "slow", "host", false, now_us);
         if (i % 2 == 1) { /* otherwise it is back before the rebalance ends */
-            grp_churn_note(&churn, 0, now_us);
+            group_churn_note(&churn, 0, now_us);
         }
-        grp_churn_note(&churn, 1, now_us);
+        group_churn_note(&churn, 1, now_us);
         now_us += UINT64_C(310) * SECOND_US;
-        assert_int_equal(grp_churn_is_high(&churn, now_us), i >= 4);
+        assert_int_equal(group_churn_is_high(&churn, now_us), i >= 4);
     }
 }
 
@@ -372,7 +372,7 @@ static void an_empty_classic_group_is_charged_for_all_its_memory(void **state)
     form(fix, &a, &b);
     assert_int_equal(call(fix, &b, STI_CLASSIC_LEAVE), STI_OK);
     assert_int_equal(call(fix, &a, STI_CLASSIC_LEAVE), STI_OK);
-    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
+    const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     assert_non_null(group);
     assert_null(group->cause);
     assert_true(group->charge.bytes > sizeof *group + sizeof *group->classic);
@@ -420,7 +420,7 @@ static void the_write_after_the_deletion_of_a_topic_needs_quota(void **state)
     member_init(&a, "");
     member_init(&b, "");
     form(fix, &a, &b);
-    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
+    const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     assert_non_null(group);
     int32_t epoch = group->stored_epoch;
     quota_charge(&broker->limits->quota, &a.request, QUOTA_PRODUCE_BYTES, 25000,
@@ -538,7 +538,7 @@ static void a_subscription_is_read_up_to_the_limit_on_names(void **state)
     a.call.operation = STI_CLASSIC_JOIN;
     assert_int_equal(fix->vt->group_classic(fix->self, &a.call, NULL), STI_OK);
     virtual_host_run(vh, TICK_US);
-    assert_int_equal(checks, GRP_NAMES_MAX);
+    assert_int_equal(checks, GROUP_NAMES_MAX);
 }
 
 static void only_a_subscribed_topic_makes_a_group_parse_again(void **state)
@@ -549,7 +549,7 @@ static void only_a_subscribed_topic_makes_a_group_parse_again(void **state)
     member_init(&b, "");
     form(fix, &a, &b);
     virtual_host_run(vh, TICK_US);
-    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
+    const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     for (int i = 0; i < 2; i++) {
         uint64_t serial = group->refresh_serial;
         assert_int_equal(fix_create(fix, i == 0 ? "u" : "v", 1, NULL, NULL), STI_OK);
@@ -557,10 +557,10 @@ static void only_a_subscribed_topic_makes_a_group_parse_again(void **state)
         assert_int_equal(group->refresh_serial, serial);
         assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
         virtual_host_run(vh, TICK_US);
-        assert_true(grp_find_topic(group, "t")->subscribed);
+        assert_true(group_find_topic(group, "t")->subscribed);
         assert_int_equal(fix_delete(fix, "t"), STI_OK);
         virtual_host_run(vh, TICK_US);
-        assert_null(grp_find_topic(group, "t"));
+        assert_null(group_find_topic(group, "t"));
     }
 }
 

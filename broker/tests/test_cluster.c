@@ -10,15 +10,15 @@
 enum { SELF = 1, OTHER = 2, THIRD = 3, SESSION_MS = 100 };
 
 /* Wait for a fact of the cluster state. */
-static void wait_image(struct fixture *fix, bool (*is)(const struct cat_image *image))
+static void wait_image(struct fixture *fix, bool (*is)(const struct catalog_image *image))
 {
     struct broker *broker = fix->self;
     const struct timespec moment = {.tv_nsec = 1000000};
     bool found = false;
     for (int i = 0; !found && i < FIX_PATIENCE_S * 1000; i++) {
-        const struct cat_image *image = cat_get(broker->catalog);
+        const struct catalog_image *image = catalog_get(broker->catalog);
         found = is(image);
-        cat_unref(image);
+        catalog_unref(image);
         nanosleep(&moment, NULL);
     }
     assert_true(found);
@@ -37,20 +37,20 @@ static struct fixture *cluster_new(void)
 static int registers_at(struct fixture *fix, int32_t id, uint64_t incarnation, uint8_t disk,
                         const char *address)
 {
-    struct cat_node node = {.id = id,
-                            .disk_id = {disk},
-                            .incarnation = incarnation,
-                            .level = CAT_LEVEL,
-                            .address = address,
-                            .rack = "",
-                            .version = "test"};
-    const struct cat_register reg = {
+    struct catalog_node node = {.id = id,
+                                .disk_id = {disk},
+                                .incarnation = incarnation,
+                                .level = CATALOG_LEVEL,
+                                .address = address,
+                                .rack = "",
+                                .version = "test"};
+    const struct catalog_register reg = {
         .node = &node, .known = &incarnation, .known_count = 1, .seen = UINT64_MAX};
     struct sti_err err;
     uint64_t index;
     size_t len;
-    uint8_t *command = cat_encode_register(&reg, &len);
-    int rc = fm_commit(fix->fm, command, len, &index, &err);
+    uint8_t *command = catalog_encode_register(&reg, &len);
+    int rc = fake_metadata_commit(fix->fm, command, len, &index, &err);
     free(command);
     return rc;
 }
@@ -64,12 +64,12 @@ static int other_registers(struct fixture *fix, int32_t id, uint64_t incarnation
 /* Wait until the broker lists a node as a member. The peer plugin sees the dial before that. */
 static void wait_dialed(struct fixture *fix, int32_t id)
 {
-    struct brk_controller *c = &((struct broker *)fix->self)->cluster->controller;
+    struct broker_controller *c = &((struct broker *)fix->self)->cluster->controller;
     const struct timespec moment = {.tv_nsec = 1000000};
     bool dialed = false;
     for (int i = 0; !dialed && i < FIX_PATIENCE_S * 1000; i++) {
         pthread_mutex_lock(&c->mu);
-        const struct brk_member *member = brk_member_find(c, id);
+        const struct broker_member *member = broker_member_find(c, id);
         dialed = member != NULL && member->connection != NULL;
         pthread_mutex_unlock(&c->mu);
         nanosleep(&moment, NULL);
@@ -94,9 +94,9 @@ static void test_serves_after_registration(void **state)
         held = fix->fm->held_count;
         pthread_mutex_unlock(&fix->fm->mu);
     }
-    assert_int_equal(fm_release(fix->fm), 1);
+    assert_int_equal(fake_metadata_release(fix->fm), 1);
     assert_int_equal(test_host_wait_logged(fix->th, "node_joined", 1), 1);
-    assert_int_equal(atomic_load(&((struct broker *)fix->self)->state), BRK_SERVING);
+    assert_int_equal(atomic_load(&((struct broker *)fix->self)->state), BROKER_SERVING);
     fix_wait_serving(fix);
     size_t len;
     char *note = blobs_get(&fix->fm->notes, "registration", &len);
@@ -118,9 +118,9 @@ static void test_serves_after_registration(void **state)
     fix_free(fix);
 }
 
-static bool self_is_fenced(const struct cat_image *image)
+static bool self_is_fenced(const struct catalog_image *image)
 {
-    return cat_node(image, SELF) != NULL && cat_node(image, SELF)->fenced;
+    return catalog_node(image, SELF) != NULL && catalog_node(image, SELF)->fenced;
 }
 
 static void test_id_in_use(void **state)
@@ -135,9 +135,9 @@ static void test_id_in_use(void **state)
     assert_int_equal(other_registers(fix, SELF, 7, 9), STI_OK);
     FAKE_SET(fix->fm, propose_status, STI_OK);
     assert_true(test_host_wait_logged(fix->th, "node_id_in_use", 1) >= 1);
-    assert_int_equal(atomic_load(&((struct broker *)fix->self)->state), BRK_CREATED);
-    uint8_t *command = cat_encode_node(SELF, 7, CAT_FENCE, 0, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    assert_int_equal(atomic_load(&((struct broker *)fix->self)->state), BROKER_CREATED);
+    uint8_t *command = catalog_encode_node(SELF, 7, CATALOG_FENCE, 0, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
     fix_wait_serving(fix);
     fix_free(fix);
@@ -147,25 +147,25 @@ static void test_id_in_use(void **state)
 
 static void registers_with(struct fixture *fix, int32_t id, bool secured)
 {
-    const struct cat_node node = {.id = id,
-                                  .secured = secured,
-                                  .incarnation = 7,
-                                  .level = CAT_LEVEL,
-                                  .address = "localhost:8181",
-                                  .rack = "",
-                                  .version = "test"};
-    const struct cat_register reg = {.node = &node, .seen = UINT64_MAX};
+    const struct catalog_node node = {.id = id,
+                                      .secured = secured,
+                                      .incarnation = 7,
+                                      .level = CATALOG_LEVEL,
+                                      .address = "localhost:8181",
+                                      .rack = "",
+                                      .version = "test"};
+    const struct catalog_register reg = {.node = &node, .seen = UINT64_MAX};
     struct sti_err err;
     uint64_t index;
     size_t len;
-    uint8_t *command = cat_encode_register(&reg, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    uint8_t *command = catalog_encode_register(&reg, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
 }
 
-static bool self_refuses(const struct cat_image *image)
+static bool self_refuses(const struct catalog_image *image)
 {
-    return cat_node(image, SELF) != NULL && cat_node(image, SELF)->refuses;
+    return catalog_node(image, SELF) != NULL && catalog_node(image, SELF)->refuses;
 }
 
 static void test_a_secured_minority_does_not_stop_an_open_cluster(void **state)
@@ -180,7 +180,7 @@ static void test_a_secured_minority_does_not_stop_an_open_cluster(void **state)
     fix->node.incarnation = 101;
     fix_start(fix);
     fix_wait_serving(fix);
-    assert_int_equal(brk_check_auth_plugin(fix->self, NULL), STI_OK);
+    assert_int_equal(broker_check_auth_plugin(fix->self, NULL), STI_OK);
     registers_with(fix, OTHER, true);
     wait_image(fix, self_refuses);
     fix_free(fix);
@@ -198,7 +198,7 @@ static void test_new_nodes_do_not_open_a_secured_cluster(void **state)
     registers_with(fix, THIRD + 2, false);
     FAKE_SET(fix->fm, propose_status, STI_OK);
     fix_wait_serving(fix);
-    assert_int_equal(brk_check_auth_plugin(fix->self, NULL), STI_E_UNAVAILABLE);
+    assert_int_equal(broker_check_auth_plugin(fix->self, NULL), STI_E_UNAVAILABLE);
     fix_free(fix);
 }
 
@@ -214,7 +214,7 @@ static void test_leaves_in_order(void **state)
     fix_wait_serving(fix);
     assert_int_equal(other_registers(fix, OTHER, 7, 9), STI_OK);
     wait_dialed(fix, OTHER);
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     assert_int_equal(sti_broker_plugin.life->drain(fix->self, 60000, &err), STI_OK);
     wait_image(fix, self_is_fenced);
     assert_int_equal(fix->fm->leader, OTHER);
@@ -261,33 +261,33 @@ static void test_refuses_without_contact(void **state)
     assert_int_equal(p.rows[0].status, STI_E_UNAVAILABLE);
     produce_fini(&p);
     len = streamit__internal__ping__pack(&m, data); /* of an old controller */
-    assert_int_equal(fp_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
-    assert_true(brk_is_cut_off(broker, sti_now_us(&fix->host)));
+    assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
+    assert_true(broker_is_cut_off(broker, sti_now_us(&fix->host)));
     m.term = 1; /* it has not heard this process since: the ping may be an old one */
     m.heard = fix->node.incarnation;
     m.heard_us = 1;
     len = streamit__internal__ping__pack(&m, data);
-    assert_int_equal(fp_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
+    assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
     uint64_t later_us = (uint64_t)fix->conf.cluster.session_timeout_ms * 1000u + 2;
-    assert_true(brk_is_cut_off(broker, later_us));
+    assert_true(broker_is_cut_off(broker, later_us));
     m.heard_us = sti_now_us(&fix->host);
     len = streamit__internal__ping__pack(&m, data);
-    assert_int_equal(fp_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
-    assert_false(brk_is_cut_off(broker, later_us));
+    assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
+    assert_false(broker_is_cut_off(broker, later_us));
     (void)fix_produce(fix, "t", 0, 1);
     fix_free(fix);
 }
 
 /* ---- the controller ------------------------------------------------------------------------ */
 
-static bool other_is_fenced(const struct cat_image *image)
+static bool other_is_fenced(const struct catalog_image *image)
 {
-    return cat_node(image, OTHER)->fenced;
+    return catalog_node(image, OTHER)->fenced;
 }
 
-static bool other_is_up(const struct cat_image *image)
+static bool other_is_up(const struct catalog_image *image)
 {
-    return !cat_node(image, OTHER)->fenced;
+    return !catalog_node(image, OTHER)->fenced;
 }
 
 static void lead(struct fixture *fix, bool leads, uint64_t term)
@@ -306,7 +306,7 @@ static void answer_ping(struct fixture *fix, int32_t id, uint64_t incarnation, u
     m.applied = applied;
     m.stopping = stopping;
     size_t len = streamit__internal__ping_answer__pack(&m, data);
-    for (int i = 0; !fp_answer(fix->fp, id, true, STI_OK, data, len); i++) {
+    for (int i = 0; !fake_peer_answer(fix->fp, id, true, STI_OK, data, len); i++) {
         assert_true(i < FIX_PATIENCE_S * 1000);
         nanosleep(&moment, NULL);
     }
@@ -326,9 +326,9 @@ static struct fixture *controller_new(void)
 static void test_a_silent_node_delays_changes_once(void **state)
 {
     struct fixture *fix = controller_new();
-    struct brk_controller *c = &((struct broker *)fix->self)->cluster->controller;
+    struct broker_controller *c = &((struct broker *)fix->self)->cluster->controller;
     (void)state;
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
 
     FAKE_SET(c, barrier_timeout_us, 1000);
     assert_int_equal(fix_create(fix, "first", 1, NULL, NULL), STI_OK);
@@ -367,9 +367,9 @@ static void create_on(struct fixture *fix, const char *topic, int32_t node_id)
 static void test_a_change_of_a_validator_needs_every_leader(void **state)
 {
     struct fixture *fix = controller_new();
-    struct brk_controller *c = &((struct broker *)fix->self)->cluster->controller;
+    struct broker_controller *c = &((struct broker *)fix->self)->cluster->controller;
     (void)state;
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     create_on(fix, "near", fix->node.node_id);
     create_on(fix, "far", OTHER);
 
@@ -389,17 +389,17 @@ static void test_a_response_that_overtakes_the_monitor_fences_no_node(void **sta
     (void)state;
     struct fixture *fix = controller_new();
     struct broker *broker = fix->self;
-    struct brk_controller *c = &broker->cluster->controller;
+    struct broker_controller *c = &broker->cluster->controller;
     const struct timespec moment = {.tv_nsec = 20000000};
 
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     lead(fix, true, 5);
     answer_ping(fix, OTHER, 7, 1000, false);
 
     /* The monitor waits for the lock, while the response to a ping is recorded. */
     pthread_mutex_lock(&c->mu);
-    struct brk_member *member = brk_member_find(c, OTHER);
-    brk_ticker_schedule(&c->monitor, sti_now_us(broker->host));
+    struct broker_member *member = broker_member_find(c, OTHER);
+    broker_ticker_schedule(&c->monitor, sti_now_us(broker->host));
     nanosleep(&moment, NULL);
     member->heard_us = member->applying_us = sti_now_us(broker->host);
 
@@ -422,16 +422,16 @@ static void test_fences_what_is_gone(void **state)
     struct fixture *fix = controller_new();
     (void)state;
     /* Seen before it became the controller. */
-    fp_state(fix->fp, OTHER, STI_PEER_GONE, 0);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_GONE, 0);
     lead(fix, true, 5);
     wait_image(fix, other_is_fenced);
     /* The same process answers: something else had refused the connection. */
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     answer_ping(fix, OTHER, 7, 1000, false);
     wait_image(fix, other_is_up);
     /* Another process answers, and is not registered yet. */
-    fp_state(fix->fp, OTHER, STI_PEER_DOWN, 0);
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 8);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_DOWN, 0);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 8);
     wait_image(fix, other_is_fenced);
     assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
     wait_image(fix, other_is_up);
@@ -463,7 +463,7 @@ static void test_fences_what_was_replaced_before_it_was_known(void **state)
 {
     struct fixture *fix = controller_new();
     (void)state;
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 9);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 9);
     assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
     test_host_settle(fix->th, NULL);
     lead(fix, true, 5);
@@ -494,20 +494,20 @@ static void test_unfences_what_has_caught_up(void **state)
     struct broker *broker = fix->self;
     (void)state;
     lead(fix, true, 5);
-    fp_state(fix->fp, OTHER, STI_PEER_GONE, 0);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_GONE, 0);
     wait_image(fix, other_is_fenced);
-    const struct cat_image *image = cat_get(broker->catalog);
-    uint64_t changed = cat_node(image, OTHER)->changed;
-    cat_unref(image);
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
-    answer_ping(fix, OTHER, 7, changed - 1, false); /* it has not seen that it was fenced */
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);       /* a new connection is pinged at once */
-    answer_ping(fix, OTHER, 7, changed, true);      /* it stops */
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    uint64_t changed = catalog_node(image, OTHER)->changed;
+    catalog_unref(image);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    answer_ping(fix, OTHER, 7, changed - 1, false);  /* it has not seen that it was fenced */
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7); /* a new connection is pinged at once */
+    answer_ping(fix, OTHER, 7, changed, true);       /* it stops */
     test_host_settle(fix->th, fix->host.urgent);
-    image = cat_get(broker->catalog);
+    image = catalog_get(broker->catalog);
     assert_true(other_is_fenced(image));
-    cat_unref(image);
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    catalog_unref(image);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     answer_ping(fix, OTHER, 7, changed, false);
     wait_image(fix, other_is_up);
     fix_free(fix);
@@ -521,7 +521,7 @@ static void test_fences_what_is_silent(void **state)
     fix_wait_serving(fix);
     assert_int_equal(other_registers(fix, OTHER, 7, 9), STI_OK);
     wait_dialed(fix, OTHER);
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     lead(fix, true, 5);
     wait_image(fix, other_is_fenced);
     assert_true(test_host_wait_logged(fix->th, "node_fenced", 1) >= 1);
@@ -529,11 +529,11 @@ static void test_fences_what_is_silent(void **state)
     lead(fix, false, 6);
     assert_int_equal(other_registers(fix, THIRD, 7, 9), STI_OK);
     wait_dialed(fix, THIRD);
-    fp_state(fix->fp, THIRD, STI_PEER_GONE, 0);
+    fake_peer_state(fix->fp, THIRD, STI_PEER_GONE, 0);
     test_host_settle(fix->th, fix->host.urgent);
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-    assert_true(cat_node_is_up(image, THIRD));
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+    assert_true(catalog_node_is_up(image, THIRD));
+    catalog_unref(image);
     fix_free(fix);
 }
 
@@ -552,11 +552,11 @@ static void test_a_clock_differs(void **state)
     m.term = 1;
     m.clock_ms = sti_now_ms(&fix->host) - 100000;
     len = streamit__internal__ping__pack(&m, data);
-    assert_int_equal(fp_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
+    assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
     assert_true(atomic_load(&broker->clock_differs));
     m.clock_ms = sti_now_ms(&fix->host) + 1000;
     len = streamit__internal__ping__pack(&m, data);
-    assert_int_equal(fp_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
+    assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
     assert_false(atomic_load(&broker->clock_differs));
     assert_int_equal(test_host_logged(fix->th, "clock_differs"), 2);
     fix_free(fix);
@@ -570,7 +570,7 @@ static void test_answers_pings(void **state)
     (void)state;
     fix_start(fix);
     fix_wait_serving(fix);
-    assert_int_equal(fp_ask(fix->fp, "ping", "", 0, out, &len), STI_OK);
+    assert_int_equal(fake_peer_ask(fix->fp, "ping", "", 0, out, &len), STI_OK);
     Streamit__Internal__PingAnswer *m = streamit__internal__ping_answer__unpack(NULL, len, out);
     assert_non_null(m);
     assert_int_equal(m->incarnation, 100);
@@ -578,7 +578,7 @@ static void test_answers_pings(void **state)
     assert_false(m->stopping);
     assert_true(m->deposed); /* the ping has term 0, and this node knows term 1 */
     streamit__internal__ping_answer__free_unpacked(m, NULL);
-    assert_int_equal(fp_ask(fix->fp, "nonsense", "", 0, out, &len), STI_E_UNSUPPORTED);
+    assert_int_equal(fake_peer_ask(fix->fp, "nonsense", "", 0, out, &len), STI_E_UNSUPPORTED);
     fix_free(fix);
 }
 
@@ -611,17 +611,17 @@ static void test_a_power_loss_is_noted_at_once(void **state)
 
 /* ---- doubtful replicas --------------------------------------------------------------------- */
 
-static struct cat_partition first_partition(struct fixture *fix)
+static struct catalog_partition first_partition(struct fixture *fix)
 {
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-    struct cat_partition p = cat_find(image, "t")->partitions[0];
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+    struct catalog_partition p = catalog_find(image, "t")->partitions[0];
+    catalog_unref(image);
     return p;
 }
 
-static bool has_leader(const struct cat_image *image)
+static bool has_leader(const struct catalog_image *image)
 {
-    return cat_find(image, "t")->partitions[0].leader >= 0;
+    return catalog_find(image, "t")->partitions[0].leader >= 0;
 }
 
 /* Power was lost everywhere, and there is no controller yet. This node has three records. */
@@ -639,25 +639,25 @@ static struct fixture *leaderless_new(void)
     fix->node.last_end = STI_END_POWER_LOST;
     fix_start(fix);
     fix_wait_serving(fix);
-    struct cat_partition p = first_partition(fix);
+    struct catalog_partition p = first_partition(fix);
     assert_int_equal(p.leader, OTHER);
     /* It comes back after a power loss too, and this node had left the ISR. */
-    const struct cat_report report = {.id = t.call.topic_id,
-                                      .partition_epoch = p.epoch,
-                                      .node = OTHER,
-                                      .incarnation = 7,
-                                      .state = CAT_DOUBTFUL};
+    const struct catalog_report report = {.id = t.call.topic_id,
+                                          .partition_epoch = p.epoch,
+                                          .node = OTHER,
+                                          .incarnation = 7,
+                                          .state = CATALOG_DOUBTFUL};
     struct sti_err err;
     uint64_t index;
     size_t len;
-    uint8_t *command = cat_encode_report(&report, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    uint8_t *command = catalog_encode_report(&report, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
     assert_int_equal(first_partition(fix).leader, -1);
     wait_dialed(fix, OTHER);
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     for (int i = 0;
-         i < FIX_PATIENCE_S * 1000 && !brk_replica_end_get(fix->self, t.call.topic_id, 0).known;
+         i < FIX_PATIENCE_S * 1000 && !broker_replica_end_get(fix->self, t.call.topic_id, 0).known;
          i++) {
         nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
     }
@@ -665,7 +665,7 @@ static struct fixture *leaderless_new(void)
 }
 
 /* The same answer for each partition of the next question. */
-static void other_reports(struct fixture *fix, struct brk_replica_end log)
+static void other_reports(struct fixture *fix, struct broker_replica_end log)
 {
     enum { ROWS = 1000 };
     Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
@@ -681,21 +681,21 @@ static void other_reports(struct fixture *fix, struct brk_replica_end log)
     end.end = log.end;
     end.high_watermark = log.high_watermark;
     size_t len = streamit__internal__ends_answer__pack(&m, data);
-    while (!fp_answer(fix->fp, OTHER, false, STI_OK, data, len)) {
+    while (!fake_peer_answer(fix->fp, OTHER, false, STI_OK, data, len)) {
         test_host_settle(fix->th, NULL);
     }
 }
 
 /* The other node has the longer log, or an empty one. */
-static struct cat_partition elect_a_doubtful_one(bool other_is_longer)
+static struct catalog_partition elect_a_doubtful_one(bool other_is_longer)
 {
     struct fixture *fix = leaderless_new();
     lead(fix, true, 5);
-    other_reports(fix, (struct brk_replica_end){.known = true,
-                                                .epoch = other_is_longer ? 0 : -1,
-                                                .end = other_is_longer ? 4 : 0});
+    other_reports(fix, (struct broker_replica_end){.known = true,
+                                                   .epoch = other_is_longer ? 0 : -1,
+                                                   .end = other_is_longer ? 4 : 0});
     wait_image(fix, has_leader);
-    struct cat_partition p = first_partition(fix);
+    struct catalog_partition p = first_partition(fix);
     fix_free(fix);
     return p;
 }
@@ -703,7 +703,7 @@ static struct cat_partition elect_a_doubtful_one(bool other_is_longer)
 static void test_the_longest_log_leads(void **state)
 {
     (void)state;
-    struct cat_partition p = elect_a_doubtful_one(true);
+    struct catalog_partition p = elect_a_doubtful_one(true);
     assert_int_equal(p.leader, OTHER);
     assert_int_equal(p.loss_epoch, p.leader_epoch);
     assert_int_equal(elect_a_doubtful_one(false).leader, SELF);
@@ -713,7 +713,7 @@ static void test_the_longest_log_leads(void **state)
 static void test_a_damaged_log_yields_to_one_that_has_its_records(void **state)
 {
     struct fixture *fix = leaderless_new();
-    struct brk_replica_end missing = {.failed = true, .damaged = true, .epoch = -1};
+    struct broker_replica_end missing = {.failed = true, .damaged = true, .epoch = -1};
     (void)state;
     lead(fix, true, 5);
     missing.high_watermark = 4;
@@ -728,7 +728,7 @@ static void test_a_damaged_log_yields_to_one_that_has_its_records(void **state)
 static void test_an_unclean_election_passes_over_a_failed_replica(void **state)
 {
     static const struct {
-        struct brk_replica_end other;
+        struct broker_replica_end other;
         int32_t leader;
     } cases[] = {
         {{.known = true, .epoch = -1}, SELF},
@@ -741,7 +741,8 @@ static void test_an_unclean_election_passes_over_a_failed_replica(void **state)
         struct fixture *fix = leaderless_new();
         assert_int_equal(fix_alter(fix, "t", -1, "unclean.leader.election.enable", "true"), STI_OK);
         lead(fix, true, 5);
-        other_reports(fix, (struct brk_replica_end){.known = false}); /* it is still being opened */
+        other_reports(fix,
+                      (struct broker_replica_end){.known = false}); /* it is still being opened */
         other_reports(fix, cases[i].other);
         wait_image(fix, has_leader);
         assert_int_equal(first_partition(fix).leader, cases[i].leader);
@@ -749,7 +750,7 @@ static void test_an_unclean_election_passes_over_a_failed_replica(void **state)
     }
 }
 
-static bool one_was_elected(const struct cat_image *image)
+static bool one_was_elected(const struct catalog_image *image)
 {
     return image->leaderless == 1000;
 }
@@ -763,12 +764,12 @@ static void test_partitions_that_cannot_be_decided_block_no_others(void **state)
     assert_int_equal(fix_create(fix, "t", 2002, "unclean.leader.election.enable", "true"), STI_OK);
 
     /* A registration severs a connection that is not up, and the fake peer does not dial again. */
-    fp_state(fix->fp, OTHER, STI_PEER_UP, 8);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 8);
     assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
 
     lead(fix, true, 5);
-    other_reports(fix, (struct brk_replica_end){.failed = true});
-    other_reports(fix, (struct brk_replica_end){.known = true});
+    other_reports(fix, (struct broker_replica_end){.failed = true});
+    other_reports(fix, (struct broker_replica_end){.known = true});
     wait_image(fix, one_was_elected);
     fix_free(fix);
 }
@@ -797,17 +798,17 @@ static void test_describes_the_cluster(void **state)
     struct fixture *fix = controller_new();
     const struct sti_request request = {
         .struct_size = sizeof request, .principal = "", .listener = "grpc"};
-    const struct cat_listener listener = {.name = "grpc", .host = "other", .port = 8180};
-    struct cat_node node = {.id = OTHER,
-                            .disk_id = {9},
-                            .incarnation = 7,
-                            .level = CAT_LEVEL,
-                            .address = "localhost:8181",
-                            .rack = "r",
-                            .version = "test",
-                            .listener_count = 1,
-                            .listeners = &listener};
-    const struct cat_register reg = {.node = &node};
+    const struct catalog_listener listener = {.name = "grpc", .host = "other", .port = 8180};
+    struct catalog_node node = {.id = OTHER,
+                                .disk_id = {9},
+                                .incarnation = 7,
+                                .level = CATALOG_LEVEL,
+                                .address = "localhost:8181",
+                                .rack = "r",
+                                .version = "test",
+                                .listener_count = 1,
+                                .listeners = &listener};
+    const struct catalog_register reg = {.node = &node};
     struct sti_node_info info = {.struct_size = sizeof info};
     struct seen seen;
     struct sti_err err;
@@ -816,8 +817,8 @@ static void test_describes_the_cluster(void **state)
     size_t len;
     (void)state;
     assert_int_equal(fix->vt->find_node(fix->self, &request, OTHER, host, &info), STI_E_NOT_FOUND);
-    uint8_t *command = cat_encode_register(&reg, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    uint8_t *command = catalog_encode_register(&reg, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
     assert_int_equal(fix->vt->find_node(fix->self, &request, OTHER, host, &info), STI_OK);
     assert_string_equal(host, "other");
@@ -834,7 +835,7 @@ static void test_describes_the_cluster(void **state)
     assert_int_equal(seen.nodes[1].leads, 1);
     assert_string_equal(seen.hosts[0], "");
     assert_string_equal(seen.hosts[1], "other");
-    fp_state(fix->fp, OTHER, STI_PEER_GONE, 0);
+    fake_peer_state(fix->fp, OTHER, STI_PEER_GONE, 0);
     lead(fix, true, 5);
     wait_image(fix, other_is_fenced);
     assert_int_equal(fix->vt->describe_cluster(fix->self, &request, on_cluster, &seen, &err),
@@ -894,7 +895,7 @@ static int change(struct fixture *fix, struct sti_cluster_change wanted, int32_t
 static void test_an_operator_accepts_a_loss(void **state)
 {
     static const struct {
-        struct brk_replica_end other;
+        struct broker_replica_end other;
         int32_t leader;
     } cases[] = {
         {{.known = true, .epoch = -1}, SELF},
@@ -925,12 +926,12 @@ static void test_an_operator_accepts_a_loss(void **state)
     }
 }
 
-static bool other_leads_nothing(const struct cat_image *image)
+static bool other_leads_nothing(const struct catalog_image *image)
 {
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     bool leads = false;
-    while ((topic = cat_next(image, &at)) != NULL) {
+    while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             leads = leads || topic->partitions[i].leader == OTHER;
         }
@@ -938,9 +939,9 @@ static bool other_leads_nothing(const struct cat_image *image)
     return !leads;
 }
 
-static bool other_is_gone(const struct cat_image *image)
+static bool other_is_gone(const struct catalog_image *image)
 {
-    return cat_node(image, OTHER) == NULL;
+    return catalog_node(image, OTHER) == NULL;
 }
 
 static void test_operators_change_nodes(void **state)
@@ -975,7 +976,7 @@ static void test_operators_change_nodes(void **state)
     lead(fix, true, 5);
     wait_image(fix, other_is_gone);
     assert_int_equal(change(fix, away, &changed), STI_E_NOT_FOUND);
-    assert_int_equal(atomic_load(&broker->state), BRK_SERVING);
+    assert_int_equal(atomic_load(&broker->state), BROKER_SERVING);
     fix_free(fix);
 }
 
@@ -983,7 +984,7 @@ static void commit(struct fixture *fix, uint8_t *command, const size_t *len)
 {
     struct sti_err err;
     uint64_t index;
-    assert_int_equal(fm_commit(fix->fm, command, *len, &index, &err), STI_OK);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, *len, &index, &err), STI_OK);
     free(command);
 }
 
@@ -998,14 +999,14 @@ static void test_a_drain_fails_while_the_node_leads(void **state)
     topic_call_init(&t, "t", 1);
     t.call.replication = 2;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
-    struct cat_partition p = first_partition(fix);
+    struct catalog_partition p = first_partition(fix);
     const int32_t nodes[] = {p.leader, SELF + OTHER - p.leader};
-    struct cat_isr isr = {.id = t.call.topic_id,
-                          .partition_epoch = p.epoch,
-                          .leader_epoch = p.leader_epoch,
-                          .nodes = nodes,
-                          .count = 1};
-    commit(fix, cat_encode_isr(&isr, 1, &len), &len);
+    struct catalog_isr isr = {.id = t.call.topic_id,
+                              .partition_epoch = p.epoch,
+                              .leader_epoch = p.leader_epoch,
+                              .nodes = nodes,
+                              .count = 1};
+    commit(fix, catalog_encode_isr(&isr, 1, &len), &len);
     struct sti_cluster_change drain = {
         .operation = STI_CLUSTER_DRAIN, .node_id = p.leader, .flags = STI_CLUSTER_VALIDATE_ONLY};
     assert_int_equal(change(fix, drain, &changed), STI_E_PRECONDITION);
@@ -1013,7 +1014,7 @@ static void test_a_drain_fails_while_the_node_leads(void **state)
     assert_int_equal(change(fix, drain, &changed), STI_E_PRECONDITION);
     isr.partition_epoch++;
     isr.count = 2;
-    commit(fix, cat_encode_isr(&isr, 1, &len), &len);
+    commit(fix, catalog_encode_isr(&isr, 1, &len), &len);
     assert_int_equal(change(fix, drain, &changed), STI_OK);
     assert_int_equal(changed, 1);
     assert_int_equal(first_partition(fix).leader, nodes[1]);
@@ -1052,14 +1053,14 @@ static void test_a_removal_that_needs_a_loss_says_so(void **state)
     size_t len;
     (void)state;
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
-    commit(fix, cat_encode_node(OTHER, 7, CAT_FENCE, 0, &len), &len);
+    commit(fix, catalog_encode_node(OTHER, 7, CATALOG_FENCE, 0, &len), &len);
     assert_int_equal(fix->vt->change_cluster(fix->self, &c.call, NULL), STI_OK);
     flag_wait(&c.done, 1);
     assert_int_equal(c.call.status, STI_E_PRECONDITION);
     assert_non_null(strstr(c.call.err.msg, "elect-leaders --topic t --allow-data-loss"));
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-    assert_true(cat_node(image, OTHER)->leaving);
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+    assert_true(catalog_node(image, OTHER)->leaving);
+    catalog_unref(image);
     fix_free(fix);
 }
 
@@ -1084,7 +1085,7 @@ static void test_a_node_is_emptied(void **state)
     assert_int_equal(first_partition(fix).replica_count, 1);
     const struct sti_cluster_change finalize = {.operation = STI_CLUSTER_FINALIZE};
     assert_int_equal(change(fix, finalize, &changed), STI_OK);
-    assert_int_equal(changed, CAT_LEVEL);
+    assert_int_equal(changed, CATALOG_LEVEL);
     assert_int_equal(change(fix, away, &changed), STI_OK);
     lead(fix, true, 5);
     wait_image(fix, other_is_gone);

@@ -619,7 +619,7 @@ static void test_the_defaults_follow_the_machine(void **state)
     const struct sti_node node = {.memory_bytes_max = UINT64_C(12) << 30}; /* half of 24 GiB */
     const struct sti_host host = {.abi_minor = 1, .node = &node};
 
-    assert_true(offset_map_keys_max(brk_compaction_map_bytes(&host, &fix->conf.compaction)) >=
+    assert_true(offset_map_keys_max(broker_compaction_map_bytes(&host, &fix->conf.compaction)) >=
                 10000000);
     assert_int_equal(fix->conf.compaction.bytes_per_s, INT64_MAX);
 

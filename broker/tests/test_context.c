@@ -189,7 +189,7 @@ static void test_flood_leaves_room(void **state)
     assert_int_equal(one(fix, &polite, &other, LEN), STI_OK); /* in the midst of three floods */
     assert_int_equal(one(fix, &refused, &floods[0], LEN), STI_E_THROTTLED);
     produce_fini(&refused);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     for (int i = 0; i < held; i++) {
         produce_wait(&calls[i]);
         assert_int_equal(calls[i].rows[0].status, STI_OK);
@@ -224,7 +224,7 @@ static void test_many_connections_of_a_user_leave_room(void **state)
     assert_int_equal(held, ROOM / 2 - 1);
     assert_non_null(strstr(calls[held].rows[0].err.msg, "User:flood would exceed its share"));
     assert_int_equal(one(fix, &polite, &other, 15 * LEN), STI_OK);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     for (int i = 0; i <= held; i++) {
         produce_fini(&calls[i]);
     }
@@ -292,14 +292,14 @@ static void test_waiting_fetches_are_bounded(void **state)
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 static int claim_as(struct broker *broker, const char *principal, uint64_t amount,
-                    struct brk_claim **next)
+                    struct broker_claim **next)
 {
     const struct sti_request request = {.struct_size = sizeof request,
                                         .principal = principal,
                                         .peer = "10.0.0.1:1",
                                         .connection = (uint64_t)(uintptr_t)*next};
     struct sti_err err;
-    int rc = brk_budget_enter(&broker->limits->produce_budget, &request, amount, *next, &err);
+    int rc = broker_budget_enter(&broker->limits->produce_budget, &request, amount, *next, &err);
     *next += rc == STI_OK;
     return rc;
 }
@@ -308,7 +308,7 @@ static void test_two_users_cannot_keep_others_out(void **state)
 {
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
-    struct brk_claim claims[16], *next = claims;
+    struct broker_claim claims[16], *next = claims;
     uint64_t limit = broker->limits->produce_budget.pool.limits.total;
     assert_int_equal(claim_as(broker, "User:a", limit, &next), STI_OK); /* counts as a quarter */
     assert_int_equal(claim_as(broker, "User:b", limit, &next), STI_OK);
@@ -320,21 +320,21 @@ static void test_two_users_cannot_keep_others_out(void **state)
     assert_int_equal(claim_as(broker, "User:c", 1, &next), STI_E_THROTTLED);
     assert_int_equal(claim_as(broker, STI_PRINCIPAL_ANONYMOUS, 1, &next), STI_OK);
     while (next > claims) {
-        brk_admission_leave(broker, --next);
+        broker_admission_leave(broker, --next);
     }
 }
 
 static void test_clients_beyond_the_cache_have_their_own_accounts(void **state)
 {
     struct broker *broker = ((struct fixture *)*state)->self;
-    for (int i = 0; i < BRK_CACHED_ACCOUNTS; i++) {
-        struct brk_claim claims[2] = {{0}}, *next = claims;
+    for (int i = 0; i < BROKER_CACHED_ACCOUNTS; i++) {
+        struct broker_claim claims[2] = {{0}}, *next = claims;
         char name[32];
         (void)snprintf(name, sizeof name, "User:%d", i);
         assert_int_equal(claim_as(broker, name, UINT32_MAX, &next), STI_OK);
         assert_int_equal(claim_as(broker, name, UINT32_MAX, &next), STI_E_THROTTLED);
         assert_string_equal(claims[0].account->owner, name);
-        brk_admission_leave(broker, &claims[0]);
+        broker_admission_leave(broker, &claims[0]);
     }
 }
 

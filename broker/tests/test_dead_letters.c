@@ -9,7 +9,7 @@
 #define REJECTED   "rejected by a worker"
 #define NOT_COPIED REJECTED "; the record was not copied, because it "
 
-static struct que_dead_letters call;
+static struct queue_dead_letters call;
 static struct flag done;
 
 static void set(struct fixture *fix, const struct sti_request *client, const char *key,
@@ -66,25 +66,25 @@ static void produce(struct fixture *fix, int codec, int count, size_t value_len)
     free(value);
 }
 
-static void on_done(struct que_dead_letters *ended)
+static void on_done(struct queue_dead_letters *ended)
 {
     (void)ended;
     flag_raise(&done);
 }
 
-static void write_begin(struct fixture *fix, const struct grp_queue_range *ranges, uint32_t count)
+static void write_begin(struct fixture *fix, const struct group_queue_range *ranges, uint32_t count)
 {
-    call = (struct que_dead_letters){
+    call = (struct queue_dead_letters){
         .group = "g", .topic = "t", .ranges = ranges, .range_count = count, .done = on_done};
     done = (struct flag){0};
-    que_dead_letters_write(fix->self, &call);
+    queue_dead_letters_write(fix->self, &call);
 }
 
 /* Make one call for rejected records. @return its status */
 static int reject(struct fixture *fix, int64_t first, int64_t last)
 {
-    static struct grp_queue_range range;
-    range = (struct grp_queue_range){first, last, 1, GRP_QUEUE_REJECTED};
+    static struct group_queue_range range;
+    range = (struct group_queue_range){first, last, 1, GROUP_QUEUE_REJECTED};
     write_begin(fix, &range, 1);
     flag_wait(&done, 1);
     return call.status;
@@ -131,8 +131,8 @@ static const char *letter(struct fixture *fix, int64_t offset)
 
 static void test_ranges(void **state)
 {
-    static const struct grp_queue_range ranges[] = {{1, 2, 3, GRP_QUEUE_REJECTED},
-                                                    {5, 5, 7, GRP_QUEUE_EXHAUSTED}};
+    static const struct group_queue_range ranges[] = {{1, 2, 3, GROUP_QUEUE_REJECTED},
+                                                      {5, 5, 7, GROUP_QUEUE_EXHAUSTED}};
     struct fixture *fix = start(state, "1M");
     produce(fix, STI_CODEC_GZIP, 3, 10);
     produce(fix, STI_CODEC_NONE, 1, 20);
@@ -156,16 +156,16 @@ static void test_ranges(void **state)
 
 static void test_waits_for_the_replicas(void **state)
 {
-    static const struct grp_queue_range range = {0, 0, 1, GRP_QUEUE_REJECTED};
+    static const struct group_queue_range range = {0, 0, 1, GROUP_QUEUE_REJECTED};
     struct fixture *fix = start(state, "1M");
     produce(fix, STI_CODEC_NONE, 1, 10);
     FAKE_SET(fix->fr, hold, true);
     write_begin(fix, &range, 1);
-    fs_wait(fix->fs, &fix->fs->appends, 2);
+    fake_storage_wait(fix->fs, &fix->fs->appends, 2);
     fix_settle(fix, "dead", 0);
     assert_int_equal(flag_get(&done), 0);
     FAKE_SET(fix->fr, hold, false);
-    fr_release(fix->fr);
+    fake_replication_release(fix->fr);
     flag_wait(&done, 1);
     assert_int_equal(call.status, STI_OK);
 }
@@ -196,14 +196,14 @@ static void test_headers_are_copied(void **state)
 static void test_a_single_replica_is_synced(void **state)
 {
     struct fixture *fix = start(state, "1M");
-    struct brk_partition *part;
+    struct broker_partition *part;
     produce(fix, STI_CODEC_NONE, 1, 10);
     FAKE_SET(fix->fs, auto_sync, false);
 
     reject_all(fix, 0, 0);
-    assert_int_equal(brk_lookup(fix->self, "dead", (uint8_t[16]){0}, 0, &part, NULL), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "dead", (uint8_t[16]){0}, 0, &part, NULL), STI_OK);
     int64_t synced_end = atomic_load(&part->offsets.synced_end);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     assert_int_equal(synced_end, 1);
 }
 
@@ -229,7 +229,7 @@ static void test_unreadable_records(void **state)
     for (int i = 0; i < 3; i++) {
         produce(fix, STI_CODEC_NONE, 2, 10);
     }
-    fs_move_start(fix->fs, "t", 0, 2);
+    fake_storage_move_start(fix->fs, "t", 0, 2);
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 2);
     fetch_send(fix, &f);
@@ -367,7 +367,7 @@ static int serve(struct fixture *fix, size_t len)
     int status = STI_E_INTERNAL;
     struct sti_peer_incoming incoming = {.request = slices, .request_count = 2, .user = &status};
     done = (struct flag){0};
-    que_dead_letters_serve(fix->self, &incoming);
+    queue_dead_letters_serve(fix->self, &incoming);
     flag_wait(&done, 1);
     return status;
 }
@@ -375,16 +375,16 @@ static int serve(struct fixture *fix, size_t len)
 /* Change a setting as Eve, through another node. */
 static void commit_setting(struct fixture *fix, const char *key, const char *value)
 {
-    const struct cat_group_change change = {.name = "g",
-                                            .owner = "",
-                                            .principal = eve.principal,
-                                            .settings = {{key, value}},
-                                            .setting_count = 1};
+    const struct catalog_group_change change = {.name = "g",
+                                                .owner = "",
+                                                .principal = eve.principal,
+                                                .settings = {{key, value}},
+                                                .setting_count = 1};
     struct sti_err err;
     uint64_t index;
     size_t len;
-    uint8_t *command = cat_encode_group(&change, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    uint8_t *command = catalog_encode_group(&change, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
 }
 
@@ -400,8 +400,8 @@ static struct fixture *start_cluster(void **state)
     fix->fp->vtable.call = on_peer_call;
     fix->fp->vtable.respond = on_respond;
     cl_start(fix);
-    uint8_t *command = cat_encode_level(CAT_LEVEL_QUEUES, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &t.err), STI_OK);
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_QUEUES, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &t.err), STI_OK);
     free(command);
     cl_create(fix, "dead", cl_second_self, 2);
     topic_call_init(&t, "t", 1);
@@ -427,10 +427,10 @@ static void test_another_leader(void **state)
     assert_true(call.end == 1 && sent.len > 500);
     assert_int_equal(reject(fix, 4, 4), STI_OK);
     assert_non_null(memmem(sent.bytes, sent.len, NOT_COPIED, sizeof NOT_COPIED - 1));
-    assert_int_equal(fs_check_dense(fix->fs, "dead", 1), 0);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "dead", 1), 0);
     cl_fence(fix, SECOND);
     reject_all(fix, 1, 3);
-    assert_int_equal(fs_check_dense(fix->fs, "dead", 1), 3);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "dead", 1), 3);
 }
 
 static void test_calls_of_other_nodes(void **state)
@@ -451,7 +451,7 @@ static void test_calls_of_other_nodes(void **state)
     }
     /* Only the principal and the leader epoch of the batch may differ. */
     assert_int_equal(stored, 1 + strlen(eve.principal) + 4);
-    assert_int_equal(fs_check_dense(fix->fs, "dead", 1), stored);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "dead", 1), stored);
 }
 
 int main(void)

@@ -38,7 +38,7 @@ static void test_wakes_fetches(void **state)
     assert_int_equal(f.rows[0].status, STI_E_UNKNOWN_TOPIC);
     assert_string_equal(f.rows[0].err.msg, "topic t is being deleted");
     fetch_fini(&f);
-    assert_false(fs_has(fix->fs, "t", 0));
+    assert_false(fake_storage_has(fix->fs, "t", 0));
     assert_int_equal(fix_delete(fix, "t"), STI_E_UNKNOWN_TOPIC);
 }
 
@@ -51,7 +51,7 @@ static void test_create_again(void **state)
         assert_int_equal(fix_delete(fix, "t"), STI_OK);
         assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     }
-    assert_int_equal(fs_get(fix->fs, &fix->fs->removes), 1 + 29 * 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->removes), 1 + 29 * 2);
 }
 
 /* Rows in every state: queued, appending, waiting. Storage answers for what it holds. */
@@ -64,7 +64,7 @@ static void test_rows_in_every_state(void **state)
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &appending, STI_ACKS_NONE);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     start(fix, &queued, STI_ACKS_NONE);
     delete_start(fix, &t);
     produce_wait(&waiting);
@@ -74,7 +74,7 @@ static void test_rows_in_every_state(void **state)
     assert_string_equal(queued.rows[0].err.msg, "t-0 is being deleted");
     assert_int_equal(flag_get(&appending.done), 0);
     assert_int_equal(flag_get(&t.done), 0);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     produce_wait(&appending);
     assert_int_equal(appending.rows[0].status, STI_OK);
     flag_wait(&t.done, 1);
@@ -93,9 +93,9 @@ static void test_last_append_is_answered(void **state)
     FAKE_SET(fix->fr, hold, true);
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &p, STI_ACKS_QUORUM);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     delete_start(fix, &t);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_UNKNOWN_TOPIC);
     produce_fini(&p);
@@ -128,7 +128,7 @@ static void test_reads_under_way(void **state)
     for (int i = 0; i < READS; i++) {
         assert_int_equal(flag_get(&t[i].done), 0);
     }
-    assert_int_equal(fs_release_reads(fix->fs), READS);
+    assert_int_equal(fake_storage_release_reads(fix->fs), READS);
     for (int i = 0; i < READS; i++) {
         fetch_wait(&f[i]);
         assert_int_equal(f[i].rows[0].slice_count, 1);
@@ -142,20 +142,21 @@ static void commit_command(struct fixture *fix, uint8_t *command, size_t len)
 {
     struct sti_err err;
     uint64_t index;
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
 }
 
 /* Commit the creation or the deletion of "t", as if another node had proposed it. */
 static void commit_foreign(struct fixture *fix, const char id[16], bool create)
 {
-    const struct cat_create args = {.name = "t",
-                                    .id = (const uint8_t *)id,
-                                    .partitions = 1,
-                                    .replication = 1,
-                                    .replicas = &fix->node.node_id};
+    const struct catalog_create args = {.name = "t",
+                                        .id = (const uint8_t *)id,
+                                        .partitions = 1,
+                                        .replication = 1,
+                                        .replicas = &fix->node.node_id};
     size_t len = 0;
-    uint8_t *command = create ? cat_encode_create(&args, &len) : cat_encode_delete(args.id, &len);
+    uint8_t *command =
+        create ? catalog_encode_create(&args, &len) : catalog_encode_delete(args.id, &len);
     commit_command(fix, command, len);
 }
 
@@ -172,8 +173,8 @@ static void test_successor_waits_for_the_close(void **state)
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
-    fs_wait(fix->fs, &fix->fs->reads_held, 1);
-    unsigned opens = fs_get(fix->fs, &fix->fs->opens_begun);
+    fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
+    unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
     commit_foreign(fix, "the first topic.", false);
     commit_foreign(fix, "the second topic", true);
     start(fix, &p, STI_ACKS_QUORUM);
@@ -184,8 +185,8 @@ static void test_successor_waits_for_the_close(void **state)
     commit_foreign(fix, "the third topic.", true);
     start(fix, &p, STI_ACKS_QUORUM);
     fix_settle(fix, "t", 0);
-    unsigned early = fs_get(fix->fs, &fix->fs->opens_begun) - opens;
-    assert_int_equal(fs_release_reads(fix->fs), 1);
+    unsigned early = fake_storage_get(fix->fs, &fix->fs->opens_begun) - opens;
+    assert_int_equal(fake_storage_release_reads(fix->fs), 1);
     fetch_wait(&f);
     fetch_fini(&f);
     produce_wait(&p);
@@ -193,7 +194,7 @@ static void test_successor_waits_for_the_close(void **state)
     assert_int_equal(p.rows[0].status, STI_OK);
     produce_fini(&p);
     fix_wait_idle(fix);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 1);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 1);
     assert_int_equal(test_host_logged(fix->th, "partition_offline"), 0);
 }
 
@@ -202,29 +203,29 @@ static void commit_owned(struct fixture *fix, const char name[16], const char *o
                          int32_t partitions)
 {
     const int32_t self = fix->node.node_id, replicas[] = {self, self, self};
-    const struct cat_create args = {.name = name,
-                                    .id = (const uint8_t *)name,
-                                    .partitions = partitions,
-                                    .replication = 1,
-                                    .replicas = replicas,
-                                    .owner = owner};
+    const struct catalog_create args = {.name = name,
+                                        .id = (const uint8_t *)name,
+                                        .partitions = partitions,
+                                        .replication = 1,
+                                        .replicas = replicas,
+                                        .owner = owner};
     size_t len = 0;
-    uint8_t *command = cat_encode_create(&args, &len);
+    uint8_t *command = catalog_encode_create(&args, &len);
     commit_command(fix, command, len);
 }
 
 static void commit_deletion(struct fixture *fix, const char name[16])
 {
     size_t len = 0;
-    uint8_t *command = cat_encode_delete((const uint8_t *)name, &len);
+    uint8_t *command = catalog_encode_delete((const uint8_t *)name, &len);
     commit_command(fix, command, len);
 }
 
 static int32_t local_partitions(struct fixture *fix, const char *name)
 {
-    struct brk_topic *topic = brk_topic_get(fix->self, name);
+    struct broker_topic *topic = broker_topic_get(fix->self, name);
     int32_t count = topic->partition_count;
-    brk_topic_unref(topic);
+    broker_topic_unref(topic);
     return count;
 }
 
@@ -245,30 +246,30 @@ static void test_new_partitions_wait_for_a_backlog_of_removals(void **state)
     fetch_init(&f, 0);
     fetch_add(&f, slow, 0, 0);
     fetch_send(fix, &f);
-    fs_wait(fix->fs, &fix->fs->reads_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
     commit_deletion(fix, slow);
     commit_owned(fix, brief, "User:eve", 3);
     int32_t early = local_partitions(fix, brief);
     commit_deletion(fix, brief);
     commit_owned(fix, fresh, "User:eve", 2);
     commit_owned(fix, other, "User:bob", 2);
-    const struct cat_alter alter = {.id = (const uint8_t *)grown,
-                                    .partitions = 2,
-                                    .replicas = &fix->node.node_id,
-                                    .replica_count = 1};
+    const struct catalog_alter alter = {.id = (const uint8_t *)grown,
+                                        .partitions = 2,
+                                        .replicas = &fix->node.node_id,
+                                        .replica_count = 1};
     size_t len = 0;
-    uint8_t *command = cat_encode_alter(&alter, &len);
+    uint8_t *command = catalog_encode_alter(&alter, &len);
     commit_command(fix, command, len);
     early += local_partitions(fix, fresh) + local_partitions(fix, grown);
     assert_int_equal(fix_produce(fix, other, 1, 1), 0);
-    assert_int_equal(fs_release_reads(fix->fs), 1);
+    assert_int_equal(fake_storage_release_reads(fix->fs), 1);
     fetch_wait(&f);
     fetch_fini(&f);
     assert_int_equal(early, 1);
     fix_wait_idle(fix);
     assert_int_equal(fix_produce(fix, fresh, 1, 1), 0);
     assert_int_equal(fix_produce(fix, grown, 1, 1), 0);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->removes), 3);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->removes), 3);
     fix->conf.topics.partitions_max = 100;
     assert_int_equal(fix_create(fix, brief, 1, NULL, NULL), STI_OK); /* its name is free */
 }
@@ -315,14 +316,14 @@ static void test_restart_while_partitions_are_postponed(void **state)
     commit_owned(fix, fresh, "User:eve", 2);
     commit_owned(fix, later, "User:eve", 3); /* the note has the rows of this topic first */
     fix_stop(fix);
-    assert_false(fs_has(fix->fs, fresh, 1));
+    assert_false(fake_storage_has(fix->fs, fresh, 1));
     fix_start(fix);
     fix_wait_serving(fix);
     fix_wait_idle(fix);
     assert_int_equal(fix_produce(fix, fresh, 0, 1), 0);
     assert_int_equal(fix_produce(fix, fresh, 1, 1), 0);
     assert_int_equal(fix_produce(fix, later, 2, 1), 0);
-    assert_false(fs_has(fix->fs, slow, 0));
+    assert_false(fake_storage_has(fix->fs, slow, 0));
     assert_int_equal(test_host_logged(fix->th, "partition_offline"), 0);
 }
 
@@ -331,7 +332,7 @@ static void test_close_fails(void **state)
     struct fixture *fix = with_topic(state, NULL, NULL);
     FAKE_SET(fix->fs, close_status, STI_E_IO);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
-    assert_false(fs_has(fix->fs, "t", 0));
+    assert_false(fake_storage_has(fix->fs, "t", 0));
     assert_int_equal(test_host_logged(fix->th, "partition_close_failed"), 1);
     FAKE_SET(fix->fs, close_status, STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
@@ -352,11 +353,11 @@ static void test_successor_waits_for_a_removal_at_the_start(void **state)
     FAKE_SET(fix->fs, open_status, STI_OK);
     FAKE_SET(fix->fs, remove_status, STI_OK);
     FAKE_SET(fix->fs, hold_removes, true);
-    unsigned opens = fs_get(fix->fs, &fix->fs->opens_begun);
+    unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
     fix->lazy = true;
     fix_start(fix);
     fix_settle(fix, "t", 0);
-    unsigned early = fs_get(fix->fs, &fix->fs->opens_begun) - opens;
+    unsigned early = fake_storage_get(fix->fs, &fix->fs->opens_begun) - opens;
     FAKE_SET(fix->fs, hold_removes, false);
     fix_produce(fix, "t", 0, 1);
     assert_int_equal(early, 0);
@@ -377,7 +378,7 @@ static void test_remove_fails(void **state)
         "topic t: the deleted topic of this name is still being removed; try again");
     FAKE_SET(fix->fs, remove_status, STI_OK); /* the next start goes on with it */
     fix_restart(fix);
-    assert_false(fs_has(fix->fs, "t", 0));
+    assert_false(fake_storage_has(fix->fs, "t", 0));
     fix_wait_metric(fix, "streamit_topics", 0);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     /* ... and so does a node that runs. */

@@ -73,9 +73,9 @@ static int setup_unstarted(void **state)
 static void free_bytes(struct fixture *fix, uint64_t bytes, uint64_t level)
 {
     FAKE_SET(fix->fs, space_free, bytes);
-    unsigned seen = fs_get(fix->fs, &fix->fs->spaces);
-    fs_wait(fix->fs, &fix->fs->spaces,
-            seen + 2); /* the second begins after the first was taken in */
+    unsigned seen = fake_storage_get(fix->fs, &fix->fs->spaces);
+    fake_storage_wait(fix->fs, &fix->fs->spaces,
+                      seen + 2); /* the second begins after the first was taken in */
     assert_int_equal(test_host_metric(fix->th, "streamit_disk_level", "storage=\"storage_mmap\""),
                      level);
     assert_int_equal(
@@ -112,10 +112,10 @@ static struct sti_produce_row produce_one(struct fixture *fix, const char *topic
 static void expect_limits(uint64_t total, uint64_t throttle, uint64_t throttle_end, uint64_t refuse,
                           uint64_t refuse_end)
 {
-    struct brk_conf conf;
-    struct brk_disk_limits limits;
+    struct broker_conf conf;
+    struct broker_disk_limits limits;
     fix_conf_defaults(&conf);
-    brk_disk_limits(&conf.limits.disk, total, &limits);
+    broker_disk_limits(&conf.limits.disk, total, &limits);
     assert_int_equal(limits.throttle_below, throttle);
     assert_int_equal(limits.throttle_until, throttle_end);
     assert_int_equal(limits.refuse_below, refuse);
@@ -125,7 +125,7 @@ static void expect_limits(uint64_t total, uint64_t throttle, uint64_t throttle_e
 static void test_limits_scale(void **state)
 {
     const uint64_t mib = 1 << 20;
-    struct brk_disk_limits limits;
+    struct broker_disk_limits limits;
     (void)state;
     expect_limits(1000000, 100000, 112500, 50000, 62500);
     expect_limits(64 * mib, 6710886, 7549746, 3355443, 4194303);
@@ -133,20 +133,20 @@ static void test_limits_scale(void **state)
     expect_limits(UINT64_MAX, 1024 * mib, 1152 * mib, 512 * mib, 640 * mib);
     expect_limits(0, 0, 0, 0, 0);
     /* A throttle below the refusal is no throttle; the refusal still has a step of its own. */
-    const struct brk_disk_options upside_down = {.throttle_percent = 1,
-                                                 .throttle_bytes = INT64_MAX,
-                                                 .refuse_percent = 50,
-                                                 .refuse_bytes = 4000};
-    brk_disk_limits(&upside_down, 1000000, &limits);
+    const struct broker_disk_options upside_down = {.throttle_percent = 1,
+                                                    .throttle_bytes = INT64_MAX,
+                                                    .refuse_percent = 50,
+                                                    .refuse_bytes = 4000};
+    broker_disk_limits(&upside_down, 1000000, &limits);
     assert_int_equal(limits.throttle_below, 4000 > 10000 ? 4000 : 10000);
-    const struct brk_disk_options refuse_only = {.refuse_percent = 50, .refuse_bytes = 4000};
-    brk_disk_limits(&refuse_only, 1000000, &limits);
+    const struct broker_disk_options refuse_only = {.refuse_percent = 50, .refuse_bytes = 4000};
+    broker_disk_limits(&refuse_only, 1000000, &limits);
     assert_int_equal(limits.throttle_below, 4000);
     assert_int_equal(limits.refuse_below, 4000);
     assert_int_equal(limits.refuse_until, 4500);
-    const struct brk_disk_options off = {.throttle_bytes = INT64_MAX, .refuse_bytes = INT64_MAX};
-    brk_disk_limits(&off, 1000000, &limits);
-    assert_int_equal(brk_disk_next_level(BRK_DISK_NORMAL, 0, &limits), BRK_DISK_NORMAL);
+    const struct broker_disk_options off = {.throttle_bytes = INT64_MAX, .refuse_bytes = INT64_MAX};
+    broker_disk_limits(&off, 1000000, &limits);
+    assert_int_equal(broker_disk_next_level(BROKER_DISK_NORMAL, 0, &limits), BROKER_DISK_NORMAL);
 }
 
 static void test_steps_do_not_flap(void **state)
@@ -157,14 +157,14 @@ static void test_steps_do_not_flap(void **state)
     } walk[] = {{100000, 0}, {99999, 1}, {112499, 1}, {112500, 0}, {99999, 1},
                 {50000, 1},  {49999, 2}, {62499, 2},  {62500, 1},  {49999, 2},
                 {112499, 1}, {49999, 2}, {112500, 0}, {0, 2},      {1000000, 0}};
-    struct brk_conf conf;
-    struct brk_disk_limits limits;
-    int level = BRK_DISK_NORMAL;
+    struct broker_conf conf;
+    struct broker_disk_limits limits;
+    int level = BROKER_DISK_NORMAL;
     (void)state;
     fix_conf_defaults(&conf);
-    brk_disk_limits(&conf.limits.disk, TOTAL, &limits);
+    broker_disk_limits(&conf.limits.disk, TOTAL, &limits);
     for (size_t i = 0; i < sizeof walk / sizeof *walk; i++) {
-        level = brk_disk_next_level(level, walk[i].free, &limits);
+        level = broker_disk_next_level(level, walk[i].free, &limits);
         assert_int_equal(level, walk[i].level);
     }
 }
@@ -179,8 +179,8 @@ static void test_refuses_and_resumes(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "gone", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
-    free_bytes(fix, 49999, BRK_DISK_READ_ONLY);
-    unsigned appends = fs_get(fix->fs, &fix->fs->appends);
+    free_bytes(fix, 49999, BROKER_DISK_READ_ONLY);
+    unsigned appends = fake_storage_get(fix->fs, &fix->fs->appends);
 
     struct sti_produce_row row = produce_one(fix, "t", 100);
     assert_int_equal(row.status, STI_E_DISK_FULL);
@@ -193,7 +193,7 @@ static void test_refuses_and_resumes(void **state)
     assert_string_equal(row.err.msg, sentence);
     assert_true(row.bytes_needed > 100);
     assert_int_equal(row.retry_after_ms, 0);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends), appends);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), appends);
 
     topic_call_init(&t, "new", 1);
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_E_DISK_FULL);
@@ -214,13 +214,13 @@ static void test_refuses_and_resumes(void **state)
     assert_true(f.rows[0].bytes > 0);
     fetch_fini(&f);
 
-    free_bytes(fix, 62499, BRK_DISK_READ_ONLY);
+    free_bytes(fix, 62499, BROKER_DISK_READ_ONLY);
     assert_int_equal(produce_one(fix, "t", 100).status, STI_E_DISK_FULL);
-    free_bytes(fix, 62500, BRK_DISK_THROTTLED);
+    free_bytes(fix, 62500, BROKER_DISK_THROTTLED);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 1); /* by itself */
     assert_int_equal(fix_create(fix, "new", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_alter(fix, "t", 2, NULL, NULL), STI_OK);
-    free_bytes(fix, TOTAL, BRK_DISK_NORMAL);
+    free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
 }
 
 /* Once for each crossing, not for each look. */
@@ -228,16 +228,16 @@ static void test_tells_of_crossings(void **state)
 {
     struct fixture *fix = *state;
     expect_health("", "");
-    free_bytes(fix, 99999, BRK_DISK_THROTTLED);
+    free_bytes(fix, 99999, BROKER_DISK_THROTTLED);
     expect_health("storage storage_mmap has 99999 bytes free; appends are slowed until 112500 are "
                   "free",
                   "");
-    free_bytes(fix, 1, BRK_DISK_READ_ONLY);
+    free_bytes(fix, 1, BROKER_DISK_READ_ONLY);
     expect_health("", "storage storage_mmap has 1 bytes free; appends are refused until 62500 are "
                       "free");
-    free_bytes(fix, 62499, BRK_DISK_READ_ONLY);
-    free_bytes(fix, 1, BRK_DISK_READ_ONLY);
-    free_bytes(fix, TOTAL, BRK_DISK_NORMAL);
+    free_bytes(fix, 62499, BROKER_DISK_READ_ONLY);
+    free_bytes(fix, 1, BROKER_DISK_READ_ONLY);
+    free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
     expect_health("", "");
     assert_int_equal(test_host_logged(fix->th, "disk_low"), 1);
     assert_int_equal(test_host_logged(fix->th, "disk_full"), 1);
@@ -255,15 +255,15 @@ static void test_queued_rows(void **state)
     produce_init(&first, STI_ACKS_LEADER);
     produce_add(&first, "t", 0, 1, 100, 1000);
     produce_send(fix, &first);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     for (int i = 0; i < 3; i++) {
         produce_init(&behind[i], STI_ACKS_LEADER);
         produce_add(&behind[i], "t", 0, 1, 100, 1000);
         produce_send(fix, &behind[i]);
     }
-    free_bytes(fix, 0, BRK_DISK_READ_ONLY);
+    free_bytes(fix, 0, BROKER_DISK_READ_ONLY);
     FAKE_SET(fix->fs, hold_appends, false);
-    assert_int_equal(fs_release_appends(fix->fs), 1);
+    assert_int_equal(fake_storage_release_appends(fix->fs), 1);
     produce_wait(&first);
     assert_int_equal(first.rows[0].status, STI_OK); /* storage had it already */
     for (int i = 0; i < 3; i++) {
@@ -273,9 +273,9 @@ static void test_queued_rows(void **state)
         produce_fini(&behind[i]);
     }
     produce_fini(&first);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends), 1);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 1);
-    free_bytes(fix, TOTAL, BRK_DISK_NORMAL);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), 1);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 1);
+    free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 1); /* a refused row takes no offset */
 }
 
@@ -297,8 +297,8 @@ static void test_looks_by_bytes(void **state)
     assert_int_equal(row.status, STI_E_DISK_FULL);
     assert_in_range(taken, 14, 15); /* 5,000,000 bytes are kept */
     /* An eighth of the way each time: few looks while there is room, one an append at the end. */
-    assert_in_range(fs_get(fix->fs, &fix->fs->spaces), 5, 20);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), taken);
+    assert_in_range(fake_storage_get(fix->fs, &fix->fs->spaces), 5, 20);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), taken);
     FAKE_SET(fix->fs, space_free, 100000000);
 }
 
@@ -309,7 +309,7 @@ static void test_storage_says_full(void **state)
     struct produce_call p;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
-    free_bytes(fix, 200000, BRK_DISK_NORMAL);
+    free_bytes(fix, 200000, BROKER_DISK_NORMAL);
     FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
     FAKE_SET(fix->fs, bytes_needed, 4711);
     produce_init(&p, STI_ACKS_LEADER);
@@ -326,7 +326,7 @@ static void test_storage_says_full(void **state)
     assert_int_equal(p.rows[0].bytes_needed, 4711);
     produce_fini(&p);
     /* Where too little is left for one of that size, it is said when one of that size will pass. */
-    free_bytes(fix, 90000, BRK_DISK_THROTTLED);
+    free_bytes(fix, 90000, BROKER_DISK_THROTTLED);
     FAKE_SET(fix->fs, bytes_needed, 0);
     struct sti_produce_row large = produce_one(fix, "t", 50000);
     assert_int_equal(large.status, STI_E_DISK_FULL);
@@ -339,9 +339,9 @@ static void test_storage_says_full(void **state)
     /* And it is a reason to look. */
     FAKE_SET(fix->fs, space_free, 10);
     assert_int_equal(produce_one(fix, "t", 100).status, STI_E_DISK_FULL);
-    level_wait(fix, BRK_DISK_READ_ONLY); /* the look may come after the answer */
+    level_wait(fix, BROKER_DISK_READ_ONLY); /* the look may come after the answer */
     FAKE_SET(fix->fs, append_status, STI_OK);
-    free_bytes(fix, TOTAL, BRK_DISK_NORMAL);
+    free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 1);
 }
 
@@ -349,12 +349,12 @@ static void test_storage_says_full(void **state)
 static void test_other_instances_go_on(void **state)
 {
     struct fixture *fix = *state;
-    struct fake_storage *other = fs_new();
+    struct fake_storage *other = fake_storage_new();
     test_host_provide(fix->th, "other", &other->vtable.iface, other);
     fix_start(fix);
     assert_int_equal(fix_create(fix, "full", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "free", 1, "storage", "other"), STI_OK);
-    free_bytes(fix, 10, BRK_DISK_READ_ONLY);
+    free_bytes(fix, 10, BROKER_DISK_READ_ONLY);
     struct produce_call p;
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "full", 0, 1, 10, 1000);
@@ -369,7 +369,7 @@ static void test_other_instances_go_on(void **state)
     assert_int_equal(test_host_metric(fix->th, "streamit_disk_level", "storage=\"other\""), 0);
     fix_stop(fix);
     assert_int_equal(other->violations, 0);
-    fs_free(other);
+    fake_storage_free(other);
 }
 
 /* ---- slowing */
@@ -389,11 +389,11 @@ static void test_slows(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
-    free_bytes(fix, 99000, BRK_DISK_THROTTLED);
+    free_bytes(fix, 99000, BROKER_DISK_THROTTLED);
 
     /* One passes, whatever its size; the next one is told to wait for it. */
     assert_int_equal(produce_one(fix, "t", 200000).status, STI_OK);
-    unsigned appends = fs_get(fix->fs, &fix->fs->appends);
+    unsigned appends = fake_storage_get(fix->fs, &fix->fs->appends);
     struct sti_produce_row row = produce_one(fix, "t", 1000);
     assert_int_equal(row.status, STI_E_THROTTLED);
     assert_true((row.err.traits & STI_TRAIT_RETRIABLE) != 0);
@@ -401,16 +401,16 @@ static void test_slows(void **state)
     assert_int_equal(row.bytes_needed, 0);
     assert_non_null(strstr(row.err.msg, "t-0: disk space of storage storage_mmap is low ("));
     assert_non_null(strstr(row.err.msg, " bytes free): appends are slowed"));
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends), appends);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), appends);
     assert_true(test_host_metric(fix->th, "streamit_disk_throttled_total",
                                  "storage=\"storage_mmap\"") >= 1);
 
     /* When that time is over it passes, and the less is left the longer the next one waits. */
-    free_bytes(fix, 99000, BRK_DISK_THROTTLED);
+    free_bytes(fix, 99000, BROKER_DISK_THROTTLED);
     wait_over(fix);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
     uint32_t much = produce_one(fix, "t", 1000).retry_after_ms;
-    free_bytes(fix, 70000, BRK_DISK_THROTTLED);
+    free_bytes(fix, 70000, BROKER_DISK_THROTTLED);
     wait_over(fix);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
     uint32_t little = produce_one(fix, "t", 1000).retry_after_ms;
@@ -418,7 +418,7 @@ static void test_slows(void **state)
     assert_in_range(much, 20, 560);
     assert_true(little <= 1370);
     assert_true(little >= 20);
-    free_bytes(fix, TOTAL, BRK_DISK_NORMAL);
+    free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
 }
@@ -440,7 +440,7 @@ static void test_delays(void **state)
     fix->conf.limits.disk.slowdown_ms = 60000;
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    free_bytes(fix, 99000, BRK_DISK_THROTTLED);
+    free_bytes(fix, 99000, BROKER_DISK_THROTTLED);
     struct broker *broker = fix->self;
     atomic_store(&broker->limits->disks->rows[0]->next_us, UINT64_MAX / 2);
     for (int i = 0; i < 3; i++) {
@@ -450,7 +450,7 @@ static void test_delays(void **state)
         calls[i].call.timeout_ms = 3600000;
         if (i == 2) {
             assert_int_equal(flag_get(&calls[0].done) + flag_get(&calls[1].done), 0);
-            free_bytes(fix, TOTAL, BRK_DISK_NORMAL);
+            free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
         }
         produce_send(fix, &calls[i]);
     }
@@ -500,7 +500,7 @@ static void test_old_segments_go_first(void **state)
     produce_at(fix, "new", now);
     fix_settle(fix, "t", 0);
     assert_int_equal(test_host_metric(fix->th, "streamit_retention_segments_total", NULL), 0);
-    free_bytes(fix, 99999, BRK_DISK_THROTTLED);
+    free_bytes(fix, 99999, BROKER_DISK_THROTTLED);
     /* Two old segments, and the only one of a topic whose every record is too old. */
     fix_wait_metric(fix, "streamit_retention_segments_total", 3);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 4);
@@ -516,7 +516,7 @@ static void test_changed_settings_act_at_once(void **state)
     for (int i = 0; i < 5; i++) {
         produce_at(fix, "t", sti_now_ms(&fix->host) - 1000);
     }
-    free_bytes(fix, 10, BRK_DISK_READ_ONLY);
+    free_bytes(fix, 10, BROKER_DISK_READ_ONLY);
     assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "1"), STI_OK);
     fix_wait_metric(fix, "streamit_retention_segments_total", 3);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 5);
@@ -530,9 +530,9 @@ static void test_trim_without_space(void **state)
     assert_int_equal(fix_create(fix, "t", 1, "retention.ms", "-1"), STI_OK);
     produce_at(fix, "t", sti_now_ms(&fix->host) - 1000);
     assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "1"), STI_OK);
-    fs_wait(fix->fs, &fix->fs->trims, 2);
+    fake_storage_wait(fix->fs, &fix->fs->trims, 2);
     assert_int_equal(test_host_metric(fix->th, "streamit_disk_level", "storage=\"storage_mmap\""),
-                     BRK_DISK_NORMAL);
+                     BROKER_DISK_NORMAL);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 0);
 }
 
@@ -546,7 +546,7 @@ static void test_memory_has_no_levels(void **state)
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
-    free_bytes(fix, 0, BRK_DISK_NORMAL);
+    free_bytes(fix, 0, BROKER_DISK_NORMAL);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 1);
     expect_health("", "");
 }
@@ -559,21 +559,21 @@ static void test_storage_without_space(void **state)
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->spaces), 0);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->spaces), 0);
 }
 
 static void test_room_unknown(void **state)
 {
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    free_bytes(fix, 10, BRK_DISK_READ_ONLY);
+    free_bytes(fix, 10, BROKER_DISK_READ_ONLY);
     FAKE_SET(fix->fs, space_status, STI_E_IO);
-    unsigned seen = fs_get(fix->fs, &fix->fs->spaces);
-    fs_wait(fix->fs, &fix->fs->spaces, seen + 4);
+    unsigned seen = fake_storage_get(fix->fs, &fix->fs->spaces);
+    fake_storage_wait(fix->fs, &fix->fs->spaces, seen + 4);
     assert_int_equal(produce_one(fix, "t", 10).status, STI_E_DISK_FULL); /* as last known */
     assert_int_equal(test_host_logged(fix->th, "disk_not_measured"), 1);
     FAKE_SET(fix->fs, space_status, STI_OK);
-    free_bytes(fix, TOTAL, BRK_DISK_NORMAL);
+    free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
     assert_int_equal(test_host_logged(fix->th, "disk_measured"), 1);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
 }
@@ -601,12 +601,12 @@ static void test_new_logs_leave_the_reserve(void **state)
     FAKE_SET(fix->fm, hold, true);
     topic_call_init(&t, "new", 3);
     assert_int_equal(fix->vt->create_topic(fix->self, &t.call, NULL), STI_OK);
-    free_bytes(fix, 49999, BRK_DISK_READ_ONLY);
+    free_bytes(fix, 49999, BROKER_DISK_READ_ONLY);
     FAKE_SET(fix->fm, hold, false);
-    fm_release(fix->fm);
+    fake_metadata_release(fix->fm);
     flag_wait(&t.done, 1);
     assert_int_equal(t.call.status, STI_E_DISK_FULL);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->creates), 0);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->creates), 0);
 }
 
 /* What is deleted is not synced first, if storage can do without; what stays is closed in order. */
@@ -616,10 +616,10 @@ static void test_deletion_keeps_nothing(void **state)
     assert_int_equal(fix_create(fix, "gone", 2, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "stays", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_delete(fix, "gone"), STI_OK);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->discards), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->discards), 2);
     fix_stop(fix);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->discards), 2);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->closes), 3);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->discards), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->closes), 3);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)

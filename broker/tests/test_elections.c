@@ -24,74 +24,74 @@ struct world {
 
 static int apply(struct world *w, uint8_t *command, size_t len)
 {
-    struct cat_image *next;
+    struct catalog_image *next;
     struct sti_err err;
     int verdict = STI_OK;
     assert_non_null(command);
-    assert_int_equal(cat_apply(w->catalog.image, w->index + 1, command, len, &next, &verdict, &err),
-                     STI_OK);
+    assert_int_equal(
+        catalog_apply(w->catalog.image, w->index + 1, command, len, &next, &verdict, &err), STI_OK);
     w->index++;
     free(command);
-    cat_publish(&w->catalog, next);
+    catalog_publish(&w->catalog, next);
     return verdict;
 }
 
 /* A process registers that knows of one before it. */
-static int join(struct world *w, int32_t id, enum cat_node_end end, uint8_t disk, uint64_t known,
-                uint64_t seen)
+static int join(struct world *w, int32_t id, enum catalog_node_end end, uint8_t disk,
+                uint64_t known, uint64_t seen)
 {
-    struct cat_node node = {.id = id,
-                            .disk_id = {disk},
-                            .incarnation = w->incarnations[id],
-                            .level = CAT_LEVEL,
-                            .address = "",
-                            .rack = "",
-                            .version = ""};
-    const struct cat_register reg = {
+    struct catalog_node node = {.id = id,
+                                .disk_id = {disk},
+                                .incarnation = w->incarnations[id],
+                                .level = CATALOG_LEVEL,
+                                .address = "",
+                                .rack = "",
+                                .version = ""};
+    const struct catalog_register reg = {
         .node = &node, .known = &known, .known_count = 1, .end = end, .seen = seen};
     size_t len;
-    uint8_t *command = cat_encode_register(&reg, &len);
+    uint8_t *command = catalog_encode_register(&reg, &len);
     return apply(w, command, len);
 }
 
 /* The process of a node ends, and the next one registers. */
-static void restart(struct world *w, int32_t id, enum cat_node_end end)
+static void restart(struct world *w, int32_t id, enum catalog_node_end end)
 {
     uint64_t known = w->incarnations[id];
     w->incarnations[id] = known == 0 ? (uint64_t)id * 100u : known + 1;
     assert_int_equal(join(w, id, end, 1, known, w->index), STI_OK);
 }
 
-static int change_in(struct world *w, int32_t id, enum cat_node_action action, uint64_t term)
+static int change_in(struct world *w, int32_t id, enum catalog_node_action action, uint64_t term)
 {
     size_t len;
-    uint8_t *command = cat_encode_node(id, w->incarnations[id], action, term, &len);
+    uint8_t *command = catalog_encode_node(id, w->incarnations[id], action, term, &len);
     return apply(w, command, len);
 }
 
-static void change(struct world *w, int32_t id, enum cat_node_action action)
+static void change(struct world *w, int32_t id, enum catalog_node_action action)
 {
     assert_int_equal(change_in(w, id, action, 0), STI_OK);
 }
 
-static const struct cat_partition *part(const struct world *w)
+static const struct catalog_partition *part(const struct world *w)
 {
-    return &cat_find_id(w->catalog.image, topic_id)->partitions[0];
+    return &catalog_find_id(w->catalog.image, topic_id)->partitions[0];
 }
 
 static int isr_of(struct world *w, const int32_t *nodes, const uint64_t *incarnations,
                   uint32_t count, int32_t lost)
 {
-    const struct cat_isr row = {.id = topic_id,
-                                .partition_epoch = part(w)->epoch,
-                                .leader_epoch = part(w)->leader_epoch,
-                                .nodes = nodes,
-                                .incarnations = incarnations,
-                                .count = count,
-                                .lost = &lost,
-                                .lost_count = lost > 0 ? 1 : 0};
+    const struct catalog_isr row = {.id = topic_id,
+                                    .partition_epoch = part(w)->epoch,
+                                    .leader_epoch = part(w)->leader_epoch,
+                                    .nodes = nodes,
+                                    .incarnations = incarnations,
+                                    .count = count,
+                                    .lost = &lost,
+                                    .lost_count = lost > 0 ? 1 : 0};
     size_t len;
-    uint8_t *command = cat_encode_isr(&row, 1, &len);
+    uint8_t *command = catalog_encode_isr(&row, 1, &len);
     return apply(w, command, len);
 }
 
@@ -99,37 +99,37 @@ static int isr_of(struct world *w, const int32_t *nodes, const uint64_t *incarna
     isr_of((w), (const int32_t[]){__VA_ARGS__}, NULL,                                              \
            sizeof((const int32_t[]){__VA_ARGS__}) / sizeof(int32_t), (lost))
 
-static int report(struct world *w, int32_t id, enum cat_replica_state replica_state)
+static int report(struct world *w, int32_t id, enum catalog_replica_state replica_state)
 {
-    const struct cat_report row = {.id = topic_id,
-                                   .partition_epoch = part(w)->epoch,
-                                   .node = id,
-                                   .incarnation = w->incarnations[id],
-                                   .state = replica_state};
+    const struct catalog_report row = {.id = topic_id,
+                                       .partition_epoch = part(w)->epoch,
+                                       .node = id,
+                                       .incarnation = w->incarnations[id],
+                                       .state = replica_state};
     size_t len;
-    uint8_t *command = cat_encode_report(&row, &len);
+    uint8_t *command = catalog_encode_report(&row, &len);
     return apply(w, command, len);
 }
 
 static int elect(struct world *w, int32_t leader, bool accept_loss)
 {
-    const struct cat_elect row = {.id = topic_id,
-                                  .partition_epoch = part(w)->epoch,
-                                  .leader = leader,
-                                  .accept_loss = accept_loss};
+    const struct catalog_elect row = {.id = topic_id,
+                                      .partition_epoch = part(w)->epoch,
+                                      .leader = leader,
+                                      .accept_loss = accept_loss};
     size_t len;
-    uint8_t *command = cat_encode_elect(&row, 1, 0, &len);
+    uint8_t *command = catalog_encode_elect(&row, 1, 0, &len);
     return apply(w, command, len);
 }
 
 static int move_to(struct world *w, const int32_t *replicas, uint32_t count)
 {
-    const struct cat_move row = {.id = topic_id,
-                                 .partition_epoch = part(w)->epoch,
-                                 .replicas = replicas,
-                                 .replica_count = count};
+    const struct catalog_move row = {.id = topic_id,
+                                     .partition_epoch = part(w)->epoch,
+                                     .replicas = replicas,
+                                     .replica_count = count};
     size_t len;
-    uint8_t *command = cat_encode_reassign(&row, 1, &len);
+    uint8_t *command = catalog_encode_reassign(&row, 1, &len);
     return apply(w, command, len);
 }
 
@@ -139,16 +139,16 @@ static int move_to(struct world *w, const int32_t *replicas, uint32_t count)
 
 static int set(struct world *w, const char *key, const char *value)
 {
-    const struct cat_setting row = {.key = key, .value = value};
-    const struct cat_alter alter = {.id = topic_id, .settings = &row, .setting_count = 1};
+    const struct catalog_setting row = {.key = key, .value = value};
+    const struct catalog_alter alter = {.id = topic_id, .settings = &row, .setting_count = 1};
     size_t len;
-    uint8_t *command = cat_encode_alter(&alter, &len);
+    uint8_t *command = catalog_encode_alter(&alter, &len);
     return apply(w, command, len);
 }
 
 /* ---- what came of it ----------------------------------------------------------------------- */
 
-static void add_set(char *text, size_t max, const char *name, const struct cat_partition *p,
+static void add_set(char *text, size_t max, const char *name, const struct catalog_partition *p,
                     uint32_t bits)
 {
     const char *separator = " ";
@@ -163,7 +163,7 @@ static void add_set(char *text, size_t max, const char *name, const struct cat_p
 
 static const char *state(struct world *w)
 {
-    const struct cat_partition *p = part(w);
+    const struct catalog_partition *p = part(w);
     snprintf(w->text, sizeof w->text, "%d", p->leader);
     add_set(w->text, sizeof w->text, "isr", p, p->isr);
     add_set(w->text, sizeof w->text, "eligible", p, p->eligible);
@@ -176,16 +176,16 @@ static const char *state(struct world *w)
 static void create(struct world *w, int32_t replication, const char *key, const char *value)
 {
     static const int32_t replicas[] = {1, 2, 3, 4, 5, 6, 7};
-    const struct cat_setting row = {.key = key, .value = value};
-    const struct cat_create topic = {.name = "t",
-                                     .id = topic_id,
-                                     .partitions = 1,
-                                     .replication = replication,
-                                     .replicas = replicas,
-                                     .settings = &row,
-                                     .setting_count = key == NULL ? 0 : 1};
+    const struct catalog_setting row = {.key = key, .value = value};
+    const struct catalog_create topic = {.name = "t",
+                                         .id = topic_id,
+                                         .partitions = 1,
+                                         .replication = replication,
+                                         .replicas = replicas,
+                                         .settings = &row,
+                                         .setting_count = key == NULL ? 0 : 1};
     size_t len;
-    uint8_t *command = cat_encode_create(&topic, &len);
+    uint8_t *command = catalog_encode_create(&topic, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
 }
 
@@ -194,7 +194,7 @@ static struct world *begin(void **state_at, int32_t replication, const char *key
 {
     struct world *w = *state_at;
     for (int32_t i = 1; i <= 5; i++) {
-        restart(w, i, CAT_END_KILLED);
+        restart(w, i, CATALOG_END_KILLED);
     }
     create(w, replication, key, value);
     return w;
@@ -205,7 +205,7 @@ static int setup(void **state_at)
     struct world *w = calloc(1, sizeof *w);
     assert_non_null(w);
     pthread_mutex_init(&w->catalog.mu, NULL);
-    w->catalog.image = cat_image_copy(NULL, 0);
+    w->catalog.image = catalog_image_copy(NULL, 0);
     *state_at = w;
     return 0;
 }
@@ -213,7 +213,7 @@ static int setup(void **state_at)
 static int teardown(void **state_at)
 {
     struct world *w = *state_at;
-    cat_unref(w->catalog.image);
+    catalog_unref(w->catalog.image);
     pthread_mutex_destroy(&w->catalog.mu);
     free(w);
     return 0;
@@ -228,16 +228,16 @@ static void test_failover(void **state_at)
     struct world *w = begin(state_at, 3, NULL, NULL);
     int32_t epoch = part(w)->leader_epoch;
     EXPECT(w, "1 isr 1,2,3 eligible doubtful");
-    change(w, 1, CAT_FENCE);
+    change(w, 1, CATALOG_FENCE);
     EXPECT(w, "2 isr 2,3 eligible doubtful");
     assert_int_equal(part(w)->leader_epoch, epoch + 1);
-    change(w, 2, CAT_FENCE);
+    change(w, 2, CATALOG_FENCE);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
-    change(w, 3, CAT_FENCE); /* the last one stays: nobody else has everything and is up */
+    change(w, 3, CATALOG_FENCE); /* the last one stays: nobody else has everything and is up */
     EXPECT(w, "-1 isr 3 eligible 2 doubtful");
-    change(w, 1, CAT_UNFENCE);
+    change(w, 1, CATALOG_UNFENCE);
     EXPECT(w, "-1 isr 3 eligible 2 doubtful");
-    change(w, 2, CAT_UNFENCE);
+    change(w, 2, CATALOG_UNFENCE);
     EXPECT(w, "2 isr 2 eligible 3 doubtful");
     /* With enough members something may be acknowledged that 3 lacks. */
     assert_int_equal(ISR(w, 0, 2, 1), STI_OK);
@@ -249,12 +249,12 @@ static void test_failover(void **state_at)
 static void test_min_insync_of_one(void **state_at)
 {
     struct world *w = begin(state_at, 2, NULL, NULL);
-    change(w, 1, CAT_FENCE);
+    change(w, 1, CATALOG_FENCE);
     EXPECT(w, "2 isr 2 eligible doubtful");
-    change(w, 2, CAT_FENCE);
-    change(w, 1, CAT_UNFENCE);
+    change(w, 2, CATALOG_FENCE);
+    change(w, 1, CATALOG_UNFENCE);
     EXPECT(w, "-1 isr 2 eligible doubtful");
-    change(w, 2, CAT_UNFENCE);
+    change(w, 2, CATALOG_UNFENCE);
     EXPECT(w, "2 isr 2 eligible doubtful");
     assert_int_equal(part(w)->loss_epoch, -1);
 }
@@ -263,8 +263,8 @@ static void test_min_insync_of_one(void **state_at)
 static void test_settings_count_at_once(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
-    change(w, 1, CAT_FENCE);
-    change(w, 2, CAT_FENCE);
+    change(w, 1, CATALOG_FENCE);
+    change(w, 2, CATALOG_FENCE);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
     int32_t epoch = part(w)->epoch;
     assert_int_equal(part(w)->min_insync, 2);
@@ -279,12 +279,12 @@ static void test_restart(void **state_at)
 {
     struct world *w = begin(state_at, 1, NULL, NULL);
     int32_t epoch = part(w)->leader_epoch;
-    restart(w, 1, CAT_END_KILLED);
+    restart(w, 1, CATALOG_END_KILLED);
     EXPECT(w, "1 isr 1 eligible doubtful");
     assert_int_equal(part(w)->leader_epoch, epoch + 1);
     assert_int_equal(part(w)->loss_epoch, -1);
     /* Power was lost: with one replica no other could have more. */
-    restart(w, 1, CAT_END_POWER_LOST);
+    restart(w, 1, CATALOG_END_POWER_LOST);
     EXPECT(w, "1 isr 1 eligible doubtful");
     assert_int_equal(part(w)->loss_epoch, part(w)->leader_epoch);
 }
@@ -293,11 +293,11 @@ static void test_restart(void **state_at)
 static void test_power_loss(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
-    restart(w, 1, CAT_END_POWER_LOST);
+    restart(w, 1, CATALOG_END_POWER_LOST);
     EXPECT(w, "2 isr 2,3 eligible doubtful"); /* two others have everything, as far as is known */
-    restart(w, 2, CAT_END_POWER_LOST);
+    restart(w, 2, CATALOG_END_POWER_LOST);
     EXPECT(w, "3 isr 3 eligible doubtful 2");
-    restart(w, 3, CAT_END_POWER_LOST);
+    restart(w, 3, CATALOG_END_POWER_LOST);
     EXPECT(w, "-1 isr eligible doubtful 2,3");
     assert_int_equal(elect(w, -1, false), STI_OK); /* not without accepting a loss */
     EXPECT(w, "-1 isr eligible doubtful 2,3");
@@ -313,10 +313,10 @@ static void test_power_loss(void **state_at)
 static void test_power_loss_with_commit(void **state_at)
 {
     struct world *w = begin(state_at, 3, "flush.policy", "commit");
-    restart(w, 1, CAT_END_POWER_LOST);
-    restart(w, 2, CAT_END_POWER_LOST);
+    restart(w, 1, CATALOG_END_POWER_LOST);
+    restart(w, 2, CATALOG_END_POWER_LOST);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
-    restart(w, 3, CAT_END_POWER_LOST);
+    restart(w, 3, CATALOG_END_POWER_LOST);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
     assert_int_equal(part(w)->loss_epoch, -1);
 }
@@ -326,12 +326,12 @@ static void test_commit_is_set_later(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
     assert_int_equal(set(w, "flush.policy", "commit"), STI_OK);
-    restart(w, 2, CAT_END_KILLED);
+    restart(w, 2, CATALOG_END_KILLED);
     assert_int_equal(ISR(w, 0, 1, 3, 2), STI_OK); /* that has synced everything */
-    change(w, 3, CAT_FENCE);
-    restart(w, 1, CAT_END_POWER_LOST);
+    change(w, 3, CATALOG_FENCE);
+    restart(w, 1, CATALOG_END_POWER_LOST);
     EXPECT(w, "2 isr 2 eligible doubtful 1");
-    restart(w, 2, CAT_END_POWER_LOST);
+    restart(w, 2, CATALOG_END_POWER_LOST);
     EXPECT(w, "2 isr 2 eligible doubtful 1");
     assert_int_equal(part(w)->loss_epoch, -1);
 }
@@ -340,15 +340,15 @@ static void test_commit_is_set_later(void **state_at)
 static void test_new_disk(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
-    change(w, 1, CAT_FENCE);
-    change(w, 2, CAT_FENCE);
-    change(w, 3, CAT_FENCE);
+    change(w, 1, CATALOG_FENCE);
+    change(w, 2, CATALOG_FENCE);
+    change(w, 3, CATALOG_FENCE);
     EXPECT(w, "-1 isr 3 eligible 2 doubtful");
     w->incarnations[3] = 900;
-    assert_int_equal(join(w, 3, CAT_END_KILLED, 77, 900, w->index), STI_OK);
+    assert_int_equal(join(w, 3, CATALOG_END_KILLED, 77, 900, w->index), STI_OK);
     EXPECT(w, "-1 isr eligible 2 doubtful");
     w->incarnations[2] = 901; /* its folder does not remember the last registration */
-    assert_int_equal(join(w, 2, CAT_END_STOPPED, 1, 5, w->index), STI_OK);
+    assert_int_equal(join(w, 2, CATALOG_END_STOPPED, 1, 5, w->index), STI_OK);
     EXPECT(w, "-1 isr eligible doubtful");
 }
 
@@ -358,11 +358,11 @@ static void test_id_in_use(void **state_at)
     struct world *w = begin(state_at, 3, NULL, NULL);
     uint64_t first = w->incarnations[1];
     w->incarnations[1] = 900;
-    assert_int_equal(join(w, 1, CAT_END_KILLED, 77, 900, w->index), STI_E_IN_USE);
+    assert_int_equal(join(w, 1, CATALOG_END_KILLED, 77, 900, w->index), STI_E_IN_USE);
     w->incarnations[1] = first;
-    change(w, 1, CAT_FENCE);
+    change(w, 1, CATALOG_FENCE);
     w->incarnations[1] = 900;
-    assert_int_equal(join(w, 1, CAT_END_KILLED, 77, 900, w->index), STI_OK);
+    assert_int_equal(join(w, 1, CATALOG_END_KILLED, 77, 900, w->index), STI_OK);
     EXPECT(w, "2 isr 2,3 eligible doubtful");
 }
 
@@ -372,13 +372,13 @@ static void test_late_registration(void **state_at)
 {
     struct world *w = begin(state_at, 1, NULL, NULL);
     uint64_t first = w->incarnations[1], seen = w->index;
-    restart(w, 1, CAT_END_KILLED);
+    restart(w, 1, CATALOG_END_KILLED);
     uint64_t second = w->incarnations[1];
     w->incarnations[1] = 555;
-    assert_int_equal(join(w, 1, CAT_END_KILLED, 1, first, seen), STI_E_STALE_EPOCH);
+    assert_int_equal(join(w, 1, CATALOG_END_KILLED, 1, first, seen), STI_E_STALE_EPOCH);
     EXPECT(w, "1 isr 1 eligible doubtful");
     w->incarnations[1] = second;
-    assert_int_equal(join(w, 1, CAT_END_KILLED, 1, first, 0), STI_OK); /* only its address */
+    assert_int_equal(join(w, 1, CATALOG_END_KILLED, 1, first, 0), STI_OK); /* only its address */
     EXPECT(w, "1 isr 1 eligible doubtful");
 }
 
@@ -388,28 +388,28 @@ static void test_forgotten(void **state_at)
     struct world *w = begin(state_at, 3, NULL, NULL);
     static const uint8_t high[16] = {255}, low[16] = {0};
     const uint8_t *empty[] = {topic_id, low, high}; /* in any order */
-    struct cat_node node = {.id = 1,
-                            .disk_id = {1},
-                            .incarnation = 777,
-                            .level = CAT_LEVEL,
-                            .address = "",
-                            .rack = "",
-                            .version = ""};
-    struct cat_register reg = {
+    struct catalog_node node = {.id = 1,
+                                .disk_id = {1},
+                                .incarnation = 777,
+                                .level = CATALOG_LEVEL,
+                                .address = "",
+                                .rack = "",
+                                .version = ""};
+    struct catalog_register reg = {
         .node = &node, .known = &w->incarnations[1], .known_count = 1, .seen = 1, .end = 1};
     size_t len;
-    change(w, 2, CAT_FENCE);
-    change(w, 3, CAT_FENCE);
+    change(w, 2, CATALOG_FENCE);
+    change(w, 3, CATALOG_FENCE);
     EXPECT(w, "1 isr 1 eligible 3 doubtful");
-    uint8_t *command = cat_encode_register(&reg, &len);
+    uint8_t *command = catalog_encode_register(&reg, &len);
     assert_int_equal(apply(w, command, len), STI_E_STALE_EPOCH); /* it does not know the topic */
     reg.seen = w->index;
     reg.empty = empty;
     reg.empty_count = 3;
-    command = cat_encode_register(&reg, &len);
+    command = catalog_encode_register(&reg, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
     EXPECT(w, "-1 isr eligible 3 doubtful 1");
-    change(w, 3, CAT_UNFENCE);
+    change(w, 3, CATALOG_UNFENCE);
     EXPECT(w, "3 isr 3 eligible doubtful 1");
 }
 
@@ -419,19 +419,19 @@ static void test_registration_behind_a_new_topic(void **state_at)
     struct world *w = *state_at;
     size_t len;
     for (int32_t i = 1; i <= 3; i++) {
-        restart(w, i, CAT_END_KILLED);
+        restart(w, i, CATALOG_END_KILLED);
     }
-    change(w, 3, CAT_FENCE);
+    change(w, 3, CATALOG_FENCE);
     uint64_t known = w->incarnations[3]++, seen = w->index;
     create(w, 3, NULL, NULL);
     /* A node of the last release refuses it, so all must. */
-    assert_int_equal(join(w, 3, CAT_END_KILLED, 1, known, seen), STI_E_STALE_EPOCH);
-    uint8_t *command = cat_encode_level(CAT_LEVEL, &len);
+    assert_int_equal(join(w, 3, CATALOG_END_KILLED, 1, known, seen), STI_E_STALE_EPOCH);
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
-    assert_int_equal(join(w, 3, CAT_END_KILLED, 1, known, seen), STI_OK);
+    assert_int_equal(join(w, 3, CATALOG_END_KILLED, 1, known, seen), STI_OK);
     EXPECT(w, "1 isr 1,2 eligible doubtful");
     known = w->incarnations[2]++; /* this one was in sync, and may have lost records */
-    assert_int_equal(join(w, 2, CAT_END_KILLED, 1, known, seen), STI_E_STALE_EPOCH);
+    assert_int_equal(join(w, 2, CATALOG_END_KILLED, 1, known, seen), STI_E_STALE_EPOCH);
 }
 
 /* A standalone node becomes the first of a cluster: nobody has registered, and it has the data. */
@@ -439,9 +439,9 @@ static void test_first_registration(void **state_at)
 {
     struct world *w = *state_at;
     create(w, 1, NULL, NULL);
-    restart(w, 2, CAT_END_STOPPED);
+    restart(w, 2, CATALOG_END_STOPPED);
     EXPECT(w, "1 isr 1 eligible doubtful");
-    restart(w, 1, CAT_END_STOPPED);
+    restart(w, 1, CATALOG_END_STOPPED);
     EXPECT(w, "1 isr 1 eligible doubtful");
     assert_int_equal(part(w)->loss_epoch, -1);
 }
@@ -453,11 +453,11 @@ static void test_joining_the_isr(void **state_at)
     struct world *w = begin(state_at, 3, NULL, NULL);
     const int32_t all[] = {1, 2, 3};
     uint64_t incarnations[] = {100, 200, 300};
-    change(w, 3, CAT_FENCE);
+    change(w, 3, CATALOG_FENCE);
     EXPECT(w, "1 isr 1,2 eligible doubtful");
     /* It is fenced; it is another process than the leader has seen; it is back. */
     assert_int_equal(isr_of(w, all, incarnations, 3, 0), STI_E_PRECONDITION);
-    restart(w, 3, CAT_END_KILLED);
+    restart(w, 3, CATALOG_END_KILLED);
     assert_int_equal(isr_of(w, all, incarnations, 3, 0), STI_E_PRECONDITION);
     incarnations[2] = w->incarnations[3];
     assert_int_equal(isr_of(w, all, incarnations, 3, 0), STI_OK);
@@ -481,22 +481,23 @@ static void test_faulty_replicas(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
     int32_t epoch = part(w)->epoch;
-    assert_int_equal(report(w, 1, CAT_FAULTY), STI_OK);
+    assert_int_equal(report(w, 1, CATALOG_FAULTY), STI_OK);
     EXPECT(w, "2 isr 2,3 eligible doubtful");
     assert_true(part(w)->epoch > epoch);
-    change(w, 3, CAT_FENCE);
-    change(w, 3, CAT_UNFENCE);
+    change(w, 3, CATALOG_FENCE);
+    change(w, 3, CATALOG_UNFENCE);
     EXPECT(w, "2 isr 2 eligible 3 doubtful");
-    assert_int_equal(report(w, 2, CAT_FAULTY), STI_OK); /* the eligible one has everything */
+    assert_int_equal(report(w, 2, CATALOG_FAULTY), STI_OK); /* the eligible one has everything */
     EXPECT(w, "3 isr 3 eligible doubtful");
     epoch = part(w)->epoch;
-    assert_int_equal(report(w, 3, CAT_FAULTY), STI_OK); /* no other: it serves what it can read */
+    assert_int_equal(report(w, 3, CATALOG_FAULTY),
+                     STI_OK); /* no other: it serves what it can read */
     EXPECT(w, "3 isr 3 eligible doubtful");
     assert_int_equal(part(w)->epoch, epoch); /* or it would report again with each new role */
-    assert_int_equal(report(w, 3, CAT_DOUBTFUL), STI_OK);
+    assert_int_equal(report(w, 3, CATALOG_DOUBTFUL), STI_OK);
     EXPECT(w, "-1 isr eligible doubtful 3");
     w->incarnations[3]++;
-    assert_int_equal(report(w, 3, CAT_LOST), STI_E_PRECONDITION); /* of another process */
+    assert_int_equal(report(w, 3, CATALOG_LOST), STI_E_PRECONDITION); /* of another process */
 }
 
 /* ---- operators ----------------------------------------------------------------------------- */
@@ -504,9 +505,9 @@ static void test_faulty_replicas(void **state_at)
 static void test_unclean(void **state_at)
 {
     struct world *w = begin(state_at, 2, NULL, NULL);
-    change(w, 2, CAT_FENCE);
-    change(w, 1, CAT_FENCE);
-    change(w, 2, CAT_UNFENCE);
+    change(w, 2, CATALOG_FENCE);
+    change(w, 1, CATALOG_FENCE);
+    change(w, 2, CATALOG_UNFENCE);
     EXPECT(w, "-1 isr 1 eligible doubtful");
     assert_int_equal(set(w, "unclean.leader.election.enable", "true"), STI_OK);
     EXPECT(w, "-1 isr 1 eligible doubtful"); /* the controller compares the logs first */
@@ -516,9 +517,9 @@ static void test_unclean(void **state_at)
     assert_int_equal(elect(w, 2, true), STI_OK);
     EXPECT(w, "2 isr 2 eligible doubtful");
     assert_int_equal(part(w)->loss_epoch, part(w)->leader_epoch);
-    change(w, 1, CAT_UNFENCE);
+    change(w, 1, CATALOG_UNFENCE);
     assert_int_equal(set(w, "unclean.leader.election.enable", "false"), STI_OK);
-    change(w, 2, CAT_FENCE);
+    change(w, 2, CATALOG_FENCE);
     EXPECT(w, "-1 isr 2 eligible doubtful");
     assert_int_equal(elect(w, -1, true), STI_OK);
     EXPECT(w, "1 isr 1 eligible doubtful");
@@ -527,19 +528,19 @@ static void test_unclean(void **state_at)
 static void test_a_node_that_refuses_clients_yields(void **state_at)
 {
     struct world *w = begin(state_at, 2, NULL, NULL);
-    const struct cat_node node = {.id = 1,
-                                  .refuses = true,
-                                  .disk_id = {1},
-                                  .incarnation = w->incarnations[1],
-                                  .level = CAT_LEVEL,
-                                  .address = "",
-                                  .rack = "",
-                                  .version = ""};
+    const struct catalog_node node = {.id = 1,
+                                      .refuses = true,
+                                      .disk_id = {1},
+                                      .incarnation = w->incarnations[1],
+                                      .level = CATALOG_LEVEL,
+                                      .address = "",
+                                      .rack = "",
+                                      .version = ""};
     size_t len;
-    uint8_t *command = cat_encode_register(&(struct cat_register){.node = &node}, &len);
-    change(w, 2, CAT_FENCE);
+    uint8_t *command = catalog_encode_register(&(struct catalog_register){.node = &node}, &len);
+    change(w, 2, CATALOG_FENCE);
     assert_int_equal(apply(w, command, len), STI_OK);
-    change(w, 2, CAT_UNFENCE);
+    change(w, 2, CATALOG_UNFENCE);
     EXPECT(w, "1 isr 1 eligible doubtful");
     assert_int_equal(ISR(w, 0, 1, 2), STI_OK);
     EXPECT(w, "2 isr 1,2 eligible doubtful");
@@ -548,17 +549,17 @@ static void test_a_node_that_refuses_clients_yields(void **state_at)
 static void test_drain(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
-    change(w, 1, CAT_DRAIN);
+    change(w, 1, CATALOG_DRAIN);
     EXPECT(w, "2 isr 1,2,3 eligible doubtful");
-    change(w, 2, CAT_FENCE);
+    change(w, 2, CATALOG_FENCE);
     EXPECT(w, "3 isr 1,3 eligible doubtful");
-    change(w, 3, CAT_FENCE); /* no other can */
+    change(w, 3, CATALOG_FENCE); /* no other can */
     EXPECT(w, "1 isr 1 eligible 3 doubtful");
-    change(w, 3, CAT_UNFENCE);
+    change(w, 3, CATALOG_UNFENCE);
     assert_int_equal(ISR(w, 0, 1, 3), STI_OK);
     assert_int_equal(elect(w, -1, false), STI_OK);
     EXPECT(w, "3 isr 1,3 eligible doubtful");
-    change(w, 1, CAT_UNDRAIN);
+    change(w, 1, CATALOG_UNDRAIN);
     assert_int_equal(elect(w, -1, false), STI_OK); /* the preferred one */
     EXPECT(w, "1 isr 1,3 eligible doubtful");
 }
@@ -583,14 +584,14 @@ static void test_move(void **state_at)
     assert_int_equal(part(w)->replica_count, 3);
     assert_int_equal(MOVE(w, 4, 4), STI_E_INVALID_ARGUMENT);
     assert_int_equal(MOVE(w, 4, 7), STI_E_INVALID_ARGUMENT);
-    change(w, 4, CAT_REMOVE); /* it goes when others have its replicas */
+    change(w, 4, CATALOG_REMOVE); /* it goes when others have its replicas */
     EXPECT(w, "2 isr 4,2,5 eligible doubtful");
-    assert_true(cat_node(w->catalog.image, 4)->leaving);
+    assert_true(catalog_node(w->catalog.image, 4)->leaving);
     /* Without replicas it goes when the controller has taken it out of the quorum. */
-    change(w, 3, CAT_REMOVE);
-    assert_true(cat_node(w->catalog.image, 3)->leaving);
-    assert_int_equal(change_in(w, 3, CAT_REMOVE, 1), STI_OK);
-    assert_null(cat_node(w->catalog.image, 3));
+    change(w, 3, CATALOG_REMOVE);
+    assert_true(catalog_node(w->catalog.image, 3)->leaving);
+    assert_int_equal(change_in(w, 3, CATALOG_REMOVE, 1), STI_OK);
+    assert_null(catalog_node(w->catalog.image, 3));
 }
 
 /* More replicas count when they are there, or the topic could not be written to meanwhile. */
@@ -599,7 +600,7 @@ static void test_more_and_fewer_replicas(void **state_at)
     struct world *w = begin(state_at, 1, NULL, NULL);
     assert_int_equal(MOVE(w, 1, 2, 3), STI_OK);
     assert_int_equal(part(w)->min_insync, 1);
-    assert_int_equal(cat_find_id(w->catalog.image, topic_id)->replication, 3);
+    assert_int_equal(catalog_find_id(w->catalog.image, topic_id)->replication, 3);
     assert_int_equal(ISR(w, 0, 1, 2), STI_OK);
     assert_int_equal(part(w)->min_insync, 1);
     assert_int_equal(ISR(w, 0, 1, 2, 3), STI_OK);
@@ -618,10 +619,10 @@ static void test_more_and_fewer_replicas(void **state_at)
 static void test_old_controller(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
-    assert_int_equal(change_in(w, 3, CAT_FENCE, 7), STI_OK);
-    assert_int_equal(change_in(w, 1, CAT_FENCE, 6), STI_E_NOT_CONTROLLER);
+    assert_int_equal(change_in(w, 3, CATALOG_FENCE, 7), STI_OK);
+    assert_int_equal(change_in(w, 1, CATALOG_FENCE, 6), STI_E_NOT_CONTROLLER);
     w->incarnations[1]++; /* it was restarted since the controller decided that */
-    assert_int_equal(change_in(w, 1, CAT_FENCE, 7), STI_E_STALE_EPOCH);
+    assert_int_equal(change_in(w, 1, CATALOG_FENCE, 7), STI_E_STALE_EPOCH);
     EXPECT(w, "1 isr 1,2 eligible doubtful");
 }
 
@@ -633,52 +634,52 @@ static void test_old_controller(void **state_at)
     }
 
 /* The controller has these answers. Returns the row that it proposes. */
-static struct cat_elect compare(struct world *w, uint64_t sessions,
-                                const struct brk_replica_end ends[3])
+static struct catalog_elect compare(struct world *w, uint64_t sessions,
+                                    const struct broker_replica_end ends[3])
 {
-    const struct brk_restart restart = {.partition = part(w),
-                                        .ends = ends,
-                                        .up = brk_replicas_up(w->catalog.image, part(w)),
-                                        .sessions = sessions};
-    struct cat_elect row = {.id = topic_id, .partition_epoch = part(w)->epoch, .leader = -1};
-    brk_restart_elect(&restart, &row);
+    const struct broker_restart restart = {.partition = part(w),
+                                           .ends = ends,
+                                           .up = broker_replicas_up(w->catalog.image, part(w)),
+                                           .sessions = sessions};
+    struct catalog_elect row = {.id = topic_id, .partition_epoch = part(w)->epoch, .leader = -1};
+    broker_restart_elect(&restart, &row);
     return row;
 }
 
 #define COMPARE(w, sessions, ...)                                                                  \
-    compare((w), (sessions), (const struct brk_replica_end[3]){__VA_ARGS__})
+    compare((w), (sessions), (const struct broker_replica_end[3]){__VA_ARGS__})
 
 /* Returns the leader that the controller proposes just after it has fenced a replica. */
-static int32_t compare_after_fence(struct world *w, const struct brk_replica_end ends[3])
+static int32_t compare_after_fence(struct world *w, const struct broker_replica_end ends[3])
 {
-    const struct brk_restart restart = {.partition = part(w),
-                                        .ends = ends,
-                                        .up = brk_replicas_up(w->catalog.image, part(w)),
-                                        .sessions = 99,
-                                        .newly_down = true};
-    struct cat_elect row = {.leader = -1};
-    brk_restart_elect(&restart, &row);
+    const struct broker_restart restart = {.partition = part(w),
+                                           .ends = ends,
+                                           .up = broker_replicas_up(w->catalog.image, part(w)),
+                                           .sessions = 99,
+                                           .newly_down = true};
+    struct catalog_elect row = {.leader = -1};
+    broker_restart_elect(&restart, &row);
     return row.leader;
 }
 
-static int propose(struct world *w, struct cat_elect row)
+static int propose(struct world *w, struct catalog_elect row)
 {
     size_t len;
-    uint8_t *command = cat_encode_elect(&row, 1, 0, &len);
+    uint8_t *command = catalog_encode_elect(&row, 1, 0, &len);
     return apply(w, command, len);
 }
 
 static void finalize(struct world *w)
 {
     size_t len;
-    uint8_t *command = cat_encode_level(CAT_LEVEL_COMPARE_LOGS, &len);
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_COMPARE_LOGS, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
 }
 
 static void recover(struct world *w)
 {
     size_t len;
-    uint8_t *command = cat_encode_recovery_bump(NULL, CAT_RECOVERED_EPOCHS, &len);
+    uint8_t *command = catalog_encode_recovery_bump(NULL, CATALOG_RECOVERED_EPOCHS, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
 }
 
@@ -686,14 +687,14 @@ static void recover(struct world *w)
 static void test_no_comparison_before_its_level(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
-    restart(w, 1, CAT_END_KILLED);
-    restart(w, 2, CAT_END_KILLED);
-    restart(w, 3, CAT_END_KILLED);
+    restart(w, 1, CATALOG_END_KILLED);
+    restart(w, 2, CATALOG_END_KILLED);
+    restart(w, 3, CATALOG_END_KILLED);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
     assert_int_equal(part(w)->restarted, 0);
     recover(w);
     finalize(w);
-    restart(w, 4, CAT_END_KILLED);
+    restart(w, 4, CATALOG_END_KILLED);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
 }
 
@@ -702,9 +703,9 @@ static struct world *begin_restarted(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
     finalize(w);
-    restart(w, 1, CAT_END_KILLED);
-    restart(w, 2, CAT_END_KILLED);
-    change(w, 3, CAT_FENCE);
+    restart(w, 1, CATALOG_END_KILLED);
+    restart(w, 2, CATALOG_END_KILLED);
+    change(w, 3, CATALOG_FENCE);
     EXPECT(w, "-1 isr 3 eligible 2 doubtful");
     return w;
 }
@@ -712,11 +713,11 @@ static struct world *begin_restarted(void **state_at)
 static void test_the_last_member_is_a_snapshot(void **state_at)
 {
     struct world *w = begin_restarted(state_at);
-    restart(w, 3, CAT_END_KILLED);
+    restart(w, 3, CATALOG_END_KILLED);
     assert_int_equal(elect(w, -1, false), STI_OK);
     EXPECT(w, "-1 isr 3 eligible 2 doubtful");
-    struct cat_elect row = COMPARE(w, 0, {0}, LOG(0, 200, 0), LOG(0, 100, 0));
-    restart(w, 2, CAT_END_KILLED); /* the answer came from another process */
+    struct catalog_elect row = COMPARE(w, 0, {0}, LOG(0, 200, 0), LOG(0, 100, 0));
+    restart(w, 2, CATALOG_END_KILLED); /* the answer came from another process */
     assert_int_equal(propose(w, row), STI_E_STALE_EPOCH);
     assert_int_equal(COMPARE(w, 99, LOG(0, 200, 0), {0}, LOG(0, 100, 0)).leader, -1);
     assert_int_equal(propose(w, COMPARE(w, 0, {0}, LOG(0, 200, 0), LOG(0, 100, 0))), STI_OK);
@@ -729,10 +730,10 @@ static void test_the_last_member_is_a_snapshot(void **state_at)
 static void test_a_snapshot_has_deleted_records(void **state_at)
 {
     struct world *w = begin_restarted(state_at);
-    const struct brk_replica_end all = LOG(0, 100, 0),
-                                 some = {.known = true, .start = 50, .end = 100},
-                                 none = {.known = true, .epoch = -1, .start = 100, .end = 100};
-    restart(w, 3, CAT_END_KILLED);
+    const struct broker_replica_end all = LOG(0, 100, 0),
+                                    some = {.known = true, .start = 50, .end = 100},
+                                    none = {.known = true, .epoch = -1, .start = 100, .end = 100};
+    restart(w, 3, CATALOG_END_KILLED);
     assert_int_equal(COMPARE(w, 0, {0}, all, some).leader, 3);
     assert_int_equal(COMPARE(w, 0, {0}, all, none).leader, 3);
     assert_int_equal(COMPARE(w, 0, {0}, none, all).leader, 2);
@@ -745,8 +746,8 @@ static void test_one_complete_replica_is_back(void **state_at)
     assert_int_equal(COMPARE(w, 0, LOG(0, 200, 0), LOG(0, 100, 0)).leader, -1);
     assert_int_equal(COMPARE(w, 1, {0}, LOG(0, 100, 0)).leader, -1);
     assert_int_equal(COMPARE(w, 99, {0}, LOG(0, 100, 0)).leader, 2);
-    assert_int_equal(compare_after_fence(w, (const struct brk_replica_end[3]){{0}, LOG(0, 100, 0)}),
-                     -1);
+    assert_int_equal(
+        compare_after_fence(w, (const struct broker_replica_end[3]){{0}, LOG(0, 100, 0)}), -1);
     assert_int_equal(COMPARE(w, 1, LOG(0, 100, 0), LOG(0, 100, 0)).leader, 2);
     assert_int_equal(COMPARE(w, 1, LOG(0, 200, 0), LOG(0, 100, 0)).leader, 1);
     assert_int_equal(COMPARE(w, 1, LOG(0, 200, 0), LOG(-1, 300, 300)).leader, 2);
@@ -763,8 +764,8 @@ static void test_one_complete_replica_is_back(void **state_at)
 static void test_a_shorter_log_proves_the_snapshot(void **state_at)
 {
     struct world *w = begin_restarted(state_at);
-    restart(w, 2, CAT_END_POWER_LOST);
-    restart(w, 3, CAT_END_KILLED);
+    restart(w, 2, CATALOG_END_POWER_LOST);
+    restart(w, 3, CATALOG_END_KILLED);
     EXPECT(w, "-1 isr 3 eligible doubtful 2");
     assert_int_equal(COMPARE(w, 1, LOG(1, 300, 0), LOG(1, 200, 101), LOG(0, 100, 0)).leader, 1);
     assert_int_equal(COMPARE(w, 1, LOG(1, 300, 0), LOG(1, 200, 100), LOG(0, 100, 0)).leader, 3);
@@ -777,10 +778,10 @@ static void test_a_shorter_log_proves_the_snapshot(void **state_at)
 static void test_no_snapshot_is_possible(void **state_at)
 {
     struct world *w = begin_restarted(state_at);
-    restart(w, 3, CAT_END_STOPPED);
+    restart(w, 3, CATALOG_END_STOPPED);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
     assert_int_equal(ISR(w, 0, 3, 2), STI_OK);
-    change(w, 3, CAT_FENCE);
+    change(w, 3, CATALOG_FENCE);
     EXPECT(w, "2 isr 2 eligible 3 doubtful");
 }
 
@@ -789,16 +790,17 @@ static void test_recovered(void **state_at)
     struct world *w = begin(state_at, 3, NULL, NULL);
     finalize(w);
     recover(w);
-    restart(w, 1, CAT_END_STOPPED);
+    restart(w, 1, CATALOG_END_STOPPED);
     EXPECT(w, "-1 isr eligible doubtful 1,2,3");
-    change(w, 3, CAT_FENCE);
+    change(w, 3, CATALOG_FENCE);
     w->incarnations[2]++;
     w->incarnations[3]++;
-    assert_int_equal(join(w, 2, CAT_END_KILLED, 1, 0, w->index), STI_OK); /* without its notes */
-    assert_int_equal(join(w, 3, CAT_END_KILLED, 2, 0, w->index), STI_OK); /* with a new disk */
+    assert_int_equal(join(w, 2, CATALOG_END_KILLED, 1, 0, w->index),
+                     STI_OK); /* without its notes */
+    assert_int_equal(join(w, 3, CATALOG_END_KILLED, 2, 0, w->index), STI_OK); /* with a new disk */
     EXPECT(w, "-1 isr eligible doubtful 1,2");
     assert_int_equal(elect(w, 2, true), STI_OK);
-    restart(w, 4, CAT_END_KILLED);
+    restart(w, 4, CATALOG_END_KILLED);
     EXPECT(w, "2 isr 2 eligible doubtful");
 }
 
@@ -807,10 +809,10 @@ static void test_the_last_member_reports_a_loss(void **state_at)
 {
     struct world *w = begin(state_at, 3, "min.insync.replicas", "1");
     finalize(w);
-    assert_int_equal(report(w, 1, CAT_DOUBTFUL), STI_OK);
+    assert_int_equal(report(w, 1, CATALOG_DOUBTFUL), STI_OK);
     EXPECT(w, "2 isr 2,3 eligible doubtful");
-    change(w, 2, CAT_FENCE);
-    assert_int_equal(report(w, 3, CAT_DOUBTFUL), STI_OK);
+    change(w, 2, CATALOG_FENCE);
+    assert_int_equal(report(w, 3, CATALOG_DOUBTFUL), STI_OK);
     EXPECT(w, "-1 isr eligible doubtful 1,2,3");
     assert_int_equal(elect(w, 1, true), STI_OK);
     EXPECT(w, "1 isr 1 eligible doubtful");

@@ -51,7 +51,7 @@ static void crash(struct fixture *fix, int64_t end)
 {
     fix_stop(fix);
     if (end >= 0) {
-        fs_cut(fix->fs, "t", 0, end);
+        fake_storage_cut(fix->fs, "t", 0, end);
     }
     fix->node.last_end = STI_END_UNCLEAN;
     fix_start(fix);
@@ -103,7 +103,7 @@ static void test_the_copy(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 10);
     fix_restart(fix);
-    assert_null(fs_blob(fix->fs, "t", 0, STI_FILE_EPOCHS)); /* there is only one epoch */
+    assert_null(fake_storage_blob(fix->fs, "t", 0, STI_FILE_EPOCHS)); /* there is only one epoch */
     crash(fix, -1);
     FAKE_SET(fix->fs, blob_status, STI_E_DISK_FULL);
     fix_produce(fix, "t", 0, 10); /* a full disk refuses no new epoch */
@@ -111,10 +111,10 @@ static void test_the_copy(void **state)
     diverges(fix, 15, 0, 10, 0);
     FAKE_SET(fix->fs, blob_status, STI_OK);
     fix_restart(fix);
-    char *blob = fs_blob(fix->fs, "t", 0, STI_FILE_EPOCHS);
+    char *blob = fake_storage_blob(fix->fs, "t", 0, STI_FILE_EPOCHS);
     assert_string_equal(blob, "0\n2\n0 0\n1 10\n");
     free(blob);
-    fs_blob_set(fix->fs, "t", 0, STI_FILE_EPOCHS, "garbled");
+    fake_storage_blob_set(fix->fs, "t", 0, STI_FILE_EPOCHS, "garbled");
     fix_restart(fix);
     diverges(fix, 15, 0, 10, 0);
 }
@@ -152,7 +152,7 @@ static void test_a_trimmed_log(void **state)
     fix_produce(fix, "t", 0, 10);
     crash(fix, -1);
     fix_produce(fix, "t", 0, 90);
-    fs_move_start(fix->fs, "t", 0, 50);
+    fake_storage_move_start(fix->fs, "t", 0, 50);
     fix_restart(fix);
     diverges(fix, 60, 0, 50, -1);
     goes_on(fix, 50, 0);
@@ -187,14 +187,14 @@ static void test_a_start_does_not_wait(void **state)
     FAKE_SET(fix->fm, hold, true);
     fix->node.last_end = STI_END_UNCLEAN;
     fix->lazy = true;
-    unsigned opens = fs_get(fix->fs, &fix->fs->opens);
+    unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens);
     fix_start(fix);
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
     produce_send(fix, &p);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens), opens);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens), opens);
     FAKE_SET(fix->fm, hold, false);
-    assert_int_equal(fm_release(fix->fm), 1);
+    assert_int_equal(fake_metadata_release(fix->fm), 1);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_OK);
     assert_int_equal(p.rows[0].leader_epoch, 1);
@@ -251,7 +251,7 @@ static void test_a_stop_after_a_failed_sync(void **state)
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 10);
-    fs_fail(fix->fs, "t", 0);
+    fake_storage_fail(fix->fs, "t", 0);
     fix_stop_unsaved(fix);
 }
 
@@ -276,15 +276,15 @@ static void test_loss_while_it_runs(void **state)
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 10);
     fix_produce(fix, "t", 0, 10);
-    fs_cut(fix->fs, "t", 0, 10);
-    fs_fail(fix->fs, "t", 0);
+    fake_storage_cut(fix->fs, "t", 0, 10);
+    fake_storage_fail(fix->fs, "t", 0);
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
     assert_int_equal(fix_partition(fix, "t", 0).leader_epoch, 1);
     assert_int_equal(fix_partition(fix, "u", 0).leader_epoch, 0); /* other topics stay */
     diverges(fix, 20, 0, 10, 0);
     assert_int_equal(fix_produce(fix, "t", 0, 30), 10);
     diverges(fix, 20, 0, 10, 0);
-    fs_fail(fix->fs, "t", 0); /* nothing is lost this time */
+    fake_storage_fail(fix->fs, "t", 0); /* nothing is lost this time */
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 2);
     assert_int_equal(fix_partition(fix, "t", 0).leader_epoch, 1);
 }
@@ -320,10 +320,10 @@ static int log_headers(struct sti_storage_partition *store, int64_t offset, int6
                                        : visit(arg, &header);
 }
 
-static void end_is(const struct brk_partition *part, int32_t epoch, int64_t end, int32_t found)
+static void end_is(const struct broker_partition *part, int32_t epoch, int64_t end, int32_t found)
 {
     int32_t got;
-    assert_int_equal(brk_epochs_end(part, epoch, &got), end);
+    assert_int_equal(broker_epochs_end(part, epoch, &got), end);
     assert_int_equal(got, found);
 }
 
@@ -331,21 +331,21 @@ static void end_is(const struct brk_partition *part, int32_t epoch, int64_t end,
 static int search(struct log *log)
 {
     struct sti_storage vtable = {.state = log_state, .headers = log_headers};
-    struct brk_partition *part = calloc(1, sizeof *part);
+    struct broker_partition *part = calloc(1, sizeof *part);
     int64_t first = log->start / 10, at = first;
     struct sti_err err;
     pthread_mutex_init(&part->mu, NULL);
-    struct brk_log open = {.part = part, .vt = &vtable, .store = (void *)log};
+    struct broker_log open = {.part = part, .vt = &vtable, .store = (void *)log};
     part->offsets.last_epoch = log->epochs[log->count - 1];
     atomic_store(&part->offsets.local_start, log->start);
     atomic_store(&part->offsets.remote_start, -1);
     atomic_store(&part->offsets.written_end, log->count * 10);
     pthread_mutex_lock(&part->mu);
-    assert_true(brk_epochs_known(part, part->offsets.last_epoch));
-    assert_false(brk_epochs_known(part, part->offsets.last_epoch - 1));
+    assert_true(broker_epochs_known(part, part->offsets.last_epoch));
+    assert_false(broker_epochs_known(part, part->offsets.last_epoch - 1));
     pthread_mutex_unlock(&part->mu);
     log->reads = 0;
-    assert_int_equal(brk_epochs_load(part, &open, &err), STI_OK);
+    assert_int_equal(broker_epochs_load(part, &open, &err), STI_OK);
     pthread_mutex_lock(&part->mu);
     for (int32_t epoch = -1; epoch <= part->offsets.last_epoch + 1 && log->damaged < 0; epoch++) {
         while (at < log->count && log->epochs[at] <= epoch) {

@@ -39,12 +39,12 @@ static void expect_other(struct fixture *fix)
 static void test_damage(void **state)
 {
     struct fixture *fix = *state;
-    fs_damage(fix->fs, "t", 0);
+    fake_storage_damage(fix->fs, "t", 0);
     expect_other(fix);
-    fs_wait(fix->fs, &fix->fs->creates, 2);
+    fake_storage_wait(fix->fs, &fix->fs->creates, 2);
     fix_wait_idle(fix);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 0);
-    assert_int_equal(fr_partition(fix->fr, "t", 0).role.leader, SECOND);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 0);
+    assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.leader, SECOND);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
 }
 
@@ -54,7 +54,7 @@ static void test_damage_without_another(void **state)
     struct fixture *fix = *state;
     struct fetch_call f;
     unsigned proposals = fix->fm->proposals;
-    fs_damage(fix->fs, "t", 0);
+    fake_storage_damage(fix->fs, "t", 0);
     fix_wait_metric(fix, "streamit_partitions_offline", 1);
     fix_settle(fix, "t", 0);
     fix_settle(fix, "t", 0);
@@ -96,12 +96,12 @@ static void test_read_damage_without_another(void **state)
 static void test_poisoned(void **state)
 {
     struct fixture *fix = *state;
-    fs_fail(fix->fs, "t", 0);
+    fake_storage_fail(fix->fs, "t", 0);
     expect_other(fix);
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
     fix_settle(fix, "t", 0);
-    assert_int_equal(fr_partition(fix->fr, "t", 0).role.leader, SECOND);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 5); /* nothing was thrown away */
+    assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.leader, SECOND);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 5); /* nothing was thrown away */
 }
 
 static void test_a_full_disk(void **state)
@@ -125,10 +125,10 @@ static void test_lost_while_down(void **state)
     struct fixture *fix = *state;
     fix_produce(fix, "t", 0, 5);
     fix_stop(fix);
-    fs_cut(fix->fs, "t", 0, 5);
+    fake_storage_cut(fix->fs, "t", 0, 5);
     cl_start(fix);
     expect_other(fix);
-    struct fr_partition part = fr_partition(fix->fr, "t", 0);
+    struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     assert_int_equal(part.role.high_watermark, 5);
 }
 
@@ -139,8 +139,8 @@ static void test_lost_at_a_reopening(void **state)
     struct fixture *fix = *state;
     int32_t epoch = fix_leader(fix, "t", 0, NULL);
     fix_produce(fix, "t", 0, 5);
-    fs_cut(fix->fs, "t", 0, 5);
-    fs_fail(fix->fs, "t", 0);
+    fake_storage_cut(fix->fs, "t", 0, 5);
+    fake_storage_fail(fix->fs, "t", 0);
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
     fix_settle(fix, "t", 0);
     assert_true(fix_leader(fix, "t", 0, NULL) > epoch);
@@ -155,24 +155,24 @@ static void test_reports_in_flight_are_limited(void **state)
     for (int i = 0; i < PARTITIONS; i++) {
         replicas[i] = SELF;
     }
-    const struct cat_create topic = {.name = "wide",
-                                     .id = (const uint8_t *)"a wide topic, id",
-                                     .partitions = PARTITIONS,
-                                     .replication = 1,
-                                     .replicas = replicas};
+    const struct catalog_create topic = {.name = "wide",
+                                         .id = (const uint8_t *)"a wide topic, id",
+                                         .partitions = PARTITIONS,
+                                         .replication = 1,
+                                         .replicas = replicas};
     struct sti_err err;
     uint64_t index;
     size_t len = 0;
     FAKE_SET(fix->fs, open_status, STI_E_INVALID_ARGUMENT); /* which is not retried */
     FAKE_SET(fix->fm, hold, true);
-    uint8_t *command = cat_encode_create(&topic, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    uint8_t *command = catalog_encode_create(&topic, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
     fix_wait_idle(fix);
     for (int i = 0; i < PARTITIONS; i++) {
         fix_settle(fix, "wide", i);
     }
-    assert_int_equal(fm_release(fix->fm), IN_FLIGHT_MAX);
+    assert_int_equal(fake_metadata_release(fix->fm), IN_FLIGHT_MAX);
     assert_int_equal(test_host_logged(fix->th, "replica_reported"), PARTITIONS);
 }
 

@@ -42,7 +42,7 @@ static void test_at_once(void **state)
     assert_int_equal(f.rows[0].next_offset, 5);
     assert_int_equal(f.rows[0].next_last_epoch, 0);
     fetch_fini(&f);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->reads_no_wait), 1);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads_no_wait), 1);
     fetch_init(&f, 0); /* at the end, and not willing to wait */
     fetch_add(&f, "t", 0, 5);
     fetch_send(fix, &f);
@@ -89,12 +89,12 @@ static void test_only_those_concerned_wake(void **state)
     fetch_send(fix, &f);
     fix_wait_parked(fix, OTHERS + 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_requests_waiting", NULL), OTHERS + 1);
-    unsigned reads = fs_get(fix->fs, &fix->fs->reads);
+    unsigned reads = fake_storage_get(fix->fs, &fix->fs->reads);
     fix_produce(fix, "t", 0, 1);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count, 1);
     fetch_fini(&f);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->reads), reads + 1);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads), reads + 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_fetch_parked", NULL), OTHERS);
     for (int i = 0; i < OTHERS; i++) {
         assert_int_equal(flag_get(&others[i].done), 0);
@@ -173,10 +173,10 @@ static void test_min_bytes_are_counted(void **state)
     f.call.min_bytes = (uint32_t)(len * (2 * ROUNDS + 1));
     fetch_send(fix, &f);
     fix_wait_parked(fix, OTHERS + 1);
-    unsigned reads = fs_get(fix->fs, &fix->fs->reads);
+    unsigned reads = fake_storage_get(fix->fs, &fix->fs->reads);
     for (int i = 0; i < ROUNDS; i++) {
         assert_int_equal(flag_get(&f.done), 0);
-        assert_int_equal(fs_get(fix->fs, &fix->fs->reads), reads);
+        assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads), reads);
         fix_produce(fix, "t", 0, 1);
         fix_produce(fix, "t", 2, 1); /* does not count */
         fix_produce(fix, "t", 1, 1);
@@ -184,7 +184,7 @@ static void test_min_bytes_are_counted(void **state)
     fetch_wait(&f);
     assert_int_equal(f.rows[0].next_offset, ROUNDS + 1);
     assert_int_equal(f.rows[1].next_offset, ROUNDS);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->reads), reads + 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads), reads + 2);
     fetch_fini(&f);
     for (int i = 0; i < OTHERS; i++) {
         assert_int_equal(flag_get(&others[i].done), 0);
@@ -209,7 +209,7 @@ static void test_min_bytes_behind_a_watermark(void **state)
     fetch_send(fix, &f);
     fix_wait_parked(fix, 1);
     assert_int_equal(flag_get(&f.done), 0);
-    fr_release(fix->fr);
+    fake_replication_release(fix->fr);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].next_offset, 3);
     fetch_fini(&f);
@@ -336,7 +336,7 @@ static void test_watermark_bounds(void **state)
     fetch_add(&f, "t", 0, 4); /* between watermark and end: legal, and waits */
     fetch_send(fix, &f);
     fix_wait_parked(fix, 1);
-    fr_release(fix->fr);
+    fake_replication_release(fix->fr);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count, 1);
     assert_int_equal(f.rows[0].high_watermark, 5);
@@ -413,7 +413,7 @@ static void test_beside_a_trim(void **state)
     struct fetch_call f;
     fix_produce(fix, "t", 0, 2);
     fix_produce(fix, "t", 0, 2);
-    fs_move_start(fix->fs, "t", 0, 2);
+    fake_storage_move_start(fix->fs, "t", 0, 2);
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
@@ -442,8 +442,8 @@ static void test_would_block(void **state)
     assert_int_equal(f.rows[0].slice_count, 1);
     assert_int_equal(f.rows[1].slice_count, 1);
     fetch_fini(&f);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->reads), 3);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->reads_no_wait), 1);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads), 3);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads_no_wait), 1);
 }
 
 static void test_slow_read(void **state)
@@ -458,7 +458,7 @@ static void test_slow_read(void **state)
     fetch_add(&f, "t", 1, 0);
     fetch_send(fix, &f);
     assert_int_equal(flag_get(&f.done), 0);
-    assert_int_equal(fs_release_reads(fix->fs), 1);
+    assert_int_equal(fake_storage_release_reads(fix->fs), 1);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count + f.rows[1].slice_count, 2);
     fetch_fini(&f);
@@ -477,10 +477,10 @@ static void test_cancel_parked(void **state)
     f.call.min_bytes = 1 << 20;
     fetch_send(fix, &f);
     fix_wait_parked(fix, 1);
-    unsigned reads = fs_get(fix->fs, &fix->fs->reads);
+    unsigned reads = fake_storage_get(fix->fs, &fix->fs->reads);
     fix->vt->fetch_cancel(fix->self, &f.call);
     fetch_wait(&f);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->reads), reads);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads), reads);
     assert_int_equal(f.rows[0].status, STI_E_CANCELLED);
     assert_string_equal(f.rows[0].err.msg, "fetch: the client has disconnected");
     fetch_fini(&f);
@@ -497,7 +497,7 @@ static void test_cancel_while_reading(void **state)
     fetch_send(fix, &f);
     fix->vt->fetch_cancel(fix->self, &f.call);
     assert_int_equal(flag_get(&f.done), 0);
-    fs_release_reads(fix->fs);
+    fake_storage_release_reads(fix->fs);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_E_CANCELLED);
     assert_int_equal(f.rows[0].slice_count, 0); /* what was read has been released */
@@ -708,7 +708,7 @@ static void test_reading_the_same_records_again_takes_turns(void **state)
 
 static void test_a_client_with_many_fetches_takes_turns(void **state)
 {
-    enum { MANY = BRK_FETCH_ROWS_FREE + 1 };
+    enum { MANY = BROKER_FETCH_ROWS_FREE + 1 };
     struct fixture *fix = with_topic(state, 2);
     struct fetch_call own, twice, other;
     fix_produce(fix, "t", 1, 1);
@@ -740,7 +740,7 @@ static void test_a_client_with_many_fetches_takes_turns(void **state)
     assert_int_equal(other_done, 1);
 }
 
-enum { LONG_LIST = 3 * BRK_FETCH_CHECKS_MAX + 1 };
+enum { LONG_LIST = 3 * BROKER_FETCH_CHECKS_MAX + 1 };
 
 /* Append while no turn is free, so that only the first rows of a long list are checked. */
 static struct fetch_call *leave_unchecked(struct fixture *fix)
@@ -748,7 +748,7 @@ static struct fetch_call *leave_unchecked(struct fixture *fix)
     struct fetch_call *f = park_many(fix, LONG_LIST);
     turns_hold(fix, true);
     fix_produce(fix, "t", 0, 1);
-    fix_wait_parked(fix, LONG_LIST - BRK_FETCH_CHECKS_MAX);
+    fix_wait_parked(fix, LONG_LIST - BROKER_FETCH_CHECKS_MAX);
     assert_int_equal(flag_get(&f[0].done), 0);
     return f;
 }
@@ -780,9 +780,9 @@ static void test_only_empty_batches(void **state)
     struct sti_batch_header header;
     const struct fixture *fix = *state;
     struct sti_fetch call = {.request = NULL};
-    struct brk_fetch f = {.broker = fix->self, .call = &call};
-    struct brk_partition part = {.broker = fix->self};
-    struct brk_fetch_row row = {.fetch = &f, .part = &part};
+    struct broker_fetch f = {.broker = fix->self, .call = &call};
+    struct broker_partition part = {.broker = fix->self};
+    struct broker_fetch_row row = {.fetch = &f, .part = &part};
     sti_batch_gap(log[0], 0, 4, 1);
     sti_batch_gap(log[1], 5, 9, 2);
     log[1][22] |= STI_CODEC_GZIP;
@@ -794,7 +794,7 @@ static void test_only_empty_batches(void **state)
                                            .bytes = sizeof log,
                                            .next_offset = 10,
                                            .end_offset = end};
-        assert_int_equal(brk_fetch_drop_empty(&row, end == 10, NULL), STI_OK);
+        assert_int_equal(broker_fetch_drop_empty(&row, end == 10, NULL), STI_OK);
         assert_int_equal(f.read.slice_count, end == 10 ? 1 : 0);
         assert_int_equal(atomic_load(&f.broker->requests->copies.used), f.read.bytes);
         if (f.read.slice_count > 0) {

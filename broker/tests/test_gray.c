@@ -21,7 +21,7 @@ static void commit(struct fixture *fix, uint8_t *command, const size_t *len)
 {
     struct sti_err err;
     uint64_t index;
-    assert_int_equal(fm_commit(fix->fm, command, *len, &index, &err), STI_OK);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, *len, &index, &err), STI_OK);
     free(command);
 }
 
@@ -37,17 +37,17 @@ static struct fixture *cluster_new(void)
     fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     fix->conf.cluster.leader_rebalance_interval_ms = 1;
     cl_start(fix);
-    brk_ticker_stop(&((struct broker *)fix->self)->cluster->watchdog.ticker);
+    broker_ticker_stop(&((struct broker *)fix->self)->cluster->watchdog.ticker);
     return fix;
 }
 
 /* Create the topic t with two partitions of three replicas. */
 static void create(struct fixture *fix, const int32_t replicas[6])
 {
-    const struct cat_create topic = {
+    const struct catalog_create topic = {
         .name = "t", .id = topic_id, .partitions = 2, .replication = 3, .replicas = replicas};
     size_t len = 0;
-    commit(fix, cat_encode_create(&topic, &len), &len);
+    commit(fix, catalog_encode_create(&topic, &len), &len);
 }
 
 static const int32_t self_leads[] = {SELF, SECOND, THIRD, SELF, SECOND, THIRD};
@@ -57,7 +57,7 @@ static void wait_role(struct fixture *fix)
 {
     uint8_t id[16];
     int32_t epoch = cl_agreed(fix, id).epoch;
-    for (int i = 0; brk_replica_end_get(fix->self, id, 0).partition_epoch != epoch; i++) {
+    for (int i = 0; broker_replica_end_get(fix->self, id, 0).partition_epoch != epoch; i++) {
         pause_or_fail(i);
     }
 }
@@ -77,21 +77,21 @@ static struct fixture *alone_new(void)
 static void crash(struct fixture *fix, int32_t id)
 {
     const uint64_t known = 100 + (uint64_t)id;
-    const struct cat_node node = {.id = id,
-                                  .disk_id = {(uint8_t)id},
-                                  .incarnation = known + 100,
-                                  .level = CAT_LEVEL,
-                                  .address = "",
-                                  .rack = "",
-                                  .version = ""};
-    const struct cat_register reg = {.node = &node,
-                                     .known = &known,
-                                     .known_count = 1,
-                                     .end = CAT_END_KILLED,
-                                     .seen = UINT64_MAX};
+    const struct catalog_node node = {.id = id,
+                                      .disk_id = {(uint8_t)id},
+                                      .incarnation = known + 100,
+                                      .level = CATALOG_LEVEL,
+                                      .address = "",
+                                      .rack = "",
+                                      .version = ""};
+    const struct catalog_register reg = {.node = &node,
+                                         .known = &known,
+                                         .known_count = 1,
+                                         .end = CATALOG_END_KILLED,
+                                         .seen = UINT64_MAX};
     size_t len = 0;
-    commit(fix, cat_encode_level(CAT_LEVEL, &len), &len);
-    commit(fix, cat_encode_register(&reg, &len), &len);
+    commit(fix, catalog_encode_level(CATALOG_LEVEL, &len), &len);
+    commit(fix, catalog_encode_register(&reg, &len), &len);
     wait_role(fix);
 }
 
@@ -104,7 +104,7 @@ static void read_done(struct sti_replica_read *op, int status, const struct sti_
 
 static void follower_reads(struct fixture *fix, int32_t partition)
 {
-    struct fr_partition leader = fr_partition(fix->fr, "t", partition);
+    struct fake_replication_partition leader = fake_replication_partition(fix->fr, "t", partition);
     struct sti_slice slice;
     struct flag done = {0};
     struct sti_replica_read op = {
@@ -130,7 +130,7 @@ static int quiet_checks(struct fixture *fix, int32_t read)
         if (read >= 0) {
             follower_reads(fix, read);
         }
-        if (brk_progress_check(fix->self, true).handed_over > 0) {
+        if (broker_progress_check(fix->self, true).handed_over > 0) {
             return i;
         }
     }
@@ -162,12 +162,12 @@ static void test_is_patient_after_a_restart_but_not_after_a_fence(void **state)
     for (int restarts = 0; restarts < 2; restarts++) {
         struct fixture *fix = alone_new();
         size_t len = 0;
-        assert_int_equal(brk_progress_check(fix->self, false).handed_over, 0);
+        assert_int_equal(broker_progress_check(fix->self, false).handed_over, 0);
         if (restarts) {
             crash(fix, SECOND);
         } else {
             cl_fence(fix, SECOND);
-            commit(fix, cat_encode_node(SECOND, 100 + SECOND, CAT_UNFENCE, 0, &len), &len);
+            commit(fix, catalog_encode_node(SECOND, 100 + SECOND, CATALOG_UNFENCE, 0, &len), &len);
             wait_role(fix);
         }
         assert_int_equal(quiet_checks(fix, -1), restarts ? PATIENT_CHECKS : ALONE_CHECKS);
@@ -205,9 +205,9 @@ static void test_keeps_a_partition_that_is_being_opened(void **state)
     fix_stop(fix);
     fix->lazy = true;
     FAKE_SET(fix->fs, hold_opens, true);
-    unsigned begun = fs_get(fix->fs, &fix->fs->opens_begun);
+    unsigned begun = fake_storage_get(fix->fs, &fix->fs->opens_begun);
     fix_start(fix);
-    fs_wait(fix->fs, &fix->fs->opens_begun, begun + 1);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, begun + 1);
     assert_int_equal(quiet_checks(fix, -1), MANY_CHECKS);
     fix_free(fix);
 }
@@ -223,23 +223,23 @@ static void second_answers(struct fixture *fix, bool followers_lost)
     m.applied = 1000;
     m.followers_lost = followers_lost;
     size_t len = streamit__internal__ping_answer__pack(&m, data);
-    for (int i = 0; (brk_impairment_of(fix->self, SECOND) != NULL) != followers_lost; i++) {
+    for (int i = 0; (broker_impairment_of(fix->self, SECOND) != NULL) != followers_lost; i++) {
         pthread_mutex_lock(&fix->fp->mu);
         bool dialed = fix->fp->nodes[SECOND].dialed;
         pthread_mutex_unlock(&fix->fp->mu);
         if (dialed) {
-            fp_state(fix->fp, SECOND, STI_PEER_UP, m.incarnation);
-            (void)fp_answer(fix->fp, SECOND, true, STI_OK, data, len);
+            fake_peer_state(fix->fp, SECOND, STI_PEER_UP, m.incarnation);
+            (void)fake_peer_answer(fix->fp, SECOND, true, STI_OK, data, len);
         }
         pause_or_fail(i);
     }
 }
 
-static struct cat_partition second_partition(struct fixture *fix)
+static struct catalog_partition second_partition(struct fixture *fix)
 {
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-    struct cat_partition p = cat_find(image, "t")->partitions[1];
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+    struct catalog_partition p = catalog_find(image, "t")->partitions[1];
+    catalog_unref(image);
     return p;
 }
 
@@ -256,11 +256,11 @@ static void test_a_leader_that_lost_its_followers_is_not_preferred(void **state)
     second_answers(fix, true);
     cl_elect(fix, SELF);
     /* When t-1 is back at its preferred leader, the controller has considered t-0 too. */
-    const struct cat_elect row = {.id = topic_id,
-                                  .partition = 1,
-                                  .partition_epoch = second_partition(fix).epoch,
-                                  .leader = SELF};
-    commit(fix, cat_encode_elect(&row, 1, 0, &len), &len);
+    const struct catalog_elect row = {.id = topic_id,
+                                      .partition = 1,
+                                      .partition_epoch = second_partition(fix).epoch,
+                                      .leader = SELF};
+    commit(fix, catalog_encode_elect(&row, 1, 0, &len), &len);
     for (int i = 0; second_partition(fix).leader != THIRD; i++) {
         pause_or_fail(i);
     }
@@ -275,16 +275,16 @@ static int maintain(struct fixture *fix)
 {
     struct broker *broker = fix->self;
     int count = 0;
-    (void)brk_maintenance_run(broker);
+    (void)broker_maintenance_run(broker);
     for (int i = 0; atomic_load(&broker->cluster->maintenance.busy); i++) {
         pause_or_fail(i);
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = cat_find(image, "t");
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, "t");
     for (int32_t i = 0; i < topic->partition_count; i++) {
         count += topic->partitions[i].leader == SECOND;
     }
-    cat_unref(image);
+    catalog_unref(image);
     return count;
 }
 
@@ -292,27 +292,27 @@ static void test_one_interval_elects_all_preferred_leaders(void **state)
 {
     enum { PARTITIONS = 1001 }; /* more than fit into one command */
     static int32_t replicas[2 * PARTITIONS];
-    static struct cat_elect rows[PARTITIONS];
-    const struct cat_create topic = {.name = "t",
-                                     .id = topic_id,
-                                     .partitions = PARTITIONS,
-                                     .replication = 2,
-                                     .replicas = replicas};
+    static struct catalog_elect rows[PARTITIONS];
+    const struct catalog_create topic = {.name = "t",
+                                         .id = topic_id,
+                                         .partitions = PARTITIONS,
+                                         .replication = 2,
+                                         .replicas = replicas};
     struct fixture *fix = cluster_new();
     struct broker *broker = fix->self;
     size_t len = 0;
     (void)state;
-    brk_ticker_stop(&broker->cluster->maintenance.ticker);
+    broker_ticker_stop(&broker->cluster->maintenance.ticker);
     fix->conf.cluster.leader_rebalance_interval_ms = 86400000;
     for (int32_t i = 0; i < 2 * PARTITIONS; i++) {
         replicas[i] = i % 2 == 0 ? SECOND : THIRD;
     }
-    commit(fix, cat_encode_create(&topic, &len), &len);
+    commit(fix, catalog_encode_create(&topic, &len), &len);
     for (int32_t i = 0, epoch = second_partition(fix).epoch; i < PARTITIONS; i++) {
-        rows[i] = (struct cat_elect){
+        rows[i] = (struct catalog_elect){
             .id = topic_id, .partition = i, .partition_epoch = epoch, .leader = THIRD};
     }
-    commit(fix, cat_encode_elect(rows, PARTITIONS, 0, &len), &len);
+    commit(fix, catalog_encode_elect(rows, PARTITIONS, 0, &len), &len);
     fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
     assert_int_equal(maintain(fix), 0);
     broker->cluster->maintenance.balance_us = 1; /* the interval has passed */
@@ -398,7 +398,7 @@ static void test_queries_have_their_own_connection(void **state)
     struct sti_peer_call call = {.method = "positions", .done = on_query, .user = &status};
     (void)state;
     cl_start(fix);
-    for (int i = 0; brk_query_call(fix->self, SECOND, &call) != STI_OK; i++) {
+    for (int i = 0; broker_query_call(fix->self, SECOND, &call) != STI_OK; i++) {
         pthread_mutex_lock(&fix->fp->mu);
         fix->fp->nodes[SECOND].up = true;
         pthread_mutex_unlock(&fix->fp->mu);

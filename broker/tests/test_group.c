@@ -40,7 +40,7 @@ struct client {
 struct world {
     struct resource_pool pool;
     struct pool_account *owners[2];
-    struct grp_table table;
+    struct group_table table;
     struct client clients[CLIENTS];
     int32_t counts[TOPICS];
     int64_t offsets[TOPICS][PARTITIONS]; /* acknowledged */
@@ -60,9 +60,9 @@ static uint32_t any(struct world *w, uint32_t below)
     return (uint32_t)(w->random >> 33) % below;
 }
 
-static struct grp_group *group_of(struct world *w)
+static struct consumer_group *group_of(struct world *w)
 {
-    struct grp_group *group = grp_get(&w->table, "g", w->owners[0]);
+    struct consumer_group *group = group_get(&w->table, "g", w->owners[0]);
     assert_non_null(group);
     return group;
 }
@@ -101,7 +101,7 @@ static bool is_replaced(const struct sti_record *records, size_t i, size_t count
 }
 
 /* Replay the log. Up to a random point, it lacks the records that a later one has replaced. */
-static void log_read(struct world *w, struct grp_table *table)
+static void log_read(struct world *w, struct group_table *table)
 {
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_record *records = calloc(w->logged * (4 * CLIENTS + 2) + 1, sizeof *records);
@@ -119,53 +119,53 @@ static void log_read(struct world *w, struct grp_table *table)
     size_t compacted = any(w, (uint32_t)count + 1);
     for (size_t i = 0; i < count; i++) {
         if (i >= compacted || !is_replaced(records, i, count)) {
-            assert_int_equal(grp_read_record(table, &records[i], &err), STI_OK);
+            assert_int_equal(group_read_record(table, &records[i], &err), STI_OK);
         }
     }
-    assert_int_equal(grp_read_end(table, &err), STI_OK);
+    assert_int_equal(group_read_end(table, &err), STI_OK);
     sti_batch_iter_fini(&iter);
     free(records);
 }
 
-static void check_replay(struct world *w, const struct grp_group *group)
+static void check_replay(struct world *w, const struct consumer_group *group)
 {
-    struct grp_table table = {.pool = &w->pool};
+    struct group_table table = {.pool = &w->pool};
     log_read(w, &table);
-    const struct grp_group *copy = grp_find(&table, "g");
+    const struct consumer_group *copy = group_find(&table, "g");
     assert_non_null(copy);
     assert_int_equal(copy->epoch, group->epoch);
     assert_int_equal(copy->member_count, group->member_count);
     assert_ptr_equal(copy->charge.account, group->charge.account);
     for (uint32_t i = 0; i < group->member_count; i++) {
-        const struct grp_member *a = group->members[i], *b = grp_find_member(copy, a->id);
+        const struct group_member *a = group->members[i], *b = group_find_member(copy, a->id);
         assert_non_null(b);
         assert_int_equal(a->epoch, b->epoch);
         assert_int_equal(a->revoking, b->revoking);
         assert_ptr_equal(a->charge.account, b->charge.account);
-        assert_true(grp_has_topics(b->subscription, (const char *const *)a->subscription->topics,
-                                   a->subscription->topic_count));
+        assert_true(group_has_topics(b->subscription, (const char *const *)a->subscription->topics,
+                                     a->subscription->topic_count));
     }
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        const struct grp_topic *topic = group->topics[t];
+        const struct group_topic *topic = group->topics[t];
         for (int32_t i = 0; i < topic->count; i++) {
-            const struct grp_member *a = topic->partitions[i].assignee;
-            const struct grp_partition *p = grp_find_partition(copy, topic->name, topic->id, i);
+            const struct group_member *a = topic->partitions[i].assignee;
+            const struct group_partition *p = group_find_partition(copy, topic->name, topic->id, i);
             assert_string_equal(a == NULL ? "" : a->id,
                                 p == NULL || p->assignee == NULL ? "" : p->assignee->id);
         }
     }
-    grp_clear(&table);
+    group_clear(&table);
 }
 
-static void group_store(struct world *w, struct grp_group *group)
+static void group_store(struct world *w, struct consumer_group *group)
 {
     if (group->epoch == 0) {
         return;
     }
     struct sti_batch_builder *builder = batch_begin();
-    assert_int_equal(grp_write_group(builder, group, 1, NULL), STI_OK);
+    assert_int_equal(group_write_group(builder, group, 1, NULL), STI_OK);
     batch_store(w, builder);
-    grp_set_stored(group, group->epoch);
+    group_set_stored(group, group->epoch);
     if (any(w, 32) == 0) {
         check_replay(w, group);
     }
@@ -177,21 +177,22 @@ static void group_store(struct world *w, struct grp_group *group)
 static void work(struct world *w)
 {
     static const uint8_t id[16] = {1};
-    struct grp_group *group = group_of(w);
+    struct consumer_group *group = group_of(w);
     for (int t = 0; t < TOPICS; t++) {
-        struct grp_topic *topic = grp_topic_put(group, names[t], id, w->counts[t], w->owners[0]);
+        struct group_topic *topic =
+            group_topic_put(group, names[t], id, w->counts[t], w->owners[0]);
         assert_non_null(topic);
         topic->ready = true;
-        for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+        for (struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
             if (s->members > 0 &&
-                grp_matches((const char *const *)s->topics, s->topic_count, names[t])) {
-                assert_true(grp_match_add(s, topic));
+                group_matches((const char *const *)s->topics, s->topic_count, names[t])) {
+                assert_true(group_match_add(s, topic));
             }
         }
     }
-    grp_mark_subscribed(group);
-    assert_int_equal(grp_assign(group, &plugin, NULL), STI_OK);
-    grp_reconcile(group, w->now_us);
+    group_mark_subscribed(group);
+    assert_int_equal(group_assign(group, &plugin, NULL), STI_OK);
+    group_reconcile(group, w->now_us);
 }
 
 static void forget(struct client *c)
@@ -204,13 +205,13 @@ static void forget(struct client *c)
 }
 
 /* Deliver an assignment. The client may keep reading revoked partitions for a while. */
-static void learn(struct world *w, struct client *c, const struct grp_group *group,
-                  struct grp_member *member)
+static void learn(struct world *w, struct client *c, const struct consumer_group *group,
+                  struct group_member *member)
 {
     for (int t = 0; t < TOPICS; t++) {
-        const struct grp_topic *topic = grp_find_topic(group, names[t]);
+        const struct group_topic *topic = group_find_topic(group, names[t]);
         for (int32_t i = 0; i < w->counts[t]; i++) {
-            const struct grp_partition *p = &topic->partitions[i];
+            const struct group_partition *p = &topic->partitions[i];
             bool may = p->assignee == member && p->revoke_epoch == 0;
             c->late[t][i] = !may && c->reads[t][i] && any(w, 3) == 0;
             c->reads[t][i] = may || c->late[t][i];
@@ -224,9 +225,9 @@ static void poll(struct world *w, struct client *c, bool calm)
 {
     struct sti_group_row rows[TOPICS * PARTITIONS];
     const struct sti_group_row *pointers[TOPICS * PARTITIONS];
-    const struct grp_times times = {.now_us = w->now_us, .session_ms = 10, .rebalance_ms = 10};
-    struct grp_group *group = group_of(w);
-    struct grp_member *member;
+    const struct group_times times = {.now_us = w->now_us, .session_ms = 10, .rebalance_ms = 10};
+    struct consumer_group *group = group_of(w);
+    struct group_member *member;
     struct sti_err err;
     char id[16];
     struct sti_group_poll call = {.struct_size = sizeof call,
@@ -250,7 +251,7 @@ static void poll(struct world *w, struct client *c, bool calm)
         }
     }
     snprintf(id, sizeof id, "m%u", ++w->ids);
-    int rc = grp_poll(group, &call, &times, id, w->owners[any(w, 16) == 0], &member, &err);
+    int rc = group_member_poll(group, &call, &times, id, w->owners[any(w, 16) == 0], &member, &err);
     if (rc != STI_OK) {
         assert_true(rc == STI_E_UNKNOWN_MEMBER || rc == STI_E_FENCED);
         forget(c);
@@ -273,23 +274,24 @@ static void commit(struct world *w, const struct client *c)
 {
     int t = (int)any(w, TOPICS);
     int32_t i = (int32_t)any(w, (uint32_t)w->counts[t]);
-    struct grp_group *group = group_of(w);
-    const struct grp_member *member = grp_find_member(group, c->id);
-    const struct grp_topic *topic = grp_find_topic(group, names[t]);
+    struct consumer_group *group = group_of(w);
+    const struct group_member *member = group_find_member(group, c->id);
+    const struct group_topic *topic = group_find_topic(group, names[t]);
     bool accepted = member != NULL && topic != NULL && i < topic->count &&
-                    grp_is_assignee(&topic->partitions[i], member, c->epoch);
+                    group_is_assignee(&topic->partitions[i], member, c->epoch);
     if (member != NULL && c->reads[t][i]) {
         assert_true(accepted);
     }
     for (int k = 0; k < CLIENTS && accepted; k++) {
         const struct client *other = &w->clients[k];
-        assert_true(other == c || !other->reads[t][i] || grp_find_member(group, other->id) == NULL);
+        assert_true(other == c || !other->reads[t][i] ||
+                    group_find_member(group, other->id) == NULL);
     }
     if (accepted) {
         struct sti_group_row row = {
             .topic = names[t], .topic_id = {1}, .partition = i, .offset = ++w->offsets[t][i]};
         struct sti_batch_builder *builder = batch_begin();
-        assert_int_equal(grp_write_offset(builder, "g", group, &row, NULL, 1, NULL), STI_OK);
+        assert_int_equal(group_write_offset(builder, "g", group, &row, NULL, 1, NULL), STI_OK);
         batch_store(w, builder);
         topic->partitions[i].offset = row.offset;
     }
@@ -298,11 +300,11 @@ static void commit(struct world *w, const struct client *c)
 /* Replace the state in memory by a replay of the log, and check the offsets. */
 static void fail_over(struct world *w)
 {
-    grp_clear(&w->table);
+    group_clear(&w->table);
     log_read(w, &w->table);
-    struct grp_group *group = group_of(w);
+    struct consumer_group *group = group_of(w);
     for (int t = 0; t < TOPICS; t++) {
-        const struct grp_topic *topic = grp_find_topic(group, names[t]);
+        const struct group_topic *topic = group_find_topic(group, names[t]);
         for (int32_t i = 0; i < w->counts[t]; i++) {
             int64_t offset = topic == NULL || i >= topic->count || topic->partitions[i].offset < 0
                                  ? 0
@@ -314,13 +316,13 @@ static void fail_over(struct world *w)
 
 static void check(struct world *w)
 {
-    struct grp_group *group = group_of(w);
+    struct consumer_group *group = group_of(w);
     for (int t = 0; t < TOPICS; t++) {
         for (int32_t i = 0; i < PARTITIONS; i++) {
             int readers = 0;
             for (int k = 0; k < CLIENTS; k++) {
                 const struct client *c = &w->clients[k];
-                readers += c->reads[t][i] && grp_find_member(group, c->id) != NULL;
+                readers += c->reads[t][i] && group_find_member(group, c->id) != NULL;
             }
             assert_true(readers <= 1);
         }
@@ -330,7 +332,7 @@ static void check(struct world *w)
 static void step(struct world *w)
 {
     struct client *c = &w->clients[any(w, CLIENTS)];
-    struct grp_group *group = group_of(w);
+    struct consumer_group *group = group_of(w);
     uint32_t what = any(w, 100);
     if (w->verbose) {
         printf("%s: %u\n", c->instance, what);
@@ -342,7 +344,7 @@ static void step(struct world *w)
     } else if (what < 84) { /* the client crashes; a later poll restarts it */
         forget(c);
     } else if (what < 90 && group->member_count > 0) { /* a session expires */
-        grp_remove_member(group, group->members[any(w, group->member_count)]);
+        group_remove_member(group, group->members[any(w, group->member_count)]);
         work(w);
     } else if (what < 94) {
         fail_over(w);
@@ -385,9 +387,9 @@ static void history(uint64_t seed, bool verbose)
         w->clients[k].topics[0] = "*";
         w->clients[k].topic_count = 1;
     }
-    struct grp_group *group = group_of(w);
+    struct consumer_group *group = group_of(w);
     while (group->member_count > 0) { /* this includes the members of crashed clients */
-        grp_remove_member(group, group->members[0]);
+        group_remove_member(group, group->members[0]);
     }
     for (int i = 0; i < 8 * CLIENTS; i++) {
         poll(w, &w->clients[i % CLIENTS], true);
@@ -406,7 +408,7 @@ static void history(uint64_t seed, bool verbose)
     for (size_t i = 0; i < w->logged; i++) {
         free(w->log[i]);
     }
-    grp_clear(&w->table);
+    group_clear(&w->table);
     pool_close(w->owners[0]);
     pool_close(w->owners[1]);
     assert_int_equal(atomic_load(&w->pool.used), 0);
@@ -424,7 +426,7 @@ static void a_partition_has_one_reader_in_every_history(void **state)
 
 static bool matches(const char *name, const char *topic)
 {
-    return grp_matches(&name, 1, topic);
+    return group_matches(&name, 1, topic);
 }
 
 static void random_text(struct world *w, char *text, uint32_t len, const char *letters)
@@ -437,9 +439,9 @@ static void random_text(struct world *w, char *text, uint32_t len, const char *l
 
 static void patterns_match_like_fnmatch_and_read_a_name_once(void **state)
 {
-    enum { LEN = 10, COUNT = GRP_PATTERNS_LEN_MAX / LEN };
+    enum { LEN = 10, COUNT = GROUP_PATTERNS_LEN_MAX / LEN };
     static struct world w;
-    struct grp_patterns patterns;
+    struct group_patterns patterns;
     char texts[COUNT][LEN + 1], topic[LEN + 3];
     const char *list[COUNT];
     (void)state;
@@ -452,10 +454,10 @@ static void patterns_match_like_fnmatch_and_read_a_name_once(void **state)
             list[i] = texts[i];
             expected = expected || fnmatch(texts[i], topic, 0) == 0;
         }
-        assert_int_equal(grp_matches(list, count, topic), expected);
-        grp_patterns_init(&patterns, list, count);
-        (void)grp_patterns_match(&patterns, topic);
-        assert_true(patterns.steps <= strlen(topic) * GRP_PATTERN_WORDS);
+        assert_int_equal(group_matches(list, count, topic), expected);
+        group_patterns_init(&patterns, list, count);
+        (void)group_patterns_match(&patterns, topic);
+        assert_true(patterns.steps <= strlen(topic) * GROUP_PATTERN_WORDS);
     }
 }
 
@@ -477,9 +479,9 @@ static void a_thousand_members_of_a_thousand_topics_fit_into_the_default_limit(v
 {
     (void)state;
     const char *name = "a.topic.name.of.32.characters.v1";
-    const struct grp_subscription s = {
-        .topic_count = 1000, .match_count = 1000, .len = 1000 * grp_topics_len(&name, 1)};
-    assert_in_range(1000 * (grp_member_cost(&s) + grp_topic_cost(name, 10)), 1, 64 << 20);
+    const struct group_subscription s = {
+        .topic_count = 1000, .match_count = 1000, .len = 1000 * group_topics_len(&name, 1)};
+    assert_in_range(1000 * (group_member_cost(&s) + group_topic_cost(name, 10)), 1, 64 << 20);
 }
 
 /* The bytes that glibc's malloc uses for a block. */
@@ -490,28 +492,28 @@ static size_t block_bytes(size_t len)
 
 static void a_past_subscription_pays_for_its_memory(void **state)
 {
-    struct grp_table table = {.pool = NULL};
+    struct group_table table = {.pool = NULL};
     const char *name = "t";
     (void)state;
-    const struct grp_subscription *s =
-        grp_subscribe(grp_get(&table, "g", NULL), NULL, &name, 1, NULL);
+    const struct group_subscription *s =
+        group_subscribe(group_get(&table, "g", NULL), NULL, &name, 1, NULL);
     size_t bytes = block_bytes(sizeof *s) + block_bytes(sizeof name + s->len + 1);
     assert_in_range(s->charge.bytes, bytes, 2 * bytes);
-    grp_clear(&table);
+    group_clear(&table);
 }
 
 static void chosen_names_do_not_collide_and_groups_keep_their_order(void **state)
 {
     enum { COUNT = 128 };
-    struct grp_table table = {.pool = NULL};
-    const struct grp_group *made[COUNT];
+    struct group_table table = {.pool = NULL};
+    const struct consumer_group *made[COUNT];
     char name[16];
     unsigned count = 0, used = 0;
     (void)state;
     for (unsigned i = 0; count < COUNT; i++) {
         snprintf(name, sizeof name, "g%u", i);
         if (hash32_text(HASH32_INIT, name) % COUNT == 0) {
-            made[count++] = grp_get(&table, name, NULL);
+            made[count++] = group_get(&table, name, NULL);
         }
     }
     for (uint32_t i = 0; i < table.by_name.bucket_count; i++) {
@@ -519,16 +521,16 @@ static void chosen_names_do_not_collide_and_groups_keep_their_order(void **state
     }
     assert_true(used > 8); /* about 80; the chance of 8 or fewer is below 10^-140 */
     count = 0;
-    GRP_FOR_EACH (group, &table) {
+    GROUP_FOR_EACH (group, &table) {
         assert_ptr_equal(group, made[count++]);
-        assert_ptr_equal(group, grp_find(&table, group->name));
+        assert_ptr_equal(group, group_find(&table, group->name));
     }
     assert_int_equal(count, COUNT);
-    grp_clear(&table);
+    group_clear(&table);
 }
 
 /* Write an offset, or its tombstone, and load that record. */
-static void load_offset(struct grp_table *table, struct sti_batch_builder *builder,
+static void load_offset(struct group_table *table, struct sti_batch_builder *builder,
                         const char *group, int32_t partition, int64_t offset)
 {
     const struct sti_group_row row = {.partition = partition, .topic = "t", .offset = offset};
@@ -537,17 +539,17 @@ static void load_offset(struct grp_table *table, struct sti_batch_builder *build
     const uint8_t *data;
     size_t len;
     sti_batch_builder_reset(builder);
-    assert_int_equal(grp_write_offset(builder, group, NULL, &row, NULL, 1, NULL), STI_OK);
+    assert_int_equal(group_write_offset(builder, group, NULL, &row, NULL, 1, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     assert_int_equal(sti_batch_iter_init(&iter, data, len, STI_BATCH_INFLATED_MAX, NULL), STI_OK);
     assert_int_equal(sti_batch_iter_next(&iter, &record, NULL), STI_OK);
-    assert_int_equal(grp_read_record(table, &record, NULL), STI_OK);
+    assert_int_equal(group_read_record(table, &record, NULL), STI_OK);
     sti_batch_iter_fini(&iter);
 }
 
 static void a_load_does_not_keep_what_later_records_have_deleted(void **state)
 {
-    struct grp_table table = {.pool = NULL};
+    struct group_table table = {.pool = NULL};
     struct sti_batch_builder *builder = batch_begin();
     char name[16];
     (void)state;
@@ -558,12 +560,12 @@ static void a_load_does_not_keep_what_later_records_have_deleted(void **state)
         load_offset(&table, builder, name, 999, -1);
         assert_in_range(table.by_name.count, 1, 2000);
     }
-    assert_int_equal(grp_find(&table, "kept")->topics[0]->count, 0); /* it has no array yet */
-    assert_int_equal(grp_read_end(&table, NULL), STI_OK);
+    assert_int_equal(group_find(&table, "kept")->topics[0]->count, 0); /* it has no array yet */
+    assert_int_equal(group_read_end(&table, NULL), STI_OK);
     assert_int_equal(table.by_name.count, 1);
-    assert_int_equal(grp_find(&table, "kept")->topics[0]->partitions[999].offset, 7);
+    assert_int_equal(group_find(&table, "kept")->topics[0]->partitions[999].offset, 7);
     sti_batch_builder_free(builder);
-    grp_clear(&table);
+    group_clear(&table);
 }
 
 static void a_load_takes_partitions_in_any_order(void **state)
@@ -571,17 +573,17 @@ static void a_load_takes_partitions_in_any_order(void **state)
     struct sti_batch_builder *builder = batch_begin();
     (void)state;
     for (int32_t count = 1; count < 200; count += 7) {
-        struct grp_table table = {.pool = NULL};
+        struct group_table table = {.pool = NULL};
         for (int32_t i = 0; i < 2 * count; i++) { /* each one twice; 211 is a prime */
             load_offset(&table, builder, "g", (i * 211 + count / 2) % count, i / count + 1);
         }
-        assert_int_equal(grp_read_end(&table, NULL), STI_OK);
-        const struct grp_topic *topic = grp_find(&table, "g")->topics[0];
+        assert_int_equal(group_read_end(&table, NULL), STI_OK);
+        const struct group_topic *topic = group_find(&table, "g")->topics[0];
         assert_true(topic->count == count && topic->sparse == NULL);
         for (int32_t i = 0; i < count; i++) {
             assert_int_equal(topic->partitions[i].offset, 2);
         }
-        grp_clear(&table);
+        group_clear(&table);
     }
     sti_batch_builder_free(builder);
 }
@@ -605,14 +607,14 @@ static void a_group_in_one_record_is_read_and_then_written_in_parts(void **state
     batch_store(&w, builder);
     for (int round = 0; round < 8; round++) {
         log_read(&w, &w.table);
-        struct grp_group *group = group_of(&w);
+        struct consumer_group *group = group_of(&w);
         assert_true(group->split == (round > 0) && group->member_count == 1);
-        assert_string_equal(grp_find_topic(group, "t")->partitions[2].assignee->id, "m");
-        assert_int_equal(grp_raise_epoch(group), 8 + round);
+        assert_string_equal(group_find_topic(group, "t")->partitions[2].assignee->id, "m");
+        assert_int_equal(group_raise_epoch(group), 8 + round);
         builder = batch_begin();
-        assert_int_equal(grp_write_group(builder, group, 1, NULL), STI_OK);
+        assert_int_equal(group_write_group(builder, group, 1, NULL), STI_OK);
         batch_store(&w, builder);
-        grp_clear(&w.table);
+        group_clear(&w.table);
     }
     while (w.logged > 0) {
         free(w.log[--w.logged]);

@@ -126,7 +126,7 @@ static void loaded_state_beyond_a_limit_does_not_stop_another_client(void **stat
 
 static void a_join_writes_what_has_changed_and_counts_against_the_quota(void **state)
 {
-    enum { NAMES = GRP_NAMES_MAX };
+    enum { NAMES = GROUP_NAMES_MAX };
     static const struct quota_rule rule = {.principal = "User:eve", .rate = {100}};
     static const void *const rules[] = {&rule};
     static const char *topics[NAMES];
@@ -144,13 +144,13 @@ static void a_join_writes_what_has_changed_and_counts_against_the_quota(void **s
     large.call.topics = topics;
     large.call.topic_count = NAMES;
     assert_int_equal(reader_poll(fix, &large), STI_OK);
-    int64_t stored = fs_get(fix->fs, &fix->fs->memory);
+    int64_t stored = fake_storage_get(fix->fs, &fix->fs->memory);
     assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_E_THROTTLED);
     assert_true(r.call.retry_after_ms > 0);
     assert_int_equal(commit_as(fix, &eve, "other", 0, NULL), STI_E_THROTTLED);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "other", NULL), STI_E_THROTTLED);
     assert_int_equal(join_as(fix, &r, &bob, "g", "none"), STI_OK);
-    assert_in_range(fs_get(fix->fs, &fix->fs->memory) - stored, 1, NAMES);
+    assert_in_range(fake_storage_get(fix->fs, &fix->fs->memory) - stored, 1, NAMES);
     assert_int_equal(reader_poll(fix, &large), STI_OK);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_LEAVE, "g", &large), STI_OK);
 }
@@ -209,8 +209,8 @@ static void members_that_were_never_matched_are_limited_after_a_load(void **stat
     fix_restart(fix);
     assert_int_equal(join_as(fix, &r, &eve, "g", "none"), STI_OK);
     virtual_host_run(vh, TICK_US);
-    struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
-    grp_set_unfinished(group);
+    struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
+    group_set_unfinished(group);
     group->refresh_queued = true;                 /* no refresh runs */
     while (held(fix, &eve) < LIMIT - LIMIT / 4) { /* the rest is for the topics of the group */
         assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
@@ -235,7 +235,7 @@ static void begin_revocation(struct fixture *fix, struct reader r[2])
 /* Poll as a member that still has `count` of its revoked partitions. @return the moving ones */
 static uint32_t poll_keeping(struct fixture *fix, struct reader *r, uint32_t count)
 {
-    const struct grp_topic *topic = group_g(fix)->topics[0];
+    const struct group_topic *topic = group_g(fix)->topics[0];
     r->call.owned_count = 0;
     for (int32_t i = 0; i < topic->count && r->call.owned_count < count; i++) {
         if (topic->partitions[i].revoke_epoch != 0) {
@@ -273,7 +273,7 @@ static void frequent_ticks_do_not_refresh_a_waiting_group(void **state)
     begin_revocation(fix, r);
     assert_int_equal(join_as(fix, &other, &eve, "c", "t"), STI_OK);
     reader_await(fix, &other, 8);
-    struct grp_topic *topic = group_g(fix)->topics[0];
+    struct group_topic *topic = group_g(fix)->topics[0];
     struct sti_request hurried = eve;
     other.call.request = &hurried;
     for (int i = 0; i < POLLS; i++) {
@@ -381,18 +381,18 @@ static void a_topic_without_a_leader_leaves_the_lookups_to_others(void **state)
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t1", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "t2", 1, NULL, NULL), STI_OK);
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-    int32_t *leader = (int32_t *)(uintptr_t)&cat_find(image, "t1")->partitions[0].leader;
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+    int32_t *leader = (int32_t *)(uintptr_t)&catalog_find(image, "t1")->partitions[0].leader;
     int32_t before = *leader;
     *leader = -1; /* a single node has no elections */
     assert_int_equal(join_as(fix, &r, &eve, "g", "t?"), STI_OK);
     virtual_host_run(vh, TICK_US);
-    assert_false(grp_find_topic(group_g(fix), "t1")->ready);
-    assert_true(grp_find_topic(group_g(fix), "t2")->ready);
+    assert_false(group_find_topic(group_g(fix), "t1")->ready);
+    assert_true(group_find_topic(group_g(fix), "t2")->ready);
     *leader = before;
     virtual_host_run(vh, TICK_US);
-    assert_true(grp_find_topic(group_g(fix), "t1")->ready);
-    cat_unref(image);
+    assert_true(group_find_topic(group_g(fix), "t1")->ready);
+    catalog_unref(image);
 }
 
 static void keep_turn(struct sti_task *task)
@@ -496,10 +496,10 @@ static void clients_take_turns_at_a_shard(void **state)
 }
 
 /* Let the shard of "g" write nothing for a while. @return that shard */
-static struct grp_shard *delay_writes(struct fixture *fix)
+static struct group_shard *delay_writes(struct fixture *fix)
 {
     const struct broker *broker = fix->self;
-    struct grp_shard *shard = shard_of_g(fix);
+    struct group_shard *shard = shard_of_g(fix);
     shard->retry_us = sti_now_us(broker->host) + TICK_US;
     return shard;
 }
@@ -513,7 +513,7 @@ static void commit_send(struct fixture *fix, struct offsets *o, const struct sti
 
 static void a_client_with_many_queued_commits_is_throttled(void **state)
 {
-    enum { ROWS = 1100, CALLS = 4 }; /* two calls exceed GRP_WRITE_MAX; the last one is bob's */
+    enum { ROWS = 1100, CALLS = 4 }; /* two calls exceed GROUP_WRITE_MAX; the last one is bob's */
     static struct sti_group_row *rows[CALLS][ROWS];
     struct fixture *fix = *state;
     struct offsets o[CALLS];
@@ -521,7 +521,7 @@ static void a_client_with_many_queued_commits_is_throttled(void **state)
     memset(note, 'x', sizeof note - 1);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK);
-    struct grp_shard *shard = delay_writes(fix);
+    struct group_shard *shard = delay_writes(fix);
     for (int i = 0; i < CALLS; i++) {
         offsets_init(&o[i], STI_GROUP_COMMIT, "g", NULL);
         offsets_add(&o[i], "t", 0, i);
@@ -546,7 +546,7 @@ static void a_client_with_many_queued_commits_is_throttled(void **state)
 }
 
 struct rewrites {
-    struct grp_shard *shard;
+    struct group_shard *shard;
     struct reader reader;
     struct offsets commit;
     unsigned count, before_commit;
@@ -556,13 +556,13 @@ struct rewrites {
 static void rewrite(struct sti_group_poll *call)
 {
     struct rewrites *w = call->user;
-    struct grp_group *group = grp_find(&w->shard->groups, call->group);
+    struct consumer_group *group = group_find(&w->shard->groups, call->group);
     assert_int_equal(call->status, STI_OK);
     w->before_commit += flag_get(&w->commit.done) == 0;
     if (++w->count < 4) {
         group->members[0]->epoch = group->members[0]->join_epoch = ++group->epoch;
         group->members[0]->poll = call;
-        grp_mark_dirty(w->shard, group);
+        group_mark_dirty(w->shard, group);
     }
     flag_raise(&w->reader.done);
 }
@@ -646,20 +646,20 @@ static void a_large_shard_pauses_between_searches_for_cancelled_polls(void **sta
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_OK);
     reader_await(fix, &r, 1);
-    struct grp_shard *shard = shard_of_g(fix);
+    struct group_shard *shard = shard_of_g(fix);
     for (int i = 0; i < 1000; i++) { /* empty groups, which must not expire meanwhile */
         char name[16];
         (void)snprintf(name, sizeof name, "%d", i);
-        assert_non_null(grp_get(&shard->groups, name, NULL));
+        assert_non_null(group_get(&shard->groups, name, NULL));
     }
-    shard->expire_us = GRP_NEVER;
+    shard->expire_us = GROUP_NEVER;
     for (unsigned i = 0; i < 2; i++) {
         reader_send(fix, &r);
         fix->vt->group_poll_cancel(fix->self, &r.call, true);
         virtual_host_run(vh, 100);
         assert_int_equal(flag_get(&r.done), r.polls - i);
     }
-    virtual_host_run(vh, GRP_RETRY_US);
+    virtual_host_run(vh, GROUP_RETRY_US);
     assert_int_equal(flag_get(&r.done), r.polls);
     assert_int_equal(r.call.status, STI_E_CANCELLED);
 }
@@ -786,14 +786,14 @@ static void tombstones_count_while_they_wait(void **state)
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 7, NULL), STI_OK);
-    struct grp_shard *shard = shard_of_g(fix);
-    shard->retry_us = GRP_NEVER; /* no write begins */
+    struct group_shard *shard = shard_of_g(fix);
+    shard->retry_us = GROUP_NEVER; /* no write begins */
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     virtual_host_run(vh, TICK_US);
     uint64_t waiting = held(fix, &eve);
     shard->retry_us = 0;
     virtual_host_run(vh, TICK_US);
-    assert_int_equal(waiting - held(fix, &eve), grp_topic_cost("t", 1));
+    assert_int_equal(waiting - held(fix, &eve), group_topic_cost("t", 1));
 }
 
 enum { LARGE = 3 };
@@ -824,8 +824,8 @@ static void owners_take_turns_and_a_group_keeps_its_order(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "i", 0, NULL), STI_OK);
-    struct grp_shard *shard = shard_of_g(fix);
-    shard->retry_us = GRP_NEVER;
+    struct group_shard *shard = shard_of_g(fix);
+    shard->retry_us = GROUP_NEVER;
     for (int i = 0; i < LARGE; i++) {
         struct reader *r = &large_readers[i];
         reader_init(r, names[i], "t");
@@ -849,7 +849,7 @@ static void owners_take_turns_and_a_group_keeps_its_order(void **state)
     virtual_host_run(vh, TICK_US);
     flag_wait(&large_readers[LARGE - 1].done, 1);
     assert_true(o[0].call.status == STI_OK && o[1].call.status == STI_OK);
-    assert_null(grp_find(&shard->groups, "i"));
+    assert_null(group_find(&shard->groups, "i"));
     assert_int_equal(stored[0], 1);
     assert_int_equal(stored[1], LARGE);
 }
@@ -857,7 +857,7 @@ static void owners_take_turns_and_a_group_keeps_its_order(void **state)
 static void only_one_load_at_a_time_exceeds_the_limit(void **state)
 {
     struct fixture *fix = *state;
-    struct grp_shard other;
+    struct group_shard other;
     assert_int_equal(fix_create(fix, "t", 20, NULL, NULL), STI_OK);
     for (int32_t i = 0; i < 20; i++) {
         assert_int_equal(commit_as(fix, &eve, "g", i, NULL), STI_OK);
@@ -865,9 +865,9 @@ static void only_one_load_at_a_time_exceeds_the_limit(void **state)
     fix->conf.limits.retained_bytes_max = 1000;
     fix_restart(fix);
     assert_int_equal(committed(fix, 19), 1);
-    struct brk_groups *groups = ((struct broker *)fix->self)->groups;
+    struct broker_groups *groups = ((struct broker *)fix->self)->groups;
     atomic_store(&groups->overdrawing, &other);
-    struct grp_shard *shard = shard_of_g(fix);
+    struct group_shard *shard = shard_of_g(fix);
     shard->base.replay.records = 0;
     assert_int_equal(shard->base.replay.apply(&shard->base.replay, NULL, NULL, NULL),
                      STI_E_THROTTLED);

@@ -28,7 +28,7 @@ static void changes_of_topics_write_no_more_than_the_quota_of_the_members(void *
     limit_eve(fix);
     assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
     int32_t epoch = group_g(fix)->epoch;
-    int64_t stored = fs_get(fix->fs, &fix->fs->memory);
+    int64_t stored = fake_storage_get(fix->fs, &fix->fs->memory);
     for (int i = 0; i < ROUNDS; i++) {
         assert_int_equal(fix_create(fix, "t", PARTITIONS, NULL, NULL), STI_OK);
         virtual_host_run(vh, TICK_US / 4);
@@ -36,7 +36,7 @@ static void changes_of_topics_write_no_more_than_the_quota_of_the_members(void *
         virtual_host_run(vh, TICK_US / 4);
     }
     assert_int_equal(group_g(fix)->member_count, 1);
-    assert_in_range(fs_get(fix->fs, &fix->fs->memory) - stored, 1, ROUND_BYTES);
+    assert_in_range(fake_storage_get(fix->fs, &fix->fs->memory) - stored, 1, ROUND_BYTES);
     assert_in_range(group_g(fix)->epoch - epoch, 1, ROUNDS / 2);
     for (int i = 0; i < ROUNDS && group_g(fix)->topic_count > 0; i++) {
         virtual_host_run(vh, TICK_US);
@@ -55,7 +55,7 @@ static void one_member_in_debt_does_not_keep_a_group_from_its_topics(void **stat
     assert_int_equal(join_as(fix, &r[0], &eve, "g", "none"), STI_OK);
     assert_int_equal(join_as(fix, &r[1], &bob, "g", "t"), STI_OK);
     virtual_host_run(vh, TICK_US);
-    grp_set_cause((struct grp_group *)(uintptr_t)group_g(fix), NULL);
+    group_set_cause((struct consumer_group *)(uintptr_t)group_g(fix), NULL);
     quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 1000000,
                  sti_now_us(broker->host));
     assert_int_equal(fix_alter(fix, "t", 2, NULL, NULL), STI_OK);
@@ -107,7 +107,7 @@ static void a_repeated_tombstone_needs_quota(void **state)
     quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 30000,
                  sti_now_us(broker->host));
     assert_int_equal(delete_pair(fix, 0, 0), STI_E_THROTTLED);
-    struct grp_partition *pending = &group_g(fix)->topics[0]->partitions[2];
+    struct group_partition *pending = &group_g(fix)->topics[0]->partitions[2];
     pending->commits_pending++; /* as if its tombstone were being written */
     assert_int_equal(delete_pair(fix, 1, 2), STI_E_THROTTLED);
     pending->commits_pending--;

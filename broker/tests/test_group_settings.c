@@ -45,9 +45,9 @@ static const char *show(struct fixture *fix, const struct sti_request *client, c
 static struct group_config config_of(struct fixture *fix, const char *group)
 {
     struct group_config config;
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
     group_config_get(image, group, &config);
-    cat_unref(image);
+    catalog_unref(image);
     return config;
 }
 
@@ -81,7 +81,7 @@ static void test_every_setting_is_stored(void **state)
             show(fix, &bob, "g"),
             "true dead earliest 1 1000 read_committed 100000 100 false 60000 2000 ");
         if (round == 1) {
-            fm_compact(fix->fm);
+            fake_metadata_compact(fix->fm);
         }
         fix->node.last_end = STI_END_ORDERLY;
         fix_restart(fix);
@@ -153,21 +153,21 @@ static void test_refusals(void **state)
 
 static void test_feature_level(void **state)
 {
-    const struct cat_group_change change = {"g", "", "", {{LOCK, "1000"}}, 1};
+    const struct catalog_group_change change = {"g", "", "", {{LOCK, "1000"}}, 1};
     struct fixture *fix = *state;
     struct sti_err err;
     uint64_t index;
     size_t len;
-    uint8_t *command = cat_encode_level(CAT_LEVEL_QUEUES - 1, &len);
-    fm_append(fix->fm, command, len);
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_QUEUES - 1, &len);
+    fake_metadata_append(fix->fm, command, len);
     free(command);
     fix->node.last_end = STI_END_ORDERLY;
     fix_start(fix);
     assert_int_equal(set(fix, &root, "g", LOCK, "1s"), STI_E_UNSUPPORTED);
     assert_says(last.call.err.msg, "finalize-upgrade");
     assert_int_equal(fix_create(fix, "t", 1, TOPIC_CONFIG_DEAD_LETTERS, "true"), STI_E_UNSUPPORTED);
-    command = cat_encode_group(&change, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_E_UNSUPPORTED);
+    command = catalog_encode_group(&change, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_E_UNSUPPORTED);
     free(command);
     assert_string_equal(show(fix, &root, "g"), "");
 }
@@ -206,7 +206,7 @@ static void test_changes_in_flight(void **state)
         assert_int_equal(fix->vt->group_settings(fix->self, &calls[i].call, NULL), STI_OK);
     }
     assert_int_equal(set(fix, &eve, "g", LOCK, "1s"), STI_E_THROTTLED);
-    assert_int_equal(fm_release(fix->fm), 2);
+    assert_int_equal(fake_metadata_release(fix->fm), 2);
     assert_int_equal(calls[0].call.status, STI_OK);
     assert_int_equal(calls[1].call.status, STI_E_CONFIG);
     assert_string_equal(show(fix, &eve, "g"), "10000 ");
@@ -226,10 +226,10 @@ static void test_quota_and_owner(void **state)
     fix_clock_resume();
     assert_int_equal(set(fix, &bob, "g", LOCK, "2s"), STI_OK);
     assert_int_equal(set(fix, &root, "h", LOCK, "2s"), STI_OK);
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-    assert_string_equal(cat_group_find(image, "g")->owner, "User:eve");
-    assert_string_equal(cat_group_find(image, "h")->owner, "");
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+    assert_string_equal(catalog_group_find(image, "g")->owner, "User:eve");
+    assert_string_equal(catalog_group_find(image, "h")->owner, "");
+    catalog_unref(image);
 }
 
 /* Change the groups from number `first` on, until one is refused. @return how many were changed */
@@ -237,16 +237,16 @@ static int apply_many(struct catalog *catalog, const char *owner, int first, int
                       const char *value)
 {
     for (int i = 0; i < count; i++) {
-        const struct cat_group_change change = {shown, owner, "", {{LOCK, value}}, 1};
-        struct cat_image *next;
+        const struct catalog_group_change change = {shown, owner, "", {{LOCK, value}}, 1};
+        struct catalog_image *next;
         size_t len;
         int verdict;
         (void)snprintf(shown, sizeof shown, "%s-%d", owner, first + i);
-        uint8_t *command = cat_encode_group(&change, &len);
-        assert_int_equal(cat_apply(catalog->image, catalog->image->index + 1, command, len, &next,
-                                   &verdict, NULL),
+        uint8_t *command = catalog_encode_group(&change, &len);
+        assert_int_equal(catalog_apply(catalog->image, catalog->image->index + 1, command, len,
+                                       &next, &verdict, NULL),
                          STI_OK);
-        cat_publish(catalog, next);
+        catalog_publish(catalog, next);
         free(command);
         if (verdict != STI_OK) {
             assert_int_equal(verdict, STI_E_RESOURCE_EXHAUSTED);
@@ -258,21 +258,22 @@ static int apply_many(struct catalog *catalog, const char *owner, int first, int
 
 static void test_limits(void **state)
 {
-    struct catalog catalog = {.mu = PTHREAD_MUTEX_INITIALIZER, .image = cat_image_copy(NULL, 0)};
+    struct catalog catalog = {.mu = PTHREAD_MUTEX_INITIALIZER,
+                              .image = catalog_image_copy(NULL, 0)};
     (void)state;
-    catalog.image->level = CAT_LEVEL_QUEUES;
+    catalog.image->level = CATALOG_LEVEL_QUEUES;
     assert_int_equal(apply_many(&catalog, "eve", 0, 2000, "1000"), 1000);
-    const struct cat_image *old = cat_get(&catalog);
+    const struct catalog_image *old = catalog_get(&catalog);
     assert_int_equal(apply_many(&catalog, "eve", 0, 10, "2000"), 10);
     assert_int_equal(apply_many(&catalog, "eve", 0, 3, NULL), 3);
     assert_int_equal(apply_many(&catalog, "eve", 1000, 10, "1000"), 3);
-    assert_int_equal(cat_group_find(old, "eve-0")->config.lock_ms, 1000);
-    cat_unref(old);
+    assert_int_equal(catalog_group_find(old, "eve-0")->config.lock_ms, 1000);
+    catalog_unref(old);
     assert_int_equal(apply_many(&catalog, "", 0, 16500, "1000"), 16500);
     assert_int_equal(apply_many(&catalog, "bob", 0, 100, "1000"), 62); /* the reserve */
     assert_int_equal(apply_many(&catalog, "", 16500, 3000, "1000"), 2500 - 62);
-    assert_int_equal(catalog.image->group_count, CAT_GROUPS_MAX);
-    cat_unref(catalog.image);
+    assert_int_equal(catalog.image->group_count, CATALOG_GROUPS_MAX);
+    catalog_unref(catalog.image);
 }
 
 int main(void)

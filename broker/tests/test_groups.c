@@ -119,12 +119,12 @@ static void a_large_machine_still_limits_the_names_of_a_subscription(void **stat
     fix_stop(fix);
     fix->node.memory_bytes_max = UINT64_C(512) << 30;
     fix_start(fix);
-    assert_int_equal(grp_names_max(fix->self), 65536);
+    assert_int_equal(group_names_max(fix->self), 65536);
 
     fix_stop(fix);
     fix->conf.topics.topics_max = 100000;
     fix_start(fix);
-    assert_int_equal(grp_names_max(fix->self), 100000);
+    assert_int_equal(group_names_max(fix->self), 100000);
 }
 
 /* The topic names are in one record, which must fit into one message between nodes. */
@@ -145,7 +145,7 @@ static void the_members_of_a_group_subscribe_to_a_limited_number_of_topics(void 
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     reader_init(&r, "g", "t");
     r.call.topics = topics;
-    r.call.topic_count = GRP_NAMES_MAX + 1;
+    r.call.topic_count = GROUP_NAMES_MAX + 1;
     assert_int_equal(reader_poll(fix, &r), STI_E_INVALID_ARGUMENT);
     fix->conf.topics.topics_max = LONG + 1;
     fix_restart(fix);
@@ -327,12 +327,12 @@ static void only_the_coordinator_answers(void **state)
     reader_await(fix, &r, 3);
     assert_int_equal(commit(fix, &r, 1, 7), STI_OK);
     reader_send(fix, &r);
-    fix_role(fix, BRK_OFFSETS_TOPIC, 0, 2, 1);
-    fix_role(fix, BRK_OFFSETS_TOPIC, 1, 2, 1);
+    fix_role(fix, BROKER_OFFSETS_TOPIC, 0, 2, 1);
+    fix_role(fix, BROKER_OFFSETS_TOPIC, 1, 2, 1);
     flag_wait(&r.done, r.polls);
     assert_true(r.call.status == STI_E_COORDINATOR_MOVED || r.call.status == STI_E_UNAVAILABLE);
-    fix_role(fix, BRK_OFFSETS_TOPIC, 0, 1, 1);
-    fix_role(fix, BRK_OFFSETS_TOPIC, 1, 1, 1);
+    fix_role(fix, BROKER_OFFSETS_TOPIC, 0, 1, 1);
+    fix_role(fix, BROKER_OFFSETS_TOPIC, 1, 1, 1);
     /* The coordinator has reloaded the group, and the member keeps its partitions. */
     assert_int_equal(commit(fix, &r, 1, 8), STI_OK);
     assert_int_equal(committed(fix, 1), 8);
@@ -344,10 +344,10 @@ static void clients_cannot_change_the_offsets_topic(void **state)
     struct produce_call p;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
-    assert_int_equal(fix_delete(fix, BRK_OFFSETS_TOPIC), STI_E_INVALID_ARGUMENT);
-    assert_int_equal(fix_alter(fix, BRK_OFFSETS_TOPIC, 5, NULL, NULL), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(fix_delete(fix, BROKER_OFFSETS_TOPIC), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(fix_alter(fix, BROKER_OFFSETS_TOPIC, 5, NULL, NULL), STI_E_INVALID_ARGUMENT);
     produce_init(&p, STI_ACKS_LEADER);
-    produce_add(&p, BRK_OFFSETS_TOPIC, 0, 1, 10, 1000);
+    produce_add(&p, BROKER_OFFSETS_TOPIC, 0, 1, 10, 1000);
     produce_send(fix, &p);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_INVALID_ARGUMENT);
@@ -364,11 +364,11 @@ static void offsets_are_kept_on_durable_storage(void **state)
     fix->conf.defaults.storage = "storage_memory";
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
     fix->conf.defaults.storage = storage;
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
-    assert_string_equal(cat_setting(topic, "storage", NULL), "storage_mmap");
-    assert_string_equal(cat_setting(topic, "flush.policy", NULL), "commit");
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, BROKER_OFFSETS_TOPIC);
+    assert_string_equal(catalog_setting(topic, "storage", NULL), "storage_mmap");
+    assert_string_equal(catalog_setting(topic, "flush.policy", NULL), "commit");
+    catalog_unref(image);
 }
 
 static void a_group_commits_on_a_full_disk(void **state)
@@ -423,7 +423,7 @@ static void offsets_do_not_expire_while_they_are_stored(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 10);
     assert_int_equal(committed(fix, 0), -1);
-    FAKE_SET(fix->fs, hold_topic, BRK_OFFSETS_TOPIC);
+    FAKE_SET(fix->fs, hold_topic, BROKER_OFFSETS_TOPIC);
     FAKE_SET(fix->fs, hold_appends, true);
     offsets_init(&o, STI_GROUP_RESET, "g", NULL);
     offsets_add(&o, "t", -1, 0);
@@ -431,7 +431,7 @@ static void offsets_do_not_expire_while_they_are_stored(void **state)
     assert_int_equal(fix->vt->group_call(fix->self, &o.call, &err), STI_OK);
     virtual_host_run(vh, TICK_US);
     FAKE_SET(fix->fs, hold_appends, false);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_OK);
     assert_int_equal(committed(fix, 0), 6);
@@ -639,7 +639,7 @@ static void one_polled(struct sti_group_poll *call)
 /* The heap in use, without the stored records. The allocators of sanitizers are not counted. */
 static int64_t memory_used(struct fixture *fix)
 {
-    return (int64_t)mallinfo2().uordblks - fs_get(fix->fs, &fix->fs->memory);
+    return (int64_t)mallinfo2().uordblks - fake_storage_get(fix->fs, &fix->fs->memory);
 }
 
 static void a_hundred_members_settle(void **state)
@@ -716,16 +716,16 @@ static void a_draining_node_loads_no_groups(void **state)
     assert_null(broker->groups->coordinator.shards[1]);
 }
 
-static struct grp_group *group_g(struct fixture *fix)
+static struct consumer_group *group_g(struct fixture *fix)
 {
-    struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
+    struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     assert_non_null(group);
     return group;
 }
 
 static void a_group_starts_its_epochs_again_before_they_overflow(void **state)
 {
-    static const int32_t epochs[] = {GRP_EPOCH_MAX, INT32_MAX};
+    static const int32_t epochs[] = {GROUP_EPOCH_MAX, INT32_MAX};
     struct fixture *fix = *state;
     struct reader a, b;
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
@@ -763,7 +763,7 @@ static int hide_groups(void *self, const struct sti_request *request, int operat
 
 static uint32_t listed_by(struct fixture *fix, const char *principal)
 {
-    struct sti_request request = brk_internal_request;
+    struct sti_request request = broker_internal_request;
     struct offsets o;
     request.principal = principal;
     offsets_init(&o, STI_GROUP_LIST, NULL, NULL);
@@ -817,7 +817,7 @@ static void a_repeated_listing_does_not_check_hidden_groups(void **state)
 static void a_lookup_of_start_offsets_needs_query_memory(void **state)
 {
     struct fixture *fix = *state;
-    struct sti_request bob = brk_internal_request;
+    struct sti_request bob = broker_internal_request;
     struct reader r;
     bob.principal = "User:bob";
     fix->conf.groups.query_bytes_max = fix_total_for(fix, 10000);
@@ -842,7 +842,7 @@ static void a_lookup_of_start_offsets_needs_query_memory(void **state)
 
 static void a_reset_is_small_enough_to_be_replicated(void **state)
 {
-    enum { ROWS = GRP_WRITE_MAX / STI_TOPIC_NAME_MAX };
+    enum { ROWS = GROUP_WRITE_MAX / STI_TOPIC_NAME_MAX };
     static struct sti_group_row *rows[ROWS];
     struct fixture *fix = *state;
     const struct broker *broker = fix->self;
@@ -859,25 +859,25 @@ static void a_reset_is_small_enough_to_be_replicated(void **state)
     o.call.rows = rows;
     o.call.row_count = ROWS;
     /* Only a large cluster allows so many rows. Creating its partitions would take too long. */
-    struct cat_image *image = (struct cat_image *)(uintptr_t)cat_get(broker->catalog);
+    struct catalog_image *image = (struct catalog_image *)(uintptr_t)catalog_get(broker->catalog);
     image->partition_count += ROWS;
     assert_int_equal(offsets_run(fix, &o), STI_E_RESOURCE_EXHAUSTED);
     assert_non_null(strstr(o.call.err.msg, "a reset stores at most"));
     image->partition_count -= ROWS;
-    cat_unref(image);
+    catalog_unref(image);
 }
 
 static void a_read_of_offsets_repeats_little_metadata(void **state)
 {
     enum { ROWS = 300 };
-    static char metadata[GRP_METADATA_MAX + 1];
+    static char metadata[GROUP_METADATA_MAX + 1];
     struct fixture *fix = *state;
     struct sti_group_row *rows[ROWS];
     struct offsets o;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
     offsets_add(&o, "t", 0, 1);
-    o.rows[0].metadata = memset(metadata, 'm', GRP_METADATA_MAX);
+    o.rows[0].metadata = memset(metadata, 'm', GROUP_METADATA_MAX);
     assert_int_equal(offsets_run(fix, &o), STI_OK);
     for (uint32_t count = ROWS / 2; count <= ROWS; count *= 2) {
         offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
@@ -908,7 +908,7 @@ static void note_place(struct sti_group_call *call)
 static void the_responses_to_descriptions_take_turns(void **state)
 {
     struct fixture *fix = *state;
-    struct sti_request eve = brk_internal_request, bob = brk_internal_request;
+    struct sti_request eve = broker_internal_request, bob = broker_internal_request;
     eve.principal = "User:eve";
     bob.principal = "User:bob";
     assert_int_equal(operate(fix, descriptions, STI_GROUP_DESCRIBE), STI_E_NOT_FOUND);
@@ -933,13 +933,13 @@ static void joins_wait_while_many_removals_are_not_stored(void **state)
     reader_init(&a, "g", "t");
     reader_init(&b, "g", "t");
     reader_await(fix, &a, 1);
-    struct grp_shard *shard = shard_of_g(fix);
-    struct grp_group *group = group_g(fix);
+    struct group_shard *shard = shard_of_g(fix);
+    struct consumer_group *group = group_g(fix);
     shard->retry_us = sti_now_us(shard->broker->host) + TICK_US; /* no write starts until then */
-    for (int i = 0; i <= GRP_WRITE_MAX / GRP_MEMBER_BYTES; i++) {
-        struct grp_member *member = grp_add_member(group, "gone", "", "", "");
-        assert_non_null(grp_subscribe(group, member, a.topics, 1, NULL));
-        grp_remove_member(group, member);
+    for (int i = 0; i <= GROUP_WRITE_MAX / GROUP_MEMBER_BYTES; i++) {
+        struct group_member *member = group_add_member(group, "gone", "", "", "");
+        assert_non_null(group_subscribe(group, member, a.topics, 1, NULL));
+        group_remove_member(group, member);
     }
     assert_int_equal(reader_poll(fix, &b), STI_E_THROTTLED);
     virtual_host_run(vh, UINT64_C(2) * TICK_US);

@@ -196,11 +196,11 @@ static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
     }
     kafka_init(&r, "k");
     assert_int_equal(reader_poll(fix, &r), STI_OK);
-    struct grp_shard *shard = shard_of_g(fix);
+    struct group_shard *shard = shard_of_g(fix);
     slow_down_slices(fix);
     r.call.heartbeat = &slow;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
-    const struct grp_subscription *s = grp_find(&shard->groups, "g")->members[0]->subscription;
+    const struct group_subscription *s = group_find(&shard->groups, "g")->members[0]->subscription;
     assert_in_range(s->match_count, 1, TOPICS / 2);
     assert_int_equal(fix_create(fix, "new", 1, NULL, NULL), STI_OK);
     r.call.heartbeat = &heartbeat;
@@ -232,8 +232,8 @@ static void a_search_among_new_topics_does_not_delay_a_rebalance(void **state)
     second.epoch = STI_MEMBER_LEAVES;
     assert_int_equal(reader_poll(fix, &second), STI_OK);
     reader_await(fix, &first, 2);
-    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
-    assert_true(grp_is_unfinished(group) && grp_follows_topics(group));
+    const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
+    assert_true(group_is_unfinished(group) && group_follows_topics(group));
 }
 
 static int allow_no_cluster(void *self, const struct sti_request *request, int operation,
@@ -305,7 +305,7 @@ static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **sta
     allowed = true;
     virtual_host_run(vh, SESSION_US + TICK_US);
     assert_int_equal(reader_poll(fix, &r), STI_OK);
-    assert_null(grp_find_topic(grp_find(&shard_of_g(fix)->groups, "g"), "u"));
+    assert_null(group_find_topic(group_find(&shard_of_g(fix)->groups, "g"), "u"));
     atomic_store(&broker->users->loaded, 1);
     reader_await(fix, &r, 1 + INTERNAL_PARTITIONS);
 }
@@ -323,7 +323,7 @@ static void hide_the_topic_of_a_member(struct fixture *fix, bool with_new_topic)
     kafka_init(&r, "k");
     r.call.request = &eve;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
-    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
+    const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     broker->limits->auth.vtable = &guard.iface;
     broker->limits->auth.self = &allowed;
     broker->limits->has_auth = true;
@@ -333,11 +333,11 @@ static void hide_the_topic_of_a_member(struct fixture *fix, bool with_new_topic)
     allowed = false;
     atomic_store(&broker->users->loaded, 2);
     if (with_new_topic) { /* other groups can keep the periodic check busy */
-        shard_of_g(fix)->expire_us = GRP_NEVER;
+        shard_of_g(fix)->expire_us = GROUP_NEVER;
         assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     }
     virtual_host_run(vh, 2 * TICK_US);
-    group = grp_find(&shard_of_g(fix)->groups, "g");
+    group = group_find(&shard_of_g(fix)->groups, "g");
     assert_true(group == NULL || group->member_count == 0);
 }
 
@@ -369,7 +369,7 @@ static void a_prefix_with_hidden_topics_does_not_filter_new_topics(void **state)
     struct reader r;
     kafka_init(&r, "k");
     assert_int_equal(reader_poll(fix, &r), STI_OK);
-    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
+    const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     r.call.heartbeat = &beat;
     r.call.topics = NULL;
     r.call.topic_count = 0;
@@ -386,15 +386,15 @@ static void a_prefix_with_hidden_topics_does_not_filter_new_topics(void **state)
 /* @return 1 if it matches, 0 if not, or an error */
 static int match(const char *text, const char *name)
 {
-    struct brk_regex *regex;
+    struct broker_regex *regex;
     struct sti_err err;
     bool matches = false;
-    int rc = brk_regex_new(text, &regex, &err);
+    int rc = broker_regex_new(text, &regex, &err);
     if (rc == STI_OK) {
-        rc = brk_regex_match(regex, name, &matches, &err);
-        assert_true(brk_regex_steps(regex) < 4000000);
+        rc = broker_regex_match(regex, name, &matches, &err);
+        assert_true(broker_regex_steps(regex) < 4000000);
     }
-    brk_regex_free(regex);
+    broker_regex_free(regex);
     return rc == STI_OK ? matches : rc;
 }
 
@@ -431,7 +431,7 @@ static void regular_expressions_have_the_syntax_of_re2_and_bounded_work(void **s
     char wrong[] = "( ) [ [a [b-a] a\\ * a** a++ a|? a{2,1} (a{100}){10000} (a)\\1 (?R) (?=a) "
                    "(?<!a) (?>a) (?<>a) (?x)a (?i (*ACCEPT) \\K \\x{100} \\x{1 \\p \\p{L "
                    "[[:<:]] [[:alpha] \\p{aaaaaaaaaaaaaaaaaaaa}";
-    char text[BRK_REGEX_MAX + 2] = "", name[STI_TOPIC_NAME_MAX + 1] = "", *rest = wrong;
+    char text[BROKER_REGEX_MAX + 2] = "", name[STI_TOPIC_NAME_MAX + 1] = "", *rest = wrong;
     (void)state;
     for (const char *one; (one = strtok_r(rest, " ", &rest)) != NULL;) {
         assert_int_equal(match(one, "a"), STI_E_CONFIG);
@@ -441,10 +441,10 @@ static void regular_expressions_have_the_syntax_of_re2_and_bounded_work(void **s
     assert_int_equal(match(".*a.*a.*a.*b|a*", name), 1);
     assert_int_equal(match("(a|){0,1000}b", name), STI_E_CONFIG);
     for (const char *c = "(|."; *c != '\0'; c++) {
-        memset(text, *c, BRK_REGEX_MAX);
+        memset(text, *c, BROKER_REGEX_MAX);
         assert_true(match(text, name) <= 0);
     }
-    text[BRK_REGEX_MAX] = '.';
+    text[BROKER_REGEX_MAX] = '.';
     assert_int_equal(match(text, name), STI_E_CONFIG);
 }
 
@@ -453,10 +453,10 @@ static void the_prefix_of_an_expression_starts_all_its_matches(void **state)
     static const char *const rows[][3] = {
         {"t", "\nu\n^orders-.*", "orders"}, {"t", "\nu\nab?c", "a"},  {"t", "\nu\nabc|d", ""},
         {"t", "\nu\n(?i)abc", ""},          {"ab*", "\nu\nacd", "a"}, {"abc?", "ab*", "ab"}};
-    char prefix[GRP_PREFIX_SIZE];
+    char prefix[GROUP_PREFIX_SIZE];
     (void)state;
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
-        assert_true(grp_common_prefix(rows[i], 2, prefix));
+        assert_true(group_common_prefix(rows[i], 2, prefix));
         assert_string_equal(prefix, rows[i][2]);
     }
 }
@@ -477,13 +477,13 @@ static void a_deletion_of_offsets_waits_for_new_topics(void **state)
         snprintf(name, sizeof name, "%030d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
-    const struct grp_shard *shard = shard_of_g(fix);
+    const struct group_shard *shard = shard_of_g(fix);
     offsets_init(&o, STI_GROUP_DELETE_OFFSETS, "g", NULL);
     offsets_add(&o, name, 0, 0);
     o.call.flags = STI_GROUP_KAFKA;
     assert_int_equal(fix->vt->group_call(fix->self, &o.call, NULL), STI_OK);
     virtual_host_run(vh, RETRY_US);
-    assert_true(grp_is_unfinished(grp_find(&shard->groups, "g")));
+    assert_true(group_is_unfinished(group_find(&shard->groups, "g")));
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_OK);
     reader_send(fix, &r);

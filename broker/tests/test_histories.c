@@ -59,14 +59,14 @@ static uint32_t pick(struct world *w, uint32_t below)
         }                                                                                          \
     } while (0)
 
-static const struct cat_partition *part(const struct world *w)
+static const struct catalog_partition *part(const struct world *w)
 {
-    return &cat_find_id(w->catalog.image, topic_id)->partitions[0];
+    return &catalog_find_id(w->catalog.image, topic_id)->partitions[0];
 }
 
-static bool is_in(const struct cat_partition *p, uint32_t set, int32_t node)
+static bool is_in(const struct catalog_partition *p, uint32_t set, int32_t node)
 {
-    int replica = cat_replica_index(p, node);
+    int replica = catalog_replica_index(p, node);
     return replica >= 0 && (set >> replica & 1u) != 0;
 }
 
@@ -82,9 +82,9 @@ static int common(const struct record *a, int a_len, const struct record *b, int
 
 /* ---- what must hold ------------------------------------------------------------------------ */
 
-static void check(struct world *w, const struct cat_partition *was)
+static void check(struct world *w, const struct catalog_partition *was)
 {
-    const struct cat_partition *p = part(w);
+    const struct catalog_partition *p = part(w);
     struct node *leader = p->leader < 0 ? NULL : &w->nodes[p->leader];
     assert_true(p->leader_epoch >= was->leader_epoch && p->leader_epoch < EPOCHS);
     assert_int_equal(p->isr & p->eligible, 0);
@@ -94,7 +94,7 @@ static void check(struct world *w, const struct cat_partition *was)
         assert_true(*leads == 0 || *leads == p->leader);
         *leads = p->leader;
         assert_true(is_in(p, p->isr, p->leader));
-        assert_true(cat_node_is_up(w->catalog.image, p->leader));
+        assert_true(catalog_node_is_up(w->catalog.image, p->leader));
     }
     if (p->loss_epoch != was->loss_epoch) {
         assert_int_equal(p->loss_epoch, p->leader_epoch);
@@ -116,19 +116,19 @@ static void check(struct world *w, const struct cat_partition *was)
 
 static int apply_once(struct world *w, const uint8_t *command, size_t len)
 {
-    struct cat_image *next;
+    struct catalog_image *next;
     struct sti_err err;
     int verdict = STI_OK;
-    const struct cat_topic *topic = cat_find_id(w->catalog.image, topic_id);
-    const struct cat_image *before = cat_get(&w->catalog);
-    assert_int_equal(cat_apply(w->catalog.image, w->index + 1, command, len, &next, &verdict, &err),
-                     STI_OK);
+    const struct catalog_topic *topic = catalog_find_id(w->catalog.image, topic_id);
+    const struct catalog_image *before = catalog_get(&w->catalog);
+    assert_int_equal(
+        catalog_apply(w->catalog.image, w->index + 1, command, len, &next, &verdict, &err), STI_OK);
     w->index++;
-    cat_publish(&w->catalog, next);
+    catalog_publish(&w->catalog, next);
     if (topic != NULL) {
         check(w, &topic->partitions[0]);
     }
-    cat_unref(before);
+    catalog_unref(before);
     return verdict;
 }
 
@@ -141,7 +141,7 @@ static int apply(struct world *w, uint8_t *command, size_t len)
     free(command);
     int verdict = apply_once(w, w->last, len);
     if (w->tell && w->index > NODES) {
-        const struct cat_partition *p = part(w);
+        const struct catalog_partition *p = part(w);
         print_message("  %s: leader %d epoch %d replicas", sti_status_name(verdict), p->leader,
                       p->leader_epoch);
         for (uint32_t i = 0; i < p->replica_count; i++) {
@@ -158,35 +158,36 @@ static int apply(struct world *w, uint8_t *command, size_t len)
 static void register_node(struct world *w, int32_t id)
 {
     struct node *n = &w->nodes[id];
-    struct cat_node row = {.id = id,
-                           .disk_id = {n->disk},
-                           .incarnation = n->incarnation,
-                           .level = CAT_LEVEL,
-                           .address = "",
-                           .rack = "",
-                           .version = ""};
-    const struct cat_register reg = {.node = &row,
-                                     .known = &n->known,
-                                     .known_count = 1,
-                                     .end = n->power_lost ? CAT_END_POWER_LOST : CAT_END_KILLED,
-                                     .seen = w->index};
+    struct catalog_node row = {.id = id,
+                               .disk_id = {n->disk},
+                               .incarnation = n->incarnation,
+                               .level = CATALOG_LEVEL,
+                               .address = "",
+                               .rack = "",
+                               .version = ""};
+    const struct catalog_register reg = {.node = &row,
+                                         .known = &n->known,
+                                         .known_count = 1,
+                                         .end = n->power_lost ? CATALOG_END_POWER_LOST
+                                                              : CATALOG_END_KILLED,
+                                         .seen = w->index};
     size_t len;
-    uint8_t *command = cat_encode_register(&reg, &len);
+    uint8_t *command = catalog_encode_register(&reg, &len);
     if (apply(w, command, len) == STI_OK) {
         n->power_lost = false;
         n->known = n->incarnation;
         n->alive = true;
         n->stated = -1; /* positions are those of a process */
-        if (cat_find_id(w->catalog.image, topic_id) != NULL) {
+        if (catalog_find_id(w->catalog.image, topic_id) != NULL) {
             check(w, part(w));
         }
     }
 }
 
-static void change(struct world *w, int32_t id, enum cat_node_action action)
+static void change(struct world *w, int32_t id, enum catalog_node_action action)
 {
     size_t len;
-    uint8_t *command = cat_encode_node(id, 0, action, 0, &len);
+    uint8_t *command = catalog_encode_node(id, 0, action, 0, &len);
     (void)apply(w, command, len);
 }
 
@@ -201,7 +202,7 @@ static void copy(struct world *w, struct node *to, const struct node *leader)
     to->stated = end;
 }
 
-static void acknowledge(struct world *w, const struct cat_partition *p, struct node *leader)
+static void acknowledge(struct world *w, const struct catalog_partition *p, struct node *leader)
 {
     int end = leader->stated = leader->len;
     uint32_t members = 0;
@@ -220,7 +221,7 @@ static void acknowledge(struct world *w, const struct cat_partition *p, struct n
 }
 
 /* The leader asks for another ISR: with `id`, if it has caught up, or without. */
-static void change_isr(struct world *w, const struct cat_partition *p, int32_t id)
+static void change_isr(struct world *w, const struct catalog_partition *p, int32_t id)
 {
     int32_t isr[NODES];
     uint64_t incarnations[NODES];
@@ -237,20 +238,20 @@ static void change_isr(struct world *w, const struct cat_partition *p, int32_t i
             isr[count++] = i;
         }
     }
-    const struct cat_isr row = {.id = topic_id,
-                                .partition_epoch = p->epoch,
-                                .leader_epoch = p->leader_epoch,
-                                .nodes = isr,
-                                .incarnations = incarnations,
-                                .count = count};
+    const struct catalog_isr row = {.id = topic_id,
+                                    .partition_epoch = p->epoch,
+                                    .leader_epoch = p->leader_epoch,
+                                    .nodes = isr,
+                                    .incarnations = incarnations,
+                                    .count = count};
     size_t len;
-    uint8_t *command = cat_encode_isr(&row, 1, &len);
+    uint8_t *command = catalog_encode_isr(&row, 1, &len);
     (void)apply(w, command, len);
 }
 
 static void replicate(struct world *w, int32_t id)
 {
-    const struct cat_partition *p = part(w);
+    const struct catalog_partition *p = part(w);
     struct node *leader = p->leader < 0 ? NULL : &w->nodes[p->leader], *n = &w->nodes[id];
     if (leader == NULL || !leader->alive) {
         return;
@@ -260,7 +261,7 @@ static void replicate(struct world *w, int32_t id)
         leader->log[leader->len++] = (struct record){.epoch = p->leader_epoch, .id = ++w->records};
         break;
     case 1:
-        if (n->alive && id != p->leader && cat_replica_index(p, id) >= 0) {
+        if (n->alive && id != p->leader && catalog_replica_index(p, id) >= 0) {
             copy(w, n, leader);
         }
         break;
@@ -268,7 +269,7 @@ static void replicate(struct world *w, int32_t id)
         acknowledge(w, p, leader);
         break;
     default:
-        if (n->alive && cat_replica_index(p, id) >= 0 && pick(w, 2) == 0) {
+        if (n->alive && catalog_replica_index(p, id) >= 0 && pick(w, 2) == 0) {
             change_isr(w, p, id);
         }
     }
@@ -303,7 +304,7 @@ static void process_starts(struct world *w, int32_t id)
 /* All doubtful replicas are up, and nobody else has everything: the longest log leads. */
 static void resolve_doubts(struct world *w)
 {
-    const struct cat_partition *p = part(w);
+    const struct catalog_partition *p = part(w);
     int32_t best = -1;
     if (p->leader >= 0 || (p->isr | p->eligible) != 0 || p->doubtful == 0) {
         return;
@@ -311,7 +312,7 @@ static void resolve_doubts(struct world *w)
     for (uint32_t i = 0; i < p->replica_count; i++) {
         int32_t id = p->replicas[i];
         const struct node *n = &w->nodes[id], *other = best < 0 ? NULL : &w->nodes[best];
-        bool up = n->alive && cat_node_is_up(w->catalog.image, id);
+        bool up = n->alive && catalog_node_is_up(w->catalog.image, id);
         if ((p->doubtful >> i & 1u) != 0 && !up) {
             return;
         }
@@ -323,10 +324,10 @@ static void resolve_doubts(struct world *w)
             best = id;
         }
     }
-    const struct cat_elect row = {
+    const struct catalog_elect row = {
         .id = topic_id, .partition_epoch = p->epoch, .leader = best, .accept_loss = true};
     size_t len;
-    uint8_t *command = cat_encode_elect(&row, 1, 0, &len);
+    uint8_t *command = catalog_encode_elect(&row, 1, 0, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
     assert_int_equal(part(w)->leader, best);
 }
@@ -334,10 +335,10 @@ static void resolve_doubts(struct world *w)
 static void set_min(struct world *w)
 {
     static const char *const values[] = {"1", "2", NULL};
-    const struct cat_setting row = {.key = "min.insync.replicas", .value = values[pick(w, 3)]};
-    const struct cat_alter alter = {.id = topic_id, .settings = &row, .setting_count = 1};
+    const struct catalog_setting row = {.key = "min.insync.replicas", .value = values[pick(w, 3)]};
+    const struct catalog_alter alter = {.id = topic_id, .settings = &row, .setting_count = 1};
     size_t len;
-    uint8_t *command = cat_encode_alter(&alter, &len);
+    uint8_t *command = catalog_encode_alter(&alter, &len);
     (void)apply(w, command, len);
 }
 
@@ -354,12 +355,12 @@ static void move(struct world *w)
         replicas[count] = id;
         count += twice ? 0 : 1;
     }
-    const struct cat_move row = {.id = topic_id,
-                                 .partition_epoch = part(w)->epoch,
-                                 .replicas = replicas,
-                                 .replica_count = count};
+    const struct catalog_move row = {.id = topic_id,
+                                     .partition_epoch = part(w)->epoch,
+                                     .replicas = replicas,
+                                     .replica_count = count};
     size_t len;
-    uint8_t *command = cat_encode_reassign(&row, 1, &len);
+    uint8_t *command = catalog_encode_reassign(&row, 1, &len);
     (void)apply(w, command, len);
 }
 
@@ -367,7 +368,7 @@ static void move(struct world *w)
 static void delete_copies(struct world *w)
 {
     for (int32_t i = 1; i < NODES; i++) {
-        if (cat_replica_index(part(w), i) < 0) {
+        if (catalog_replica_index(part(w), i) < 0) {
             w->nodes[i].len = w->nodes[i].synced = 0;
         }
     }
@@ -375,17 +376,17 @@ static void delete_copies(struct world *w)
 
 static void report(struct world *w, int32_t id)
 {
-    const struct cat_report row = {.id = topic_id,
-                                   .partition_epoch = part(w)->epoch,
-                                   .node = id,
-                                   .incarnation = w->nodes[id].known,
-                                   .state = CAT_FAULTY};
+    const struct catalog_report row = {.id = topic_id,
+                                       .partition_epoch = part(w)->epoch,
+                                       .node = id,
+                                       .incarnation = w->nodes[id].known,
+                                       .state = CATALOG_FAULTY};
     size_t len;
-    uint8_t *command = cat_encode_report(&row, &len);
+    uint8_t *command = catalog_encode_report(&row, &len);
     (void)apply(w, command, len);
 }
 
-static void assert_same(const struct cat_partition *a, const struct cat_partition *b)
+static void assert_same(const struct catalog_partition *a, const struct catalog_partition *b)
 {
     assert_int_equal(a->leader, b->leader);
     assert_int_equal(a->leader_epoch, b->leader_epoch);
@@ -405,11 +406,11 @@ static void assert_same(const struct cat_partition *a, const struct cat_partitio
 /* The last command comes again, as after a timeout. */
 static void repeat(struct world *w)
 {
-    const struct cat_image *before = cat_get(&w->catalog);
-    const struct cat_topic *topic = cat_find_id(before, topic_id);
+    const struct catalog_image *before = catalog_get(&w->catalog);
+    const struct catalog_topic *topic = catalog_find_id(before, topic_id);
     (void)apply_once(w, w->last, w->last_len);
     assert_same(&topic->partitions[0], part(w));
-    cat_unref(before);
+    catalog_unref(before);
 }
 
 struct bytes {
@@ -432,27 +433,27 @@ static void restore(struct world *w)
 {
     struct bytes bytes = {.len = 0};
     const struct sti_metadata_sink sink = {.write = bytes_write, .ctx = &bytes};
-    struct cat_image *image;
+    struct catalog_image *image;
     struct sti_err err;
-    assert_int_equal(cat_snapshot(w->catalog.image, &sink, &err), STI_OK);
-    assert_int_equal(cat_restore(w->index, bytes.data, bytes.len, &image, &err), STI_OK);
-    assert_same(part(w), &cat_find_id(image, topic_id)->partitions[0]);
+    assert_int_equal(catalog_snapshot(w->catalog.image, &sink, &err), STI_OK);
+    assert_int_equal(catalog_restore(w->index, bytes.data, bytes.len, &image, &err), STI_OK);
+    assert_same(part(w), &catalog_find_id(image, topic_id)->partitions[0]);
     for (uint32_t i = 0; i < image->nodes->count; i++) {
-        const struct cat_node *a = image->nodes->rows[i], *b = w->catalog.image->nodes->rows[i];
+        const struct catalog_node *a = image->nodes->rows[i], *b = w->catalog.image->nodes->rows[i];
         assert_true(a->id == b->id && a->fenced == b->fenced && a->draining == b->draining &&
                     a->incarnation == b->incarnation && a->changed == b->changed);
     }
-    cat_publish(&w->catalog, image);
+    catalog_publish(&w->catalog, image);
 }
 
 static void happen(struct world *w, int32_t id)
 {
-    static const enum cat_node_action actions[] = {CAT_DRAIN, CAT_UNDRAIN};
+    static const enum catalog_node_action actions[] = {CATALOG_DRAIN, CATALOG_UNDRAIN};
     static const char *const names[] = {"end",     "start",   "start",  "fence",
                                         "unfence", "unfence", "sync",   "resolve",
                                         "repeat",  "restore", "report", "change"};
     struct node *n = &w->nodes[id];
-    const struct cat_node *row = cat_node(w->catalog.image, id);
+    const struct catalog_node *row = catalog_node(w->catalog.image, id);
     uint32_t what = pick(w, 12);
     TELL(w, "%s node %d (%s, %s)\n", names[what], id, n->alive ? "alive" : "dead",
          row->fenced ? "fenced" : "up");
@@ -469,12 +470,12 @@ static void happen(struct world *w, int32_t id)
         }
         break;
     case 3:
-        change(w, id, CAT_FENCE); /* rightly or not */
+        change(w, id, CATALOG_FENCE); /* rightly or not */
         break;
     case 4:
     case 5:
         if (n->alive && row->fenced) {
-            change(w, id, CAT_UNFENCE);
+            change(w, id, CATALOG_UNFENCE);
         }
         break;
     case 6:
@@ -490,7 +491,7 @@ static void happen(struct world *w, int32_t id)
         restore(w);
         break;
     case 10:
-        if (n->alive && !row->fenced && cat_replica_index(part(w), id) >= 0) {
+        if (n->alive && !row->fenced && catalog_replica_index(part(w), id) >= 0) {
             report(w, id);
         }
         break;
@@ -510,25 +511,25 @@ static int run(uint64_t seed, bool tell)
 {
     static struct world w;
     static const int32_t replicas[] = {1, 2, 3};
-    static const struct cat_setting commit = {.key = "flush.policy", .value = "commit"};
+    static const struct catalog_setting commit = {.key = "flush.policy", .value = "commit"};
     memset(&w, 0, sizeof w);
     w.random = seed * 7919u;
     w.tell = tell;
     w.commit = pick(&w, 4) == 0;
     pthread_mutex_init(&w.catalog.mu, NULL);
-    w.catalog.image = cat_image_copy(NULL, 0);
+    w.catalog.image = catalog_image_copy(NULL, 0);
     for (int32_t i = 1; i < NODES; i++) {
         process_starts(&w, i);
     }
-    const struct cat_create topic = {.name = "t",
-                                     .id = topic_id,
-                                     .partitions = 1,
-                                     .replication = 1 + (int32_t)pick(&w, 3),
-                                     .replicas = replicas,
-                                     .settings = &commit,
-                                     .setting_count = w.commit ? 1 : 0};
+    const struct catalog_create topic = {.name = "t",
+                                         .id = topic_id,
+                                         .partitions = 1,
+                                         .replication = 1 + (int32_t)pick(&w, 3),
+                                         .replicas = replicas,
+                                         .settings = &commit,
+                                         .setting_count = w.commit ? 1 : 0};
     size_t len;
-    uint8_t *command = cat_encode_create(&topic, &len);
+    uint8_t *command = catalog_encode_create(&topic, &len);
     assert_int_equal(apply(&w, command, len), STI_OK);
     for (int i = 0; i < STEPS - 1; i++) {
         int32_t id = 1 + (int32_t)pick(&w, NODES - 1);
@@ -538,7 +539,7 @@ static int run(uint64_t seed, bool tell)
             happen(&w, id);
         }
     }
-    cat_unref(w.catalog.image);
+    catalog_unref(w.catalog.image);
     pthread_mutex_destroy(&w.catalog.mu);
     return w.acked_count;
 }

@@ -80,7 +80,7 @@ static void test_retries(void **state)
     assert_int_equal(produce(fix, 8, 0, 30, 10), STI_E_UNKNOWN_PRODUCER);
     assert_int_equal(produce(fix, 7, 1, 0, 1), 25);
     assert_int_equal(produce(fix, 7, 0, 20, 10), STI_E_FENCED);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 26);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 26);
     assert_int_equal(test_host_metric(fix->th, "streamit_producer_replays_total", NULL), 2);
     assert_int_equal(test_host_metric(fix->th, "streamit_producers", NULL), 1);
 }
@@ -107,7 +107,7 @@ static void test_one_append(void **state)
     produce_init(&first, STI_ACKS_LEADER);
     add(&first, 7, 0, 0, 1);
     produce_send(fix, &first);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     produce_init(&p, STI_ACKS_LEADER);
     add(&p, 7, 0, 1, 1);
     add(&p, 7, 0, 2, 1);
@@ -118,15 +118,15 @@ static void test_one_append(void **state)
     produce_init(&again, STI_ACKS_QUORUM);
     add(&again, 7, 0, 0, 1);
     produce_send(fix, &again);
-    fs_release_append(fix->fs, "t", 0);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_release_append(fix->fs, "t", 0);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     assert_int_equal(flag_get(&p.done), 0); /* a retry waits for the original */
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     produce_wait(&first);
     produce_wait(&p);
     produce_wait(&again);
     FAKE_SET(fix->fs, hold_appends, false);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), 2);
     assert_int_equal(p.rows[0].base_offset, 1);
     assert_int_equal(p.rows[1].base_offset, 2);
     assert_int_equal(p.rows[2].status, STI_E_OUT_OF_ORDER_SEQUENCE);
@@ -150,15 +150,15 @@ static void test_retry_of_a_failed_append(void **state)
     produce_init(&first, STI_ACKS_LEADER);
     add(&first, 8, 0, 0, 1);
     produce_send(fix, &first);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     produce_init(&p, STI_ACKS_LEADER);
     add(&p, 7, 0, 0, 10);
     add(&p, 7, 0, 0, 10);
     produce_send(fix, &p);
-    fs_release_append(fix->fs, "t", 0);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_release_append(fix->fs, "t", 0);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     FAKE_SET(fix->fs, hold_appends, false);
     FAKE_SET(fix->fs, append_status, STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 10), 1);
@@ -183,15 +183,15 @@ static void test_retry_beside_a_failed_append(void **state)
     produce_init(&first, STI_ACKS_LEADER);
     add(&first, 8, 0, 0, 1);
     produce_send(fix, &first);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     produce_init(&p, STI_ACKS_LEADER);
     add(&p, 7, 0, 0, 10);
     add(&p, 7, 0, 10, 10);
     produce_send(fix, &p);
-    fs_release_append(fix->fs, "t", 0);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_release_append(fix->fs, "t", 0);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     produce_wait(&first);
     produce_wait(&p);
     FAKE_SET(fix->fs, append_status, STI_OK);
@@ -215,7 +215,7 @@ static void test_acks_of_retries(void **state)
     produce_send(fix, &p);
     fix_settle(fix, "t", 0);
     assert_int_equal(flag_get(&p.done), 0);
-    fr_release(fix->fr);
+    fake_replication_release(fix->fr);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_IDEMPOTENT_REPLAY);
     assert_int_equal(p.rows[0].leader_epoch, 0);
@@ -240,15 +240,15 @@ static void test_failed_appends(void **state)
 /* Stop, with a snapshot as if very many batches had been written. */
 static void stop_saved(struct fixture *fix)
 {
-    struct brk_partition *part = NULL;
+    struct broker_partition *part = NULL;
     const uint8_t any[16] = {0};
     struct sti_err err;
-    assert_int_equal(brk_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
     fix_settle(fix, "t", 0);
     part->producers.behind = INT64_MAX;
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     fix_stop(fix);
-    char *snapshot = fs_blob(fix->fs, "t", 0, "producers-0.snapshot");
+    char *snapshot = fake_storage_blob(fix->fs, "t", 0, "producers-0.snapshot");
     assert_non_null(snapshot);
     free(snapshot);
 }
@@ -270,8 +270,9 @@ static void test_restarts(void **state)
         check_replay(fix, 7, 0, 0, 10, 0);
         if (run >= 3) {
             fix_stop(fix);
-            fs_blob_set(fix->fs, "t", 0, "producers-0.snapshot", "no snapshot");
-            fs_blob_set(fix->fs, "t", 0, "producers-1.snapshot", run == 3 ? "" : "neither");
+            fake_storage_blob_set(fix->fs, "t", 0, "producers-0.snapshot", "no snapshot");
+            fake_storage_blob_set(fix->fs, "t", 0, "producers-1.snapshot",
+                                  run == 3 ? "" : "neither");
             fix_start(fix);
         }
     }
@@ -287,7 +288,7 @@ static void test_lost_records(void **state)
     }
     assert_int_equal(produce(fix, 8, 0, 0, 10), 40);
     stop_saved(fix);
-    fs_cut(fix->fs, "t", 0, 20);
+    fake_storage_cut(fix->fs, "t", 0, 20);
     fix->node.last_end = STI_END_UNCLEAN;
     fix_start(fix);
     check_replay(fix, 7, 0, 10, 10, 10);
@@ -366,8 +367,8 @@ static int start_secured(void **state)
         struct sti_err err;
         uint64_t index;
         size_t len = 0;
-        uint8_t *command = cat_encode_level_and_key(CAT_LEVEL_PRODUCER_KEY, key, &len);
-        assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+        uint8_t *command = catalog_encode_level_and_key(CATALOG_LEVEL_PRODUCER_KEY, key, &len);
+        assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
         free(command);
     }
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
@@ -419,7 +420,7 @@ static void test_ids_have_owners(void **state)
         sender = &other;
         assert_int_equal(produce(fix, id, 0, round + 1, 1), STI_E_UNKNOWN_PRODUCER);
         if (round == 1) {
-            fm_compact(fix->fm);
+            fake_metadata_compact(fix->fm);
         }
         fix_restart(fix);
     }
@@ -497,7 +498,7 @@ enum { ROUND = 100 }; /* batches */
 
 /* Append some batches as if they were very many, so that a snapshot of what is before the last one
  * is written. */
-static void write_round(struct fixture *fix, struct brk_partition *part)
+static void write_round(struct fixture *fix, struct broker_partition *part)
 {
     struct timespec pause = {.tv_nsec = 1000000};
     for (int i = 1; i < ROUND; i++) {
@@ -520,28 +521,28 @@ static void write_round(struct fixture *fix, struct brk_partition *part)
 static void test_snapshots(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partition *part = NULL;
+    struct broker_partition *part = NULL;
     const uint8_t any[16] = {0};
     struct sti_err err;
-    assert_int_equal(brk_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
     assert_int_equal(produce(fix, 7, 0, 0, 1), 0);
     write_round(fix, part);
     assert_int_equal(part->producers.file, 0);
-    fs_sync(fix->fs, "t", 0);
+    fake_storage_sync(fix->fs, "t", 0);
     FAKE_SET(fix->fr, hold, true); /* what follows may still be truncated */
     write_round(fix, part);
     assert_int_equal(part->producers.file, 1);
     write_round(fix, part);
     assert_int_equal(part->producers.file, 1);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 
     fix_stop(fix);
-    fs_cut(fix->fs, "t", 0, 2 * ROUND); /* and the snapshot of the end goes with it */
+    fake_storage_cut(fix->fs, "t", 0, 2 * ROUND); /* and the snapshot of the end goes with it */
     fix->node.last_end = STI_END_UNCLEAN;
     fix->fs->headers = 0;
     fix_start(fix);
     check_replay(fix, 7, 0, 0, 1, 0);
-    assert_in_range(fs_get(fix->fs, &fix->fs->headers), 1, ROUND + 10);
+    assert_in_range(fake_storage_get(fix->fs, &fix->fs->headers), 1, ROUND + 10);
 }
 
 int main(void)

@@ -40,7 +40,7 @@ static _Atomic uint64_t wall_us;
 static uint64_t clock_read(void *ctx, int clock_id)
 {
     (void)ctx;
-    return clock_id == STI_CLOCK_REALTIME ? atomic_load(&wall_us) : krn_clock_us(clock_id);
+    return clock_id == STI_CLOCK_REALTIME ? atomic_load(&wall_us) : kernel_clock_us(clock_id);
 }
 
 /* The clock stands still at 0, so that ids are counted from there. The fixture is at the first
@@ -66,7 +66,7 @@ static void test_never_twice(void **state)
             last = id;
         }
         if (life == 2) {
-            fm_compact(fix->fm); /* the same from a snapshot */
+            fake_metadata_compact(fix->fm); /* the same from a snapshot */
         }
         fix_restart(fix); /* what was left of the blocks is lost */
     }
@@ -86,7 +86,7 @@ static void test_few_wait(void **state)
     assert_int_equal(fix->fm->held_count, 1);
     id_send(fix, &c); /* this one has to wait */
     assert_int_equal(flag_get(&c.done), 0);
-    assert_int_equal(fm_release(fix->fm), 1);
+    assert_int_equal(fake_metadata_release(fix->fm), 1);
     flag_wait(&c.done, 1);
     assert_int_equal(c.call.producer_id, 1000);
 }
@@ -113,7 +113,7 @@ static void test_older_metadata(void **state)
     }
     fix_stop(fix);
     while (fix->fm->commands != NULL) {
-        fm_drop_last(fix->fm);
+        fake_metadata_drop_last(fix->fm);
     }
     atomic_store(&wall_us, 6000000);
     fix_start(fix);
@@ -135,10 +135,10 @@ static void test_many_wait(void **state)
     struct sti_err err;
     uint64_t index;
     size_t len = 0;
-    uint8_t *other = cat_encode_producer_ids(0, 700, &len);
-    assert_int_equal(fm_commit(fix->fm, other, len, &index, &err), STI_OK);
+    uint8_t *other = catalog_encode_producer_ids(0, 700, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, other, len, &index, &err), STI_OK);
     free(other);
-    assert_true(fm_release(fix->fm) >= 1);
+    assert_true(fake_metadata_release(fix->fm) >= 1);
     for (int i = 0; i < MANY; i++) {
         flag_wait(&calls[i].done, 1);
         int64_t id = calls[i].call.producer_id;

@@ -69,7 +69,7 @@ static void test_a_busy_client_delays_only_its_connection(void **state)
     struct fixture *fix = *state;
     struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.cpu;
     struct sti_request heavy = from("User:heavy", 1), gone = heavy, second = from("User:heavy", 2);
-    struct sti_request other = from("User:other", 1 + BRK_SHARDS);
+    struct sti_request other = from("User:other", 1 + BROKER_SHARDS);
     static struct produce_call first, cancelled, behind, plain, polite;
     struct busy busy[BUSY];
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
@@ -174,13 +174,13 @@ static void test_only_large_batches_wait_for_the_single_slot(void **state)
     fair_queue_enter(queue, &held.turn);
     flag_wait(&held.started, 1);
     send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
-    assert_int_equal(brk_list_offsets(fix->self, &search, NULL), STI_OK);
+    assert_int_equal(broker_list_offsets(fix->self, &search, NULL), STI_OK);
     wait_for_waiters(queue, 2);
     send_rows(fix, &small, &second, STI_CODEC_ZSTD, 1);
     produce_fini(&small);
     struct sti_list_offsets_row late = row_of_time(INT64_MAX), *late_rows[] = {&late};
     struct sti_list_offsets quick = search_of(&other, late_rows, &found);
-    assert_int_equal(brk_list_offsets(fix->self, &quick, NULL), STI_OK);
+    assert_int_equal(broker_list_offsets(fix->self, &quick, NULL), STI_OK);
     flag_wait(&found, 1);
     fair_queue_leave(queue, held.turn.owner);
     produce_fini(&large);
@@ -216,7 +216,7 @@ static struct waiting_search *search_behind_a_turn(struct fixture *fix)
     s.held.turn = (struct fair_task){.task.run = on_busy, .owner = client_key_of(&s.request)};
     fair_queue_enter(s.turns, &s.held.turn);
     flag_wait(&s.held.started, 1);
-    assert_int_equal(brk_list_offsets(fix->self, &s.call, NULL), STI_OK);
+    assert_int_equal(broker_list_offsets(fix->self, &s.call, NULL), STI_OK);
     wait_for_waiters(s.turns, 1);
     return &s;
 }
@@ -235,7 +235,7 @@ static void test_a_waiting_search_does_not_keep_its_log_open(void **state)
     struct fixture *fix = *state;
     struct waiting_search *s = search_behind_a_turn(fix);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
-    fs_wait(fix->fs, &fix->fs->removes, 1);
+    fake_storage_wait(fix->fs, &fix->fs->removes, 1);
     assert_int_equal(search_status(s), STI_E_UNAVAILABLE);
 }
 

@@ -44,14 +44,14 @@ static void nothing(struct sti_task *task)
 static void wait_idle(struct fixture *fix)
 {
     static const uint8_t any[16];
-    struct brk_partition *part = NULL;
+    struct broker_partition *part = NULL;
     struct sti_task task = {.run = nothing};
     struct sti_err err;
-    assert_int_equal(brk_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
     while (!fix->host.strand_try_run(fix->host.ctx, &part->strand, &task)) {
         sched_yield();
     }
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static uint64_t inlined_before; /* by with_topic */
@@ -107,7 +107,7 @@ static void test_answered_by_the_caller(void **state)
     }
     assert_int_equal(inlined(fix), 9);
     assert_int_equal(getrusage_calls, 0);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 10);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 10);
 }
 
 static void test_left_to_the_strand(void **state)
@@ -117,14 +117,14 @@ static void test_left_to_the_strand(void **state)
     FAKE_SET(fix->fs, would_block_appends, true); /* storage would have to wait */
     start(fix, &p, 10);
     ends_at(&p, 1);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends_no_wait), 1);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends_no_wait), 1);
     FAKE_SET(fix->fs, would_block_appends, false);
     wait_idle(fix);
     start(fix, &p, 132000); /* large */
     ends_at(&p, 2);
     wait_idle(fix);
     produce_init(&p, STI_ACKS_LEADER); /* many rows */
-    for (int i = 0; i < BRK_INLINE_ROWS + 1; i++) {
+    for (int i = 0; i < BROKER_INLINE_ROWS + 1; i++) {
         produce_add(&p, "t", 0, 1, 10, 0);
     }
     produce_send(fix, &p);
@@ -132,10 +132,10 @@ static void test_left_to_the_strand(void **state)
     wait_idle(fix);
     fix->conf.partitions.inline_append_bytes_max = 0; /* not wanted */
     start(fix, &p, 10);
-    ends_at(&p, BRK_INLINE_ROWS + 4);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends_no_wait), 1);
+    ends_at(&p, BROKER_INLINE_ROWS + 4);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends_no_wait), 1);
     assert_int_equal(inlined(fix), 0);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), BRK_INLINE_ROWS + 5);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), BROKER_INLINE_ROWS + 5);
 }
 
 /* Kafka's Java producer sends nearly 16 KB for each of several partitions. After a stall,
@@ -157,7 +157,7 @@ static void test_stamped_once(void **state)
     FAKE_SET(fix->fs, would_block_appends, true);
     start(fix, &p, 100);
     ends_at(&p, 1);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends_no_wait), 1);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends_no_wait), 1);
     struct fetch_call f;
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 1);
@@ -177,7 +177,7 @@ static void test_commit_is_not_inline(void **state)
     struct produce_call p;
     start(fix, &p, 10);
     ends_at(&p, 1);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends_no_wait), 0);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends_no_wait), 0);
 }
 
 static void test_storage_without_the_promise(void **state)
@@ -187,14 +187,14 @@ static void test_storage_without_the_promise(void **state)
     struct produce_call p;
     start(fix, &p, 10);
     ends_at(&p, 1);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends_no_wait), 0);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends_no_wait), 0);
 }
 
 /* An inline append that waits for the disk. */
 static void append_slowly(struct fixture *fix, int64_t offset)
 {
     struct produce_call p;
-    FAKE_SET(fix->fs, append_slow_us, 2 * BRK_INLINE_SLOW_US);
+    FAKE_SET(fix->fs, append_slow_us, 2 * BROKER_INLINE_SLOW_US);
     fix_clock_resume();
     start(fix, &p, 10);
     fix_clock_stop();
@@ -207,7 +207,7 @@ static void append_slowly(struct fixture *fix, int64_t offset)
 static void test_slow_disk(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
-    struct brk_disk *disk = brk_disk_find(fix->self, "storage_mmap");
+    struct broker_disk *disk = broker_disk_find(fix->self, "storage_mmap");
     struct produce_call p;
     int64_t end = 1;
     while (getrusage_calls == 0 && end < 10) { /* twice, unless the machine stalls in between */
@@ -236,9 +236,9 @@ static void test_busy_strand(void **state)
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p[3];
     FAKE_SET(fix->fs, hold_configures, true);
-    unsigned begun = fs_get(fix->fs, &fix->fs->configures_begun);
+    unsigned begun = fake_storage_get(fix->fs, &fix->fs->configures_begun);
     assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", "65536"), STI_OK);
-    fs_wait(fix->fs, &fix->fs->configures_begun, begun + 1);
+    fake_storage_wait(fix->fs, &fix->fs->configures_begun, begun + 1);
     for (int i = 0; i < 3; i++) {
         start(fix, &p[i], 10);
     }
@@ -292,9 +292,9 @@ static void test_waiting_fetch_of_cold_data(void **state)
     FAKE_SET(fix->fs, hold_reads, true);
     start(fix, &p, 10);
     ends_at(&p, 1);
-    fs_wait(fix->fs, &fix->fs->reads_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
     assert_int_equal(flag_get(&f.done), 0);
-    fs_release_reads(fix->fs);
+    fake_storage_release_reads(fix->fs);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count, 1);
     fetch_fini(&f);
@@ -361,7 +361,7 @@ static void test_both_ways(void **state)
     for (int i = 0; i < THREADS; i++) {
         pthread_join(threads[i], NULL);
     }
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 1 + THREADS * 200);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 1 + THREADS * 200);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
 }
 

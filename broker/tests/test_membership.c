@@ -26,9 +26,9 @@ static struct fixture *first_of(uint32_t count)
 
 static bool is_finalized(struct fixture *fix)
 {
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-    bool finalized = cat_level_finalized(image, CAT_LEVEL);
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+    bool finalized = catalog_level_finalized(image, CATALOG_LEVEL);
+    catalog_unref(image);
     return finalized;
 }
 
@@ -85,12 +85,12 @@ static void test_the_last_node_serves_after_that(void **state)
 /* Make the controller ping the second node, and wait for the end of that check. */
 static void cause_ping(struct fixture *fix)
 {
-    struct brk_controller *c = &((struct broker *)fix->self)->cluster->controller;
+    struct broker_controller *c = &((struct broker *)fix->self)->cluster->controller;
     bool dialed = false, held = false, told = false;
     for (int i = 0; !held; i++) {
         assert_true(i < FIX_PATIENCE_S * 1000);
         if (dialed && !told) {
-            fp_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND); /* it is pinged at once */
+            fake_peer_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND); /* it is pinged at once */
             told = true;
         }
         nanosleep(&moment, NULL);
@@ -111,7 +111,7 @@ static void answer_ping(struct fixture *fix, bool deposed)
     m.applied = 1000;
     m.deposed = deposed;
     size_t len = streamit__internal__ping_answer__pack(&m, data);
-    assert_true(fp_answer(fix->fp, SECOND, true, STI_OK, data, len));
+    assert_true(fake_peer_answer(fix->fp, SECOND, true, STI_OK, data, len));
     cause_ping(fix);
 }
 
@@ -120,16 +120,16 @@ static void test_a_deposed_controller_has_no_contact(void **state)
 {
     struct fixture *fix = first_of(2);
     struct broker *broker = fix->self;
-    uint64_t later_us = brk_session_us(broker) + 2; /* only a new contact lasts that long */
+    uint64_t later_us = broker_session_us(broker) + 2; /* only a new contact lasts that long */
     (void)state;
     cl_join(fix, SECOND);
     fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
     cause_ping(fix);
     atomic_store(&broker->contact_until_us, 1);
     answer_ping(fix, true);
-    assert_true(brk_is_cut_off(broker, later_us));
+    assert_true(broker_is_cut_off(broker, later_us));
     answer_ping(fix, false);
-    assert_false(brk_is_cut_off(broker, later_us));
+    assert_false(broker_is_cut_off(broker, later_us));
     fix_free(fix);
 }
 
@@ -144,12 +144,12 @@ static int propose_late(void *self, struct sti_proposal *proposal, struct sti_er
         const uint8_t id[16] = {++overtaken};
         char name[8];
         snprintf(name, sizeof name, "t%d", id[0]);
-        const struct cat_create create = {
+        const struct catalog_create create = {
             .name = name, .id = id, .partitions = 1, .replication = 1, .replicas = cl_self};
         size_t len = 0;
         uint64_t index;
-        uint8_t *command = cat_encode_create(&create, &len);
-        (void)fm_commit(self, command, len, &index, err);
+        uint8_t *command = catalog_encode_create(&create, &len);
+        (void)fake_metadata_commit(self, command, len, &index, err);
         free(command);
     }
     return fake_propose(self, proposal, err);

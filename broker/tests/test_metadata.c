@@ -57,7 +57,7 @@ static void look_init(struct look *look, const char *const *names, uint32_t coun
                                    .partition = on_partition,
                                    .done = on_done,
                                    .user = look},
-                          .request = brk_internal_request};
+                          .request = broker_internal_request};
 }
 
 static int look_run(struct fixture *fix, struct look *look)
@@ -159,10 +159,10 @@ static void test_a_refused_row_does_not_fail_the_others(void **state)
 
 static size_t missing_count(struct broker *broker, uint64_t now_us)
 {
-    struct brk_missing_topics missing;
-    const struct cat_image *image = cat_get(broker->catalog);
-    brk_missing_topics_list(broker, NULL, image, now_us, &missing);
-    cat_unref(image);
+    struct broker_missing_topics missing;
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    broker_missing_topics_list(broker, NULL, image, now_us, &missing);
+    catalog_unref(image);
 
     size_t count = 0;
     while (missing.names[count] != NULL) {
@@ -179,19 +179,19 @@ static void test_missing_topics_are_bounded_and_expire(void **state)
 
     for (int i = 0; i < 25; i++) {
         now += i % 5 == 0 ? 15 * second : 1;
-        brk_missing_topics_note(broker, "checked-in-bursts", now);
+        broker_missing_topics_note(broker, "checked-in-bursts", now);
         assert_int_equal(missing_count(broker, now), 0);
     }
 
     now += 15 * second;
     for (int retry = 0; retry < 3; retry++, now += second) {
-        for (int i = 0; i < 3 * BRK_WANTED_MAX; i++) {
+        for (int i = 0; i < 3 * BROKER_WANTED_MAX; i++) {
             char name[32];
             (void)snprintf(name, sizeof name, "missing-%d", i);
-            brk_missing_topics_note(broker, name, now);
+            broker_missing_topics_note(broker, name, now);
         }
     }
-    assert_int_equal(missing_count(broker, now + 50 * second), BRK_WANTED_MAX);
+    assert_int_equal(missing_count(broker, now + 50 * second), BROKER_WANTED_MAX);
     assert_int_equal(missing_count(broker, now + 60 * second), 0);
 }
 

@@ -28,7 +28,7 @@ static void test_stages_of_a_produce_call(void **state)
     produce_add(&p, "safe", 0, 1, 10, 0);
     produce_send(fix, &p);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
-    fs_sync(fix->fs, "safe", 0);
+    fake_storage_sync(fix->fs, "safe", 0);
     produce_wait(&p);
     produce_fini(&p);
     assert_int_equal(stage(fix, "produce", "sync"), 1);

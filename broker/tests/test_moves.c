@@ -57,7 +57,7 @@ static void test_elsewhere(void **state)
     struct produce_call p;
     struct fetch_call f;
     cl_create(fix, "t", nodes, 3);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens), 1);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens), 1);
     start(fix, &p);
     produce_wait(&p);
     assert_string_equal(p.rows[0].err.msg, "t-0: node 2 leads it, not this one");
@@ -77,10 +77,10 @@ static void test_elsewhere(void **state)
     assert_int_equal(fix_partition(fix, "t", 1).high_watermark, 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
     cl_restart(fix);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens), 2);
     assert_int_equal(fix_produce(fix, "t", 1, 1), 1);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
-    assert_false(fs_has(fix->fs, "t", 1));
+    assert_false(fake_storage_has(fix->fs, "t", 1));
 }
 
 /* Other nodes may have acknowledged records by the time that a local open fails. */
@@ -99,16 +99,16 @@ static void test_failed_creation_stays(void **state)
 static void test_a_topic_that_grew_elsewhere_leaves_nothing(void **state)
 {
     struct fixture *fix = *state;
-    const struct cat_alter alter = {.id = (const uint8_t *)"0123456789abcdef",
-                                    .partitions = 2,
-                                    .replicas = cl_second,
-                                    .replica_count = 1};
+    const struct catalog_alter alter = {.id = (const uint8_t *)"0123456789abcdef",
+                                        .partitions = 2,
+                                        .replicas = cl_second,
+                                        .replica_count = 1};
     struct sti_err err;
     uint64_t index;
     size_t len = 0;
     cl_create(fix, "t", cl_second, 1);
-    uint8_t *command = cat_encode_alter(&alter, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    uint8_t *command = catalog_encode_alter(&alter, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
@@ -122,11 +122,11 @@ static void test_a_topic_elsewhere(void **state)
     assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "5"), STI_OK);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(fix_create(fix, "u", 3, NULL, NULL), STI_OK); /* one on each node */
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens), 1);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens), 1);
     assert_int_equal(fix_alter(fix, "u", 6, NULL, NULL), STI_OK);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens), 2);
     assert_int_equal(fix_delete(fix, "u"), STI_OK);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->removes), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->removes), 2);
 }
 
 /* ---- moving -------------------------------------------------------------------------------- */
@@ -137,18 +137,18 @@ static void test_moves_in_and_out(void **state)
     cl_create(fix, "t", cl_second, 1);
     cl_move(fix, cl_self, 1);
     fix_wait_idle(fix);
-    assert_true(fs_has(fix->fs, "t", 0));
-    struct fr_partition part = fr_partition(fix->fr, "t", 0);
+    assert_true(fake_storage_has(fix->fs, "t", 0));
+    struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     assert_int_equal(part.role.leader, SECOND);
     cl_in_sync(fix, cl_second_self, 2); /* now it is the only replica, and leads */
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_produce(fix, "t", 0, 3), 0);
     cl_move(fix, cl_second, 1);
     fix_wait_idle(fix);
-    assert_true(fs_has(fix->fs, "t", 0)); /* until the other one has all */
+    assert_true(fake_storage_has(fix->fs, "t", 0)); /* until the other one has all */
     cl_in_sync(fix, cl_self_second, 2);
     fix_wait_idle(fix);
-    assert_false(fs_has(fix->fs, "t", 0));
+    assert_false(fake_storage_has(fix->fs, "t", 0));
     assert_int_equal(produced(fix), 3);
     struct produce_call p;
     start(fix, &p);
@@ -168,13 +168,13 @@ static void test_requests_while_it_leaves(void **state)
     fix_wait_parked(fix, 1);
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &appending);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     start(fix, &queued);
     cl_move(fix, cl_second, 1);
     cl_in_sync(fix, cl_self_second, 2);
     start(fix, &late);
     expect_moved(&late, SECOND, false);
-    assert_int_equal(fs_release_appends(fix->fs), 1);
+    assert_int_equal(fake_storage_release_appends(fix->fs), 1);
     FAKE_SET(fix->fs, hold_appends, false);
     produce_wait(&appending); /* acks=leader: it was one when it was written, or was not any more */
     assert_true(appending.rows[0].status == STI_OK ||
@@ -185,7 +185,7 @@ static void test_requests_while_it_leaves(void **state)
     assert_int_equal(f.rows[0].status, STI_E_NOT_LEADER);
     fetch_fini(&f);
     fix_wait_idle(fix);
-    assert_false(fs_has(fix->fs, "t", 0));
+    assert_false(fake_storage_has(fix->fs, "t", 0));
 }
 
 /* It comes back while its old files are still being removed: it begins from nothing, after that. */
@@ -197,7 +197,7 @@ static void test_back_before_it_has_left(void **state)
     assert_int_equal(fix_produce(fix, "t", 0, 3), 0);
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &appending);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     cl_move(fix, cl_second, 1);
     cl_in_sync(fix, cl_self_second, 2); /* leaves, behind the append */
     for (int i = 0; i < 3; i++) {
@@ -205,13 +205,13 @@ static void test_back_before_it_has_left(void **state)
         cl_move(fix, cl_second, 1);
     }
     cl_move(fix, cl_second_self, 2);
-    assert_int_equal(fs_release_appends(fix->fs), 1);
+    assert_int_equal(fake_storage_release_appends(fix->fs), 1);
     FAKE_SET(fix->fs, hold_appends, false);
     produce_fini(&appending);
     fix_wait_idle(fix);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 0);
-    assert_int_equal(fr_partition(fix->fr, "t", 0).role.leader, SECOND);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->creates), 2);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 0);
+    assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.leader, SECOND);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->creates), 2);
 }
 
 /* Missing files are created for a replica that nobody relies on. The only one has lost records, and
@@ -223,17 +223,17 @@ static void test_missing_files(void **state)
     cl_move(fix, cl_second_self, 2);
     fix_wait_idle(fix);
     fix_stop(fix);
-    fs_lose(fix->fs, "t", 0);
+    fake_storage_lose(fix->fs, "t", 0);
     cl_start(fix);
-    assert_true(fs_has(fix->fs, "t", 0));
+    assert_true(fake_storage_has(fix->fs, "t", 0));
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
     cl_move(fix, cl_self, 1);
     cl_in_sync(fix, cl_second_self, 2);
     fix_wait_idle(fix);
     fix_stop(fix);
-    fs_lose(fix->fs, "t", 0);
+    fake_storage_lose(fix->fs, "t", 0);
     cl_start(fix);
-    assert_false(fs_has(fix->fs, "t", 0));
+    assert_false(fake_storage_has(fix->fs, "t", 0));
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 1);
 }
 
@@ -248,8 +248,8 @@ static void test_the_watermark_is_noted(void **state)
     cl_in_sync(fix, cl_second_self, 2);
     cl_elect(fix, SECOND);
     cl_restart(fix);
-    assert_int_equal(fr_partition(fix->fr, "t", 0).role.leader, SECOND);
-    assert_int_equal(fr_partition(fix->fr, "t", 0).role.high_watermark, 5);
+    assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.leader, SECOND);
+    assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.high_watermark, 5);
 }
 
 /* t-0 moves away while the node is down. */
@@ -274,7 +274,7 @@ static void test_moved_while_down(void **state)
     cl_start(fix);
     assert_int_equal(test_host_wait_logged(fix->th, "replica_removed", 1), 1);
     fix_wait_idle(fix);
-    assert_false(fs_has(fix->fs, "t", 0));
+    assert_false(fake_storage_has(fix->fs, "t", 0));
 }
 
 /* Metadata that was restored from a backup may be older than the files: they stay. */
@@ -294,14 +294,14 @@ static void test_moved_by_old_metadata(void **state)
     blobs_set(&fix->fm->notes, "watermarks", bytes, len);
     cl_start(fix);
     assert_int_equal(test_host_wait_logged(fix->th, "replica_kept", 1), 1);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 5);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 5);
 }
 
 static void delete_while_down(struct fixture *fix, const uint8_t id[16])
 {
     size_t len;
-    uint8_t *command = cat_encode_delete(id, &len);
-    fm_append(fix->fm, command, len);
+    uint8_t *command = catalog_encode_delete(id, &len);
+    fake_metadata_append(fix->fm, command, len);
     free(command);
 }
 
@@ -315,13 +315,13 @@ static void miss_many_deletions(struct fixture *fix)
     fix_stop(fix);
     delete_while_down(fix, id);
 
-    for (int i = 0; i < CAT_DELETED_MAX; i++) {
-        const struct cat_create create = {
+    for (int i = 0; i < CATALOG_DELETED_MAX; i++) {
+        const struct catalog_create create = {
             .name = "other", .id = id, .partitions = 1, .replication = 1, .replicas = cl_second};
         size_t len;
         memcpy(id, &i, sizeof i);
-        uint8_t *command = cat_encode_create(&create, &len);
-        fm_append(fix->fm, command, len);
+        uint8_t *command = catalog_encode_create(&create, &len);
+        fake_metadata_append(fix->fm, command, len);
         free(command);
         delete_while_down(fix, id);
     }
@@ -332,7 +332,7 @@ static void test_many_missed_deletions_leave_no_files(void **state)
     struct fixture *fix = *state;
     miss_many_deletions(fix);
     cl_start(fix);
-    assert_false(fs_has(fix->fs, "t", 0));
+    assert_false(fake_storage_has(fix->fs, "t", 0));
 }
 
 /* Files that were not in use in the last run may belong to lost metadata. */
@@ -342,7 +342,7 @@ static void test_many_missed_deletions_keep_orphans(void **state)
     miss_many_deletions(fix);
     blobs_set(&fix->fm->notes, "watermarks", "", 0);
     cl_start(fix);
-    assert_true(fs_has(fix->fs, "t", 0));
+    assert_true(fake_storage_has(fix->fs, "t", 0));
 }
 
 /* ---- a start ------------------------------------------------------------------------------- */
@@ -376,7 +376,7 @@ static void test_a_leader_with_a_full_disk_stays_eligible(void **state)
     start(fix, &p);
     produce_fini(&p);
     cl_wait_leader(fix, SECOND);
-    struct cat_partition now = cl_agreed(fix, id);
+    struct catalog_partition now = cl_agreed(fix, id);
     assert_int_equal(now.isr, 1u << 1); /* bit i stands for cl_self_second[i] */
     assert_int_equal(now.eligible, 1u << 0);
 }
@@ -397,31 +397,31 @@ enum { COMPACTED = 3 /* partitions */ };
 static void follow_compacted(struct fixture *fix)
 {
     static const int32_t leaders[COMPACTED] = {SECOND, SECOND, SECOND};
-    const struct cat_setting policy = {"cleanup.policy", "compact"};
-    const struct cat_create create = {.name = "t",
-                                      .id = (const uint8_t *)"0123456789abcdef",
-                                      .partitions = COMPACTED,
-                                      .replication = 1,
-                                      .replicas = leaders,
-                                      .settings = &policy,
-                                      .setting_count = 1};
-    struct cat_move rows[COMPACTED];
+    const struct catalog_setting policy = {"cleanup.policy", "compact"};
+    const struct catalog_create create = {.name = "t",
+                                          .id = (const uint8_t *)"0123456789abcdef",
+                                          .partitions = COMPACTED,
+                                          .replication = 1,
+                                          .replicas = leaders,
+                                          .settings = &policy,
+                                          .setting_count = 1};
+    struct catalog_move rows[COMPACTED];
     struct sti_err err;
     uint8_t id[16];
     uint64_t index;
     size_t len = 0;
-    uint8_t *command = cat_encode_create(&create, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    uint8_t *command = catalog_encode_create(&create, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
     for (int32_t i = 0; i < COMPACTED; i++) {
-        rows[i] = (struct cat_move){.id = create.id,
-                                    .partition = i,
-                                    .partition_epoch = cl_agreed(fix, id).epoch,
-                                    .replicas = cl_second_self,
-                                    .replica_count = 2};
+        rows[i] = (struct catalog_move){.id = create.id,
+                                        .partition = i,
+                                        .partition_epoch = cl_agreed(fix, id).epoch,
+                                        .replicas = cl_second_self,
+                                        .replica_count = 2};
     }
-    command = cat_encode_reassign(rows, COMPACTED, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    command = catalog_encode_reassign(rows, COMPACTED, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
     fix_wait_idle(fix);
 }
@@ -440,20 +440,20 @@ static unsigned check_stale(struct fixture *fix, const char *known)
         streamit__internal__replica_end__init(rows[m.n_rows] = &ends[m.n_rows]);
         ends[m.n_rows].known = known[m.n_rows] == '+';
     }
-    uint8_t *data = cat_pack(&m.base, &len);
-    for (int i = 0; !fp_answer(fix->fp, SECOND, false, STI_OK, data, len); i++) {
+    uint8_t *data = catalog_pack(&m.base, &len);
+    for (int i = 0; !fake_peer_answer(fix->fp, SECOND, false, STI_OK, data, len); i++) {
         assert_true(i < FIX_PATIENCE_S * 10000);
         nanosleep(&moment, NULL); /* the node may not have dialed yet */
         FAKE_SET(fix->fp, nodes[SECOND].up, true);
-        (void)brk_stale_run(fix->self);
+        (void)broker_stale_run(fix->self);
     }
     free(data);
     for (int32_t i = 0; i < COMPACTED; i++) {
-        struct brk_partition *part;
+        struct broker_partition *part;
         fix_settle(fix, "t", i);
-        assert_int_equal(brk_lookup(fix->self, "t", any, i, &part, NULL), STI_OK);
-        unchecked |= (unsigned)brk_partition_snapshot(part).unchecked << i;
-        brk_partition_unref(part);
+        assert_int_equal(broker_lookup(fix->self, "t", any, i, &part, NULL), STI_OK);
+        unchecked |= (unsigned)broker_partition_snapshot(part).unchecked << i;
+        broker_partition_unref(part);
     }
     return unchecked;
 }
@@ -463,7 +463,7 @@ static void test_stale_replicas_share_a_call(void **state)
 {
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
-    brk_ticker_stop(&broker->compaction->stale); /* the test runs it */
+    broker_ticker_stop(&broker->compaction->stale); /* the test runs it */
     follow_compacted(fix);
     assert_int_equal(check_stale(fix, "++"), 7); /* an answer that lacks a row is ignored */
     assert_int_equal(check_stale(fix, "++-"), 4);

@@ -181,9 +181,9 @@ static void test_owners_take_turns(void **state)
     topic_call_init(&stuck, "stuck", 1);
     topic_call_init(&narrow, "narrow", 1);
     topic_call_send(fix, fix->vt->create_topic, &wide);
-    fs_wait(fix->fs, &fix->fs->opens_begun, 1);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 1);
     topic_call_send(fix, fix->vt->create_topic, &stuck);
-    fs_wait(fix->fs, &fix->fs->opens_begun, 2);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2);
     topic_call_send(fix, fix->vt->create_topic, &narrow);
     fix_wait_metric(fix, "streamit_topics", 3);
     FAKE_SET(fix->fs, hold_topic, "stuck");
@@ -202,9 +202,9 @@ static void test_one_owner_cannot_take_every_slot(void **state)
     FAKE_SET(fix->fs, hold_opens, true);
     topic_call_init(&wide, "wide", 20);
     topic_call_send(fix, fix->vt->create_topic, &wide);
-    fs_wait(fix->fs, &fix->fs->opens_begun, 2);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2);
     assert_int_equal(fix_create(fix, "narrow", 3, NULL, NULL), STI_OK);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens_begun), 2 + 3);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), 2 + 3);
     release(fix);
     flag_wait(&wide.done, 1);
 }
@@ -220,7 +220,8 @@ static void test_new_logs_have_more_slots(void **state)
     FAKE_SET(fix->fs, hold_opens, true);
     topic_call_init(&wide, "wide", 4);
     topic_call_send(fix, fix->vt->create_topic, &wide);
-    fs_wait(fix->fs, &fix->fs->opens_begun, 4); /* two cores give only three other slots */
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun,
+                      4); /* two cores give only three other slots */
     release(fix);
     flag_wait(&wide.done, 1);
     assert_int_equal(fix_create(fix, "wider", 40, NULL, NULL), STI_OK);
@@ -231,23 +232,23 @@ static void test_a_touch_goes_first(void **state)
     struct fixture *fix = restarted(state, NULL, NULL, NULL);
     struct produce_call g, h;
     struct fetch_call queued;
-    fs_wait(fix->fs, &fix->fs->opens_begun, 1); /* of the background */
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 1); /* of the background */
     test_host_settle(fix->th, NULL);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens_begun), 1);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_opening", NULL), 2 * TOPICS);
     assert_health(
         "16 of 16 partitions are not open yet; partitions that clients request are opened first");
     const char *first = strcmp(fix->fs->opened[0], "h") == 0 ? "a" : "h";
     const char *second = strcmp(fix->fs->opened[0], "g") == 0 ? "a" : "g";
     produce_start(fix, &g, first, STI_ACKS_LEADER); /* has a place of its own */
-    fs_wait(fix->fs, &fix->fs->opens_begun, 2);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2);
     assert_int_equal(position_of(fix, first), 1);
     produce_start(fix, &h, second, STI_ACKS_LEADER); /* before the rest of the background */
     fetch_init(&queued, 0);                          /* its partition has no storage yet */
     fetch_add(&queued, second, 0, 0);
     queued.call.flags = STI_FETCH_NO_EMPTY;
     fetch_send(fix, &queued);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens_begun), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), 2);
     release(fix);
     fetch_wait(&queued);
     sti_fetch_release(&queued.call);
@@ -260,7 +261,7 @@ static void test_a_touch_goes_first(void **state)
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_opening", NULL), 0);
     assert_health("");
     assert_int_equal(test_host_logged(fix->th, "recovery_done"), 1);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens_begun), 2 * TOPICS);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), 2 * TOPICS);
     produce_fini(&g);
     produce_fini(&h);
 }
@@ -269,11 +270,11 @@ static void test_the_partitions_of_coordinators_go_first(void **state)
 {
     struct fixture *fix = *state;
     int32_t index, leader;
-    (void)brk_journal_find(&((struct broker *)fix->self)->groups->coordinator.topic, "g", &index,
-                           &leader, NULL);
+    (void)broker_journal_find(&((struct broker *)fix->self)->groups->coordinator.topic, "g", &index,
+                              &leader, NULL);
     fix_wait_idle(fix);
     restarted(state, NULL, NULL, NULL);
-    fs_wait(fix->fs, &fix->fs->opens_begun, 2); /* the background has only one place */
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2); /* the background has only one place */
     assert_in_range(position_of(fix, "__consumer_offs"), 0, 1); /* the fake storage cuts names */
     release(fix);
     fix_wait_idle(fix);
@@ -284,23 +285,23 @@ static void test_a_request_overtakes_promoted_partitions(void **state)
     static const uint8_t any[16];
     struct fixture *fix = *state;
     struct broker *broker;
-    struct brk_partition *parts[8];
+    struct broker_partition *parts[8];
     assert_int_equal(fix_create(fix, "wide", 8, NULL, NULL), STI_OK);
     restarted(state, NULL, NULL, NULL);
     broker = fix->self;
     for (int i = 0; i < 8; i++) {
-        assert_int_equal(brk_lookup(broker, "wide", any, i, &parts[i], NULL), STI_OK);
+        assert_int_equal(broker_lookup(broker, "wide", any, i, &parts[i], NULL), STI_OK);
     }
     for (int i = 0; i < 7; i++) { /* the first ones take the free slots */
-        brk_open_queue_promote(parts[i]);
+        broker_open_queue_promote(parts[i]);
     }
-    brk_open_queue_prioritize(parts[7]);
-    brk_open_queue_prioritize(parts[6]);
-    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    broker_open_queue_prioritize(parts[7]);
+    broker_open_queue_prioritize(parts[6]);
+    struct broker_open_queue *queue = &broker->partitions->open_queue;
     char order[9] = "";
     pthread_mutex_lock(&queue->mu);
-    for (int lane = 0; lane < BRK_OPEN_LANES; lane++) {
-        LIST_FOR_EACH (part, &queue->urgent[lane], struct brk_partition, open.node) {
+    for (int lane = 0; lane < BROKER_OPEN_LANES; lane++) {
+        LIST_FOR_EACH (part, &queue->urgent[lane], struct broker_partition, open.node) {
             order[strlen(order)] = (char)('0' + part->index);
         }
     }
@@ -308,7 +309,7 @@ static void test_a_request_overtakes_promoted_partitions(void **state)
     assert_true(strlen(order) > 2 && strncmp(order, "76", 2) == 0);
     release(fix);
     for (int i = 0; i < 8; i++) {
-        brk_partition_unref(parts[i]);
+        broker_partition_unref(parts[i]);
     }
     fix_wait_idle(fix);
 }
@@ -341,7 +342,7 @@ static void test_rows_are_answered_in_order(void **state)
     for (int i = 0; i < CALLS; i++) {
         produce_start(fix, &p[i], "c", i % 2 == 0 ? STI_ACKS_LEADER : STI_ACKS_QUORUM);
     }
-    fs_wait(fix->fs, &fix->fs->opens_begun, 1);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 1);
     for (int i = 0; i < CALLS; i++) {
         assert_int_equal(flag_get(&p[i].done), 0);
     }
@@ -352,7 +353,7 @@ static void test_rows_are_answered_in_order(void **state)
         assert_int_equal(p[i].rows[0].base_offset, 3 + 2 * i);
         produce_fini(&p[i]);
     }
-    assert_int_equal(fs_check_dense(fix->fs, "c", 0), 3 + 2 * CALLS);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "c", 0), 3 + 2 * CALLS);
 }
 
 static void test_fetches_and_looks_wait(void **state)
@@ -501,17 +502,17 @@ static void test_deleted_while_it_waits(void **state)
     struct produce_call p;
     struct fetch_call f;
     struct topic_call t;
-    fs_wait(fix->fs, &fix->fs->opens_begun, 1);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 1);
     const char *running = fix->fs->opened[0];
     const char *urgent = strcmp(running, "b") == 0 ? "a" : "b";
     const char *queued = strcmp(running, "c") == 0 ? "a" : "c";
     produce_start(fix, &p, urgent, STI_ACKS_LEADER); /* its open begins, and is held */
     fetch_start(fix, &f, urgent, 60000);
-    fs_wait(fix->fs, &fix->fs->opens_begun, 2);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2);
     /* One whose open has not begun: nothing is opened, everything is removed. */
     assert_int_equal(fix_delete(fix, queued), STI_OK);
-    assert_false(fs_has(fix->fs, queued, 0));
-    assert_false(fs_has(fix->fs, queued, 1));
+    assert_false(fake_storage_has(fix->fs, queued, 0));
+    assert_false(fake_storage_has(fix->fs, queued, 1));
     assert_int_equal(position_of(fix, queued), -1);
     /* One that is being opened: its recovery is given up. */
     topic_call_init(&t, urgent, -1);
@@ -520,8 +521,8 @@ static void test_deleted_while_it_waits(void **state)
     fetch_wait(&f);
     assert_int_equal(p.rows[0].status, STI_E_UNKNOWN_TOPIC);
     assert_int_equal(f.rows[0].status, STI_E_UNKNOWN_TOPIC);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens_cancelled), 1);
-    assert_false(fs_has(fix->fs, urgent, 0));
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_cancelled), 1);
+    assert_false(fake_storage_has(fix->fs, urgent, 0));
     produce_fini(&p);
     fetch_fini(&f);
     release(fix);
@@ -542,7 +543,7 @@ static void test_altered_while_it_waits(void **state)
     FAKE_SET(fix->fs, hold_opens, true);
     FAKE_SET(fix->fs, opens_begun, 0);
     fix_start(fix);
-    fs_wait(fix->fs, &fix->fs->opens_begun, 1);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 1);
     const char *name = strcmp(fix->fs->opened[0], "f") == 0 ? "a" : "f";
     topic_call_init(&t, name, 3);
     topic_call_set(&t, "flush.policy", "commit");
@@ -568,12 +569,12 @@ static void test_stopped_while_they_wait(void **state)
     struct produce_call p;
     struct fetch_call f;
     struct offsets_call o;
-    fs_wait(fix->fs, &fix->fs->opens_begun, 1);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 1);
     const char *name = strcmp(fix->fs->opened[0], "h") == 0 ? "a" : "h";
     produce_start(fix, &p, name, STI_ACKS_LEADER);
     fetch_start(fix, &f, name, 60000);
     offsets_start(fix, &o, name);
-    fs_wait(fix->fs, &fix->fs->opens_begun, 2);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2);
     struct sti_err err;
     assert_int_equal(sti_broker_plugin.life->drain(fix->self, 1000, &err), STI_OK);
     produce_wait(&p); /* what waits for an opening is answered first: a transport waits for it */
@@ -583,8 +584,8 @@ static void test_stopped_while_they_wait(void **state)
     assert_int_equal(f.rows[0].status, STI_E_UNAVAILABLE);
     assert_int_equal(o.row.status, STI_E_UNAVAILABLE);
     fix_stop(fix); /* no open was released */
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens_begun), 2);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens_cancelled), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_cancelled), 2);
     produce_fini(&p);
     fetch_fini(&f);
     release(fix);

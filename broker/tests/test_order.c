@@ -136,12 +136,12 @@ static void test_every_way_to_fail_when_called(void **state)
     produce_send(stream.fix, &other);
     start(&stream, &p);
     check_ends(&p, STI_E_THROTTLED);
-    fs_wait(stream.fix->fs, &stream.fix->fs->appends_held, 1);
-    fs_release_appends(stream.fix->fs);
+    fake_storage_wait(stream.fix->fs, &stream.fix->fs->appends_held, 1);
+    fake_storage_release_appends(stream.fix->fs);
     produce_fini(&other);
     fix_budget(&((struct broker *)stream.fix->self)->limits->produce_budget, 1 << 20);
     stopped(&stream);
-    assert_int_equal(fs_check_dense(stream.fix->fs, "t", 0), 0);
+    assert_int_equal(fake_storage_check_dense(stream.fix->fs, "t", 0), 0);
 }
 
 /* Two rows of one request are in order as well. */
@@ -169,18 +169,18 @@ static void test_failed_append(void **state)
     struct produce_call first, p[TOGETHER], behind[BEHIND], late;
     FAKE_SET(fix->fs, hold_appends, true);
     start(&stream, &first); /* 1 */
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     for (int i = 0; i < TOGETHER; i++) {
         start(&stream, &p[i]); /* 2 to 4: one append */
     }
-    fs_release_append(fix->fs, "t", 0);
+    fake_storage_release_append(fix->fs, "t", 0);
     check_at(&first, 0);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     for (int i = 0; i < BEHIND; i++) {
         start(&stream, &behind[i]); /* 5 and 6: in the queue */
     }
     FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     for (int i = 0; i < TOGETHER; i++) {
         check_ends(&p[i], STI_E_DISK_FULL);
     }
@@ -196,7 +196,7 @@ static void test_failed_append(void **state)
         start(&stream, &p[0]);
         check_at(&p[0], 1 + i);
     }
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 1 + TOGETHER + BEHIND + 1);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 1 + TOGETHER + BEHIND + 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_inflight_bytes", NULL), 0);
 }
 
@@ -209,18 +209,19 @@ static void test_others_are_unharmed(void **state)
     struct produce_call first, mine, alone, p;
     FAKE_SET(fix->fs, hold_appends, true);
     start(&stream, &first);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     start(&stream, &mine);
     produce_init(&alone, STI_ACKS_LEADER);
     produce_add(&alone, "t", 0, 1, 10, 0);
     produce_send(fix, &alone);
     FAKE_SET(fix->fs, append_status, STI_E_RESOURCE_EXHAUSTED);
-    fs_release_append(fix->fs, "t", 0);
+    fake_storage_release_append(fix->fs, "t", 0);
     check_ends(&first, STI_E_RESOURCE_EXHAUSTED);
     check_ends(&mine, STI_E_PRECONDITION);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1); /* only the one that stands alone was left */
+    fake_storage_wait(fix->fs, &fix->fs->appends_held,
+                      1); /* only the one that stands alone was left */
     FAKE_SET(fix->fs, append_status, STI_OK);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     check_at(&alone, 0);
     FAKE_SET(fix->fs, hold_appends, false);
 
@@ -250,7 +251,7 @@ static void test_timeouts(void **state)
     struct produce_call first, timed, behind, p;
     FAKE_SET(fix->fs, hold_appends, true);
     start(&stream, &first); /* 1 */
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     produce_init(&timed, STI_ACKS_LEADER);
     add(&stream, &timed, "t");
     timed.call.timeout_ms = 1;
@@ -259,7 +260,7 @@ static void test_timeouts(void **state)
     start(&stream, &behind); /* 3 */
     fix_clock_resume();
     check_ends(&timed, STI_E_TIMED_OUT);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     check_at(&first, 0);
     check_ends(&behind, STI_E_PRECONDITION);
     FAKE_SET(fix->fs, hold_appends, false);

@@ -88,7 +88,7 @@ static void test_shares(void **state)
         assert_int_equal(create(fix, &eve, "c", 1), STI_E_RESOURCE_EXHAUSTED);
         assert_non_null(strstr(last.call.err.msg, "broker.topics_per_client_max = 2"));
         if (round == 1) {
-            fm_compact(fix->fm);
+            fake_metadata_compact(fix->fm);
         }
         fix->node.last_end = STI_END_ORDERLY;
         fix_restart(fix);
@@ -116,7 +116,7 @@ static void test_proposed_changes_count(void **state)
             t[i].call.request = &eve;
             topic_call_send(fix, fix->vt->create_topic, &t[i]);
         }
-        assert_int_equal(fm_release(fix->fm), 3);
+        assert_int_equal(fake_metadata_release(fix->fm), 3);
         for (int i = 0; i < 3; i++) {
             flag_wait(&t[i].done, 1);
         }
@@ -142,7 +142,7 @@ static void test_a_client_has_few_proposals_in_flight(void **state)
             topic_call_send(fix, fix->vt->alter_topic, &t[i]);
         }
         FAKE_SET(fix->fm, hold, false);
-        assert_int_equal(fm_release(fix->fm), FLYING + 1);
+        assert_int_equal(fake_metadata_release(fix->fm), FLYING + 1);
         for (int i = 0; i <= CALLS; i++) {
             int failure = i < FLYING || i == CALLS ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE;
             flag_wait(&t[i].done, 1);
@@ -158,18 +158,18 @@ static int create_elsewhere(struct fixture *fix, const char *owner, const char *
 {
     static const int32_t replicas[] = {1, 1, 1, 1, 1};
     const uint8_t id[16] = {(uint8_t)name[0]};
-    const struct cat_create command = {.name = name,
-                                       .id = id,
-                                       .partitions = partitions,
-                                       .replication = 1,
-                                       .replicas = replicas,
-                                       .owner = owner,
-                                       .limits = {.topics_share = 2, .partitions_share = 5}};
+    const struct catalog_create command = {.name = name,
+                                           .id = id,
+                                           .partitions = partitions,
+                                           .replication = 1,
+                                           .replicas = replicas,
+                                           .owner = owner,
+                                           .limits = {.topics_share = 2, .partitions_share = 5}};
     struct sti_err err;
     uint64_t index;
     size_t len;
-    uint8_t *bytes = cat_encode_create(&command, &len);
-    int rc = fm_commit(fix->fm, bytes, len, &index, &err);
+    uint8_t *bytes = catalog_encode_create(&command, &len);
+    int rc = fake_metadata_commit(fix->fm, bytes, len, &index, &err);
     free(bytes);
     return rc;
 }
@@ -200,7 +200,7 @@ static void test_nodes_cannot_exceed_a_limit_together(void **state)
     assert_int_equal(create_elsewhere(fix, eve.principal, "d", 4), STI_E_RESOURCE_EXHAUSTED);
     send_held(fix, fix->vt->create_topic, &t[2], &bob, "e", 5); /* eve's proposals take no room */
     send_held(fix, fix->vt->create_topic, &t[3], &root, "f", 3);
-    assert_int_equal(fm_release(fix->fm), 4);
+    assert_int_equal(fake_metadata_release(fix->fm), 4);
     for (int i = 0; i < 4; i++) {
         flag_wait(&t[i].done, 1);
         assert_int_equal(t[i].call.status, expected[i]);
@@ -258,7 +258,7 @@ static void test_the_reserve_is_for_small_owners(void **state)
     assert_int_equal(grow(fix, &eve, "a", 22), STI_E_RESOURCE_EXHAUSTED);
     send_held(fix, fix->vt->alter_topic, &t[0], &eve, "a", 21);
     send_held(fix, fix->vt->create_topic, &t[1], &eve, "b", 2);
-    assert_int_equal(fm_release(fix->fm), 2);
+    assert_int_equal(fake_metadata_release(fix->fm), 2);
     for (int i = 0; i < 2; i++) {
         flag_wait(&t[i].done, 1);
         assert_int_equal(t[i].call.status, i == 0 ? STI_OK : STI_E_RESOURCE_EXHAUSTED);
@@ -285,7 +285,7 @@ static void test_automatic_creations_have_a_share(void **state)
     assert_int_equal(fix->vt->find_leader(fix->self, &bob, "c", 0, &leader, &err),
                      STI_E_UNAVAILABLE);
     assert_string_equal(err.msg, "topic c is being created; try again");
-    assert_int_equal(fm_release(fix->fm), 2);
+    assert_int_equal(fake_metadata_release(fix->fm), 2);
     fix_wait_metric(fix, "streamit_topics_auto_created_total", 2);
     fix_free(fix);
 }

@@ -15,38 +15,38 @@ struct world {
 
 static int apply(struct world *w, uint8_t *command, size_t len)
 {
-    struct cat_image *next;
+    struct catalog_image *next;
     struct sti_err err;
     int verdict = STI_OK;
     assert_non_null(command);
-    assert_int_equal(cat_apply(w->catalog.image, w->index + 1, command, len, &next, &verdict, &err),
-                     STI_OK);
+    assert_int_equal(
+        catalog_apply(w->catalog.image, w->index + 1, command, len, &next, &verdict, &err), STI_OK);
     w->index++;
     free(command);
-    cat_publish(&w->catalog, next);
+    catalog_publish(&w->catalog, next);
     return verdict;
 }
 
 static void join(struct world *w, int32_t id, const char *rack, bool controller_only)
 {
-    const struct cat_node node = {.id = id,
-                                  .incarnation = 1,
-                                  .level = CAT_LEVEL,
-                                  .controller_only = controller_only,
-                                  .address = "",
-                                  .rack = rack,
-                                  .version = ""};
-    const struct cat_register reg = {.node = &node};
+    const struct catalog_node node = {.id = id,
+                                      .incarnation = 1,
+                                      .level = CATALOG_LEVEL,
+                                      .controller_only = controller_only,
+                                      .address = "",
+                                      .rack = rack,
+                                      .version = ""};
+    const struct catalog_register reg = {.node = &node};
     size_t len;
-    uint8_t *command = cat_encode_register(&reg, &len);
+    uint8_t *command = catalog_encode_register(&reg, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
 }
 
 /* As the controller does. */
-static void change(struct world *w, int32_t id, enum cat_node_action action)
+static void change(struct world *w, int32_t id, enum catalog_node_action action)
 {
     size_t len;
-    uint8_t *command = cat_encode_node(id, 0, action, 1, &len);
+    uint8_t *command = catalog_encode_node(id, 0, action, 1, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
 }
 
@@ -55,12 +55,12 @@ static void create_on(struct world *w, const char *name, uint8_t id, int32_t par
 {
     uint8_t topic_id[16] = {id};
     size_t len;
-    const struct cat_create topic = {.name = name,
-                                     .id = topic_id,
-                                     .partitions = partitions,
-                                     .replication = replication,
-                                     .replicas = replicas};
-    uint8_t *command = cat_encode_create(&topic, &len);
+    const struct catalog_create topic = {.name = name,
+                                         .id = topic_id,
+                                         .partitions = partitions,
+                                         .replication = replication,
+                                         .replicas = replicas};
+    uint8_t *command = catalog_encode_create(&topic, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
 }
 
@@ -70,7 +70,7 @@ static void create_sized(struct world *w, const char *name, uint8_t id, int32_t 
     int32_t replicas[PARTITIONS * 5];
     struct sti_err err;
     assert_int_equal(
-        cat_place(w->catalog.image, name, 1, partitions, replication, NULL, replicas, &err),
+        catalog_place(w->catalog.image, name, 1, partitions, replication, NULL, replicas, &err),
         STI_OK);
     create_on(w, name, id, partitions, replication, replicas);
 }
@@ -81,32 +81,32 @@ static void create(struct world *w, const char *name, uint8_t id, int32_t replic
 }
 
 /* Carry a plan out: every new replica comes into sync at once. @return how many partitions moved */
-static uint32_t carry_out(struct world *w, const struct cat_selection *wish)
+static uint32_t carry_out(struct world *w, const struct catalog_selection *wish)
 {
-    const struct cat_image *image = cat_get(&w->catalog);
-    struct cat_plan plan;
+    const struct catalog_image *image = catalog_get(&w->catalog);
+    struct catalog_plan plan;
     struct sti_err err;
     size_t len;
-    assert_int_equal(cat_plan(image, wish, &plan, &err), STI_OK);
+    assert_int_equal(catalog_plan(image, wish, &plan, &err), STI_OK);
     for (uint32_t i = 0; i < plan.count; i++) {
-        const struct cat_move *row = &plan.rows[i];
-        uint8_t *command = cat_encode_reassign(row, 1, &len);
+        const struct catalog_move *row = &plan.rows[i];
+        uint8_t *command = catalog_encode_reassign(row, 1, &len);
         assert_int_equal(apply(w, command, len), STI_OK);
-        const struct cat_partition *p =
-            &cat_find_id(w->catalog.image, row->id)->partitions[row->partition];
-        const struct cat_isr all = {.id = row->id,
-                                    .partition = row->partition,
-                                    .partition_epoch = p->epoch,
-                                    .leader_epoch = p->leader_epoch,
-                                    .nodes = p->replicas,
-                                    .count = p->replica_count};
+        const struct catalog_partition *p =
+            &catalog_find_id(w->catalog.image, row->id)->partitions[row->partition];
+        const struct catalog_isr all = {.id = row->id,
+                                        .partition = row->partition,
+                                        .partition_epoch = p->epoch,
+                                        .leader_epoch = p->leader_epoch,
+                                        .nodes = p->replicas,
+                                        .count = p->replica_count};
         if (p->target > 0) {
-            command = cat_encode_isr(&all, 1, &len);
+            command = catalog_encode_isr(&all, 1, &len);
             assert_int_equal(apply(w, command, len), STI_OK);
         }
     }
     free(plan.rows);
-    cat_unref(image);
+    catalog_unref(image);
     return plan.count;
 }
 
@@ -115,11 +115,11 @@ static uint32_t carry_out(struct world *w, const struct cat_selection *wish)
 static void assert_even(const struct world *w, int32_t first, int32_t last)
 {
     uint32_t replicas[NODES] = {0}, leads[NODES] = {0};
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    while ((topic = cat_next(w->catalog.image, &at)) != NULL) {
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    while ((topic = catalog_next(w->catalog.image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            const struct cat_partition *p = &topic->partitions[i];
+            const struct catalog_partition *p = &topic->partitions[i];
             uint32_t odd = 0;
             assert_int_equal(p->target, 0);
             leads[p->replicas[0]]++;
@@ -152,7 +152,7 @@ static int setup(void **state)
     struct world *w = calloc(1, sizeof *w);
     assert_non_null(w);
     pthread_mutex_init(&w->catalog.mu, NULL);
-    w->catalog.image = cat_image_copy(NULL, 0);
+    w->catalog.image = catalog_image_copy(NULL, 0);
     *state = w;
     return 0;
 }
@@ -160,7 +160,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     struct world *w = *state;
-    cat_unref(w->catalog.image);
+    catalog_unref(w->catalog.image);
     pthread_mutex_destroy(&w->catalog.mu);
     free(w);
     return 0;
@@ -174,70 +174,71 @@ static void test_new_partitions(void **state)
     create(w, "t", 1, 3);
     create(w, "u", 2, 2);
     assert_even(w, 1, 4);
-    assert_int_equal(cat_place(w->catalog.image, "new", 1, 1, 5, NULL, replicas, &err),
+    assert_int_equal(catalog_place(w->catalog.image, "new", 1, 1, 5, NULL, replicas, &err),
                      STI_E_UNAVAILABLE);
-    assert_int_equal(cat_check_replication(w->catalog.image, 1, 5, &err), STI_E_INVALID_ARGUMENT);
-    assert_int_equal(cat_check_replication(w->catalog.image, 5, 5, &err), STI_OK);
+    assert_int_equal(catalog_check_replication(w->catalog.image, 1, 5, &err),
+                     STI_E_INVALID_ARGUMENT);
+    assert_int_equal(catalog_check_replication(w->catalog.image, 5, 5, &err), STI_OK);
 }
 
 static void test_a_node_that_is_down_gets_replicas_only_if_needed(void **state)
 {
     struct world *w = begin(state);
-    change(w, 1, CAT_FENCE);
+    change(w, 1, CATALOG_FENCE);
     create(w, "three", 1, 3);
-    assert_int_equal(cat_replicas_on(w->catalog.image, 1), 0);
+    assert_int_equal(catalog_replicas_on(w->catalog.image, 1), 0);
     create(w, "four", 2, 4);
-    assert_int_equal(cat_replicas_on(w->catalog.image, 1), PARTITIONS);
-    const struct cat_topic *topic = cat_find(w->catalog.image, "four");
+    assert_int_equal(catalog_replicas_on(w->catalog.image, 1), PARTITIONS);
+    const struct catalog_topic *topic = catalog_find(w->catalog.image, "four");
     for (int32_t i = 0; i < PARTITIONS; i++) {
-        const struct cat_partition *p = &topic->partitions[i];
+        const struct catalog_partition *p = &topic->partitions[i];
         assert_in_range(p->leader, 2, 4);
-        assert_int_equal(p->isr, 15u & ~(1u << cat_replica_index(p, 1)));
+        assert_int_equal(p->isr, 15u & ~(1u << catalog_replica_index(p, 1)));
     }
     int32_t replicas[3];
     struct sti_err err;
     for (int32_t id = 2; id <= 4; id++) {
-        change(w, id, CAT_FENCE);
+        change(w, id, CATALOG_FENCE);
     }
-    assert_int_equal(cat_place(w->catalog.image, "new", 1, 1, 3, NULL, replicas, &err),
+    assert_int_equal(catalog_place(w->catalog.image, "new", 1, 1, 3, NULL, replicas, &err),
                      STI_E_UNAVAILABLE);
 }
 
 static void test_the_offsets_topic_does_not_prevent_a_removal(void **state)
 {
     struct world *w = *state;
-    const struct cat_selection removal = {.partition = -1, .excluded_node = 3};
+    const struct catalog_selection removal = {.partition = -1, .excluded_node = 3};
     for (int32_t id = 1; id <= 3; id++) {
         join(w, id, "", false);
     }
-    create(w, CAT_OFFSETS_TOPIC, 1, 3);
+    create(w, CATALOG_OFFSETS_TOPIC, 1, 3);
     assert_int_equal(carry_out(w, &removal), PARTITIONS);
-    assert_int_equal(cat_find(w->catalog.image, CAT_OFFSETS_TOPIC)->replication, 2);
-    assert_int_equal(cat_replicas_on(w->catalog.image, 3), 0);
+    assert_int_equal(catalog_find(w->catalog.image, CATALOG_OFFSETS_TOPIC)->replication, 2);
+    assert_int_equal(catalog_replicas_on(w->catalog.image, 3), 0);
 }
 
 static void test_the_default_replication_follows_the_brokers(void **state)
 {
     struct world *w = *state;
-    assert_int_equal(cat_default_replication(w->catalog.image, 0), 1);
+    assert_int_equal(catalog_default_replication(w->catalog.image, 0), 1);
     join(w, 1, "", false);
-    assert_int_equal(cat_default_replication(w->catalog.image, 0), 1);
-    assert_int_equal(cat_default_replication(w->catalog.image, 3), 3);
+    assert_int_equal(catalog_default_replication(w->catalog.image, 0), 1);
+    assert_int_equal(catalog_default_replication(w->catalog.image, 3), 3);
     join(w, 2, "", false);
     join(w, 9, "", true);
-    assert_int_equal(cat_default_replication(w->catalog.image, 3), 2);
+    assert_int_equal(catalog_default_replication(w->catalog.image, 3), 2);
     join(w, 3, "", false);
-    change(w, 3, CAT_FENCE);
-    assert_int_equal(cat_default_replication(w->catalog.image, 3), 3);
+    change(w, 3, CATALOG_FENCE);
+    assert_int_equal(catalog_default_replication(w->catalog.image, 3), 3);
     join(w, 4, "", false);
-    assert_int_equal(cat_default_replication(w->catalog.image, 3), 3);
+    assert_int_equal(catalog_default_replication(w->catalog.image, 3), 3);
 }
 
 /* Two nodes are added, and filled. What is even stays as it is. */
 static void test_balance(void **state)
 {
     struct world *w = begin(state);
-    const struct cat_selection wish = {.partition = -1, .excluded_node = -1, .balance = true};
+    const struct catalog_selection wish = {.partition = -1, .excluded_node = -1, .balance = true};
     create(w, "t", 1, 3);
     create(w, "u", 2, 1);
     assert_int_equal(carry_out(w, &wish), 0);
@@ -252,7 +253,7 @@ static void test_balance(void **state)
 static void test_fill_a_fourth_node(void **state)
 {
     struct world *w = *state;
-    const struct cat_selection wish = {.partition = -1, .excluded_node = -1, .balance = true};
+    const struct catalog_selection wish = {.partition = -1, .excluded_node = -1, .balance = true};
     for (int32_t i = 1; i <= 3; i++) {
         join(w, i, "", false);
     }
@@ -266,58 +267,58 @@ static void test_fill_a_fourth_node(void **state)
 static void test_a_node_goes(void **state)
 {
     struct world *w = begin(state);
-    const struct cat_selection wish = {.partition = -1, .excluded_node = 4};
-    struct cat_plan plan;
+    const struct catalog_selection wish = {.partition = -1, .excluded_node = 4};
+    struct catalog_plan plan;
     struct sti_err err;
     create(w, "t", 1, 3);
     assert_int_equal(carry_out(w, &wish), PARTITIONS * 3 / 4);
-    change(w, 4, CAT_REMOVE);
-    assert_null(cat_node(w->catalog.image, 4));
-    const struct cat_selection next = {.partition = -1, .excluded_node = 3};
-    assert_int_equal(cat_plan(w->catalog.image, &next, &plan, &err), STI_E_PRECONDITION);
+    change(w, 4, CATALOG_REMOVE);
+    assert_null(catalog_node(w->catalog.image, 4));
+    const struct catalog_selection next = {.partition = -1, .excluded_node = 3};
+    assert_int_equal(catalog_plan(w->catalog.image, &next, &plan, &err), STI_E_PRECONDITION);
     assert_null(plan.rows);
 }
 
 static void test_more_replicas_and_back(void **state)
 {
     struct world *w = begin(state);
-    struct cat_selection wish = {
+    struct catalog_selection wish = {
         .topic = "t", .partition = -1, .excluded_node = -1, .replication = 3};
-    struct cat_plan plan;
+    struct catalog_plan plan;
     struct sti_err err;
     create(w, "t", 1, 1);
     create(w, "u", 2, 1);
     assert_int_equal(carry_out(w, &wish), PARTITIONS);
-    assert_int_equal(cat_find(w->catalog.image, "t")->replication, 3);
-    assert_int_equal(cat_find(w->catalog.image, "u")->partitions[0].replica_count, 1);
+    assert_int_equal(catalog_find(w->catalog.image, "t")->replication, 3);
+    assert_int_equal(catalog_find(w->catalog.image, "u")->partitions[0].replica_count, 1);
     wish.replication = 1;
     assert_int_equal(carry_out(w, &wish), PARTITIONS);
-    assert_int_equal(cat_find(w->catalog.image, "t")->partitions[7].replica_count, 1);
+    assert_int_equal(catalog_find(w->catalog.image, "t")->partitions[7].replica_count, 1);
     /* A move that has not ended is undone. */
-    const struct cat_partition was = cat_find(w->catalog.image, "t")->partitions[0];
+    const struct catalog_partition was = catalog_find(w->catalog.image, "t")->partitions[0];
     int32_t had = was.replicas[0], other = had % 4 + 1;
-    wish = (struct cat_selection){
+    wish = (struct catalog_selection){
         .topic = "t", .replicas = &other, .replica_count = 1, .excluded_node = -1};
-    assert_int_equal(cat_plan(w->catalog.image, &wish, &plan, &err), STI_OK);
+    assert_int_equal(catalog_plan(w->catalog.image, &wish, &plan, &err), STI_OK);
     assert_int_equal(plan.count, 1);
     size_t len;
-    uint8_t *command = cat_encode_reassign(plan.rows, 1, &len);
+    uint8_t *command = catalog_encode_reassign(plan.rows, 1, &len);
     free(plan.rows);
     assert_int_equal(apply(w, command, len), STI_OK);
-    assert_int_equal(cat_find(w->catalog.image, "t")->partitions[0].replica_count, 2);
-    wish = (struct cat_selection){.partition = -1, .excluded_node = -1, .cancel = true};
+    assert_int_equal(catalog_find(w->catalog.image, "t")->partitions[0].replica_count, 2);
+    wish = (struct catalog_selection){.partition = -1, .excluded_node = -1, .cancel = true};
     assert_int_equal(carry_out(w, &wish), 1);
-    assert_int_equal(cat_find(w->catalog.image, "t")->partitions[0].replica_count, 1);
-    assert_int_equal(cat_find(w->catalog.image, "t")->partitions[0].replicas[0], had);
+    assert_int_equal(catalog_find(w->catalog.image, "t")->partitions[0].replica_count, 1);
+    assert_int_equal(catalog_find(w->catalog.image, "t")->partitions[0].replicas[0], had);
     wish.topic = "none";
-    assert_int_equal(cat_plan(w->catalog.image, &wish, &plan, &err), STI_E_UNKNOWN_TOPIC);
+    assert_int_equal(catalog_plan(w->catalog.image, &wish, &plan, &err), STI_E_UNKNOWN_TOPIC);
 }
 
 /* ---- balance within each topic -------------------------------------------------------------- */
 
 enum { SIZES = 40, REPLICAS = -1, LEADERS = 0 };
 
-static const struct cat_selection balance_all = {
+static const struct catalog_selection balance_all = {
     .partition = -1, .excluded_node = -1, .balance = true};
 
 /* The largest difference between two of the nodes 1 to `nodes`.
@@ -326,12 +327,12 @@ static const struct cat_selection balance_all = {
 static uint32_t spread(const struct world *w, const char *name, int32_t nodes, int32_t what)
 {
     uint32_t counts[NODES] = {0}, least = UINT32_MAX, most = 0;
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    while ((topic = cat_next(w->catalog.image, &at)) != NULL) {
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    while ((topic = catalog_next(w->catalog.image, &at)) != NULL) {
         bool selected = name == NULL || strcmp(name, topic->name) == 0;
         for (int32_t i = 0; selected && i < topic->partition_count; i++) {
-            const struct cat_partition *p = &topic->partitions[i];
+            const struct catalog_partition *p = &topic->partitions[i];
             counts[p->replicas[p->replicas[0] == what]]++;
             for (uint32_t k = 1; what == REPLICAS && k < p->replica_count; k++) {
                 counts[p->replicas[k]]++;
@@ -364,7 +365,7 @@ static void create_all_sizes(struct world *w, int32_t replication)
 static void assert_topics_even(const struct world *w, int32_t nodes, uint32_t slack)
 {
     for (int32_t size = 1; size <= SIZES; size++) {
-        bool replicated = cat_find(w->catalog.image, sized(size))->replication > 1;
+        bool replicated = catalog_find(w->catalog.image, sized(size))->replication > 1;
         assert_in_range(spread(w, sized(size), nodes, REPLICAS), 0, 1);
         assert_in_range(spread(w, sized(size), nodes, LEADERS), 0, 1);
         for (int32_t failed = 1; replicated && failed <= nodes; failed++) {
@@ -411,9 +412,9 @@ static void test_the_survivors_share_the_leaders_of_a_fenced_node(void **state)
     struct world *w = restart(state, 3);
     uint32_t leads[NODES] = {0};
     create(w, "t", 1, 3);
-    change(w, 2, CAT_FENCE);
+    change(w, 2, CATALOG_FENCE);
     for (int32_t i = 0; i < PARTITIONS; i++) {
-        leads[cat_find(w->catalog.image, "t")->partitions[i].leader]++;
+        leads[catalog_find(w->catalog.image, "t")->partitions[i].leader]++;
     }
     assert_int_equal(leads[1], PARTITIONS / 2);
     assert_int_equal(leads[3], PARTITIONS / 2);
@@ -432,18 +433,19 @@ static void test_elections_spread_a_failover_from_their_level_on(void **state)
         struct world *w = restart(state, 3);
         size_t len;
         if (finalized) {
-            uint8_t *command = cat_encode_level(CAT_LEVEL_SPREAD_FAILOVER, &len);
+            uint8_t *command = catalog_encode_level(CATALOG_LEVEL_SPREAD_FAILOVER, &len);
             assert_int_equal(apply(w, command, len), STI_OK);
         }
         for (int32_t size = 1; size <= SIZES; size++) {
             create_on(w, sized(size), (uint8_t)size, size, 3, replicas);
         }
         uint64_t elections = w->catalog.image->elections;
-        change(w, failed, run < 6 ? CAT_FENCE : CAT_DRAIN);
+        change(w, failed, run < 6 ? CATALOG_FENCE : CATALOG_DRAIN);
         for (int32_t size = 1; size <= SIZES; size++) {
-            const struct cat_partition *all = cat_find(w->catalog.image, sized(size))->partitions;
+            const struct catalog_partition *all =
+                catalog_find(w->catalog.image, sized(size))->partitions;
             int32_t leads[NODES] = {0};
-            for (const struct cat_partition *p = all; p < all + size; p++) {
+            for (const struct catalog_partition *p = all; p < all + size; p++) {
                 bool moved = p->replicas[0] == failed;
                 assert_true(p->leader == p->replicas[moved] || (moved && finalized));
                 assert_int_equal(p->leader_epoch, moved);
@@ -462,13 +464,13 @@ static void test_a_failover_is_spread_only_over_the_isr(void **state)
 {
     struct world *w = restart(state, 3);
     size_t len;
-    uint8_t *command = cat_encode_level(CAT_LEVEL_SPREAD_FAILOVER, &len);
+    uint8_t *command = catalog_encode_level(CATALOG_LEVEL_SPREAD_FAILOVER, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
     create_on(w, "t", 1, 2, 3, (const int32_t[]){1, 2, 3, 2, 1, 3});
-    change(w, 3, CAT_FENCE);
-    change(w, 3, CAT_UNFENCE);
-    change(w, 1, CAT_FENCE);
-    assert_int_equal(cat_find(w->catalog.image, "t")->partitions[0].leader, 2);
+    change(w, 3, CATALOG_FENCE);
+    change(w, 3, CATALOG_UNFENCE);
+    change(w, 1, CATALOG_FENCE);
+    assert_int_equal(catalog_find(w->catalog.image, "t")->partitions[0].leader, 2);
 }
 
 static void test_the_survivors_share_topics_of_one_partition(void **state)
@@ -501,7 +503,7 @@ static void test_added_partitions_even_out_their_topic(void **state)
     struct sti_err err;
     create_on(w, "t", 1, 4, 1, (const int32_t[]){1, 1, 2, 2});
     create_on(w, "u", 2, 5, 1, (const int32_t[]){3, 3, 3, 3, 3});
-    assert_int_equal(cat_place(w->catalog.image, "t", 1, 2, 1, NULL, replicas, &err), STI_OK);
+    assert_int_equal(catalog_place(w->catalog.image, "t", 1, 2, 1, NULL, replicas, &err), STI_OK);
     assert_int_equal(replicas[0], 3);
     assert_int_equal(replicas[1], 3);
 }
@@ -510,7 +512,7 @@ static void test_added_partitions_even_out_their_topic(void **state)
 static void test_balance_evens_out_each_topic(void **state)
 {
     for (int32_t replication = 1; replication <= 3; replication++) {
-        const struct cat_selection grow = {
+        const struct catalog_selection grow = {
             .partition = -1, .excluded_node = -1, .replication = replication};
         struct world *w = restart(state, 1);
         create_all_sizes(w, 1);
@@ -525,8 +527,8 @@ static void test_balance_evens_out_each_topic(void **state)
             assert_int_equal(carry_out(w, &balance_all), 0);
         }
         for (int32_t node = 6; node > 3; node--) {
-            carry_out(w, &(struct cat_selection){.partition = -1, .excluded_node = node});
-            change(w, node, CAT_REMOVE);
+            carry_out(w, &(struct catalog_selection){.partition = -1, .excluded_node = node});
+            change(w, node, CATALOG_REMOVE);
         }
         carry_out(w, &balance_all);
         assert_topics_even(w, 3, 1);
@@ -554,7 +556,7 @@ static void test_balance_varies_the_successors(void **state)
 static void test_balance_copies_only_the_share_of_a_new_node(void **state)
 {
     struct world *w = restart(state, 3);
-    struct cat_plan plan;
+    struct catalog_plan plan;
     struct sti_err err;
     create(w, "t", 1, 3);
     join(w, 4, "", false);
@@ -563,12 +565,13 @@ static void test_balance_copies_only_the_share_of_a_new_node(void **state)
         assert_int_equal(spread(w, "t", 4, failed), 0);
     }
     join(w, 5, "", false);
-    assert_int_equal(cat_plan(w->catalog.image, &balance_all, &plan, &err), STI_OK);
+    assert_int_equal(catalog_plan(w->catalog.image, &balance_all, &plan, &err), STI_OK);
     uint32_t copies = 0;
-    for (const struct cat_move *move = plan.rows; move < plan.rows + plan.count; move++) {
-        const struct cat_topic *topic = cat_find(w->catalog.image, "t");
+    for (const struct catalog_move *move = plan.rows; move < plan.rows + plan.count; move++) {
+        const struct catalog_topic *topic = catalog_find(w->catalog.image, "t");
         for (uint32_t i = 0; i < move->replica_count; i++) {
-            copies += cat_replica_index(&topic->partitions[move->partition], move->replicas[i]) < 0;
+            copies +=
+                catalog_replica_index(&topic->partitions[move->partition], move->replicas[i]) < 0;
         }
     }
     free(plan.rows);
@@ -596,7 +599,7 @@ static void join_three_racks(struct world *w)
 
 static void assert_in_three_racks(const struct world *w, const char *name)
 {
-    const struct cat_topic *topic = cat_find(w->catalog.image, name);
+    const struct catalog_topic *topic = catalog_find(w->catalog.image, name);
 
     for (int32_t i = 0; i < topic->partition_count; i++) {
         unsigned racks = 0;
@@ -621,7 +624,7 @@ static void test_balance_spreads_an_even_topic_over_the_racks(void **state)
 static void test_fewer_replicas_keep_all_racks(void **state)
 {
     struct world *w = *state;
-    const struct cat_selection three = {
+    const struct catalog_selection three = {
         .topic = "t", .partition = -1, .replication = 3, .excluded_node = -1};
     join_three_racks(w);
     create_on(w, "t", 1, 1, 4, (const int32_t[]){1, 2, 3, 5});

@@ -29,7 +29,7 @@ static void test_appends_in_order(void **state)
     assert_int_equal(fix_produce(fix, "t", 0, 3), 0);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 3);
     assert_int_equal(fix_produce(fix, "t", 0, 5), 4);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 9);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 9);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_records_total", NULL), 9);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_inflight_bytes", NULL), 0);
 }
@@ -70,7 +70,7 @@ static void test_unknown_places(void **state)
     produce_add(&p, "t", 0, 1, 10, 0);
     p.rows[0].topic_id[3] = 9;
     refused(fix, &p, STI_E_UNKNOWN_TOPIC, "topic t was deleted and created again");
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 0);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 0);
 }
 
 static void test_bad_batches(void **state)
@@ -98,7 +98,7 @@ static void test_bad_batches(void **state)
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_CORRUPT_BATCH);
     produce_fini(&p);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 0);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 0);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
 }
 
@@ -126,7 +126,7 @@ static void test_transactions(void **state)
     patch_producer(&p, 7, STI_BATCH_TRANSACTIONAL);
     refused(fix, &p, STI_E_INVALID_ARGUMENT,
             "t-0: a batch is transactional if and only if its request has a transactional id");
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 0);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 0);
 }
 
 /* Bytes of a batch may be cut anywhere, also within the patched header. */
@@ -148,7 +148,7 @@ static void test_scattered_batch(void **state)
         assert_int_equal(p.rows[0].status, STI_OK);
         produce_fini(&p);
     }
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 126);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 126);
 }
 
 /* What waits while an append is under way becomes one append, in order. */
@@ -163,11 +163,11 @@ static void test_combining(void **state)
         produce_add(&p[i], "t", 0, 1 + i % 3, 10, 0);
         produce_send(fix, &p[i]);
         if (i == 0) {
-            fs_wait(fix->fs, &fix->fs->appends_held, 1);
+            fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
         }
     }
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends), 1);
-    fs_release_appends(fix->fs);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), 1);
+    fake_storage_release_appends(fix->fs);
     int64_t next = 0;
     for (int i = 0; i <= WAITING; i++) {
         produce_wait(&p[i]);
@@ -176,9 +176,9 @@ static void test_combining(void **state)
         next += 1 + i % 3;
         produce_fini(&p[i]);
     }
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends), 2);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->batches_max), WAITING);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), next);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->batches_max), WAITING);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), next);
 }
 
 static void test_append_is_bounded(void **state)
@@ -192,17 +192,17 @@ static void test_append_is_bounded(void **state)
         produce_add(&p[i], "t", 0, 1, (1 << 20) + (1 << 19), 0);
         produce_send(fix, &p[i]);
         if (i == 0) {
-            fs_wait(fix->fs, &fix->fs->appends_held, 1);
+            fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
         }
     }
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     for (int i = 0; i < CALLS; i++) {
         produce_wait(&p[i]);
         assert_int_equal(p[i].rows[0].base_offset, i);
         produce_fini(&p[i]);
     }
     /* 1.5 MiB each: five fit into an append of 8 MiB. */
-    assert_int_equal(fs_get(fix->fs, &fix->fs->batches_max), 5);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->batches_max), 5);
 }
 
 static void test_rows_answer_alone(void **state)
@@ -248,7 +248,7 @@ static void test_throttled(void **state)
     produce_init(&first, STI_ACKS_LEADER);
     produce_add(&first, "t", 0, 1, 500, 0); /* alone it is taken, whatever the limit */
     produce_send(fix, &first);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     produce_init(&second, STI_ACKS_LEADER);
     produce_add(&second, "t", 0, 1, 10, 0);
     produce_add(&second, "nope", 0, 1, 10, 0);
@@ -261,13 +261,13 @@ static void test_throttled(void **state)
     produce_fini(&second);
     assert_int_equal(fix->vt->admit(fix->self, &a.admit), STI_E_THROTTLED);
     assert_int_equal(flag_get(&a.resumed), 0);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     flag_wait(&a.resumed, 1);
     produce_fini(&first);
     assert_int_equal(fix->vt->admit(fix->self, &a.admit), STI_OK);
     assert_int_equal(
         test_host_metric(fix->th, "streamit_produce_throttled_total", "limit=\"share\""), 1);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 1);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 1);
 }
 
 enum { WAITERS = 100 };
@@ -281,12 +281,12 @@ static void note_resumed(struct sti_admit *admit)
     resumed[resumed_count++] = admit;
 }
 
-static struct brk_claim take(struct broker *broker, const struct sti_request *request,
-                             uint64_t bytes)
+static struct broker_claim take(struct broker *broker, const struct sti_request *request,
+                                uint64_t bytes)
 {
-    struct brk_claim claim;
+    struct broker_claim claim;
     assert_int_equal(
-        brk_budget_enter(&broker->limits->produce_budget, request, bytes, &claim, NULL), STI_OK);
+        broker_budget_enter(&broker->limits->produce_budget, request, bytes, &claim, NULL), STI_OK);
     return claim;
 }
 
@@ -300,27 +300,27 @@ static void test_only_waiters_that_fit_are_resumed(void **state)
     struct sti_admit floods[WAITERS];
     struct sti_admit small = {.bytes = 10, .resume = note_resumed, .request = &sibling};
     fix_budget(&broker->limits->produce_budget, 1000);
-    struct brk_claim held = take(broker, &flood, 500);
+    struct broker_claim held = take(broker, &flood, 500);
     for (int i = 0; i < WAITERS; i++) {
         floods[i] = (struct sti_admit){.bytes = 250, .resume = note_resumed, .request = &flood};
-        assert_int_equal(brk_admit(broker, &floods[i]), STI_E_THROTTLED);
+        assert_int_equal(broker_admit(broker, &floods[i]), STI_E_THROTTLED);
     }
-    assert_int_equal(brk_admit(broker, &small), STI_OK); /* it passes the large ones */
+    assert_int_equal(broker_admit(broker, &small), STI_OK); /* it passes the large ones */
     /* The end of a request resumes only the client that has room. */
     small.request = &other;
     small.bytes = 250;
-    struct brk_claim rest = take(broker, &other, 500);
-    assert_int_equal(brk_admit(broker, &small), STI_E_THROTTLED);
-    brk_admission_leave(broker, &rest);
+    struct broker_claim rest = take(broker, &other, 500);
+    assert_int_equal(broker_admit(broker, &small), STI_E_THROTTLED);
+    broker_admission_leave(broker, &rest);
     assert_int_equal(resumed_count, 1);
     assert_ptr_equal(resumed[0], &small);
-    assert_int_equal(brk_admit(broker, &small), STI_OK);
+    assert_int_equal(broker_admit(broker, &small), STI_OK);
     assert_int_equal(resumed_count, 1);
     /* All get their turn, one at a time, even if none of them goes on to produce. */
-    brk_admission_leave(broker, &held);
+    broker_admission_leave(broker, &held);
     for (int i = 1; i <= WAITERS; i++) {
         assert_int_equal(resumed_count, i + 1);
-        assert_int_equal(brk_admit(broker, resumed[i]), STI_OK);
+        assert_int_equal(broker_admit(broker, resumed[i]), STI_OK);
     }
     assert_int_equal(resumed_count, WAITERS + 1);
     assert_false(atomic_load(&broker->limits->admit_waiting));
@@ -330,19 +330,19 @@ static void test_one_request_leaves_room(void **state)
 {
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
-    struct brk_budget *budget = &broker->limits->produce_budget;
+    struct broker_budget *budget = &broker->limits->produce_budget;
     const struct sti_request large = {.principal = "a", .connection = 1};
     const struct sti_request sibling = {.principal = "a", .connection = 2};
     const struct sti_request other = {.principal = "b", .connection = 3};
     struct sti_admit admit = {.bytes = 5000, .resume = note_resumed, .request = &other};
-    struct brk_claim refused;
+    struct broker_claim refused;
     fix_budget(budget, 1000);
-    struct brk_claim first = take(broker, &large, 5000);
-    assert_int_equal(brk_budget_enter(budget, &sibling, 5000, &refused, NULL), STI_E_THROTTLED);
-    assert_int_equal(brk_admit(broker, &admit), STI_OK);
-    struct brk_claim second = take(broker, &other, admit.bytes);
-    brk_admission_leave(broker, &first);
-    brk_admission_leave(broker, &second);
+    struct broker_claim first = take(broker, &large, 5000);
+    assert_int_equal(broker_budget_enter(budget, &sibling, 5000, &refused, NULL), STI_E_THROTTLED);
+    assert_int_equal(broker_admit(broker, &admit), STI_OK);
+    struct broker_claim second = take(broker, &other, admit.bytes);
+    broker_admission_leave(broker, &first);
+    broker_admission_leave(broker, &second);
     assert_int_equal(atomic_load(&budget->pool.used), 0);
 }
 

@@ -17,7 +17,7 @@ static struct worker a, b;
 static struct seen {
     int status; /* of each call of the coordinator */
     bool holds;
-    struct grp_queue_store *held[HELD_MAX];
+    struct group_queue_store *held[HELD_MAX];
     unsigned held_count, loads, writes;
     unsigned loss_lines, not_stored_lines, cut_lines;
     uint64_t lost; /* the sum in the log */
@@ -27,12 +27,12 @@ static struct seen {
 } seen;
 
 /* NOLINTBEGIN(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp) */
-void __real_grp_queue_store(struct broker *broker, struct grp_queue_store *store);
-void __wrap_grp_queue_store(struct broker *broker, struct grp_queue_store *store);
+void __real_group_queue_store(struct broker *broker, struct group_queue_store *store);
+void __wrap_group_queue_store(struct broker *broker, struct group_queue_store *store);
 
-void __wrap_grp_queue_store(struct broker *broker, struct grp_queue_store *store)
+void __wrap_group_queue_store(struct broker *broker, struct group_queue_store *store)
 {
-    ++*(store->operation == GRP_QUEUE_LOAD ? &seen.loads : &seen.writes);
+    ++*(store->operation == GROUP_QUEUE_LOAD ? &seen.loads : &seen.writes);
     if (seen.holds) {
         assert_true(seen.held_count < HELD_MAX);
         seen.held[seen.held_count++] = store;
@@ -40,7 +40,7 @@ void __wrap_grp_queue_store(struct broker *broker, struct grp_queue_store *store
         store->status = sti_err_set(&store->err, seen.status, "injected");
         store->done(store);
     } else {
-        __real_grp_queue_store(broker, store);
+        __real_group_queue_store(broker, store);
     }
 }
 /* NOLINTEND(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp) */
@@ -54,7 +54,7 @@ static void release_stores(void)
 {
     seen.holds = false;
     while (seen.held_count > 0) {
-        __real_grp_queue_store(fix->self, seen.held[--seen.held_count]);
+        __real_group_queue_store(fix->self, seen.held[--seen.held_count]);
     }
 }
 
@@ -357,7 +357,7 @@ static void cancelled_and_returned_deliveries_do_not_count(void **state)
     FAKE_SET(fix->fs, hold_reads, true);
     park(&a, 1);
     fix->vt->queue_cancel(fix->self, &a.call);
-    (void)fs_release_reads(fix->fs);
+    (void)fake_storage_release_reads(fix->fs);
     assert_string_equal(got_within(&a, 1), "");
     TAKE(&a, 1, "0");
     park(&b, 1);
@@ -432,7 +432,7 @@ static void idle_partitions_cost_little_and_busy_ones_take_turns(void **state)
     TAKE(&a, 1, "");
     assert_int_equal(seen.loads, 300);
     assert_true(list_is_empty(&a.call.session->ready));
-    HASH_FOR_EACH (queue, &a.call.session->group->queues, struct que_queue, node) {
+    HASH_FOR_EACH (queue, &a.call.session->group->queues, struct queue_partition, node) {
         assert_null(queue->activity);
     }
     (void)fix_produce(fix, "t", 7, 3);
@@ -470,7 +470,7 @@ static void a_slow_read_delays_others_only_briefly(void **state)
     FAKE_SET(fix->fs, hold_reads, false);
     park(&b, 1);
     assert_string_equal(got_within(&b, 50), "0");
-    (void)fs_release_reads(fix->fs);
+    (void)fake_storage_release_reads(fix->fs);
     assert_string_equal(got_within(&a, 1), "1");
 }
 
@@ -504,8 +504,8 @@ static void locks_outlive_the_coordinator(void **state)
     ACK(&a, RENEW, 1, 1);
     TAKE(&b, 9, "2"); /* the count of offset 0 is not stored */
     seen.status = STI_OK;
-    fix_role(fix, BRK_OFFSETS_TOPIC, 'g' % 2, 2, 2);
-    fix_role(fix, BRK_OFFSETS_TOPIC, 'g' % 2, 1, 1);
+    fix_role(fix, BROKER_OFFSETS_TOPIC, 'g' % 2, 2, 2);
+    fix_role(fix, BROKER_OFFSETS_TOPIC, 'g' % 2, 1, 1);
     ACK(&a, ACCEPT, 1, 1);
     TAKE(&b, 9, "0x2");
     assert_int_equal(seen.loads, 1);
@@ -576,7 +576,7 @@ static void the_state_is_cut_where_the_log_has_lost_its_tail(void **state)
     for (int kept = 2; kept >= 0; kept -= 2) { /* a topic in memory keeps nothing */
         close_both();
         fix_stop(fix);
-        fs_cut(fix->fs, "t", 0, kept);
+        fake_storage_cut(fix->fs, "t", 0, kept);
         fix->node.last_end = STI_END_UNCLEAN;
         fix_start(fix);
         put(1, 9);
@@ -782,13 +782,13 @@ static void a_new_leader_needs_no_worker_for_dead_letters(void **state)
     close_both();
 
     fix_role(fix, "t", 0, 2, 2);
-    fix_role(fix, BRK_OFFSETS_TOPIC, 'g' % 2, 2, 2);
+    fix_role(fix, BROKER_OFFSETS_TOPIC, 'g' % 2, 2, 2);
     run_ms(3000);
     assert_true(list_is_empty(&node()->queues->groups));
     open_both(); /* they make no call */
 
     fix_role(fix, "t", 0, 1, 1);
-    fix_role(fix, BRK_OFFSETS_TOPIC, 'g' % 2, 1, 1);
+    fix_role(fix, BROKER_OFFSETS_TOPIC, 'g' % 2, 1, 1);
     run_ms(10000);
     METRIC("dead_letters_waiting", 2);
     assert_non_null(strstr(seen.condition, "compact"));
@@ -904,7 +904,7 @@ static void locks_leave_memory_for_workers_and_other_partitions(void **state)
     /* One slow job does not keep the memory of the others. */
     uint64_t held = pool_held(account);
     ACK(&a, ACCEPT, 1, locked - 1);
-    assert_true(pool_held(account) + (uint64_t)locked * sizeof(struct que_record) / 2 < held);
+    assert_true(pool_held(account) + (uint64_t)locked * sizeof(struct queue_record) / 2 < held);
 
     pool_give(account, filled + share / 2);
     pool_close(account);

@@ -31,35 +31,35 @@ static void configure(struct fixture *fix, const char *key, const char *value)
 
 enum { NODES = 4, NODE_ID_STEP = 100 };
 
-static struct grp_leaders leaders_of(const uint32_t partitions[NODES])
+static struct group_leaders leaders_of(const uint32_t partitions[NODES])
 {
-    struct grp_leaders leaders = {.count = 0};
+    struct group_leaders leaders = {.count = 0};
     for (int32_t node = NODES - 1; node >= 0; node--) {
         for (uint32_t i = 0; i < partitions[node]; i++) {
-            grp_leaders_add(&leaders, node * NODE_ID_STEP);
+            group_leaders_add(&leaders, node * NODE_ID_STEP);
         }
     }
     return leaders;
 }
 
-static void check_division(const struct grp_leaders *leaders, uint32_t worker_count)
+static void check_division(const struct group_leaders *leaders, uint32_t worker_count)
 {
     uint32_t share = (leaders->partition_count + worker_count - 1) / worker_count;
     uint32_t workers[NODES] = {0}, further_leaders = 0;
 
     for (uint32_t rank = 0; rank < worker_count; rank++) {
-        const struct grp_node_range range = grp_leaders_assign(leaders, rank, worker_count);
+        const struct group_node_range range = group_leaders_assign(leaders, rank, worker_count);
         uint32_t own = 0;
         for (uint32_t i = 0; i < leaders->count; i++) {
-            own += grp_range_has(range, leaders->nodes[i].id);
-            workers[i] += grp_range_has(range, leaders->nodes[i].id);
+            own += group_range_has(range, leaders->nodes[i].id);
+            workers[i] += group_range_has(range, leaders->nodes[i].id);
         }
         assert_in_range(own, 1, share);
         further_leaders += own - 1;
 
         if (share == 1) {
-            const struct grp_node_range after_join =
-                grp_leaders_assign(leaders, rank, worker_count + 1);
+            const struct group_node_range after_join =
+                group_leaders_assign(leaders, rank, worker_count + 1);
             assert_memory_equal(&range, &after_join, sizeof range);
         }
     }
@@ -77,7 +77,7 @@ static void each_leader_gets_its_share_of_workers_with_few_other_leaders(void **
     (void)state;
     for (uint32_t n = 1; n < 5 * 5 * 5 * 5; n++) {
         const uint32_t partitions[NODES] = {n % 5, n / 5 % 5, n / 25 % 5, n / 125 * 3};
-        const struct grp_leaders leaders = leaders_of(partitions);
+        const struct group_leaders leaders = leaders_of(partitions);
         for (uint32_t worker_count = 1; worker_count <= 20; worker_count++) {
             check_division(&leaders, worker_count);
         }
@@ -87,14 +87,14 @@ static void each_leader_gets_its_share_of_workers_with_few_other_leaders(void **
 static void leaders_beyond_the_limit_have_workers_too(void **state)
 {
     (void)state;
-    struct grp_leaders leaders = {.count = 0};
-    for (int32_t node = 2 * GRP_LEADERS_MAX; node >= 0; node--) {
-        grp_leaders_add(&leaders, node);
+    struct group_leaders leaders = {.count = 0};
+    for (int32_t node = 2 * GROUP_LEADERS_MAX; node >= 0; node--) {
+        group_leaders_add(&leaders, node);
     }
 
-    for (int32_t node = 0; node <= 2 * GRP_LEADERS_MAX; node++) {
-        assert_true(grp_range_has(grp_leaders_assign(&leaders, 0, 2), node) !=
-                    grp_range_has(grp_leaders_assign(&leaders, 1, 2), node));
+    for (int32_t node = 0; node <= 2 * GROUP_LEADERS_MAX; node++) {
+        assert_true(group_range_has(group_leaders_assign(&leaders, 0, 2), node) !=
+                    group_range_has(group_leaders_assign(&leaders, 1, 2), node));
     }
 }
 
@@ -141,7 +141,7 @@ static void the_first_answer_waits_until_the_start_is_stored(void **state)
     assert_int_equal(worker_beat(fix, &a), 0);
     assert_true(a.beat.interval_ms < 1000);
     FAKE_SET(fix->fr, hold, false);
-    fr_release(fix->fr);
+    fake_replication_release(fix->fr);
     virtual_host_run(vh, RETRY_US);
     assert_int_equal(b.r.call.owned_count, 2);
 }
@@ -209,14 +209,14 @@ static void thousands_of_workers_join_without_a_write_or_a_refresh(void **state)
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     assert_int_equal(worker_join(fix, &w, "t"), 2);
     virtual_host_run(vh, TICK_US);
-    unsigned appends = fs_get(fix->fs, &fix->fs->appends);
+    unsigned appends = fake_storage_get(fix->fs, &fix->fs->appends);
     uint64_t serial = group_g(fix)->refresh_serial;
     for (int i = 0; i < 2000; i++) {
         assert_int_equal(worker_join(fix, &w, "t"), 2);
     }
     worker_leave(fix, &w);
     assert_int_equal(group_g(fix)->member_count, 2000);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends), appends);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), appends);
     assert_int_equal(group_g(fix)->refresh_serial, serial);
     virtual_host_run(vh, SESSION_US + TICK_US);
     assert_int_equal(group_g(fix)->member_count, 0);
@@ -378,7 +378,7 @@ static void a_reset_creates_a_queue_group_if_the_name_has_settings(void **state)
     configure(fix, "share.delivery.count.limit", "3");
     assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "g", NULL), STI_OK);
     reload(fix);
-    assert_int_equal(group_g(fix)->kind, GRP_QUEUE);
+    assert_int_equal(group_g(fix)->kind, GROUP_QUEUE);
 }
 
 /* ---- groups that may have workers ---- */
@@ -414,14 +414,14 @@ static void a_group_expires_only_after_its_topics_are_deleted(void **state)
     reload(fix);
     virtual_host_run(vh, SESSION_US + 5000000);
     assert_int_equal(expired_groups, 0);
-    assert_true(grp_has_offsets(group_g(fix)->topics[0]));
+    assert_true(group_has_offsets(group_g(fix)->topics[0]));
     virtual_host_run(vh, 20000000);
     assert_int_equal(expired_groups, 0);
 
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
     assert_int_equal(worker_join(fix, &w, "u"), 1);
     virtual_host_run(vh, 20000000);
-    assert_true(grp_has_offsets(grp_find_topic(group_g(fix), "t")));
+    assert_true(group_has_offsets(group_find_topic(group_g(fix), "t")));
     worker_leave(fix, &w);
 
     assert_int_equal(fix_delete(fix, "t"), STI_OK);

@@ -17,8 +17,8 @@ static struct slot {
 static int end, step, snapshot_at, stored_at;
 static uint64_t now_us, seed;
 static struct group_config config;
-static struct que_record entries[OFFSETS];
-static struct que_records records;
+static struct queue_record entries[OFFSETS];
+static struct queue_records records;
 
 static int pick(int count)
 {
@@ -39,7 +39,7 @@ static uint32_t count_of(int state)
 static int pick_offset(void)
 {
     int offset = pick(end + 1);
-    while (offset < end && model[offset].state == QUE_FINISHED) {
+    while (offset < end && model[offset].state == QUEUE_FINISHED) {
         offset++;
     }
     return MIN(offset, OFFSETS - 1);
@@ -47,7 +47,7 @@ static int pick_offset(void)
 
 static bool is_held(int offset, uint32_t holder)
 {
-    return offset < end && model[offset].state == QUE_LOCKED && model[offset].holder == holder;
+    return offset < end && model[offset].state == QUEUE_LOCKED && model[offset].holder == holder;
 }
 
 static bool is_alone(const struct slot *slot)
@@ -59,32 +59,34 @@ static bool is_alone(const struct slot *slot)
 static void unlock(struct slot *slot, bool released)
 {
     bool crashes_again = is_alone(slot) && !slot->released && !released;
-    uint64_t wait_ms = crashes_again ? QUE_WINDOW_MS : config.retry_backoff_ms << slot->count;
+    uint64_t wait_ms = crashes_again ? QUEUE_WINDOW_MS : config.retry_backoff_ms << slot->count;
 
-    *slot = (struct slot){
-        .state = QUE_WAITING, .count = slot->count + 1, .unlocked_at = step, .released = released};
-    slot->fate = slot->count >= (int)config.delivery_count_limit ? GRP_QUEUE_EXHAUSTED : 0;
+    *slot = (struct slot){.state = QUEUE_WAITING,
+                          .count = slot->count + 1,
+                          .unlocked_at = step,
+                          .released = released};
+    slot->fate = slot->count >= (int)config.delivery_count_limit ? GROUP_QUEUE_EXHAUSTED : 0;
     slot->due_us = slot->fate != 0 ? 0 : now_us + wait_ms * 1000;
 }
 
 static void lock(void)
 {
     int first = pick_offset() / BATCH * BATCH, expected[BATCH] = {0}, got[BATCH] = {0};
-    struct que_demand demand = {.holder = (uint32_t)pick(HOLDERS)};
+    struct queue_demand demand = {.holder = (uint32_t)pick(HOLDERS)};
     struct buffer out = {0};
     uint32_t taken = 0;
     demand.wanted = 1 + (uint32_t)pick(4);
     demand.taken = pick(4) == 0;
     demand.exact = pick(2) == 0;
     for (int i = first; i < first + BATCH && (!demand.exact || taken < demand.wanted); i++) {
-        if (i == end && (uint32_t)end - count_of(QUE_FINISHED) < config.unfinished_max) {
-            model[end++] = (struct slot){.state = QUE_AVAILABLE};
+        if (i == end && (uint32_t)end - count_of(QUEUE_FINISHED) < config.unfinished_max) {
+            model[end++] = (struct slot){.state = QUEUE_AVAILABLE};
         }
-        if (i >= end || model[i].state != QUE_AVAILABLE) {
+        if (i >= end || model[i].state != QUEUE_AVAILABLE) {
             continue;
         }
         if (!is_alone(&model[i]) || taken + demand.taken == 0) {
-            model[i].state = QUE_LOCKED;
+            model[i].state = QUEUE_LOCKED;
             model[i].holder = demand.holder;
             model[i].due_us = now_us + config.lock_ms * UINT64_C(1000);
             expected[i - first] = model[i].count + 1;
@@ -95,16 +97,16 @@ static void lock(void)
         }
     }
     assert_int_equal(
-        que_records_lock(&records, first, first + BATCH - 1, &demand, &config, now_us, &out),
+        queue_records_lock(&records, first, first + BATCH - 1, &demand, &config, now_us, &out),
         taken);
     const struct sti_queue_lock *locks = (const void *)out.data;
     for (size_t k = 0; k < out.len / sizeof *locks; k++) {
         bool returns = pick(8) == 0;
         for (int64_t i = locks[k].first; i <= locks[k].last; i++) {
             got[i - first] = locks[k].delivery_count;
-            model[i].state = returns ? QUE_AVAILABLE : QUE_LOCKED;
+            model[i].state = returns ? QUEUE_AVAILABLE : QUEUE_LOCKED;
         }
-        que_records_return(&records, &locks[k], returns ? demand.holder : HOLDERS);
+        queue_records_return(&records, &locks[k], returns ? demand.holder : HOLDERS);
     }
     assert_memory_equal(got, expected, sizeof got);
     free(out.data);
@@ -113,12 +115,12 @@ static void lock(void)
 static void apply(struct slot *slot, int type)
 {
     if (type <= STI_QUEUE_ACCEPT) {
-        slot->state = QUE_FINISHED;
+        slot->state = QUEUE_FINISHED;
     } else if (type == STI_QUEUE_RENEW) {
         slot->due_us = now_us + config.lock_ms * UINT64_C(1000);
     } else {
         unlock(slot, type == STI_QUEUE_RELEASE);
-        slot->fate = type == STI_QUEUE_REJECT ? GRP_QUEUE_REJECTED : slot->fate;
+        slot->fate = type == STI_QUEUE_REJECT ? GROUP_QUEUE_REJECTED : slot->fate;
         slot->due_us = slot->fate != 0 ? 0 : slot->due_us;
     }
 }
@@ -135,7 +137,7 @@ static void acknowledge(void)
         acks[k] = (struct sti_queue_ack){.first = at, .last = at + pick(2)};
         for (acks[k].type = pick(5); at <= acks[k].last; at++) {
             bool repeats =
-                at < end && model[at].state == QUE_FINISHED && acks[k].type <= STI_QUEUE_ACCEPT;
+                at < end && model[at].state == QUEUE_FINISHED && acks[k].type <= STI_QUEUE_ACCEPT;
             allowed = allowed && (is_held(at, holder) || repeats);
         }
     }
@@ -144,24 +146,24 @@ static void acknowledge(void)
             apply(&model[i], acks[k].type);
         }
     }
-    assert_int_equal(que_records_acknowledge(&records, &row, holder, &config, now_us, applied),
+    assert_int_equal(queue_records_acknowledge(&records, &row, holder, &config, now_us, applied),
                      allowed ? STI_OK : STI_E_PRECONDITION);
 }
 
 static void tick(void)
 {
     uint32_t expired = 0;
-    now_us += BRK_TICK_US;
+    now_us += BROKER_TICK_US;
     for (struct slot *slot = model; slot < model + end; slot++) {
-        if (slot->state == QUE_LOCKED && slot->due_us <= now_us) {
+        if (slot->state == QUEUE_LOCKED && slot->due_us <= now_us) {
             unlock(slot, false);
             expired++;
-        } else if (slot->state == QUE_WAITING && slot->due_us <= now_us &&
+        } else if (slot->state == QUEUE_WAITING && slot->due_us <= now_us &&
                    slot->unlocked_at < stored_at) {
-            slot->state = slot->fate == 0 ? QUE_AVAILABLE : QUE_DEAD;
+            slot->state = slot->fate == 0 ? QUEUE_AVAILABLE : QUEUE_DEAD;
         }
     }
-    assert_int_equal(que_records_expire(&records, &config, now_us), expired);
+    assert_int_equal(queue_records_expire(&records, &config, now_us), expired);
 }
 
 static void abandon(void)
@@ -173,40 +175,41 @@ static void abandon(void)
             held++;
         }
     }
-    assert_int_equal(que_records_held_by(&records, holder), held > 0);
-    assert_int_equal(que_records_abandon(&records, holder, &config, now_us), held);
+    assert_int_equal(queue_records_held_by(&records, holder), held > 0);
+    assert_int_equal(queue_records_abandon(&records, holder, &config, now_us), held);
 }
 
 static void skip_or_bury(void)
 {
     int offset = pick_offset();
-    bool skips = offset == end || model[offset].state == QUE_AVAILABLE;
+    bool skips = offset == end || model[offset].state == QUEUE_AVAILABLE;
     end += offset == end;
-    if (skips || model[offset].state == QUE_DEAD) {
-        model[offset].state = QUE_FINISHED;
+    if (skips || model[offset].state == QUEUE_DEAD) {
+        model[offset].state = QUEUE_FINISHED;
     }
-    assert_int_equal(que_records_skip(&records, offset, offset), skips);
-    que_records_finish_dead(&records, offset, offset);
+    assert_int_equal(queue_records_skip(&records, offset, offset), skips);
+    queue_records_finish_dead(&records, offset, offset);
 }
 
 /* Begin a write. Sometimes a new leader continues from it, with a shorter log. */
 static void snapshot(void)
 {
     struct buffer out = {0};
-    que_records_snapshot(&records, &out);
+    queue_records_snapshot(&records, &out);
     snapshot_at = step;
     if (pick(16) == 0) {
-        struct grp_queue_state state = {.end = records.end,
-                                        .ranges = (const void *)out.data,
-                                        .range_count = (uint32_t)(out.len / sizeof *state.ranges)};
-        records = (struct que_records){.entries = entries, .capacity = OFFSETS};
-        que_records_restore(&records, &state);
+        struct group_queue_state state = {.end = records.end,
+                                          .ranges = (const void *)out.data,
+                                          .range_count =
+                                              (uint32_t)(out.len / sizeof *state.ranges)};
+        records = (struct queue_records){.entries = entries, .capacity = OFFSETS};
+        queue_records_restore(&records, &state);
         end -= pick(MIN(end, BATCH) + 1);
-        que_records_cut(&records, end);
+        queue_records_cut(&records, end);
         for (struct slot *slot = model; slot < model + end; slot++) {
             slot->released = false;
-            if (slot->state != QUE_FINISHED) {
-                slot->state = slot->fate == 0 ? QUE_AVAILABLE : QUE_DEAD;
+            if (slot->state != QUEUE_FINISHED) {
+                slot->state = slot->fate == 0 ? QUEUE_AVAILABLE : QUEUE_DEAD;
             }
         }
     }
@@ -215,25 +218,25 @@ static void snapshot(void)
 
 static void stored(void)
 {
-    que_records_stored(&records);
+    queue_records_stored(&records);
     stored_at = snapshot_at;
 }
 
 static void compare(void)
 {
-    const struct que_record *first = NULL;
+    const struct queue_record *first = NULL;
     assert_int_equal(records.end, end);
-    for (int state = 0; state < QUE_FINISHED; state++) {
+    for (int state = 0; state < QUEUE_FINISHED; state++) {
         assert_int_equal(records.in_state[state], count_of(state));
     }
-    for (const struct que_record *record = entries; record < entries + records.count; record++) {
+    for (const struct queue_record *record = entries; record < entries + records.count; record++) {
         const struct slot *slot = &model[record->offset];
         assert_true(record->state == slot->state && record->delivery_count == slot->count &&
                     record->fate == slot->fate);
-        first = first == NULL && record->state == QUE_AVAILABLE ? record : first;
+        first = first == NULL && record->state == QUEUE_AVAILABLE ? record : first;
     }
-    assert_ptr_equal(que_records_first_available(&records), first);
-    assert_true(records.count <= 2 * que_records_unfinished(&records));
+    assert_ptr_equal(queue_records_first_available(&records), first);
+    assert_true(records.count <= 2 * queue_records_unfinished(&records));
 }
 
 static void random_histories_match_the_model(void **state)
@@ -248,7 +251,7 @@ static void random_histories_match_the_model(void **state)
                                        .delivery_count_limit = 1 + round % 5,
                                        .unfinished_max = 1 + round % 23,
                                        .may_renew = true};
-        records = (struct que_records){.entries = entries, .capacity = OFFSETS};
+        records = (struct queue_records){.entries = entries, .capacity = OFFSETS};
         end = snapshot_at = stored_at = 0;
         for (step = 1; step < STEPS; step++) {
             actions[pick(sizeof actions / sizeof actions[0])]();
@@ -265,10 +268,10 @@ static void malformed_acknowledgements_are_refused(void **state)
         {{0, 0, -1, 0}, {1, 1, 1, 0}}, {{0, INT64_MAX, 2, 0}, {INT64_MAX, INT64_MAX, 1, 0}}};
     uint32_t applied[STI_QUEUE_RENEW + 1] = {0};
     (void)state;
-    records = (struct que_records){.end = 10};
+    records = (struct queue_records){.end = 10};
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
         struct sti_queue_row row = {.acks = bad[i], .ack_count = 2};
-        assert_int_equal(que_records_acknowledge(&records, &row, 1, &config, 0, applied),
+        assert_int_equal(queue_records_acknowledge(&records, &row, 1, &config, 0, applied),
                          STI_E_INVALID_ARGUMENT);
     }
 }

@@ -5,11 +5,12 @@
 #include "queue_group_calls.h"
 #include "streamit/internal/control.pb-c.h"
 
-static const struct grp_queue_range some_ranges[] = {
-    {2, 4, 1, GRP_QUEUE_DELIVER}, {5, 5, 0, GRP_QUEUE_DELIVER}, {8, 9, 5, GRP_QUEUE_EXHAUSTED}};
-static const struct grp_queue_state some = {
+static const struct group_queue_range some_ranges[] = {{2, 4, 1, GROUP_QUEUE_DELIVER},
+                                                       {5, 5, 0, GROUP_QUEUE_DELIVER},
+                                                       {8, 9, 5, GROUP_QUEUE_EXHAUSTED}};
+static const struct group_queue_state some = {
     .end = 12, .range_count = 3, .ranges = some_ranges, .dead = 7};
-static struct grp_queue_range loaded[GRP_QUEUE_RANGES_MAX]; /* of the last load */
+static struct group_queue_range loaded[GROUP_QUEUE_RANGES_MAX]; /* of the last load */
 static unsigned drops;
 
 static void count_drop(struct broker *broker, const char *group)
@@ -21,87 +22,87 @@ static void count_drop(struct broker *broker, const char *group)
 
 /* The tests act as the leader, so the real one must not load their states. */
 /* NOLINTBEGIN(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp) */
-void __wrap_brk_queues_resume(struct broker *broker, const char *group, const uint8_t topic_id[16],
-                              int32_t partition, const char *payer);
+void __wrap_broker_queues_resume(struct broker *broker, const char *group,
+                                 const uint8_t topic_id[16], int32_t partition, const char *payer);
 
-void __wrap_brk_queues_resume(struct broker *broker, const char *group, const uint8_t topic_id[16],
-                              int32_t partition, const char *payer)
+void __wrap_broker_queues_resume(struct broker *broker, const char *group,
+                                 const uint8_t topic_id[16], int32_t partition, const char *payer)
 {
     (void)broker, (void)group, (void)topic_id, (void)partition, (void)payer;
 }
 /* NOLINTEND(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp) */
 
-static void stored(struct grp_queue_store *call)
+static void stored(struct group_queue_store *call)
 {
-    if (call->status == STI_OK && call->operation == GRP_QUEUE_LOAD) {
+    if (call->status == STI_OK && call->operation == GROUP_QUEUE_LOAD) {
         call->state.ranges =
             memcpy(loaded, call->state.ranges, call->state.range_count * sizeof *loaded);
     }
 }
 
 /* The leader of a partition of "t". */
-static struct grp_queue_store leader_of(struct fixture *fix, int32_t partition)
+static struct group_queue_store leader_of(struct fixture *fix, int32_t partition)
 {
-    struct grp_queue_store call = {
+    struct group_queue_store call = {
         .group = "g", .partition = partition, .payer = &eve, .done = stored};
     call.leader_epoch = cl_agreed(fix, call.topic_id).leader_epoch;
     return call;
 }
 
 /* Write a state, or with NULL load it, and let a little time pass. @return the status, or PENDING */
-static int store(struct fixture *fix, struct grp_queue_store *call,
-                 const struct grp_queue_state *state)
+static int store(struct fixture *fix, struct group_queue_store *call,
+                 const struct group_queue_state *state)
 {
-    call->operation = state == NULL ? GRP_QUEUE_LOAD : GRP_QUEUE_WRITE;
-    call->state = state == NULL ? (struct grp_queue_state){.end = -1} : *state;
+    call->operation = state == NULL ? GROUP_QUEUE_LOAD : GROUP_QUEUE_WRITE;
+    call->state = state == NULL ? (struct group_queue_state){.end = -1} : *state;
     call->sequence++;
     call->status = PENDING;
-    grp_queue_store(fix->self, call);
+    group_queue_store(fix->self, call);
     virtual_host_run(vh, RETRY_US);
     return call->status;
 }
 
 /* Give "g" start offsets in "t", and no workers. @return the leader of partition 0, after its load */
-static struct grp_queue_store begin(struct fixture *fix, int32_t partitions)
+static struct group_queue_store begin(struct fixture *fix, int32_t partitions)
 {
     struct worker w;
     assert_int_equal(fix_create(fix, "t", partitions, NULL, NULL), STI_OK);
     assert_int_equal(worker_join(fix, &w, "t"), partitions);
     worker_leave(fix, &w);
-    struct grp_queue_store call = leader_of(fix, 0);
+    struct group_queue_store call = leader_of(fix, 0);
     assert_int_equal(store(fix, &call, NULL), STI_OK);
     ((struct broker *)fix->self)->groups->drop_queue = count_drop;
     drops = 0;
     return call;
 }
 
-static void expect_state(const struct grp_queue_state *a, const struct grp_queue_state *b)
+static void expect_state(const struct group_queue_state *a, const struct group_queue_state *b)
 {
     assert_true(a->end == b->end && a->last_epoch == b->last_epoch && a->dead == b->dead);
     assert_int_equal(a->range_count, b->range_count);
     for (uint32_t i = 0; i < a->range_count; i++) {
-        const struct grp_queue_range *x = &a->ranges[i], *y = &b->ranges[i];
+        const struct group_queue_range *x = &a->ranges[i], *y = &b->ranges[i];
         assert_true(x->first == y->first && x->last == y->last && x->fate == y->fate &&
                     x->delivery_count == y->delivery_count);
     }
 }
 
 /* A state with ranges of 17 bytes each. */
-static struct grp_queue_state wide_state(uint32_t count)
+static struct group_queue_state wide_state(uint32_t count)
 {
-    static struct grp_queue_range ranges[GRP_QUEUE_RANGES_MAX + 1];
+    static struct group_queue_range ranges[GROUP_QUEUE_RANGES_MAX + 1];
     for (int64_t i = 0; i < count; i++) {
-        ranges[i] = (struct grp_queue_range){(2 * i) << 45, (2 * i + 1) << 45, UINT16_MAX,
-                                             GRP_QUEUE_REJECTED};
+        ranges[i] = (struct group_queue_range){(2 * i) << 45, (2 * i + 1) << 45, UINT16_MAX,
+                                               GROUP_QUEUE_REJECTED};
     }
-    return (struct grp_queue_state){
+    return (struct group_queue_state){
         .end = INT64_MAX, .last_epoch = INT32_MAX, .range_count = count, .ranges = ranges};
 }
 
 static void release_writes(struct fixture *fix)
 {
     FAKE_SET(fix->fr, hold, false);
-    fr_release(fix->fr);
+    fake_replication_release(fix->fr);
     virtual_host_run(vh, RETRY_US);
 }
 
@@ -113,37 +114,37 @@ static void the_encoding_is_fixed_and_has_an_exact_length(void **state)
     static const uint8_t bytes[] = {0, 0, 0, 0, 0, 0, 0, 9, 3, 4, 12, 1,
                                     7, 3, 2, 2, 4, 0, 0, 0, 2, 1, 22, 0};
     struct buffer out = {.len = 0};
-    grp_queue_encode(&out, &(struct grp_queue_record){
-                               .version = 9, .leader_epoch = 3, .sequence = 4, .state = some});
+    group_queue_encode(&out, &(struct group_queue_record){
+                                 .version = 9, .leader_epoch = 3, .sequence = 4, .state = some});
     assert_int_equal(out.len, sizeof bytes - 1);
     assert_memory_equal(out.data, bytes, out.len);
     for (size_t len = 0; len <= sizeof bytes; len++) {
-        assert_int_equal(grp_queue_is_valid(bytes, len, 2), len == out.len);
+        assert_int_equal(group_queue_is_valid(bytes, len, 2), len == out.len);
     }
-    assert_false(grp_queue_is_valid(bytes, out.len, 3));
+    assert_false(group_queue_is_valid(bytes, out.len, 3));
     free(out.data);
 }
 
 static void an_invalid_state_is_refused(void **state)
 {
     struct fixture *fix = *state;
-    static const struct grp_queue_range seconds[] = {
+    static const struct group_queue_range seconds[] = {
         {4, 5, 0, 0}, {0, 0, 0, 0}, {7, 6, 0, 0}, {7, 12, 0, 0}, {7, 7, 0, 3}};
-    struct grp_queue_store call = begin(fix, 1);
+    struct group_queue_store call = begin(fix, 1);
     for (size_t i = 0; i < sizeof seconds / sizeof *seconds; i++) {
-        const struct grp_queue_range ranges[] = {some_ranges[0], seconds[i]};
-        const struct grp_queue_state bad = {.end = 12, .range_count = 2, .ranges = ranges};
+        const struct group_queue_range ranges[] = {some_ranges[0], seconds[i]};
+        const struct group_queue_state bad = {.end = 12, .range_count = 2, .ranges = ranges};
         assert_int_equal(store(fix, &call, &bad), STI_E_INVALID_ARGUMENT);
     }
-    const struct grp_queue_state too_long = wide_state(GRP_QUEUE_RANGES_MAX + 1);
+    const struct group_queue_state too_long = wide_state(GROUP_QUEUE_RANGES_MAX + 1);
     assert_int_equal(store(fix, &call, &too_long), STI_E_INVALID_ARGUMENT);
 }
 
 static void the_largest_state_survives_a_restart(void **state)
 {
     struct fixture *fix = *state;
-    const struct grp_queue_state largest = wide_state(GRP_QUEUE_RANGES_MAX);
-    struct grp_queue_store call = begin(fix, 1);
+    const struct group_queue_state largest = wide_state(GROUP_QUEUE_RANGES_MAX);
+    struct group_queue_store call = begin(fix, 1);
     call.payer = NULL;
     assert_int_equal(store(fix, &call, &largest), STI_OK);
     reload(fix);
@@ -155,35 +156,35 @@ static void the_largest_state_survives_a_restart(void **state)
 static void the_record_of_the_group_may_follow_its_state(void **state)
 {
     struct fixture *fix = *state;
-    struct grp_queue_store call = begin(fix, 1);
-    struct grp_table table = {.pool = NULL};
+    struct group_queue_store call = begin(fix, 1);
+    struct group_table table = {.pool = NULL};
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_batch_builder *builder;
     struct sti_record record;
     const uint8_t *data;
     size_t len;
     assert_int_equal(store(fix, &call, &some), STI_OK);
-    struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
-    const struct grp_partition *p = group->topics[0]->partitions;
+    struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
+    const struct group_partition *p = group->topics[0]->partitions;
     const struct sti_group_row row = {.topic = "t",
                                       .offset = p->offset,
                                       .metadata = p->metadata,
                                       .metadata_len = p->metadata_len};
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
-    assert_int_equal(grp_write_offset(builder, "g", group, &row, NULL, 1, NULL), STI_OK);
-    assert_int_equal(grp_write_group(builder, group, 1, NULL), STI_OK);
+    assert_int_equal(group_write_offset(builder, "g", group, &row, NULL, 1, NULL), STI_OK);
+    assert_int_equal(group_write_group(builder, group, 1, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     assert_int_equal(sti_batch_iter_init(&iter, data, len, STI_BATCH_INFLATED_MAX, NULL), STI_OK);
     while (sti_batch_iter_next(&iter, &record, NULL) == STI_OK) {
-        assert_int_equal(grp_read_record(&table, &record, NULL), STI_OK);
+        assert_int_equal(group_read_record(&table, &record, NULL), STI_OK);
     }
-    assert_int_equal(grp_read_end(&table, NULL), STI_OK);
-    group = grp_find(&table, "g");
-    assert_int_equal(group->kind, GRP_QUEUE);
-    assert_int_equal(grp_queue_count(group->topics[0]->partitions, 3).unfinished, 5);
+    assert_int_equal(group_read_end(&table, NULL), STI_OK);
+    group = group_find(&table, "g");
+    assert_int_equal(group->kind, GROUP_QUEUE);
+    assert_int_equal(group_queue_count(group->topics[0]->partitions, 3).unfinished, 5);
     sti_batch_iter_fini(&iter);
     sti_batch_builder_free(builder);
-    grp_clear(&table);
+    group_clear(&table);
 }
 
 /* ---- fencing ---- */
@@ -191,7 +192,7 @@ static void the_record_of_the_group_may_follow_its_state(void **state)
 static void a_load_fences_earlier_writers(void **state)
 {
     struct fixture *fix = *state;
-    struct grp_queue_store first = begin(fix, 1), second = first, third = first;
+    struct group_queue_store first = begin(fix, 1), second = first, third = first;
     assert_int_equal(store(fix, &first, &some), STI_OK);
     assert_int_equal(store(fix, &second, NULL), STI_OK); /* in the same leader epoch */
     expect_state(&second.state, &some);
@@ -207,7 +208,7 @@ static void a_load_fences_earlier_writers(void **state)
 static void a_new_coordinator_continues_the_version_and_the_sequence(void **state)
 {
     struct fixture *fix = *state;
-    struct grp_queue_store call = begin(fix, 1), late = call;
+    struct group_queue_store call = begin(fix, 1), late = call;
     call.sequence++;
     assert_int_equal(store(fix, &call, &some), STI_OK);
     reload(fix);
@@ -221,7 +222,7 @@ static void a_new_coordinator_continues_the_version_and_the_sequence(void **stat
 static void a_queue_continues_after_the_leader_epoch_has_gone_back(void **state)
 {
     struct fixture *fix = *state;
-    struct grp_queue_store call = begin(fix, 1), lost = call;
+    struct group_queue_store call = begin(fix, 1), lost = call;
     lost.leader_epoch += 10;
     assert_int_equal(store(fix, &lost, NULL), STI_OK);
     assert_int_equal(store(fix, &lost, &some), STI_OK);
@@ -237,7 +238,7 @@ static void resets_and_deletions_fence_the_leader(void **state)
     struct fixture *fix = *state;
     static const int changes[] = {STI_GROUP_COMMIT, STI_GROUP_RESET, STI_GROUP_DELETE_OFFSETS,
                                   STI_GROUP_DELETE};
-    struct grp_queue_store call = begin(fix, 1);
+    struct group_queue_store call = begin(fix, 1);
     fix_produce(fix, "t", 0, 20);
     for (int i = 0; i < 4; i++) {
         drops = 0;
@@ -248,7 +249,7 @@ static void resets_and_deletions_fence_the_leader(void **state)
             assert_int_equal(store(fix, &call, NULL), STI_E_NOT_FOUND);
             assert_int_equal(queue_call(fix, STI_GROUP_COMMIT, 3), STI_OK);
         }
-        struct grp_queue_store old = call;
+        struct group_queue_store old = call;
         assert_int_equal(store(fix, &old, &some), STI_E_STALE_EPOCH);
         assert_int_equal(store(fix, &call, NULL), STI_OK);
         assert_true(call.state.end == 3 && call.state.range_count == 0);
@@ -259,7 +260,7 @@ static void resets_and_deletions_fence_the_leader(void **state)
 static void a_call_needs_its_group_topic_and_partition(void **state)
 {
     struct fixture *fix = *state;
-    struct grp_queue_store call = begin(fix, 1), other = leader_of(fix, 1);
+    struct group_queue_store call = begin(fix, 1), other = leader_of(fix, 1);
     struct worker w;
     assert_int_equal(store(fix, &other, NULL), STI_E_NOT_FOUND);
     other.partition = -1;
@@ -280,12 +281,12 @@ static void a_call_needs_its_group_topic_and_partition(void **state)
 static void partitions_share_a_batch_and_wait_for_it(void **state)
 {
     struct fixture *fix = *state;
-    struct grp_queue_store calls[8], rival = begin(fix, 8);
+    struct group_queue_store calls[8], rival = begin(fix, 8);
     for (int i = 0; i < 8; i++) {
         calls[i] = leader_of(fix, i);
         assert_int_equal(store(fix, &calls[i], NULL), STI_OK);
     }
-    unsigned appends = fs_get(fix->fs, &fix->fs->appends);
+    unsigned appends = fake_storage_get(fix->fs, &fix->fs->appends);
     FAKE_SET(fix->fr, hold, true);
     for (int i = 0; i < 8; i++) {
         assert_int_equal(store(fix, &calls[i], &some), PENDING);
@@ -295,13 +296,13 @@ static void partitions_share_a_batch_and_wait_for_it(void **state)
     for (int i = 0; i < 8; i++) {
         assert_int_equal(calls[i].status, STI_OK);
     }
-    assert_int_equal(fs_get(fix->fs, &fix->fs->appends), appends + 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), appends + 2);
 }
 
 static void a_stuck_write_ends_in_time_or_with_its_coordinator(void **state)
 {
     struct fixture *fix = *state;
-    struct grp_queue_store call = begin(fix, 1);
+    struct group_queue_store call = begin(fix, 1);
     FAKE_SET(fix->fr, hold, true);
     assert_int_equal(store(fix, &call, &some), PENDING);
     virtual_host_run(vh, 4000000);
@@ -311,7 +312,7 @@ static void a_stuck_write_ends_in_time_or_with_its_coordinator(void **state)
     assert_int_equal(store(fix, &call, &some), STI_OK);
     FAKE_SET(fix->fr, hold, true);
     assert_int_equal(store(fix, &call, &some), PENDING);
-    fix_role(fix, BRK_OFFSETS_TOPIC, 'g' % 2, 2, 1);
+    fix_role(fix, BROKER_OFFSETS_TOPIC, 'g' % 2, 2, 1);
     virtual_host_run(vh, RETRY_US);
     assert_true(call.status < 0);
 }
@@ -321,8 +322,8 @@ static void a_client_over_its_memory_limit_can_finish_records(void **state)
     struct fixture *fix = *state;
     fix->conf.limits.retained_bytes_max = fix_total_for(fix, 20000);
     reload(fix);
-    struct grp_queue_store call = begin(fix, 2), other = leader_of(fix, 1);
-    struct grp_queue_state wide = wide_state(4000);
+    struct group_queue_store call = begin(fix, 2), other = leader_of(fix, 1);
+    struct group_queue_state wide = wide_state(4000);
     const struct pool_account *account = group_g(fix)->charge.account;
     wide.range_count = 3000;
     assert_int_equal(store(fix, &call, &wide), STI_OK);
@@ -340,9 +341,9 @@ static void a_client_over_its_memory_limit_can_finish_records(void **state)
 static void only_large_states_wait_for_the_quota(void **state)
 {
     struct fixture *fix = *state;
-    const struct grp_queue_state wide = wide_state(2000);
+    const struct group_queue_state wide = wide_state(2000);
     limit_eve(fix);
-    struct grp_queue_store call = begin(fix, 1);
+    struct group_queue_store call = begin(fix, 1);
     assert_int_equal(store(fix, &call, &wide), STI_OK);
     assert_int_equal(store(fix, &call, &wide), STI_E_THROTTLED);
     assert_int_equal(store(fix, &call, &some), STI_OK);
@@ -360,7 +361,7 @@ static void listed(struct sti_group_call *call)
 static void lag_counts_unfinished_and_undelivered_records(void **state)
 {
     struct fixture *fix = *state;
-    struct grp_queue_store call = begin(fix, 1);
+    struct group_queue_store call = begin(fix, 1);
     struct offsets o;
     fix_produce(fix, "t", 0, 20);
     assert_int_equal(store(fix, &call, &some), STI_OK);
@@ -387,11 +388,11 @@ static void lag_counts_unfinished_and_undelivered_records(void **state)
 /* Make the node one of three. It coordinates "g", and the second node "f". They lead t-0 and t-1. */
 static void cluster_begin(struct fixture *fix)
 {
-    const struct cat_create create = {.name = BRK_OFFSETS_TOPIC,
-                                      .id = (const uint8_t *)"the offsets topic",
-                                      .partitions = 2,
-                                      .replication = 1,
-                                      .replicas = cl_second_self};
+    const struct catalog_create create = {.name = BROKER_OFFSETS_TOPIC,
+                                          .id = (const uint8_t *)"the offsets topic",
+                                          .partitions = 2,
+                                          .replication = 1,
+                                          .replicas = cl_second_self};
     struct sti_err err;
     uint64_t index;
     size_t len = 0;
@@ -399,8 +400,8 @@ static void cluster_begin(struct fixture *fix)
     cl_restart(fix);
     cl_join(fix, SECOND);
     cl_join(fix, THIRD);
-    uint8_t *command = cat_encode_create(&create, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    uint8_t *command = catalog_encode_create(&create, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
     cl_create(fix, "t", cl_self_second, 2);
     virtual_host_run(vh, 3 * TICK_US);
@@ -416,7 +417,7 @@ static void a_partition_without_a_leader_delays_no_worker(void **state)
     cl_fence(fix, SECOND);
     uint64_t began_us = virtual_host_now_us(vh);
     assert_int_equal(worker_join(fix, &w, "t"), 1);
-    assert_true(virtual_host_now_us(vh) < began_us + GRP_RETRY_US);
+    assert_true(virtual_host_now_us(vh) < began_us + GROUP_RETRY_US);
     assert_true(w.beat.interval_ms < 1000);
 }
 
@@ -441,13 +442,13 @@ static void a_partition_without_a_leader_starts_at_the_time_of_the_join(void **s
         assert_int_equal(fix_create(fix, topic, count, NULL, NULL), STI_OK);
         assert_int_equal(worker_join(fix, &w, "missing"), 0); /* this creates the offsets topic */
         produce_now(fix, topic);
-        const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-        int32_t *leader = (int32_t *)(uintptr_t)&cat_find(image, topic)->partitions[0].leader;
+        const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+        int32_t *leader = (int32_t *)(uintptr_t)&catalog_find(image, topic)->partitions[0].leader;
         *leader = -1; /* a single node has no elections */
         assert_int_equal(worker_join(fix, &w, topic), count - 1);
         produce_now(fix, topic);
         *leader = SELF;
-        cat_unref(image);
+        catalog_unref(image);
         virtual_host_run(vh, TICK_US);
         assert_int_equal(worker_beat(fix, &w), count);
         assert_int_equal(w.r.rows[0].offset, 4);
@@ -465,13 +466,13 @@ static void a_reset_waits_until_each_node_has_confirmed_or_is_fenced(void **stat
     assert_int_equal(o.call.status, STI_E_UNAVAILABLE);
     assert_non_null(strstr(o.call.err.msg, "node 2 has not confirmed"));
     assert_int_equal(call_once(fix, &o), PENDING);
-    fp_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND);
-    virtual_host_run(vh, 2 * GRP_RETRY_US);
-    assert_true(fp_answer(fix->fp, SECOND, false, STI_OK, NULL, 0));
-    virtual_host_run(vh, 2 * GRP_RETRY_US);
+    fake_peer_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND);
+    virtual_host_run(vh, 2 * GROUP_RETRY_US);
+    assert_true(fake_peer_answer(fix->fp, SECOND, false, STI_OK, NULL, 0));
+    virtual_host_run(vh, 2 * GROUP_RETRY_US);
     assert_int_equal(o.call.status, PENDING);
     cl_fence(fix, THIRD);
-    virtual_host_run(vh, 2 * GRP_RETRY_US);
+    virtual_host_run(vh, 2 * GROUP_RETRY_US);
     assert_int_equal(o.call.status, STI_OK);
 }
 
@@ -483,32 +484,33 @@ static void calls_between_nodes_survive_bad_messages_and_a_kill(void **state)
     size_t answer_len;
     cluster_begin(fix);
     assert_int_equal(queue_call(fix, STI_GROUP_COMMIT, 5), STI_E_UNAVAILABLE); /* it is stored */
-    struct grp_queue_store call = leader_of(fix, 0);
+    struct group_queue_store call = leader_of(fix, 0);
     m.group = (char[]){"g"};
     m.topic_id = (ProtobufCBinaryData){sizeof call.topic_id, call.topic_id};
     m.state = (ProtobufCBinaryData){sizeof empty, empty};
     m.loads = true;
     size_t len = protobuf_c_message_pack(&m.base, request);
     for (size_t cut = 0; cut <= len; cut++) {
-        assert_int_equal(fp_ask(fix->fp, "queue_store", request, cut, answer, &answer_len) ==
+        assert_int_equal(fake_peer_ask(fix->fp, "queue_store", request, cut, answer, &answer_len) ==
                              STI_OK,
                          cut == len);
     }
     call.group = "f";
     assert_int_equal(store(fix, &call, NULL), STI_E_UNAVAILABLE);
-    fp_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND);
+    fake_peer_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND);
     for (size_t cut = 0; cut <= answer_len; cut++) {
         assert_int_equal(store(fix, &call, NULL), PENDING);
-        assert_true(fp_answer(fix->fp, SECOND, false, STI_OK, answer, cut));
+        assert_true(fake_peer_answer(fix->fp, SECOND, false, STI_OK, answer, cut));
         assert_int_equal(call.status == STI_OK, cut == answer_len);
     }
     assert_int_equal(call.state.end, 5);
     assert_int_equal(store(fix, &call, &some), PENDING);
-    fp_state(fix->fp, SECOND, STI_PEER_GONE, 0);
+    fake_peer_state(fix->fp, SECOND, STI_PEER_GONE, 0);
     assert_int_equal(call.status, STI_E_CONNECTION_LOST);
-    assert_int_equal(fp_ask(fix->fp, "queue_change", "\n\1g", 2, answer, &answer_len),
+    assert_int_equal(fake_peer_ask(fix->fp, "queue_change", "\n\1g", 2, answer, &answer_len),
                      STI_E_UNAVAILABLE);
-    assert_int_equal(fp_ask(fix->fp, "queue_change", "\n\1g", 3, answer, &answer_len), STI_OK);
+    assert_int_equal(fake_peer_ask(fix->fp, "queue_change", "\n\1g", 3, answer, &answer_len),
+                     STI_OK);
     assert_int_equal(drops, 2);
 }
 

@@ -526,7 +526,7 @@ static void test_reload(void **state)
     assert_int_equal(fix->vt->find_leader(fix->self, &c, "t", 0, &node, &err), STI_OK);
     overdraw(fix, &c);
     assert_int_equal(fix->vt->find_leader(fix->self, &c, "t", 0, &node, &err), STI_E_THROTTLED);
-    struct brk_conf next = fix->conf;
+    struct broker_conf next = fix->conf;
     struct quota_rule bad = {.client_id = "c", .principal = "p"};
     const void *row = &bad;
     next.limits.quota.rules = (struct sti_option_rows){.count = 1, .rows = &row};

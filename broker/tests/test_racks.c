@@ -35,9 +35,9 @@ static void commit(uint8_t *command, const size_t *len)
     struct sti_err err;
     uint64_t index;
     if (fix->started) {
-        assert_int_equal(fm_commit(fix->fm, command, *len, &index, &err), STI_OK);
+        assert_int_equal(fake_metadata_commit(fix->fm, command, *len, &index, &err), STI_OK);
     } else {
-        fm_append(fix->fm, command, *len);
+        fake_metadata_append(fix->fm, command, *len);
     }
     free(command);
 }
@@ -45,28 +45,28 @@ static void commit(uint8_t *command, const size_t *len)
 static void finalize(void)
 {
     size_t len;
-    commit(cat_encode_level(CAT_LEVEL_FOLLOWER_READS, &len), &len);
+    commit(catalog_encode_level(CATALOG_LEVEL_FOLLOWER_READS, &len), &len);
 }
 
 static void join_second(uint32_t level)
 {
-    const struct cat_listener listener = {.name = "kafka", .host = "second", .port = 9092};
-    const struct cat_node node = {.id = SECOND,
-                                  .disk_id = {SECOND},
-                                  .incarnation = 100 + SECOND,
-                                  .level = level,
-                                  .listeners = &listener,
-                                  .listener_count = 1,
-                                  .address = "",
-                                  .rack = "b",
-                                  .version = ""};
+    const struct catalog_listener listener = {.name = "kafka", .host = "second", .port = 9092};
+    const struct catalog_node node = {.id = SECOND,
+                                      .disk_id = {SECOND},
+                                      .incarnation = 100 + SECOND,
+                                      .level = level,
+                                      .listeners = &listener,
+                                      .listener_count = 1,
+                                      .address = "",
+                                      .rack = "b",
+                                      .version = ""};
     size_t len;
-    commit(cat_encode_register(&(struct cat_register){.node = &node}, &len), &len);
+    commit(catalog_encode_register(&(struct catalog_register){.node = &node}, &len), &len);
 }
 
 static void set_watermark(int64_t offset)
 {
-    struct fr_partition part = fr_partition(fix->fr, "t", 0);
+    struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     part.ops->set_high_watermark(part.ctx, part.role.generation, offset, 2, 0);
 }
 
@@ -83,11 +83,11 @@ static int setup(void **state)
     fix->fr->vtable.can_redirect = can_redirect;
     fix->fr->vtable.serve_until = serve_until;
     has_contact = true;
-    request = brk_internal_request;
+    request = broker_internal_request;
     request.listener = "kafka";
-    join_second(CAT_LEVEL_FOLLOWER_READS - 1); /* so the level does not rise by itself */
+    join_second(CATALOG_LEVEL_FOLLOWER_READS - 1); /* so the level does not rise by itself */
     cl_start(fix);
-    join_second(CAT_LEVEL);
+    join_second(CATALOG_LEVEL);
     cl_create(fix, "t", cl_self, 1);
     FAKE_SET(fix->fr, hold, true);
     for (int i = 0; i < 3; i++) {
@@ -208,7 +208,7 @@ static void test_a_follower_leaves_errors_to_the_leader(void **state)
     row->leader_epoch = 0;
     send_next();
     assert_row(STI_E_NOT_LEADER, -1, 0);
-    fs_move_start(fix->fs, "t", 0, 1); /* only the read notices this */
+    fake_storage_move_start(fix->fs, "t", 0, 1); /* only the read notices this */
     fetch("a", 0);
     assert_row(STI_E_NOT_LEADER, SECOND, 0);
     FAKE_SET(fix->fs, read_status, STI_E_IO);
@@ -254,7 +254,7 @@ static void test_a_follower_hides_the_first_transaction(void **state)
     size_t len;
     (void)state;
     elect(SECOND);
-    struct fr_partition part = fr_partition(fix->fr, "t", 0);
+    struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_append(builder, 1, NULL, 0, "v", 1, NULL, 0, NULL), STI_OK);
     sti_batch_builder_producer(builder, producer_id_transactional(1, 0), 0, 0);

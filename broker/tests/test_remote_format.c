@@ -13,7 +13,7 @@
 static struct {
     Streamit__Internal__Manifest head;
     Streamit__Internal__RemoteState state;
-    struct cat_remote row;
+    struct catalog_remote row;
     struct tier_object objects[2];
     char *folder;
     int32_t epoch;
@@ -36,7 +36,7 @@ static void reset(void)
     it.head.n_folders = 1;
     it.head.folders = &it.folder;
     it.head.state = &it.state;
-    it.row = (struct cat_remote){.version = 1, .epoch = 1, .end = 20, .bytes = 300, .nonce = 7};
+    it.row = (struct catalog_remote){.version = 1, .epoch = 1, .end = 20, .bytes = 300, .nonce = 7};
     it.objects[0] = (struct tier_object){.end = 10, .bytes = 100, .time_ms = NOW_MS};
     it.objects[1] = (struct tier_object){.start = 10, .end = 20, .bytes = 200, .page_objects = 2};
 }
@@ -131,7 +131,7 @@ static void test_the_decoder_has_memory_for_real_objects_only(void **state)
     (void)state;
     reset();
     uint8_t *empty = tier_manifest_encode(&it.head, &it.row, objects, 1000, &len);
-    assert_null(brk_frame_unpack(&streamit__internal__manifest__descriptor, empty, len));
+    assert_null(broker_frame_unpack(&streamit__internal__manifest__descriptor, empty, len));
     for (int i = 0; i < COUNT; i++) { /* as short as a node can write them */
         objects[i] = (struct tier_object){.start = i, .end = i + 1, .bytes = 61, .nonce = 1};
     }
@@ -177,7 +177,7 @@ static bool is_intact(uint32_t first_count, int64_t marker)
     message.crcs = &crc;
     message.n_aborted = 3;
     message.aborted = aborted;
-    uint8_t *data = brk_frame_pack(&message.base, &len);
+    uint8_t *data = broker_frame_pack(&message.base, &len);
     tier_index *index = tier_index_decode(&object, data, len);
     bool intact = index != NULL && tier_blocks_check(index, 0, block, BLOCK) == 1;
     streamit__internal__remote_index__free_unpacked(index, NULL);

@@ -19,15 +19,15 @@ static void test_a_poisoned_partition_comes_back(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "other", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 3), 0);
-    unsigned opens = fs_get(fix->fs, &fix->fs->opens);
-    fs_fail(fix->fs, "t", 0);
+    unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens);
+    fake_storage_fail(fix->fs, "t", 0);
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens),
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens),
                      opens + 1); /* the other one was left alone */
     assert_int_equal(test_host_wait_logged(fix->th, "partition_reopened", 1), 1);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 3); /* the log as it was read */
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 4);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 4);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_OK);
 }
 
@@ -36,10 +36,10 @@ static void test_it_is_tried_until_it_works(void **state)
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 2), 0);
-    unsigned opens = fs_get(fix->fs, &fix->fs->opens_begun);
+    unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
     FAKE_SET(fix->fs, open_status, STI_E_IO);
-    fs_fail(fix->fs, "t", 0);
-    fs_wait(fix->fs, &fix->fs->opens_begun, opens + 3);
+    fake_storage_fail(fix->fs, "t", 0);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, opens + 3);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_reopened_total", NULL), 0);
     FAKE_SET(fix->fs, open_status, STI_OK);
@@ -52,11 +52,11 @@ static void test_damage_is_not_tried_again(void **state)
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
-    unsigned opens = fs_get(fix->fs, &fix->fs->opens_begun);
-    fs_damage(fix->fs, "t", 0);
-    fs_fail(fix->fs, "u", 0); /* several rounds of the timer pass */
+    unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
+    fake_storage_damage(fix->fs, "t", 0);
+    fake_storage_fail(fix->fs, "u", 0); /* several rounds of the timer pass */
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->opens_begun), opens + 1);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), opens + 1);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DATA_LOSS);
 }
 
@@ -69,7 +69,7 @@ static void test_the_high_watermark_does_not_move_back(void **state)
     assert_int_equal(fix_produce(fix, "t", 0, 3), 0);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 3);
     FAKE_SET(fix->fs, unsynced_on_open, true);
-    fs_fail(fix->fs, "t", 0);
+    fake_storage_fail(fix->fs, "t", 0);
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 3);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 3);
@@ -96,18 +96,18 @@ static void test_a_lost_folder_is_not_created_again(void **state)
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 2), 0);
-    unsigned creates = fs_get(fix->fs, &fix->fs->creates);
-    unsigned opens = fs_get(fix->fs, &fix->fs->opens_begun);
+    unsigned creates = fake_storage_get(fix->fs, &fix->fs->creates);
+    unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
     FAKE_SET(fix->fs, open_status, STI_E_IO);
-    fs_fail(fix->fs, "t", 0);
-    fs_wait(fix->fs, &fix->fs->opens_begun, opens + 1);
-    fs_lose(fix->fs, "t", 0);
+    fake_storage_fail(fix->fs, "t", 0);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, opens + 1);
+    fake_storage_lose(fix->fs, "t", 0);
     FAKE_SET(fix->fs, open_status, STI_OK);
-    opens = fs_get(fix->fs, &fix->fs->opens_begun);
-    fs_wait(fix->fs, &fix->fs->opens_begun, opens + 1);
+    opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
+    fake_storage_wait(fix->fs, &fix->fs->opens_begun, opens + 1);
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DATA_LOSS);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->creates), creates);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->creates), creates);
     fix_stop_unsaved(fix);
 }
 
@@ -116,9 +116,9 @@ static void test_a_deletion_ends_it(void **state)
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     FAKE_SET(fix->fs, open_status, STI_E_IO);
-    fs_fail(fix->fs, "t", 0);
+    fake_storage_fail(fix->fs, "t", 0);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
-    assert_false(fs_has(fix->fs, "t", 0));
+    assert_false(fake_storage_has(fix->fs, "t", 0));
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
     FAKE_SET(fix->fs, open_status, STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);

@@ -243,7 +243,7 @@ static void leader_read_done(struct sti_replica_read *op, int status, const stru
 /* Node 2 has what this one has now. */
 static void take_copy(struct fixture *fix)
 {
-    struct fr_partition part = fr_partition(fix->fr, "t", 0);
+    struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     struct sti_replica_read read = {
         .struct_size = sizeof read,
         .leader_epoch = part.role.leader_epoch,
@@ -340,9 +340,9 @@ static void expect_repaired(struct fixture *fix, int64_t end)
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
     fix_settle(fix, "t", 0);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
-    assert_int_equal(fr_partition(fix->fr, "t", 0).role.leader, SECOND);
-    assert_int_equal(fr_partition(fix->fr, "t", 0).role.written_end, end);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), end);
+    assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.leader, SECOND);
+    assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.written_end, end);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), end);
     assert_int_equal(test_host_logged(fix->th, "replica_replaced"), 0);
 }
 
@@ -368,9 +368,9 @@ static void test_snapshots_are_dropped(void **state)
 {
     struct fixture *fix = *state;
     use_transactions(fix);
-    fs_blob_set(fix->fs, "t", 0, "producers-1.snapshot", "old");
+    fake_storage_blob_set(fix->fs, "t", 0, "producers-1.snapshot", "old");
     test_closed_segment(state);
-    char *snapshot = fs_blob(fix->fs, "t", 0, "producers-1.snapshot");
+    char *snapshot = fake_storage_blob(fix->fs, "t", 0, "producers-1.snapshot");
     assert_string_equal(snapshot, "");
     free(snapshot);
 }
@@ -380,14 +380,14 @@ static void test_a_batch_without_its_marker(void **state)
 {
     struct fixture *fix = *state;
     static const uint8_t any[16];
-    struct brk_partition *part;
+    struct broker_partition *part;
     uint8_t *batch = (uint8_t *)(uintptr_t)test.copy[3].data;
     use_transactions(fix);
-    assert_int_equal(brk_lookup(fix->self, "t", any, 0, &part, NULL), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, NULL), STI_OK);
     pthread_mutex_lock(&part->mu);
     part->compaction.progress.purged_end = END;
     pthread_mutex_unlock(&part->mu);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     sti_batch_set_transactional(batch + STI_BATCH_PATCH_LEN, test.copy[3].len, true);
     damage(BEHIND, BEHIND + RECORDS);
     expect_repaired(fix, BEHIND);
@@ -456,8 +456,8 @@ static void test_different(void **state)
     wait_digests(3);
     assert_int_equal(test_host_logged(fix->th, "replica_differs"), 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_replica_differences_total", NULL), 1);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), END);
-    assert_int_equal(fr_partition(fix->fr, "t", 0).role.leader, SECOND);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), END);
+    assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.leader, SECOND);
 }
 
 #define TEST(name, setup) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)

@@ -29,14 +29,14 @@ static void elect(struct fixture *fix, int32_t leader)
     fix_role(fix, "t", 1 - leader, OTHER, 2);
 }
 
-static struct fr_partition part_of(struct fixture *fix, int32_t partition)
+static struct fake_replication_partition part_of(struct fixture *fix, int32_t partition)
 {
-    return fr_partition(fix->fr, "t", partition);
+    return fake_replication_partition(fix->fr, "t", partition);
 }
 
 static void safe(struct fixture *fix, int32_t partition, int64_t offset)
 {
-    struct fr_partition part = part_of(fix, partition);
+    struct fake_replication_partition part = part_of(fix, partition);
     part.ops->set_high_watermark(part.ctx, part.role.generation, offset, 2, 0);
 }
 
@@ -77,8 +77,9 @@ static void truncate_done(struct sti_replica_truncate *op, int status, const str
     outcome_set(op->user, status, err);
 }
 
-static int read_from(const struct fr_partition *leader, struct sti_replica_read *op, int64_t offset,
-                     int32_t last_epoch, struct sti_slice *slices, uint32_t slice_max)
+static int read_from(const struct fake_replication_partition *leader, struct sti_replica_read *op,
+                     int64_t offset, int32_t last_epoch, struct sti_slice *slices,
+                     uint32_t slice_max)
 {
     struct outcome outcome = {.status = 0};
     static struct sti_storage_read records; /* the caller reads its results */
@@ -97,8 +98,9 @@ static int read_from(const struct fr_partition *leader, struct sti_replica_read 
     return outcome_wait(&outcome, leader->ops->read(leader->ctx, op));
 }
 
-static int append_to(const struct fr_partition *follower, struct sti_replica_append *op,
-                     int32_t leader_epoch, const struct sti_slice *slices, uint32_t count)
+static int append_to(const struct fake_replication_partition *follower,
+                     struct sti_replica_append *op, int32_t leader_epoch,
+                     const struct sti_slice *slices, uint32_t count)
 {
     struct outcome outcome = {.status = 0};
     *op = (struct sti_replica_append){.struct_size = sizeof *op,
@@ -110,8 +112,8 @@ static int append_to(const struct fr_partition *follower, struct sti_replica_app
     return outcome_wait(&outcome, follower->ops->append(follower->ctx, op));
 }
 
-static int truncate_at(const struct fr_partition *follower, int64_t offset, int32_t epoch,
-                       int64_t leader_start)
+static int truncate_at(const struct fake_replication_partition *follower, int64_t offset,
+                       int32_t epoch, int64_t leader_start)
 {
     struct outcome outcome = {.status = 0};
     struct sti_replica_truncate op = {.struct_size = sizeof op,
@@ -124,7 +126,8 @@ static int truncate_at(const struct fr_partition *follower, int64_t offset, int3
     return outcome_wait(&outcome, follower->ops->truncate(follower->ctx, &op));
 }
 
-static int truncate_to(const struct fr_partition *follower, int64_t offset, int32_t epoch)
+static int truncate_to(const struct fake_replication_partition *follower, int64_t offset,
+                       int32_t epoch)
 {
     return truncate_at(follower, offset, epoch, 0);
 }
@@ -133,7 +136,8 @@ static int truncate_to(const struct fr_partition *follower, int64_t offset, int3
  * the logs part. @return how often it was cut */
 static int replicate(struct fixture *fix, int32_t from)
 {
-    struct fr_partition leader = part_of(fix, from), follower = part_of(fix, 1 - from);
+    struct fake_replication_partition leader = part_of(fix, from),
+                                      follower = part_of(fix, 1 - from);
     int64_t offset = follower.role.written_end;
     int32_t epoch = follower.role.last_epoch;
     int cuts = 0;
@@ -170,9 +174,9 @@ static int replicate(struct fixture *fix, int32_t from)
 /* Both logs hold the same bytes. */
 static void same(struct fixture *fix)
 {
-    int64_t end = fs_check_dense(fix->fs, "t", 0);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 1), end);
-    assert_true(fs_same(fix->fs, "t", 0, 1));
+    int64_t end = fake_storage_check_dense(fix->fs, "t", 0);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 1), end);
+    assert_true(fake_storage_same(fix->fs, "t", 0, 1));
 }
 
 /* Read as for an ordinary fetch, and compare the result with that of storage.
@@ -180,7 +184,7 @@ static void same(struct fixture *fix)
 static uint32_t forwarded(struct fixture *fix, struct sti_shared *buffer, int64_t offset,
                           uint64_t max_bytes)
 {
-    struct fr_partition leader = part_of(fix, 0);
+    struct fake_replication_partition leader = part_of(fix, 0);
     struct sti_slice slices[2][8];
     struct sti_replica_read ops[2];
     struct sti_storage_read records[2];
@@ -264,7 +268,7 @@ static void test_a_follower_copies(void **state)
         same(fix);
     }
     /* It knows the epochs of its leader, and can lead. */
-    int64_t end = fs_check_dense(fix->fs, "t", 1);
+    int64_t end = fake_storage_check_dense(fix->fs, "t", 1);
     safe(fix, 1, end + 100); /* further than its log */
     assert_int_equal(fix_partition(fix, "t", 1).high_watermark, end);
     elect(fix, 1);
@@ -283,7 +287,7 @@ static void test_appends_are_repeated(void **state)
     for (int i = 0; i < 4; i++) {
         fix_produce(fix, "t", 0, 10);
     }
-    struct fr_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
+    struct fake_replication_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
     assert_int_equal(read_from(&leader, &read, 0, -1, slices, 8), STI_OK);
     for (int i = 0; i < 2; i++) {
         assert_int_equal(append_to(&follower, &append, 1, slices, read.read->slice_count), STI_OK);
@@ -309,7 +313,7 @@ static void test_appends_are_repeated(void **state)
     assert_int_equal(truncate_to(&follower, 0, 0), STI_OK);
     assert_int_equal(read.read->slice_count, 4); /* one for each batch */
     assert_int_equal(append_to(&follower, &append, 1, &slices[1], 1), STI_E_PRECONDITION);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 1), 0);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 1), 0);
     for (uint32_t i = 0; i < read.read->slice_count; i++) {
         sti_slice_release(&slices[i]);
     }
@@ -364,7 +368,7 @@ static void test_many_copies_wait_for_the_producer_state(void **state)
         produce_send(fix, &call);
         produce_fini(&call);
     }
-    struct fr_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
+    struct fake_replication_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
     assert_int_equal(read_from(&leader, &read, 0, -1, slices, BATCHES), STI_OK);
     for (int i = 0; i < 10; i++) {
         assert_int_equal(truncate_to(&follower, 0, 0), STI_OK); /* drops the state */
@@ -405,12 +409,12 @@ static void test_a_gap_across_the_end(void **state)
     elect(fix, 0);
     fix_produce(fix, "t", 0, 10);
     assert_int_equal(replicate(fix, 0), 0);
-    struct fr_partition follower = part_of(fix, 1);
+    struct fake_replication_partition follower = part_of(fix, 1);
     sti_batch_gap(bytes, 4, 24, 1);
     for (int i = 0; i < 2; i++) { /* the second time it has all of it */
         assert_int_equal(append_to(&follower, &append, 1, &gap, 1), STI_OK);
         assert_int_equal(append.end_offset, 25);
-        assert_int_equal(fs_check_dense(fix->fs, "t", 1), 25);
+        assert_int_equal(fake_storage_check_dense(fix->fs, "t", 1), 25);
     }
     sti_batch_gap(bytes, 26, 30, 1);
     assert_int_equal(append_to(&follower, &append, 1, &gap, 1), STI_E_PRECONDITION);
@@ -424,14 +428,14 @@ static void test_a_copied_gap_is_remembered(void **state)
     uint8_t bytes[STI_BATCH_HEADER_LEN] = {0};
     const struct sti_slice gap = sti_slice_borrow(bytes, sizeof bytes);
     elect(fix, 0);
-    struct fr_partition follower = part_of(fix, 1);
+    struct fake_replication_partition follower = part_of(fix, 1);
     sti_batch_gap(bytes, 0, 24, 1);
     assert_int_equal(append_to(&follower, &append, 1, &gap, 1), STI_OK);
     fix_restart(fix);
-    struct brk_partition *part = part_of(fix, 1).ctx;
-    brk_compacted_load(part->log);
+    struct broker_partition *part = part_of(fix, 1).ctx;
+    broker_compacted_load(part->log);
     pthread_mutex_lock(&part->mu);
-    int64_t end = brk_compacted_empty_end(part);
+    int64_t end = broker_compacted_empty_end(part);
     pthread_mutex_unlock(&part->mu);
     assert_int_equal(end, 25);
 }
@@ -447,7 +451,7 @@ static void test_failed_appends(void **state)
     for (int i = 0; i < 4; i++) {
         fix_produce(fix, "t", 0, 10);
     }
-    struct fr_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
+    struct fake_replication_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
     assert_int_equal(read_from(&leader, &read, 0, -1, slices, 8), STI_OK);
     assert_int_equal(append_to(&follower, &append, 1, slices, 2), STI_OK);
     FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
@@ -475,7 +479,7 @@ static void test_logs_part(void **state)
     fix_produce(fix, "t", 1, 5);
     assert_int_equal(replicate(fix, 1), 1);
     same(fix);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 25);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 25);
     elect(fix, 0);
     assert_int_equal(fix_produce(fix, "t", 0, 5), 25);
     assert_int_equal(replicate(fix, 0), 0);
@@ -496,7 +500,7 @@ static void test_an_epoch_of_its_own(void **state)
     elect(fix, 0);
     assert_int_equal(replicate(fix, 0), 1);
     same(fix);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 1), 100);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 1), 100);
 }
 
 /* What was acknowledged is not cut, unless the cluster has accepted its loss. */
@@ -509,22 +513,22 @@ static void test_acknowledged_records_stay(void **state)
     }
     safe(fix, 0, 20);
     elect(fix, 1);
-    struct fr_partition follower = part_of(fix, 0);
+    struct fake_replication_partition follower = part_of(fix, 0);
     assert_int_equal(truncate_to(&follower, 10, 1), STI_E_DATA_LOSS);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 30);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 30);
     assert_int_equal(truncate_to(&follower, 20, 1), STI_OK);
     fix->loss = true;
     elect(fix, 1);
     follower = part_of(fix, 0);
     assert_int_equal(truncate_to(&follower, 10, 1), STI_OK);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 10);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 10);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 10);
     follower.role.leader_epoch--;
     assert_int_equal(truncate_to(&follower, 0, 0), STI_E_STALE_EPOCH);
 }
 
 /* Make partition 0 a follower with 30 committed records, after an accepted loss. */
-static struct fr_partition follow_after_a_loss(struct fixture *fix)
+static struct fake_replication_partition follow_after_a_loss(struct fixture *fix)
 {
     elect(fix, 0);
     for (int i = 0; i < 3; i++) {
@@ -541,9 +545,9 @@ static void test_no_truncation_without_the_cleaner_checkpoint(void **state)
     struct fixture *fix = *state;
     FAKE_SET(fix->fs, unreadable_blob, "compaction-point");
     fix_restart(fix);
-    struct fr_partition follower = follow_after_a_loss(fix);
+    struct fake_replication_partition follower = follow_after_a_loss(fix);
     assert_int_equal(truncate_to(&follower, 10, 1), STI_E_IO);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 30);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 30);
     FAKE_SET(fix->fs, unreadable_blob, NULL);
     assert_int_equal(truncate_to(&follower, 10, 1), STI_OK);
 }
@@ -556,16 +560,16 @@ static void test_truncation_inside_a_batch(void **state)
     fix_produce(fix, "t", 0, 10);
     fix_produce(fix, "t", 0, 10);
     elect(fix, 1);
-    struct fr_partition follower = part_of(fix, 0);
+    struct fake_replication_partition follower = part_of(fix, 0);
     assert_int_equal(follower.role.high_watermark, 0);
     assert_int_equal(truncate_to(&follower, 13, 1), STI_OK);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 10);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 10);
 }
 
 static void test_a_failed_truncation_publishes_its_effect(void **state)
 {
     struct fixture *fix = *state;
-    struct fr_partition follower = follow_after_a_loss(fix);
+    struct fake_replication_partition follower = follow_after_a_loss(fix);
     FAKE_SET(fix->fs, truncate_status, STI_E_IO);
     assert_int_equal(truncate_to(&follower, 30, 1), STI_E_IO); /* the end stays */
     assert_int_equal(part_of(fix, 0).role.generation, follower.role.generation);
@@ -589,9 +593,9 @@ static void test_truncation_beside_appends(void **state)
     produce_init(&p, STI_ACKS_QUORUM);
     produce_add(&p, "t", 0, 10, 10, 0);
     produce_send(fix, &p);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     (void)fix_role_begin(fix, "t", 0, OTHER, 2);
-    struct fr_partition part = part_of(fix, 0);
+    struct fake_replication_partition part = part_of(fix, 0);
     struct sti_replica_truncate op = {.struct_size = sizeof op,
                                       .leader_epoch = part.role.leader_epoch + 1,
                                       .diverging_offset = 0,
@@ -599,12 +603,12 @@ static void test_truncation_beside_appends(void **state)
                                       .user = &outcome};
     assert_int_equal(part.ops->truncate(part.ctx, &op), STI_OK);
     assert_int_equal(flag_get(&outcome.done), 0);
-    assert_int_equal(fs_release_appends(fix->fs), 1);
+    assert_int_equal(fake_storage_release_appends(fix->fs), 1);
     assert_int_equal(outcome_wait(&outcome, STI_OK), STI_OK);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_NOT_LEADER);
     produce_fini(&p);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 0);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 0);
 }
 
 /* Offsets that were given again: what was said of the old records does not count for the new. */
@@ -618,10 +622,10 @@ static void test_late_events(void **state)
     produce_add(&leader, "t", 0, 10, 10, 0);
     produce_send(fix, &leader);
     produce_fini(&leader);
-    fs_sync(fix->fs, "t", 0);
-    struct fr_partition old = part_of(fix, 0);
+    fake_storage_sync(fix->fs, "t", 0);
+    struct fake_replication_partition old = part_of(fix, 0);
     elect(fix, 1);
-    struct fr_partition follower = part_of(fix, 0);
+    struct fake_replication_partition follower = part_of(fix, 0);
     assert_int_equal(truncate_to(&follower, 0, 0), STI_OK);
     elect(fix, 0);
     produce_init(&leader, STI_ACKS_LEADER);
@@ -631,11 +635,11 @@ static void test_late_events(void **state)
     produce_add(&quorum, "t", 0, 5, 10, 0);
     produce_send(fix, &quorum);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 2);
-    fs_sync_late(fix->fs, "t", 0, 10);
+    fake_storage_sync_late(fix->fs, "t", 0, 10);
     old.ops->set_high_watermark(old.ctx, old.role.generation, 10, 2, 2);
     assert_int_equal(flag_get(&leader.done) + flag_get(&quorum.done), 0);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, -1); /* not known in this epoch */
-    fs_sync(fix->fs, "t", 0);
+    fake_storage_sync(fix->fs, "t", 0);
     produce_wait(&leader);
     assert_int_equal(leader.rows[0].status, STI_OK);
     assert_int_equal(flag_get(&quorum.done), 0);
@@ -656,7 +660,7 @@ static void test_log_start(void **state)
         fix_produce(fix, "t", 0, 10);
     }
     assert_int_equal(replicate(fix, 0), 0);
-    struct fr_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
+    struct fake_replication_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
     safe(fix, 0, 40);
     safe(fix, 1, 30);
     leader.ops->set_log_start(leader.ctx, leader.role.generation, 50);
@@ -678,10 +682,10 @@ static void test_log_start(void **state)
     /* That was the start of a leader that leads no more. */
     elect(fix, 0);
     safe(fix, 1, 40);
-    brk_retention_check_now(fix->self, NULL);
+    broker_retention_check_now(fix->self, NULL);
     fix_settle(fix, "t", 1);
     assert_int_equal(fix_partition(fix, "t", 1).log_start, 30);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 1), 40);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 1), 40);
 }
 
 /* It was away for so long that the leader has nothing that would follow in its log. */
@@ -694,7 +698,7 @@ static void test_a_new_log_begins(void **state)
     for (int i = 0; i < 4; i++) {
         fix_produce(fix, "t", 0, 10);
     }
-    struct fr_partition old = part_of(fix, 1);
+    struct fake_replication_partition old = part_of(fix, 1);
     for (int i = 0; i < 2; i++) { /* as with each answer of the leader */
         old.ops->set_log_start(old.ctx, old.role.generation, 30);
     }
@@ -702,14 +706,14 @@ static void test_a_new_log_begins(void **state)
         fix_settle(fix, "t", 1);
     } while (part_of(fix, 1).role.generation == old.role.generation);
     fix_settle(fix, "t", 1);
-    struct fr_partition follower = part_of(fix, 1);
+    struct fake_replication_partition follower = part_of(fix, 1);
     assert_int_equal(follower.role.generation, old.role.generation + 1);
     assert_int_equal(follower.role.log_start, 30);
     assert_int_equal(follower.role.written_end, 30);
     assert_int_equal(follower.role.high_watermark, 30);
     assert_int_equal(follower.role.last_epoch, -1);
     assert_int_equal(replicate(fix, 0), 0);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 1), 50);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 1), 50);
     elect(fix, 1); /* and it can lead */
     assert_int_equal(fix_produce(fix, "t", 1, 1), 50);
     assert_int_equal(fix_partition(fix, "t", 1).log_start, 30);
@@ -724,13 +728,13 @@ static void test_a_new_log_begins_within_a_batch(void **state)
     for (int i = 0; i < 4; i++) {
         fix_produce(fix, "t", 0, 10);
     }
-    struct fr_partition old = part_of(fix, 1);
+    struct fake_replication_partition old = part_of(fix, 1);
     old.ops->set_log_start(old.ctx, old.role.generation, 25);
     do {
         fix_settle(fix, "t", 1);
     } while (part_of(fix, 1).role.generation == old.role.generation);
     fix_settle(fix, "t", 1);
-    struct fr_partition follower = part_of(fix, 1);
+    struct fake_replication_partition follower = part_of(fix, 1);
     assert_int_equal(follower.role.written_end, 25);
     assert_int_equal(replicate(fix, 0), 0);
     assert_int_equal(part_of(fix, 1).role.generation, follower.role.generation);
@@ -752,7 +756,7 @@ static void check_start_after_failure(struct fixture *fix, int32_t epoch, int st
     elect(fix, 0);
     fix_produce(fix, "t", 0, 20);
     fix_produce(fix, "t", 0, 10);
-    struct fr_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
+    struct fake_replication_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
     assert_int_equal(truncate_at(&follower, 25, -1, 25), STI_OK);
     assert_int_equal(read_from(&leader, &read, 25, -1, &slice, 1), STI_OK);
     FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
@@ -785,7 +789,7 @@ static void test_logs_diverge_below_the_start(void **state)
     }
     assert_int_equal(replicate(fix, 0), 0);
     safe(fix, 1, 20);
-    struct fr_partition follower = part_of(fix, 1);
+    struct fake_replication_partition follower = part_of(fix, 1);
     assert_int_equal(truncate_at(&follower, 15, -1, 15), STI_E_DATA_LOSS);
     assert_int_equal(truncate_at(&follower, 25, -1, 25), STI_OK);
     follower = part_of(fix, 1);
@@ -796,7 +800,7 @@ static void test_logs_diverge_below_the_start(void **state)
     assert_int_equal(truncate_at(&follower, 35, follower.role.leader_epoch, 35), STI_OK);
     assert_int_equal(part_of(fix, 1).role.written_end, 35);
     /* An empty log has no epoch, and diverges if it begins above the leader's end. */
-    struct fr_partition leader = part_of(fix, 0);
+    struct fake_replication_partition leader = part_of(fix, 0);
     struct sti_replica_read read;
     struct sti_slice slice;
     assert_int_equal(read_from(&leader, &read, 73, -1, &slice, 1), STI_OK);
@@ -831,7 +835,7 @@ static void create_replicated(struct fixture *fix, int32_t partitions)
     command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CREATE_TOPIC;
     command.create_topic = &topic;
     size_t len = streamit__internal__command__pack(&command, bytes);
-    assert_int_equal(fm_commit(fix->fm, bytes, len, &index, &err), STI_OK);
+    assert_int_equal(fake_metadata_commit(fix->fm, bytes, len, &index, &err), STI_OK);
     fix_wait_idle(fix);
 }
 
@@ -857,7 +861,7 @@ static int change_isr(struct fixture *fix, struct sti_isr_change *op, struct out
                       int32_t partition_epoch, uint32_t more)
 {
     static const int32_t nodes[] = {SELF, OTHER, 3};
-    struct fr_partition part = fr_partition(fix->fr, "r", 0);
+    struct fake_replication_partition part = fake_replication_partition(fix->fr, "r", 0);
     *outcome = (struct outcome){.status = 0};
     *op = (struct sti_isr_change){.struct_size = sizeof *op,
                                   .partition_epoch = partition_epoch,
@@ -874,8 +878,8 @@ static uint32_t isr_count(struct fixture *fix, int32_t partition_epoch)
 {
     do { /* it may wait for an append that ends */
         fix_settle(fix, "r", 0);
-    } while (fr_partition(fix->fr, "r", 0).role.partition_epoch < partition_epoch);
-    return fr_partition(fix->fr, "r", 0).role.isr_count;
+    } while (fake_replication_partition(fix->fr, "r", 0).role.partition_epoch < partition_epoch);
+    return fake_replication_partition(fix->fr, "r", 0).role.isr_count;
 }
 
 static void test_isr_changes(void **state)
@@ -900,7 +904,7 @@ static void test_isr_changes(void **state)
     FAKE_SET(fix->fm, hold, true);
     assert_int_equal(change_isr(fix, &op, &outcome, 1, 1), STI_OK);
     assert_int_equal(produce_quorum(fix, 0), STI_E_NOT_ENOUGH_REPLICAS);
-    assert_int_equal(fm_release(fix->fm), 1);
+    assert_int_equal(fake_metadata_release(fix->fm), 1);
     assert_int_equal(outcome_wait(&outcome, STI_OK), STI_OK);
     assert_int_equal(isr_count(fix, 2), 2);
     assert_int_equal(produce_quorum(fix, 0), STI_OK);
@@ -920,7 +924,7 @@ static void test_isr_changes_together(void **state)
     FAKE_SET(fix->fm, hold, true);
     unsigned proposals = fix->fm->proposals;
     for (int32_t i = 0; i < 3; i++) {
-        struct fr_partition part = fr_partition(fix->fr, "r", i);
+        struct fake_replication_partition part = fake_replication_partition(fix->fr, "r", i);
         ops[i] = (struct sti_isr_change){.struct_size = sizeof ops[i],
                                          .isr = nodes,
                                          .isr_count = 1,
@@ -930,7 +934,7 @@ static void test_isr_changes_together(void **state)
         assert_int_equal(part.ops->change_isr(part.ctx, &ops[i]), STI_OK);
     }
     assert_int_equal(fix->fm->proposals, proposals + 1);
-    assert_int_equal(fm_release(fix->fm), 1);
+    assert_int_equal(fake_metadata_release(fix->fm), 1);
     assert_int_equal(outcome_wait(&outcomes[0], STI_OK), STI_OK);
     assert_int_equal(outcome_wait(&outcomes[1], STI_OK), STI_E_STALE_EPOCH); /* it was made */
     assert_int_equal(outcome_wait(&outcomes[2], STI_OK), STI_E_PRECONDITION);

@@ -97,7 +97,7 @@ static void test_by_bytes(void **state)
     assert_int_equal(f.rows[0].status, STI_E_OFFSET_OUT_OF_RANGE);
     assert_int_equal(f.rows[0].log_start, 6);
     fetch_fini(&f);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 10);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 10);
 }
 
 static const int64_t HOUR_MS = 3600000;
@@ -116,7 +116,7 @@ static void test_by_age(void **state)
     fix_wait_metric(fix, "streamit_retention_segments_total", 1);
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 2);
-    assert_int_equal(fr_partition(fix->fr, "t", 0).role.log_start, 2);
+    assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.log_start, 2);
     /* The active segment is deleted too. A consumer at the log end continues there. */
     assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "0"), STI_OK);
     fix_wait_metric(fix, "streamit_retention_segments_total", 3);
@@ -129,14 +129,14 @@ static void test_by_age(void **state)
     assert_int_equal(f.rows[0].status, STI_OK);
     fetch_fini(&f);
     /* An empty log is left alone. */
-    unsigned trims = fs_get(fix->fs, &fix->fs->trims);
+    unsigned trims = fake_storage_get(fix->fs, &fix->fs->trims);
     for (int i = 0; i < 3; i++) {
-        brk_retention_check_now(fix->self, NULL);
+        broker_retention_check_now(fix->self, NULL);
         fix_settle(fix, "t", 0);
     }
-    assert_int_equal(fs_get(fix->fs, &fix->fs->trims), trims);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->trims), trims);
     produce_at(fix, now + HOUR_MS / 2);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 6);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 6);
 }
 
 /* A damaged log takes no appends, and its records expire even so. */
@@ -145,7 +145,7 @@ static void test_damaged(void **state)
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     produce_at(fix, sti_now_ms(&fix->host) - HOUR_MS);
-    fs_damage(fix->fs, "t", 0);
+    fake_storage_damage(fix->fs, "t", 0);
     assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "1000"), STI_OK);
     fix_wait_metric(fix, "streamit_retention_segments_total", 1);
 }
@@ -192,14 +192,14 @@ static void test_clock_jumps(void **state)
     assert_int_equal(fix_create(fix, "large", 1, "retention.bytes", "0"), STI_OK);
     produce_at(fix, sti_now_ms(&fix->host));
     for (int i = 0; i < 5; i++) {
-        brk_retention_check_now(fix->self, NULL);
+        broker_retention_check_now(fix->self, NULL);
         atomic_store(&ahead_us, i % 2 == 0 ? 8 * 24 * HOUR_MS * 1000 : 0);
-        brk_retention_check_now(fix->self, NULL);
+        broker_retention_check_now(fix->self, NULL);
         fix_settle(fix, "t", 0);
         assert_true(test_host_wait_logged(fix->th, "clock_jumped", (unsigned)i + 1) >=
                     (unsigned)i + 1);
     }
-    assert_int_equal(fs_get(fix->fs, &fix->fs->trims), 0);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->trims), 0);
     for (int i = 0; i < 3; i++) {
         assert_int_equal(fix_produce(fix, "large", 0, 1), i);
     }
@@ -234,15 +234,15 @@ static void test_early_timestamps(void **state)
     produce_at(fix, -1);
     assert_int_equal(test_host_logged(fix->th, "timestamp_too_early"), 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_timestamps_early_total", NULL), 4);
-    brk_retention_check_now(fix->self, NULL);
+    broker_retention_check_now(fix->self, NULL);
     fix_settle(fix, "t", 0);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->trims), 0);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->trims), 0);
     FAKE_SET(fix->fs, arrived_ms, now - 2 * HOUR_MS);
     fix_wait_metric(fix, "streamit_retention_segments_total", 3);
     /* Storage before 0.4 does not say when they came. */
     FAKE_SET(fix->fs, arrived_ms, 5);
     produce_at(fix, 5);
-    brk_retention_check_now(fix->self, NULL);
+    broker_retention_check_now(fix->self, NULL);
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 5);
 }
@@ -257,8 +257,8 @@ static void test_watermark_bounds(void **state)
         produce_at(fix, 1000);
     }
     fix_settle(fix, "t", 0);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->trims), 0);
-    fr_release(fix->fr);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->trims), 0);
+    fake_replication_release(fix->fr);
     fix_wait_metric(fix, "streamit_retention_segments_total", 2);
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 4);
@@ -272,7 +272,7 @@ static void test_trim_fails(void **state)
     for (int i = 0; i < 4; i++) {
         produce_at(fix, 1000);
     }
-    fs_wait(fix->fs, &fix->fs->trims, 1);
+    fake_storage_wait(fix->fs, &fix->fs->trims, 1);
     fix_settle(fix, "t", 0);
     assert_true(test_host_logged(fix->th, "retention_failed") > 0);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 0);
@@ -340,9 +340,10 @@ static void test_delete_records(void **state)
         assert_int_equal(row->offset, steps[i].start);
     }
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 5);
-    assert_int_equal(fr_partition(fix->fr, "t", 0).role.log_start, 5); /* for the replicas */
+    assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.log_start,
+                     5); /* for the replicas */
     produce_at(fix, 1000);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 6);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 6);
     assert_int_equal(offsets_run(fix, fix->vt->delete_records, &o, "compacted", 0, 0)->status,
                      STI_E_PRECONDITION);
     assert_int_equal(offsets_run(fix, fix->vt->delete_records, &o, "t", 7, 0)->status,
@@ -391,7 +392,7 @@ static void test_delete_records_needs_quota(void **state)
 
 /* ---- backlogs ------------------------------------------------------------------------------ */
 
-enum { BACKLOG = 4 * BRK_CHECKS_PER_SESSION, THREADS = 4 };
+enum { BACKLOG = 4 * BROKER_CHECKS_PER_SESSION, THREADS = 4 };
 
 /* A task that keeps its thread until it is released. */
 struct blocker {
@@ -414,17 +415,18 @@ static void blocker_release(struct blocker *blocker)
 }
 
 /* Create the topic "t" with BACKLOG records. @return its partition, with a reference */
-static struct brk_partition *filled_partition(struct fixture *fix)
+static struct broker_partition *filled_partition(struct fixture *fix)
 {
-    struct brk_partition *part;
+    struct broker_partition *part;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, BACKLOG);
     fix_settle(fix, "t", 0);
-    assert_int_equal(brk_lookup(fix->self, "t", (uint8_t[16]){0}, 0, &part, NULL), STI_OK);
+    assert_int_equal(broker_lookup(fix->self, "t", (uint8_t[16]){0}, 0, &part, NULL), STI_OK);
     return part;
 }
 
-static void block_strand(struct fixture *fix, struct brk_partition *part, struct blocker *blocker)
+static void block_strand(struct fixture *fix, struct broker_partition *part,
+                         struct blocker *blocker)
 {
     *blocker = (struct blocker){.task.run = blocker_run};
     fix->host.strand_post(fix->host.ctx, &part->strand, &blocker->task);
@@ -440,7 +442,7 @@ static void produce_start(struct fixture *fix, struct produce_call *p)
 static void test_deletions_take_turns(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partition *part = filled_partition(fix);
+    struct broker_partition *part = filled_partition(fix);
     struct fair_queue *turns = &part->broker->fair_queues.syncs;
     static struct offsets_call calls[BACKLOG];
     struct blocker blocker;
@@ -459,64 +461,66 @@ static void test_deletions_take_turns(void **state)
     }
     assert_true(limited);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, BACKLOG);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 /* A log stays open when its epoch cannot be raised. The next reopen closes it, and may fail. */
 static void test_a_deletion_behind_a_failed_reopen(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partition *part = filled_partition(fix);
+    struct broker_partition *part = filled_partition(fix);
     struct offsets_call call;
     struct blocker blocker;
     block_strand(fix, part, &blocker);
     pthread_mutex_lock(&part->mu);
-    brk_partition_set_state(part, BRK_PART_OFFLINE, &(struct sti_err){.code = STI_E_TIMED_OUT});
+    broker_partition_set_state(part, BROKER_PART_OFFLINE,
+                               &(struct sti_err){.code = STI_E_TIMED_OUT});
     pthread_mutex_unlock(&part->mu);
     FAKE_SET(fix->fs, open_status, STI_E_IO);
-    (void)brk_recovery_run(part->broker);
+    (void)broker_recovery_run(part->broker);
     offsets_send(fix, fix->vt->delete_records, &call, "t", 0, 1);
     blocker_release(&blocker);
     flag_wait(&call.done, 1);
     assert_int_equal(call.rows[0].status, STI_E_IO);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static _Atomic uint32_t hung;
 
 /* Each deletion takes as long as the interval between two checks. */
-static void check_for_stalls(struct brk_deletion *deletion, int status, const struct sti_err *err)
+static void check_for_stalls(struct broker_deletion *deletion, int status,
+                             const struct sti_err *err)
 {
     (void)status;
     (void)err;
-    hung += brk_progress_check(deletion->part->broker, false).hung;
+    hung += broker_progress_check(deletion->part->broker, false).hung;
 }
 
 static void test_an_append_behind_deletions_does_not_hang(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partition *part = filled_partition(fix);
-    struct brk_deletion deletions[BACKLOG];
+    struct broker_partition *part = filled_partition(fix);
+    struct broker_deletion deletions[BACKLOG];
     struct blocker blocker;
     struct produce_call p;
     block_strand(fix, part, &blocker);
     for (int i = 0; i < BACKLOG; i++) {
-        deletions[i] = (struct brk_deletion){.offset = i + 1, .done = check_for_stalls};
-        brk_partition_ref(part);
-        brk_records_delete(part, &deletions[i]);
+        deletions[i] = (struct broker_deletion){.offset = i + 1, .done = check_for_stalls};
+        broker_partition_ref(part);
+        broker_records_delete(part, &deletions[i]);
     }
     produce_start(fix, &p);
     blocker_release(&blocker);
     produce_wait(&p);
     produce_fini(&p);
     assert_int_equal(hung, 0);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partition *part = filled_partition(fix);
+    struct broker_partition *part = filled_partition(fix);
     struct blocker threads[THREADS], strand;
     struct produce_call p;
     uint32_t with_progress = 0, without = 0;
@@ -529,10 +533,10 @@ static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
     produce_start(fix, &p);
     for (int i = 0; i < BACKLOG; i++) {
         atomic_store(&part->broker->partitions->progressed, true);
-        with_progress += brk_progress_check(fix->self, false).hung;
+        with_progress += broker_progress_check(fix->self, false).hung;
     }
     for (int i = 0; i < BACKLOG; i++) {
-        without += brk_progress_check(fix->self, false).hung;
+        without += broker_progress_check(fix->self, false).hung;
     }
     for (int i = 0; i < THREADS; i++) {
         blocker_release(&threads[i]);
@@ -542,11 +546,11 @@ static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
     produce_fini(&p);
     assert_int_equal(with_progress, 0);
     assert_true(without > 0);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 /* Wait for the tasks that were posted. @return true if one has reported progress since the last call */
-static bool has_progressed(struct fixture *fix, struct brk_partition *part)
+static bool has_progressed(struct fixture *fix, struct broker_partition *part)
 {
     test_host_settle(fix->th, &part->strand);
     return atomic_exchange(&part->broker->partitions->progressed, false);
@@ -554,60 +558,61 @@ static bool has_progressed(struct fixture *fix, struct brk_partition *part)
 
 static void release_log(struct sti_task *task)
 {
-    brk_log_release(STI_CONTAINER_OF(task, struct brk_deletion, task)->part, BRK_HOLD_TASK);
+    broker_log_release(STI_CONTAINER_OF(task, struct broker_deletion, task)->part,
+                       BROKER_HOLD_TASK);
 }
 
 /* One request can post such tasks in thousands of partitions, and an append waits behind them. */
 static void test_tasks_that_write_nothing_are_progress(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partition *part = filled_partition(fix);
-    struct brk_deletion job = {.task.run = release_log, .part = part};
+    struct broker_partition *part = filled_partition(fix);
+    struct broker_deletion job = {.task.run = release_log, .part = part};
     (void)has_progressed(fix, part);
-    brk_retention_post(part);
+    broker_retention_post(part);
     assert_true(has_progressed(fix, part));
-    assert_true(brk_log_try_hold(part, &job.task, BRK_HOLD_TASK));
+    assert_true(broker_log_try_hold(part, &job.task, BROKER_HOLD_TASK));
     assert_true(has_progressed(fix, part));
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static void hold_for_a_move(struct sti_task *task)
 {
-    (void)brk_log_convert_hold(STI_CONTAINER_OF(task, struct brk_deletion, task)->part,
-                               BRK_HOLD_TASK, BRK_HOLD_MOVE);
+    (void)broker_log_convert_hold(STI_CONTAINER_OF(task, struct broker_deletion, task)->part,
+                                  BROKER_HOLD_TASK, BROKER_HOLD_MOVE);
 }
 
-static struct brk_stall_counts *counts_of(struct brk_partition *part)
+static struct broker_stall_counts *counts_of(struct broker_partition *part)
 {
-    return brk_partition_extension(part, part->broker->recovery->key);
+    return broker_partition_extension(part, part->broker->recovery->key);
 }
 
 static void test_an_append_does_not_hang_while_a_move_holds_it(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partition *part = filled_partition(fix);
-    struct brk_deletion job = {.task.run = hold_for_a_move, .part = part};
+    struct broker_partition *part = filled_partition(fix);
+    struct broker_deletion job = {.task.run = hold_for_a_move, .part = part};
     struct produce_call p;
     uint32_t count = 0;
-    assert_true(brk_log_try_hold(part, &job.task, BRK_HOLD_TASK));
+    assert_true(broker_log_try_hold(part, &job.task, BROKER_HOLD_TASK));
     test_host_settle(fix->th, &part->strand);
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, part->topic, part->index, 1, 10, 1000);
     produce_send(fix, &p);
     for (int i = 0; i < BACKLOG; i++) {
-        count += brk_progress_check(fix->self, false).hung;
+        count += broker_progress_check(fix->self, false).hung;
     }
-    brk_log_release(part, BRK_HOLD_MOVE);
+    broker_log_release(part, BROKER_HOLD_MOVE);
     produce_wait(&p);
     produce_fini(&p);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     assert_int_equal(count, 0);
 }
 
 static void test_a_sync_does_not_hang_while_its_settings_wait_for_a_thread(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partition *part = filled_partition(fix);
+    struct broker_partition *part = filled_partition(fix);
     struct topic_config values = part->config.values;
     struct blocker threads[THREADS];
     uint32_t count = 0;
@@ -618,7 +623,7 @@ static void test_a_sync_does_not_hang_while_its_settings_wait_for_a_thread(void 
         flag_wait(&threads[i].begun, 1);
     }
     values.flush_policy = STI_FLUSH_COMMIT;
-    brk_partition_update_config(part, &values);
+    broker_partition_update_config(part, &values);
     pthread_mutex_lock(&part->mu);
     atomic_store(&part->offsets.synced_end, 0);
     counts_of(part)->synced_end = 0;
@@ -626,19 +631,19 @@ static void test_a_sync_does_not_hang_while_its_settings_wait_for_a_thread(void 
     pthread_mutex_unlock(&part->mu);
     for (int i = 0; i < BACKLOG; i++) {
         atomic_store(&part->broker->partitions->progressed, true);
-        count += brk_progress_check(fix->self, false).hung;
+        count += broker_progress_check(fix->self, false).hung;
     }
     for (int i = 0; i < THREADS; i++) {
         blocker_release(&threads[i]);
     }
     assert_int_equal(count, 0);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static void test_a_sync_hangs_only_if_its_disk_completes_no_other(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partition *part = filled_partition(fix);
+    struct broker_partition *part = filled_partition(fix);
     uint32_t with_progress = 0, without = 0;
     pthread_mutex_lock(&part->mu);
     atomic_store(&part->live.acks_need_sync, true);
@@ -647,15 +652,15 @@ static void test_a_sync_hangs_only_if_its_disk_completes_no_other(void **state)
     counts_of(part)->sync = 1; /* a request has waited for the sync */
     pthread_mutex_unlock(&part->mu);
     for (int i = 0; i < BACKLOG; i++) {
-        brk_activity_synced(part);
-        with_progress += brk_progress_check(fix->self, false).hung;
+        broker_activity_synced(part);
+        with_progress += broker_progress_check(fix->self, false).hung;
     }
     for (int i = 0; i < BACKLOG; i++) {
-        without += brk_progress_check(fix->self, false).hung;
+        without += broker_progress_check(fix->self, false).hung;
     }
     assert_int_equal(with_progress, 0);
     assert_true(without > 0);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 /* Appends wait for a trim, so it must be short however many segments a client deletes. */
@@ -671,46 +676,46 @@ static void test_a_long_deletion_runs_in_steps(void **state)
         offsets_run(fix, fix->vt->delete_records, &o, "t", 0, 135);
     assert_int_equal(row->status, STI_OK);
     assert_int_equal(row->offset, 135);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->trims), 3);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->trims), 3);
     assert_int_equal(test_host_logged(fix->th, "records_deleted"), 1);
 }
 
 static void test_an_append_does_not_hang_while_its_log_is_synced(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partition *part = filled_partition(fix);
+    struct broker_partition *part = filled_partition(fix);
     struct produce_call p;
     uint32_t with_progress = 0, without = 0;
     FAKE_SET(fix->fs, hold_appends, true);
     produce_start(fix, &p);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     for (int i = 0; i < BACKLOG; i++) {
         atomic_store(&part->offsets.synced_end, i + 1);
-        with_progress += brk_progress_check(fix->self, false).hung;
+        with_progress += broker_progress_check(fix->self, false).hung;
     }
     for (int i = 0; i < BACKLOG; i++) {
-        without += brk_progress_check(fix->self, false).hung;
+        without += broker_progress_check(fix->self, false).hung;
     }
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     produce_wait(&p);
     produce_fini(&p);
     assert_int_equal(with_progress, 0);
     assert_true(without > 0);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static void load_producers(struct sti_task *task)
 {
-    struct brk_deletion *job = STI_CONTAINER_OF(task, struct brk_deletion, task);
-    brk_producers_invalidate(job->part);
-    job->offset = brk_producers_load(job->part, NULL);
+    struct broker_deletion *job = STI_CONTAINER_OF(task, struct broker_deletion, task);
+    broker_producers_invalidate(job->part);
+    job->offset = broker_producers_load(job->part, NULL);
 }
 
 static void test_a_long_load_of_producers_does_not_hang(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partition *part = filled_partition(fix);
-    struct brk_deletion job = {.task.run = load_producers, .part = part, .offset = -1};
+    struct broker_partition *part = filled_partition(fix);
+    struct broker_deletion job = {.task.run = load_producers, .part = part, .offset = -1};
     struct blocker after;
     for (int i = 0; i < 300; i++) {
         produce_at(fix, 1000);
@@ -718,13 +723,13 @@ static void test_a_long_load_of_producers_does_not_hang(void **state)
     fix_settle(fix, "t", 0);
     pthread_mutex_lock(&part->mu);
     part->progressed = false;
-    brk_strand_post(part, &job.task);
+    broker_strand_post(part, &job.task);
     pthread_mutex_unlock(&part->mu);
     block_strand(fix, part, &after);
     blocker_release(&after);
     assert_int_equal(job.offset, STI_OK);
-    assert_true(brk_partition_activity(part).progressed);
-    brk_partition_unref(part);
+    assert_true(broker_partition_activity(part).progressed);
+    broker_partition_unref(part);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup_retention, fix_teardown)

@@ -38,17 +38,17 @@ static void test_leadership_is_lost(void **state)
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &appending);
-    fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     start(fix, &queued);
     fix_role_begin(fix, "t", 0, OTHER, 3);
     start(fix, &later); /* the change waits for the append */
     assert_int_equal(flag_get(&written.done) + flag_get(&queued.done), 0);
-    assert_int_equal(fs_release_appends(fix->fs), 1);
+    assert_int_equal(fake_storage_release_appends(fix->fs), 1);
     moved(&written, OTHER, true);
     moved(&appending, OTHER, true);
     moved(&queued, OTHER, false);
     moved(&later, OTHER, false);
-    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 2);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 2);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 0);
     start(fix, &later);
     produce_wait(&later);
@@ -85,7 +85,7 @@ static void test_the_epoch_is_raised(void **state)
     fix_role(fix, "t", 0, SELF, 1);
     start(fix, &after);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 2);
-    fs_sync(fix->fs, "t", 0);
+    fake_storage_sync(fix->fs, "t", 0);
     produce_wait(&before);
     produce_wait(&after);
     assert_int_equal(before.rows[0].status, STI_OK);
@@ -101,13 +101,13 @@ static void test_an_old_role_is_ignored(void **state)
     struct fixture *fix = with_topic(state, NULL, NULL);
     static const uint8_t any[16];
     int32_t nodes[] = {OTHER};
-    const struct cat_partition old = {
+    const struct catalog_partition old = {
         .leader = OTHER, .leader_epoch = 0, .replica_count = 1, .replicas = nodes};
-    struct brk_partition *part = NULL;
+    struct broker_partition *part = NULL;
     fix_role(fix, "t", 0, SELF, 1);
-    assert_int_equal(brk_lookup(fix->self, "t", any, 0, &part, NULL), STI_OK);
-    brk_partition_update_role(part, brk_role_new(&old));
-    brk_partition_unref(part);
+    assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, NULL), STI_OK);
+    broker_partition_update_role(part, broker_role_new(&old));
+    broker_partition_unref(part);
     fix_settle(fix, "t", 0);
     int32_t leader = -1;
     assert_int_equal(fix_leader(fix, "t", 0, &leader), 1);
@@ -139,7 +139,7 @@ static void test_changes_under_load(void **state)
         }
     }
     fix_settle(fix, "t", 0);
-    int64_t end = fs_check_dense(fix->fs, "t", 0);
+    int64_t end = fake_storage_check_dense(fix->fs, "t", 0);
     assert_true(appended > 0 && end >= appended && end <= appended + unknown);
 }
 
@@ -227,7 +227,7 @@ static void test_a_new_leader_waits(void **state)
     struct list_call end, start_of_log;
     FAKE_SET(fix->fr, hold, true);
     fix_produce(fix, "t", 0, 5);
-    struct fr_partition part = fr_partition(fix->fr, "t", 0);
+    struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     part.ops->set_high_watermark(part.ctx, part.role.generation, 5, 1, 0);
     fix_produce(fix, "t", 0, 5);
     fix_role(fix, "t", 0, OTHER, 3);
@@ -250,7 +250,7 @@ static void test_a_new_leader_waits(void **state)
     flag_wait(&start_of_log.done, 1);
     assert_int_equal(start_of_log.row.status, STI_OK);
     assert_int_equal(flag_get(&end.done), 0);
-    part = fr_partition(fix->fr, "t", 0);
+    part = fake_replication_partition(fix->fr, "t", 0);
     part.ops->set_high_watermark(part.ctx, part.role.generation - 1, 6, 3, 0); /* an old word */
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, -1);
     part.ops->set_high_watermark(part.ctx, part.role.generation, 10, 3, 0);
@@ -276,7 +276,7 @@ static void test_a_watermark_that_stays(void **state)
     latest(fix, &end, STI_OFFSET_LATEST);
     flag_wait(&end.done, 1);
     assert_int_equal(end.row.status, STI_E_UNAVAILABLE);
-    struct fr_partition part = fr_partition(fix->fr, "t", 0);
+    struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     part.ops->set_high_watermark(part.ctx, part.role.generation, 5, 3, 0);
     latest(fix, &end, STI_OFFSET_LATEST);
     flag_wait(&end.done, 1);

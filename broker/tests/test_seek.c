@@ -105,7 +105,7 @@ static void test_start_within_a_batch(void **state)
     produce_times(fix, STI_CODEC_NONE, second, 1);
     produce_times(fix, STI_CODEC_NONE, third, 2);
     expect(fix, 300, 0, 500);
-    fs_move_start(fix->fs, "t", 0, 1);
+    fake_storage_move_start(fix->fs, "t", 0, 1);
     expect(fix, 55, 2, 60);
     expect(fix, 300, 5, 400);
     expect(fix, 401, -1, -1);
@@ -122,10 +122,10 @@ static void test_reads_that_wait(void **state)
     produce_times(fix, STI_CODEC_NONE, times, 3);
     FAKE_SET(fix->fs, hold_reads, true);
     seek_start(fix, &s, 150, 250);
-    fs_wait(fix->fs, &fix->fs->reads_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
     assert_int_equal(flag_get(&s.done), 0);
-    fs_move_start(fix->fs, "t", 0, 3);
-    assert_int_equal(fs_release_reads(fix->fs), 1);
+    fake_storage_move_start(fix->fs, "t", 0, 3);
+    assert_int_equal(fake_storage_release_reads(fix->fs), 1);
     flag_wait(&s.done, 1);
     assert_int_equal(s.rows[0].status, STI_OK);
     assert_int_equal(s.rows[0].offset, 4);
@@ -151,14 +151,14 @@ static void test_nobody_waits(void **state)
         fix_clock_stop();
         request.deadline_us = late == 1 ? sti_now_us(&fix->host) + 50000 : 0;
         FAKE_SET(fix->fs, hold_reads, true);
-        unsigned held = fs_get(fix->fs, &fix->fs->reads_held);
+        unsigned held = fake_storage_get(fix->fs, &fix->fs->reads_held);
         seek_from(fix, &s, &request, 150, 250);
-        fs_wait(fix->fs, &fix->fs->reads_held, held + 1);
+        fake_storage_wait(fix->fs, &fix->fs->reads_held, held + 1);
         fix_clock_resume();
         while (late == 1 && sti_now_us(&fix->host) < request.deadline_us) {
         }
         __atomic_store_n(&request.cancelled, late == 0 ? 1 : 0, __ATOMIC_RELAXED);
-        assert_int_equal(fs_release_reads(fix->fs), 1);
+        assert_int_equal(fake_storage_release_reads(fix->fs), 1);
         flag_wait(&s.done, 1);
         assert_int_equal(s.rows[0].offset, 1);
         assert_int_equal(s.rows[1].status, late == 1 ? STI_E_TIMED_OUT : STI_E_CANCELLED);
@@ -182,14 +182,14 @@ static void test_lookups_take_turns(void **state)
         connections[i].connection = (uint64_t)i;
         seek_from(fix, &many[i], &connections[i], 150, 250);
     }
-    fs_wait(fix->fs, &fix->fs->reads_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
     seek_from(fix, &s, &one, STI_OFFSET_LATEST, STI_OFFSET_EARLIEST); /* which reads nothing */
     flag_wait(&s.done, 1);
     seek_from(fix, &s, &other, 150, 250);
-    fs_wait(fix->fs, &fix->fs->reads_held, 2);
+    fake_storage_wait(fix->fs, &fix->fs->reads_held, 2);
     test_host_settle(fix->th, NULL);
-    assert_int_equal(fs_get(fix->fs, &fix->fs->reads_held), 2);
-    assert_int_equal(fs_release_reads(fix->fs), 2);
+    assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads_held), 2);
+    assert_int_equal(fake_storage_release_reads(fix->fs), 2);
     flag_wait(&s.done, 1);
     for (int i = 0; i < MANY; i++) {
         flag_wait(&many[i].done, 1);
@@ -208,7 +208,7 @@ static void test_many_rows_take_turns(void **state)
     struct seek held, s;
     FAKE_SET(fix->fs, hold_reads, true);
     seek_start(fix, &held, 150, 250);
-    fs_wait(fix->fs, &fix->fs->reads_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
     for (int i = 0; i < ROWS; i++) {
         rows[i] = (struct sti_list_offsets_row){.struct_size = sizeof rows[i], .topic = "t"};
         pointers[i] = &rows[i];
@@ -227,7 +227,7 @@ static void test_many_rows_take_turns(void **state)
     assert_int_equal(fix->vt->list_offsets(fix->self, &s.call, NULL), STI_OK);
     test_host_settle(fix->th, NULL);
     assert_int_equal(flag_get(&s.done), 1);
-    assert_int_equal(fs_release_reads(fix->fs), 1);
+    assert_int_equal(fake_storage_release_reads(fix->fs), 1);
     flag_wait(&held.done, 1);
     flag_wait(&s.done, 2);
     assert_int_equal(rows[ROWS - 1].status, STI_OK);
@@ -241,7 +241,7 @@ static void test_reads_of_headers_take_turns(void **state)
     struct seek held, s[2];
     FAKE_SET(fix->fs, hold_reads, true);
     seek_start(fix, &held, 150, 250);
-    fs_wait(fix->fs, &fix->fs->reads_held, 1);
+    fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
     for (int i = 0; i < 2; i++) {
         seek_init(&s[i], NULL, STI_OFFSET_LATEST, asked[i]);
         s[i].rows[1].flags = STI_OFFSETS_EPOCHS;
@@ -250,7 +250,7 @@ static void test_reads_of_headers_take_turns(void **state)
     }
     test_host_settle(fix->th, NULL);
     unsigned done = flag_get(&s[0].done) + flag_get(&s[1].done);
-    assert_int_equal(fs_release_reads(fix->fs), 1);
+    assert_int_equal(fake_storage_release_reads(fix->fs), 1);
     flag_wait(&held.done, 1);
     for (int i = 0; i < 2; i++) {
         flag_wait(&s[i].done, 1);

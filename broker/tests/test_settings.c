@@ -137,7 +137,7 @@ enum { ROWS = sizeof rows / sizeof rows[0] };
 
 static int setting_index(const struct topic_config_defaults *defaults, const char *key)
 {
-    struct cat_topic none = {.setting_count = 0};
+    struct catalog_topic none = {.setting_count = 0};
     for (int i = 0; i < topic_setting_count; i++) {
         struct sti_topic_config out;
         char value[96];
@@ -151,13 +151,13 @@ static int setting_index(const struct topic_config_defaults *defaults, const cha
 
 static void test_defaults_and_overrides(void **state)
 {
-    struct brk_conf conf;
+    struct broker_conf conf;
     (void)state;
     fix_conf_defaults(&conf);
     for (int r = 0; r < ROWS; r++) {
-        struct cat_setting own = {.key = (char *)(uintptr_t)rows[r].key,
-                                  .value = (char *)(uintptr_t)rows[r].good};
-        struct cat_topic topic = {.setting_count = 0, .settings = &own};
+        struct catalog_setting own = {.key = (char *)(uintptr_t)rows[r].key,
+                                      .value = (char *)(uintptr_t)rows[r].good};
+        struct catalog_topic topic = {.setting_count = 0, .settings = &own};
         struct sti_topic_config out;
         char value[96];
         int i = setting_index(&conf.defaults, rows[r].key);
@@ -180,8 +180,8 @@ static void test_source(void **state)
     static const struct {
         const char *key, *value;
     } changed[] = {{"retention.ms", "5"}, {"flush.policy", "commit"}, {"storage", "other"}};
-    struct brk_conf conf;
-    struct cat_topic none = {.setting_count = 0};
+    struct broker_conf conf;
+    struct catalog_topic none = {.setting_count = 0};
     (void)state;
     fix_conf_defaults(&conf);
     conf.defaults.retention_ms = 5;
@@ -217,8 +217,8 @@ static void test_refusals(void **state)
 
 static void test_every_setting_is_covered(void **state)
 {
-    struct brk_conf conf;
-    struct cat_topic none = {.setting_count = 0};
+    struct broker_conf conf;
+    struct catalog_topic none = {.setting_count = 0};
     (void)state;
     fix_conf_defaults(&conf);
     for (int i = 0; i < topic_setting_count; i++) {
@@ -267,15 +267,15 @@ static void test_resolve(void **state)
 {
     static char policy_key[] = "flush.policy", policy[] = "interval", storage_key[] = "storage";
     static char storage[] = "fast", segment_key[] = "segment.bytes", segment[] = "20000";
-    struct cat_setting own[] = {
+    struct catalog_setting own[] = {
         {policy_key, policy}, {storage_key, storage}, {segment_key, segment}};
     struct sti_storage_settings out;
     struct topic_config values;
-    struct brk_conf conf;
+    struct broker_conf conf;
     (void)state;
     fix_conf_defaults(&conf);
     conf.defaults.segment_ms = 77;
-    struct cat_topic topic = {.replication = 1, .setting_count = 3, .settings = own};
+    struct catalog_topic topic = {.replication = 1, .setting_count = 3, .settings = own};
     topic_config_of(&conf.defaults, &topic, &values);
     assert_int_equal(values.min_insync_replicas, 1);
     topic.replication = 3;
@@ -308,18 +308,18 @@ static void test_flush_limits(void **state)
                  {"onroll", "flush.ms", "999999999999", STI_FLUSH_INTERVAL, 86400000},
                  {"interval", "flush.ms", "5000", STI_FLUSH_INTERVAL, 1000},
                  {"commit", "flush.ms", "5000", STI_FLUSH_COMMIT, 1000}};
-    struct brk_conf conf;
+    struct broker_conf conf;
     (void)state;
     fix_conf_defaults(&conf);
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
-        const struct cat_setting own[] = {{"flush.policy", cases[i].policy},
-                                          {cases[i].key, cases[i].value}};
-        const struct cat_topic topic = {.replication = 1, .setting_count = 2, .settings = own};
+        const struct catalog_setting own[] = {{"flush.policy", cases[i].policy},
+                                              {cases[i].key, cases[i].value}};
+        const struct catalog_topic topic = {.replication = 1, .setting_count = 2, .settings = own};
         struct topic_config values;
         topic_config_of(&conf.defaults, &topic, &values);
         assert_int_equal(values.flush_policy, cases[i].effective);
         assert_int_equal(values.flush_interval_ms, cases[i].interval_ms);
-        assert_int_equal(cat_syncs_commits(&topic), cases[i].effective == STI_FLUSH_COMMIT);
+        assert_int_equal(catalog_syncs_commits(&topic), cases[i].effective == STI_FLUSH_COMMIT);
     }
 }
 

@@ -118,7 +118,8 @@ static void test_all_at_once(void **state)
         }
     }
     for (int p = 0; p < PARTITIONS; p++) {
-        assert_true(fs_check_dense(fix->fs, "t", p) >= acked[p]); /* a timeout may be stored */
+        assert_true(fake_storage_check_dense(fix->fs, "t", p) >=
+                    acked[p]); /* a timeout may be stored */
         assert_true(acked[p] > 0);
     }
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_inflight_bytes", NULL), 0);

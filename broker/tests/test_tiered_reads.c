@@ -308,22 +308,22 @@ static void test_the_cache_is_charged_what_it_keeps(void **state)
         if (!is_index && at->key[0] != 'm') {
             continue;
         }
-        void *message = brk_frame_unpack(is_index ? &streamit__internal__remote_index__descriptor
-                                                  : &streamit__internal__manifest__descriptor,
-                                         at->data, at->len);
+        void *message = broker_frame_unpack(is_index ? &streamit__internal__remote_index__descriptor
+                                                     : &streamit__internal__manifest__descriptor,
+                                            at->data, at->len);
         assert_non_null(message);
         free(at->data);
         if (is_index) {
             tier_index index = *(tier_index *)message;
             index.aborted = aborted;
             index.n_aborted = ABORTED;
-            at->data = brk_frame_pack(&index.base, &at->len);
+            at->data = broker_frame_pack(&index.base, &at->len);
         } else {
             Streamit__Internal__Manifest m = *(Streamit__Internal__Manifest *)message;
             Streamit__Internal__RemoteState base = *m.state;
             base.producers = (ProtobufCBinaryData){.len = sizeof producers, .data = producers};
             m.state = &base;
-            at->data = brk_frame_pack(&m.base, &at->len);
+            at->data = broker_frame_pack(&m.base, &at->len);
         }
         protobuf_c_message_free_unpacked(message, NULL);
     }
@@ -371,7 +371,7 @@ static void search_send(struct fixture *fix, int64_t timestamp_ms)
                                       .rows = search.row_ptrs,
                                       .done = search_done,
                                       .user = &search.done},
-                             .request = brk_internal_request};
+                             .request = broker_internal_request};
     for (int32_t i = 0; i < WIDE; i++) {
         search.rows[i] = (struct sti_list_offsets_row){
             .struct_size = sizeof search.rows[i],
@@ -560,18 +560,18 @@ static void assert_upload_without_followers(struct fixture *fix, bool commits)
     SEND(&other, 0);
 
     /* Hold the log until the coordinator has stored its decision. */
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     struct sti_task hold = {.run = keep_the_hold};
     part->role->min_insync = 2;
     atomic_store(&part->min_insync, 2);
-    assert_true(brk_log_try_hold(part, &hold, BRK_HOLD_TASK));
+    assert_true(broker_log_try_hold(part, &hold, BROKER_HOLD_TASK));
     assert_int_equal(end(fix, &p, commits), STI_OK);
     FAKE_SET(fix->fr, hold, true);
-    brk_log_release(part, BRK_HOLD_TASK);
+    broker_log_release(part, BROKER_HOLD_TASK);
 
     run_s(6); /* less than the timeout of the other transaction */
-    assert_int_equal(brk_stable_offset_load(part), 0);
-    brk_partition_unref(part);
+    assert_int_equal(broker_stable_offset_load(part), 0);
+    broker_partition_unref(part);
     assert_int_equal(fix_partition(fix, "t", 0).local_start, 2);
 
     FAKE_SET(fix->fr, hold, false);

@@ -40,39 +40,39 @@ static const struct sti_host host = {.struct_size = sizeof host,
                                      .timer_cancel = timer_cancel};
 
 struct call {
-    struct brk_timeout wait;
+    struct broker_timeout wait;
     uint64_t due_us, expired_us;
     unsigned expired;
-    struct brk_timeouts *again; /* waits once more when it expires */
+    struct broker_timeouts *again; /* waits once more when it expires */
 };
 
-static void expire(struct brk_timeout *wait)
+static void expire(struct broker_timeout *wait)
 {
     struct call *call = (struct call *)(void *)wait;
     call->expired++;
     call->expired_us = now_us;
     if (call->again != NULL && call->expired < 3) {
         call->due_us = now_us + 5000;
-        brk_timeout_start(call->again, wait, call->due_us);
+        broker_timeout_start(call->again, wait, call->due_us);
     }
 }
 
-static struct brk_timeouts *timeouts_new(void)
+static struct broker_timeouts *timeouts_new(void)
 {
-    struct brk_timeouts *p = malloc(sizeof *p);
+    struct broker_timeouts *p = malloc(sizeof *p);
     assert_non_null(p);
     now_us = 1000000007;
     armed = NULL;
     arms = 0;
-    brk_timeouts_init(p, &host);
+    broker_timeouts_init(p, &host);
     return p;
 }
 
-static void timeouts_free(struct brk_timeouts *p)
+static void timeouts_free(struct broker_timeouts *p)
 {
-    brk_timeouts_stop(p);
+    broker_timeouts_stop(p);
     assert_null(armed);
-    brk_timeouts_fini(p);
+    broker_timeouts_fini(p);
     free(p);
 }
 
@@ -88,17 +88,17 @@ static void pass_until(uint64_t until_us)
     now_us = until_us;
 }
 
-static void put(struct brk_timeouts *p, struct call *call, uint64_t in_us)
+static void put(struct broker_timeouts *p, struct call *call, uint64_t in_us)
 {
     *call = (struct call){.wait = {.expire = expire}, .due_us = now_us + in_us};
-    brk_timeout_start(p, &call->wait, call->due_us);
+    broker_timeout_start(p, &call->wait, call->due_us);
 }
 
 static void in_time(const struct call *call)
 {
     assert_int_equal(call->expired, 1);
     assert_true(call->expired_us >= call->due_us);
-    assert_true(call->expired_us < call->due_us + 2 * BRK_TICK_US);
+    assert_true(call->expired_us < call->due_us + 2 * BROKER_TICK_US);
 }
 
 static void test_expires_once_and_never_early(void **state)
@@ -106,7 +106,7 @@ static void test_expires_once_and_never_early(void **state)
     static const uint64_t in_us[] = {0,       1,       3999,     4000,      4001,     50000,
                                      4096000, 4100000, 12345678, 300000000, 40000000, 8192000};
     enum { CALLS = sizeof in_us / sizeof in_us[0] };
-    struct brk_timeouts *p = timeouts_new();
+    struct broker_timeouts *p = timeouts_new();
     struct call calls[CALLS];
     (void)state;
     for (size_t i = 0; i < CALLS; i++) {
@@ -119,7 +119,7 @@ static void test_expires_once_and_never_early(void **state)
     pass_until(now_us + 400000000);
     for (size_t i = 0; i < CALLS; i++) {
         in_time(&calls[i]);
-        assert_false(brk_timeout_cancel(p, &calls[i].wait));
+        assert_false(broker_timeout_cancel(p, &calls[i].wait));
     }
     assert_null(armed); /* nothing waits: no timer */
     timeouts_free(p);
@@ -128,17 +128,17 @@ static void test_expires_once_and_never_early(void **state)
 static void test_cancelled(void **state)
 {
     enum { CALLS = 300 };
-    struct brk_timeouts *p = timeouts_new();
+    struct broker_timeouts *p = timeouts_new();
     struct call *calls = calloc(CALLS, sizeof *calls);
     (void)state;
     struct call never = {.wait = {.expire = expire}};
-    assert_false(brk_timeout_cancel(p, &never.wait));
+    assert_false(broker_timeout_cancel(p, &never.wait));
     for (size_t i = 0; i < CALLS; i++) {
         put(p, &calls[i], 1000000 + i % 7 * 4000); /* many share a slot */
     }
     for (size_t i = 0; i < CALLS; i += 2) {
-        assert_true(brk_timeout_cancel(p, &calls[i].wait));
-        assert_false(brk_timeout_cancel(p, &calls[i].wait));
+        assert_true(broker_timeout_cancel(p, &calls[i].wait));
+        assert_false(broker_timeout_cancel(p, &calls[i].wait));
     }
     pass_until(now_us + 2000000);
     for (size_t i = 0; i < CALLS; i++) {
@@ -152,7 +152,7 @@ static void test_cancelled(void **state)
 static void test_many_waits_one_timer(void **state)
 {
     enum { CALLS = 10000 };
-    struct brk_timeouts *p = timeouts_new();
+    struct broker_timeouts *p = timeouts_new();
     struct call *calls = calloc(CALLS, sizeof *calls);
     (void)state;
     for (size_t i = 0; i < CALLS; i++) {
@@ -161,7 +161,7 @@ static void test_many_waits_one_timer(void **state)
     assert_true(arms <= 2);
     for (int round = 0; round < 10; round++) {
         for (size_t i = 0; i < CALLS; i++) {
-            assert_true(brk_timeout_cancel(p, &calls[i].wait));
+            assert_true(broker_timeout_cancel(p, &calls[i].wait));
             put(p, &calls[i], 30000000 + i);
         }
         pass_until(now_us + 1000000);
@@ -179,14 +179,14 @@ static void test_many_waits_one_timer(void **state)
 /* A client can hold thousands of long timeouts, and make the wheel run at each tick. */
 static void test_later_turns_are_not_visited(void **state)
 {
-    enum { CALLS = BRK_WHEEL_SHARDS * 8 };
-    struct brk_timeouts *p = timeouts_new();
+    enum { CALLS = BROKER_WHEEL_SHARDS * 8 };
+    struct broker_timeouts *p = timeouts_new();
     size_t len = CALLS * sizeof(struct call);
     struct call soon,
         *calls = mmap(NULL, len, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     (void)state;
     for (size_t i = 0; i < CALLS; i++) {
-        put(p, &calls[i], 30000000 + i * BRK_TICK_US);
+        put(p, &calls[i], 30000000 + i * BROKER_TICK_US);
     }
     put(p, &soon, 1000);
     assert_int_equal(mprotect(calls, len, PROT_NONE), 0);
@@ -205,12 +205,12 @@ static void test_later_turns_are_not_visited(void **state)
  * over several rounds loses nobody. */
 static void test_timer_moves(void **state)
 {
-    struct brk_timeouts *p = timeouts_new();
+    struct broker_timeouts *p = timeouts_new();
     struct call late, soon, again, jumped;
     (void)state;
     put(p, &late, 9000000);
     put(p, &soon, 20000);
-    assert_true(armed->due_us < soon.due_us + BRK_TICK_US);
+    assert_true(armed->due_us < soon.due_us + BROKER_TICK_US);
     put(p, &again, 8000);
     again.again = p;
     pass_until(now_us + 100000);
@@ -227,15 +227,15 @@ static void test_timer_moves(void **state)
 
 static void test_stopped(void **state)
 {
-    struct brk_timeouts *p = timeouts_new();
+    struct broker_timeouts *p = timeouts_new();
     struct call call;
     (void)state;
     put(p, &call, 1000);
-    brk_timeouts_stop(p);
+    broker_timeouts_stop(p);
     assert_null(armed);
     pass_until(now_us + 1000000);
     assert_int_equal(call.expired, 0);
-    assert_true(brk_timeout_cancel(p, &call.wait));
+    assert_true(broker_timeout_cancel(p, &call.wait));
     timeouts_free(p);
 }
 

@@ -112,10 +112,10 @@ static void test_altered_while_a_batch_waits(void **state)
         produce_init(&p[i], STI_ACKS_LEADER);
         produce_add(&p[i], "t", 0, 1, 10, INT64_MAX / 2);
         produce_send(fix, &p[i]);
-        fs_wait(fix->fs, &fix->fs->appends_held, 1);
+        fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     }
     assert_int_equal(fix_alter(fix, "t", -1, "message.timestamp.type", NULL), STI_OK);
-    fs_release_appends(fix->fs);
+    fake_storage_release_appends(fix->fs);
     for (int i = 0; i < 2; i++) {
         produce_wait(&p[i]);
         assert_int_equal(p[i].rows[0].status, STI_OK);

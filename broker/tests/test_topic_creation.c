@@ -10,13 +10,13 @@ enum { MANY = 32 };
 /* ---- declared ------------------------------------------------------------------------------ */
 
 static const char *const settings[] = {"segment.bytes=20000", "retention.ms=5"};
-static const struct brk_declared row_a = {.where = "node.cfg:7: topics[0]",
-                                          .name = "a",
-                                          .partitions = 3,
-                                          .config = {.count = 2, .items = settings}};
-static const struct brk_declared row_b = {.where = "node.cfg:8: topics[1]", .name = "b"};
+static const struct broker_declared row_a = {.where = "node.cfg:7: topics[0]",
+                                             .name = "a",
+                                             .partitions = 3,
+                                             .config = {.count = 2, .items = settings}};
+static const struct broker_declared row_b = {.where = "node.cfg:8: topics[1]", .name = "b"};
 
-static void declare(struct fixture *fix, const struct brk_declared *const *rows, size_t count)
+static void declare(struct fixture *fix, const struct broker_declared *const *rows, size_t count)
 {
     fix->conf.topics.declared =
         (struct sti_option_rows){.count = count, .rows = (const void *const *)rows};
@@ -24,26 +24,27 @@ static void declare(struct fixture *fix, const struct brk_declared *const *rows,
 
 static int32_t partitions_of(struct fixture *fix, const char *name)
 {
-    struct brk_topic *topic = brk_topic_get(fix->self, name);
+    struct broker_topic *topic = broker_topic_get(fix->self, name);
     int32_t count = topic == NULL ? -1 : topic->partition_count;
-    brk_topic_unref(topic);
+    broker_topic_unref(topic);
     return count;
 }
 
 static void test_declared(void **state)
 {
-    static const struct brk_declared more = {.where = "node.cfg:7: topics[0]",
-                                             .name = "a",
-                                             .partitions = 5,
-                                             .config = {.count = 2, .items = settings}};
-    static const struct brk_declared *const rows[] = {&row_a, &row_b}, *const other[] = {&more};
+    static const struct broker_declared more = {.where = "node.cfg:7: topics[0]",
+                                                .name = "a",
+                                                .partitions = 5,
+                                                .config = {.count = 2, .items = settings}};
+    static const struct broker_declared *const rows[] = {&row_a, &row_b}, *const other[] = {&more};
     (void)state;
     struct fixture *fix = fix_new();
     declare(fix, rows, 2);
     fix_start(fix);
     assert_int_equal(partitions_of(fix, "a"), 3); /* there when start returns */
     assert_int_equal(partitions_of(fix, "b"), 1);
-    assert_int_equal(fs_settings(fix->fs).segment_bytes, 128 << 20); /* of b, the newest */
+    assert_int_equal(fake_storage_settings(fix->fs).segment_bytes,
+                     128 << 20); /* of b, the newest */
     assert_int_equal(fix_produce(fix, "a", 2, 1), 0);
     assert_int_equal(test_host_logged(fix->th, "topic_declared"), 2);
     fix_restart(fix);
@@ -63,7 +64,7 @@ static void test_declared(void **state)
 
 static void test_declared_and_half_deleted(void **state)
 {
-    static const struct brk_declared *const rows[] = {&row_a};
+    static const struct broker_declared *const rows[] = {&row_a};
     (void)state;
     struct fixture *fix = fix_new();
     declare(fix, rows, 1);
@@ -77,7 +78,7 @@ static void test_declared_and_half_deleted(void **state)
     fix_free(fix);
 }
 
-static void refused(struct fixture *fix, const struct brk_declared *const *rows, size_t count,
+static void refused(struct fixture *fix, const struct broker_declared *const *rows, size_t count,
                     const char *text)
 {
     struct sti_err err;
@@ -94,19 +95,19 @@ static void test_declared_wrong(void **state)
 {
     static const char *const bad[] = {"segment.bytes=1"}, *const bare[] = {"segment.bytes"};
     static const char *const twice[] = {"segment.ms=1", "segment.ms=2"};
-    static const struct brk_declared named = {.where = "f:1: topics[0]", .name = "a b"};
-    static const struct brk_declared again = {.where = "f:2: topics[1]", .name = "a"};
-    static const struct brk_declared wide = {
+    static const struct broker_declared named = {.where = "f:1: topics[0]", .name = "a b"};
+    static const struct broker_declared again = {.where = "f:2: topics[1]", .name = "a"};
+    static const struct broker_declared wide = {
         .where = "f:1: topics[0]", .name = "w", .partitions = 20001};
-    static const struct brk_declared range = {
+    static const struct broker_declared range = {
         .where = "f:1: topics[0]", .name = "r", .config = {.count = 1, .items = bad}};
-    static const struct brk_declared pair = {
+    static const struct broker_declared pair = {
         .where = "f:1: topics[0]", .name = "r", .config = {.count = 1, .items = bare}};
-    static const struct brk_declared both = {
+    static const struct broker_declared both = {
         .where = "f:1: topics[0]", .name = "r", .config = {.count = 2, .items = twice}};
-    static const struct brk_declared *const one[] = {&named}, *const two[] = {&row_a, &again};
-    static const struct brk_declared *const three[] = {&wide}, *const four[] = {&range};
-    static const struct brk_declared *const five[] = {&pair}, *const six[] = {&both};
+    static const struct broker_declared *const one[] = {&named}, *const two[] = {&row_a, &again};
+    static const struct broker_declared *const three[] = {&wide}, *const four[] = {&range};
+    static const struct broker_declared *const five[] = {&pair}, *const six[] = {&both};
     (void)state;
     struct fixture *fix = fix_new();
     fix_start(fix); /* the plugins are known from now on */
@@ -132,9 +133,9 @@ static void test_declared_wrong(void **state)
 static void test_declared_where_it_cannot_be(void **state)
 {
     static const char *const tape[] = {"storage=tape"};
-    static const struct brk_declared lost = {
+    static const struct broker_declared lost = {
         .where = "f:1: topics[0]", .name = "a", .config = {.count = 1, .items = tape}};
-    static const struct brk_declared *const rows[] = {&lost}, *const plain[] = {&row_b};
+    static const struct broker_declared *const rows[] = {&lost}, *const plain[] = {&row_b};
     (void)state;
     struct fixture *fix = fix_new();
     struct sti_err err;
@@ -231,7 +232,7 @@ static void test_auto_once_for_many(void **state)
     assert_int_equal(fix->fm->held_count, 1);
     assert_int_equal(produce_to(fix, "u", &err), STI_E_UNAVAILABLE);
     assert_non_null(strstr(err.msg, "as many as broker.auto_create_parallel allows"));
-    assert_int_equal(fm_release(fix->fm), 1);
+    assert_int_equal(fake_metadata_release(fix->fm), 1);
     fix_wait_metric(fix, "streamit_topics_auto_created_total", 1);
     assert_int_equal(produce_to(fix, "t", &err), STI_OK);
     FAKE_SET(fix->fm, commit_status, STI_E_DISK_FULL);
@@ -261,7 +262,7 @@ static void test_limits_at_once(void **state)
             topic_call_init(&t[i], names[i], 2);
             topic_call_send(fix, fix->vt->create_topic, &t[i]);
         }
-        assert_int_equal(fm_release(fix->fm), 10);
+        assert_int_equal(fake_metadata_release(fix->fm), 10);
         for (int i = 0; i < MANY; i++) {
             flag_wait(&t[i].done, 1);
             good += t[i].call.status == STI_OK ? 1 : 0;
@@ -279,7 +280,7 @@ static void test_limits_at_once(void **state)
         topic_call_init(&t[i], names[i], 4);
         topic_call_send(fix, fix->vt->alter_topic, &t[i]);
     }
-    fm_release(fix->fm);
+    fake_metadata_release(fix->fm);
     for (int i = 0; i < 4; i++) {
         flag_wait(&t[i].done, 1);
         assert_int_equal(t[i].call.status, i < 2 ? STI_OK : STI_E_RESOURCE_EXHAUSTED);

@@ -39,10 +39,10 @@ static void transact(struct fixture *fix, struct producer *p, const char *key, b
 
 static void restart_with_snapshot(struct fixture *fix)
 {
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     virtual_host_run(vh, 2 * TICK_US); /* no marker is repeated after that */
     part->producers.behind = 100 * MIB;
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     fix_restart(fix);
 }
 
@@ -101,7 +101,7 @@ static int64_t ask(struct fixture *fix, bool deletes, int64_t value)
                                        .known_epoch = -1};
     struct sti_list_offsets_row *rows[] = {&row};
     struct sti_list_offsets call = {.struct_size = sizeof call,
-                                    .request = &brk_internal_request,
+                                    .request = &broker_internal_request,
                                     .rows = rows,
                                     .row_count = 1,
                                     .done = listed,
@@ -176,7 +176,7 @@ static void replicated(struct sti_replica_append *op, int status, const struct s
 
 static int replicate(struct fixture *fix, int64_t offset, bool transactional)
 {
-    struct fr_partition part = fr_partition(fix->fr, "t", 0);
+    struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     struct produce_call c;
     int status = 1;
     produce_init(&c, STI_ACKS_NONE);
@@ -201,7 +201,7 @@ static void test_a_full_follower_reaches_the_marker(void **state)
     (void)start(fix, "a", 0);
     (void)fix_role_begin(fix, "t", 0, 2, 2);
     fill_disk(fix, 5 * MIB);
-    uint64_t reserve = brk_disk_find(fix->self, "storage_mmap")->refuse_below;
+    uint64_t reserve = broker_disk_find(fix->self, "storage_mmap")->refuse_below;
     assert_int_equal(replicate(fix, 0, true), STI_E_DISK_FULL);
     fill_disk(fix, reserve - MIB);
     assert_int_equal(replicate(fix, 0, false), STI_E_DISK_FULL);
@@ -222,23 +222,23 @@ static void assert_deletion_without_followers(struct fixture *fix, bool commit)
     SEND(&p, 0);
     SEND(&p, 0);
     SEND(&other, 0);
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     struct sti_task hold = {.run = keep_the_hold};
     part->role->min_insync = 2;
     atomic_store(&part->min_insync, 2);
     assert_int_equal(ask(fix, true, STI_OFFSET_LATEST), 0);
     /* Hold the log until the coordinator has stored its decision. */
-    assert_true(brk_log_try_hold(part, &hold, BRK_HOLD_TASK));
+    assert_true(broker_log_try_hold(part, &hold, BROKER_HOLD_TASK));
     assert_int_equal(end(fix, &p, commit), STI_OK);
     FAKE_SET(fix->fr, hold, true);
-    brk_log_release(part, BRK_HOLD_TASK);
+    broker_log_release(part, BROKER_HOLD_TASK);
     virtual_host_run(vh, SECOND_US); /* less than the timeout of the transaction */
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 3);
     assert_int_equal(ask(fix, true, 1), 1);
     assert_int_equal(fix_alter(fix, "t", -1, "retention.bytes", "0"), STI_OK);
     virtual_host_run(vh, SECOND_US);
     assert_int_equal(atomic_load(&part->offsets.local_start), 2);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static void test_deletion_needs_no_replicated_abort(void **state)
@@ -296,9 +296,9 @@ static int64_t restart_and_check(struct fixture *fix)
     transact(fix, &p, NULL, false);
     restart_with_snapshot(fix);
     assert_int_equal(ask(fix, false, STI_OFFSET_LATEST), 40);
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     int64_t saved_end = part->producers.saved_end;
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     q.sequences[0]--;
     assert_int_equal(send_one(fix, &q, 0), STI_E_IDEMPOTENT_REPLAY);
     assert_int_equal(end(fix, &q, true), STI_OK);
@@ -312,7 +312,7 @@ static void test_a_snapshot_through_a_restart(void **state)
     assert_int_equal(restart_and_check(fix), 43);
     virtual_host_run(vh, 2 * TICK_US);
     fix_stop(fix);
-    fs_blob_set(fix->fs, "t", 0, "producers-0.snapshot", "this is not a snapshot");
+    fake_storage_blob_set(fix->fs, "t", 0, "producers-0.snapshot", "this is not a snapshot");
     fix_start(fix);
     assert_string_equal(visible(fix, 0), "2 16 30 40 <44");
 }
@@ -478,22 +478,22 @@ static void test_no_compaction_begins_during_a_load(void **state)
     struct fixture *fix = *state;
     put(fix, "x");
     put(fix, "x");
-    struct brk_partition *part = partition_of(fix, 0);
-    atomic_store(&brk_cleaner_of(part)->replays, 1);
+    struct broker_partition *part = partition_of(fix, 0);
+    atomic_store(&broker_cleaner_of(part)->replays, 1);
     virtual_host_run(vh, 30 * SECOND_US);
     assert_string_equal(shape(fix), "rr");
-    atomic_store(&brk_cleaner_of(part)->replays, 0);
-    brk_partition_unref(part);
+    atomic_store(&broker_cleaner_of(part)->replays, 0);
+    broker_partition_unref(part);
     virtual_host_run(vh, 30 * SECOND_US);
     assert_string_equal(shape(fix), ".r");
 }
 
 static void test_a_long_log_throttles_its_large_writers(void **state)
 {
-    static struct brk_backlog backlog;
+    static struct broker_backlog backlog;
     static const char *const keys[] = {"a", "b", "c", "d", "e", "f"};
     struct fixture *fix = *state;
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     backlog.broker = fix->self;
     fix->conf.partitions.coordinator_log_bytes_max = 200;
     for (size_t i = 0; i < sizeof keys / sizeof *keys; i++) {
@@ -503,26 +503,26 @@ static void test_a_long_log_throttles_its_large_writers(void **state)
     struct list_node entry = {0};
     uint32_t retry_ms = 0;
     backlog.topic = "t";
-    atomic_store(&brk_cleaner_of(part)->replays, 1); /* no compaction begins */
+    atomic_store(&broker_cleaner_of(part)->replays, 1); /* no compaction begins */
     for (int minute = 0; minute < 2; minute++) {
         virtual_host_run(vh, minute == 0 ? 0 : 60 * SECOND_US);
-        brk_backlog_watch(&backlog, part);
-        assert_int_equal(brk_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_OK);
-        brk_backlog_add(&backlog, eve.principal, &entry);
-        assert_true(brk_backlog_begin(&backlog));
-        assert_ptr_equal(brk_backlog_next(&backlog), &entry);
-        brk_backlog_charge(&backlog, 51);
-        assert_int_equal(brk_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_E_THROTTLED);
+        broker_backlog_watch(&backlog, part);
+        assert_int_equal(broker_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_OK);
+        broker_backlog_add(&backlog, eve.principal, &entry);
+        assert_true(broker_backlog_begin(&backlog));
+        assert_ptr_equal(broker_backlog_next(&backlog), &entry);
+        broker_backlog_charge(&backlog, 51);
+        assert_int_equal(broker_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_E_THROTTLED);
         assert_true(retry_ms > 0);
-        assert_int_equal(brk_backlog_admit(&backlog, &bob, &retry_ms, NULL), STI_OK);
+        assert_int_equal(broker_backlog_admit(&backlog, &bob, &retry_ms, NULL), STI_OK);
     }
-    atomic_store(&brk_cleaner_of(part)->replays, 0);
+    atomic_store(&broker_cleaner_of(part)->replays, 0);
     virtual_host_run(vh, 30 * SECOND_US);
     assert_string_equal(shape(fix), "rrrrrr");
-    brk_backlog_watch(&backlog, part);
+    broker_backlog_watch(&backlog, part);
     assert_false(backlog.is_long);
-    assert_int_equal(brk_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_OK);
-    brk_partition_unref(part);
+    assert_int_equal(broker_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_OK);
+    broker_partition_unref(part);
 }
 
 static unsigned rolls;
@@ -545,7 +545,7 @@ static void test_extra_checks_do_not_repeat_retention(void **state)
     put(fix, "x");
     rolls = 0;
     for (int i = 0; i < 100; i++) {
-        brk_ticker_schedule(&broker->compaction->ticker, virtual_host_now_us(vh));
+        broker_ticker_schedule(&broker->compaction->ticker, virtual_host_now_us(vh));
         virtual_host_run(vh, SECOND_US / 100);
     }
     assert_in_range(rolls, 8, 12); /* five intervals of both tickers */
@@ -573,11 +573,11 @@ static void test_a_fetch_overlaps_a_compaction(void **state)
         STI_OK);
     assert_int_equal(header.record_count, 0);
     fetch_fini(&f);
-    struct brk_partition *part = partition_of(fix, 0);
-    assert_int_equal(brk_transaction_outcome(part, part->log, producer_id, 0, NULL, &outcome),
+    struct broker_partition *part = partition_of(fix, 0);
+    assert_int_equal(broker_transaction_outcome(part, part->log, producer_id, 0, NULL, &outcome),
                      STI_OK);
     assert_int_equal(outcome, STI_OUTCOME_ABORT);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 /* The last batch stays, so the snapshot still matches the log. */
@@ -595,10 +595,10 @@ static const char *snapshot_before_compaction(struct fixture *fix, bool open)
     virtual_host_run(vh, TIMEOUT_MS * 1000 + PURGE_US);
     fix_restart(fix);
     virtual_host_run(vh, MOMENT_US);
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     assert_int_equal(part->transactions.index.aborted.count + part->transactions.index.open.count,
                      0);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     return shape(fix);
 }
 
@@ -617,7 +617,7 @@ static void test_offsets_survive_compaction(void **state)
     static const uint8_t any[16];
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
-    struct brk_partition *part;
+    struct broker_partition *part;
     for (int64_t offset = 1; offset <= 3; offset++) { /* committed, aborted and open */
         struct offsets o;
         offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
@@ -635,10 +635,10 @@ static void test_offsets_survive_compaction(void **state)
         virtual_host_run(vh, TIMEOUT_MS * 1000 + PURGE_US);
     }
     virtual_host_run(vh, 300 * SECOND_US); /* internal topics have their own delete.retention.ms */
-    assert_int_equal(brk_lookup(fix->self, CAT_OFFSETS_TOPIC, any, 0, &part, NULL), STI_OK);
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    assert_int_equal(broker_lookup(fix->self, CATALOG_OFFSETS_TOPIC, any, 0, &part, NULL), STI_OK);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     assert_int_equal(snapshot.compacted.end, snapshot.written_end);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     fix_restart(fix);
     assert_int_equal(committed(fix, 0), 1);
 }
@@ -676,7 +676,7 @@ static void test_an_evicted_transaction_ends_without_its_marker(void **state)
 {
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     struct producer p = start(fix, "a", 0);
     p.key = "k";
     SEND(&p, 0);
@@ -692,10 +692,10 @@ static void test_an_evicted_transaction_ends_without_its_marker(void **state)
     assert_int_equal(end(fix, &p, false), STI_OK);
     virtual_host_run(vh, TXN_ROUND_US / 10);
     assert_string_equal(shape(fix), "t");
-    brk_transactions_evict(part, INT64_MAX, 1);
+    broker_transactions_evict(part, INT64_MAX, 1);
     virtual_host_run(vh, TXN_ROUND_US / 10);
     assert_string_equal(shape(fix), "ta");
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 enum { WRITERS = 3, KEYS = 8, STEPS = 400 };

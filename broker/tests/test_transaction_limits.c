@@ -25,7 +25,7 @@ static struct sti_auth guard = {.iface = {.struct_size = sizeof guard}, .authori
 
 static struct producer user(const char *principal, const char *id)
 {
-    struct producer p = {.t = {.id = id, .producer_id = -1}, .request = brk_internal_request};
+    struct producer p = {.t = {.id = id, .producer_id = -1}, .request = broker_internal_request};
     p.request.principal = principal;
     return p;
 }
@@ -46,8 +46,8 @@ static const char *id_of(struct fixture *fix, int n)
     int32_t index = -1, leader;
     for (int i = 0; index != 0; i++) {
         snprintf(ids[n], sizeof ids[n], "%d-%d", n, i);
-        assert_int_equal(brk_journal_find(&broker->transactions->coordinator.topic, ids[n], &index,
-                                          &leader, NULL),
+        assert_int_equal(broker_journal_find(&broker->transactions->coordinator.topic, ids[n],
+                                             &index, &leader, NULL),
                          STI_OK);
     }
     return ids[n];
@@ -198,21 +198,21 @@ static void open_transactions_keep_their_owner_after_a_restart(void **state)
     SEND(&bob, 0);
 }
 
-static struct brk_verification *questions[32];
+static struct broker_verification *questions[32];
 static unsigned question_count;
 
-static void keep_question(struct broker *broker, struct brk_verification *question)
+static void keep_question(struct broker *broker, struct broker_verification *question)
 {
     (void)broker;
-    assert_true(question_count < sizeof questions / sizeof(struct brk_verification *));
+    assert_true(question_count < sizeof questions / sizeof(struct broker_verification *));
     questions[question_count++] = question;
 }
 
 /* Let the test answer the questions of leaders. @return the callbacks to restore */
-static const struct brk_partitions_callbacks *keep_questions(struct brk_partitions *parts)
+static const struct broker_partitions_callbacks *keep_questions(struct broker_partitions *parts)
 {
-    static struct brk_partitions_callbacks keeping;
-    const struct brk_partitions_callbacks *usual = parts->callbacks;
+    static struct broker_partitions_callbacks keeping;
+    const struct broker_partitions_callbacks *usual = parts->callbacks;
     keeping = *usual;
     keeping.ask = keep_question;
     parts->callbacks = &keeping;
@@ -223,14 +223,14 @@ static const struct brk_partitions_callbacks *keep_questions(struct brk_partitio
 static void transactions_of_unknown_owners_keep_the_reserve_closed(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
+    struct broker_partitions *parts = ((struct broker *)fix->self)->partitions;
     struct producer eve = start_as(fix, "User:eve", "first"); /* creates the topic for id_of */
     int count = 0;
     fix->conf.partitions.transactions_open_max = 16;
     do {
         eve = start_as(fix, "User:eve", id_of(fix, ++count));
     } while (send_one(fix, &eve, 0) == STI_OK);
-    const struct brk_partitions_callbacks *usual = keep_questions(parts);
+    const struct broker_partitions_callbacks *usual = keep_questions(parts);
     fix_role(fix, "t", 0, 1, 1);
     virtual_host_run(vh, MOMENT_US);
     parts->callbacks = usual;
@@ -247,7 +247,7 @@ static void a_new_leader_asks_about_a_few_transactions_at_a_time(void **state)
 {
     enum { AT_A_TIME = 4, OPEN = 3 * AT_A_TIME };
     struct fixture *fix = *state;
-    struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
+    struct broker_partitions *parts = ((struct broker *)fix->self)->partitions;
     int64_t ids[OPEN];
     char id[] = "a";
     for (int i = 0; i < OPEN; i++, id[0]++) {
@@ -255,7 +255,7 @@ static void a_new_leader_asks_about_a_few_transactions_at_a_time(void **state)
         SEND(&eve, 0);
         ids[i] = eve.t.producer_id;
     }
-    const struct brk_partitions_callbacks *usual = keep_questions(parts);
+    const struct broker_partitions_callbacks *usual = keep_questions(parts);
     fix_role(fix, "t", 0, 1, 1);
     for (unsigned i = 0; i < OPEN; i++) {
         if (i % AT_A_TIME == 0) {
@@ -269,7 +269,7 @@ static void a_new_leader_asks_about_a_few_transactions_at_a_time(void **state)
     parts->callbacks = usual;
 }
 
-static void late_batch_done(struct brk_batch *batch, int status, const struct sti_err *err)
+static void late_batch_done(struct broker_batch *batch, int status, const struct sti_err *err)
 {
     (void)batch, (void)err;
     assert_int_equal(status, STI_E_TIMED_OUT);
@@ -278,19 +278,19 @@ static void late_batch_done(struct brk_batch *batch, int status, const struct st
 static void a_batch_that_has_timed_out_causes_no_question(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
+    struct broker_partitions *parts = ((struct broker *)fix->self)->partitions;
     struct producer eve = start_as(fix, "User:eve", "a");
-    struct brk_partition *part = partition_of(fix, 0);
-    struct brk_batch batch = {.request = &eve.request,
-                              .header.producer_id = eve.t.producer_id,
-                              .timed_out = true,
-                              .done = late_batch_done};
-    const struct brk_partitions_callbacks *usual = keep_questions(parts);
-    assert_int_equal(brk_verification_check(part, &batch, NULL), BRK_MUST_PARK);
-    brk_verification_park(part, &batch);
+    struct broker_partition *part = partition_of(fix, 0);
+    struct broker_batch batch = {.request = &eve.request,
+                                 .header.producer_id = eve.t.producer_id,
+                                 .timed_out = true,
+                                 .done = late_batch_done};
+    const struct broker_partitions_callbacks *usual = keep_questions(parts);
+    assert_int_equal(broker_verification_check(part, &batch, NULL), BROKER_MUST_PARK);
+    broker_verification_park(part, &batch);
     parts->callbacks = usual;
     assert_true(question_count == 0 && part->transactions.entry_count == 0);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static void writes_count_against_the_quota(void **state)
@@ -391,7 +391,8 @@ static void a_listing_in_slices_shows_each_id_once(void **state)
     int32_t index, leader;
     for (int i = 0, count = 0; count < IDS; i++) {
         snprintf(id, sizeof id, "%d", i);
-        (void)brk_journal_find(&broker->transactions->coordinator.topic, id, &index, &leader, NULL);
+        (void)broker_journal_find(&broker->transactions->coordinator.topic, id, &index, &leader,
+                                  NULL);
         p = user("User:eve", id);
         if (index == 0) {
             assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
@@ -445,7 +446,7 @@ static void pending_offsets_hold_back_no_other_reader(void **state)
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(committed(fix, 0), 1);
     fetch_init(&f, 0);
-    fetch_add(&f, BRK_OFFSETS_TOPIC, 'g' % 2, 0);
+    fetch_add(&f, BROKER_OFFSETS_TOPIC, 'g' % 2, 0);
     f.call.isolation = STI_READ_COMMITTED;
     fetch_send(fix, &f);
     fetch_wait(&f);
@@ -460,7 +461,7 @@ static void markers_that_keep_failing_are_sent_less_often(void **state)
     struct fixture *fix = *state;
     (void)start_as(fix, "User:bob", "creates the topics");
     struct producer eve = start_as(fix, "User:eve", id_of(fix, 0));
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     const struct broker *broker = fix->self;
     const struct txn *txn =
         txn_find(txn_shard_of(broker->transactions->coordinator.shards[0]), eve.t.id);
@@ -479,7 +480,7 @@ static void markers_that_keep_failing_are_sent_less_often(void **state)
         virtual_host_run(vh, steps[i][1] + MOMENT_US);
         assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
     }
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static uint32_t count_markers(const struct txn *txn, enum txn_marker state)
@@ -507,9 +508,9 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
         assert_int_equal(call(fix, &eve, STI_TRANSACTION_ADD, i), STI_OK);
     }
     assert_int_equal(call(fix, &bob, STI_TRANSACTION_ADD, WIDE - 1), STI_OK);
-    struct brk_partition *stalled = partition_of(fix, 0);
+    struct broker_partition *stalled = partition_of(fix, 0);
     pthread_mutex_lock(&stalled->mu);
-    brk_log_hold(stalled, NULL, BRK_HOLD_TASK);
+    broker_log_hold(stalled, NULL, BROKER_HOLD_TASK);
     pthread_mutex_unlock(&stalled->mu);
     virtual_host_run(vh, TXN_ROUND_US - virtual_host_now_us(vh) % TXN_ROUND_US);
     assert_int_equal(end(fix, &eve, false), STI_OK);
@@ -522,11 +523,11 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
         0);
     virtual_host_run(vh, TXN_ROUND_US);
     assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), WIDE - TXN_WINDOW);
-    brk_log_release(stalled, BRK_HOLD_TASK);
+    broker_log_release(stalled, BROKER_HOLD_TASK);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
     assert_int_equal(txn->owner->flying, 0);
-    brk_partition_unref(stalled);
+    broker_partition_unref(stalled);
 }
 
 static void a_leader_with_many_markers_takes_one_for_each_partition(void **state)
@@ -539,16 +540,16 @@ static void a_leader_with_many_markers_takes_one_for_each_partition(void **state
         eve[i] = start_as(fix, "User:eve", id_of(fix, i));
         assert_int_equal(call(fix, &eve[i], STI_TRANSACTION_ADD, 0), STI_OK);
     }
-    struct brk_partition *stalled = partition_of(fix, 0);
+    struct broker_partition *stalled = partition_of(fix, 0);
     atomic_store(&broker->partitions->markers, TXN_MARKERS_HELD);
     pthread_mutex_lock(&stalled->mu);
-    brk_log_hold(stalled, NULL, BRK_HOLD_TASK);
+    broker_log_hold(stalled, NULL, BROKER_HOLD_TASK);
     pthread_mutex_unlock(&stalled->mu);
     assert_int_equal(end(fix, &eve[0], false), STI_OK);
     assert_int_equal(end(fix, &eve[1], false), STI_OK);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(atomic_load(&stalled->transactions.markers), 1);
-    brk_log_release(stalled, BRK_HOLD_TASK);
+    broker_log_release(stalled, BROKER_HOLD_TASK);
     virtual_host_run(vh, TXN_ROUND_US);
     for (int i = 0; i < 2; i++) {
         const struct txn *txn =
@@ -556,7 +557,7 @@ static void a_leader_with_many_markers_takes_one_for_each_partition(void **state
         assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
     }
     assert_int_equal(atomic_load(&broker->partitions->markers), TXN_MARKERS_HELD);
-    brk_partition_unref(stalled);
+    broker_partition_unref(stalled);
 }
 
 struct overtaking {
@@ -595,7 +596,7 @@ static void a_change_does_not_wait_for_the_wide_transactions_of_another_user(voi
     for (int i = 0; i < WIDE; i++) {
         txn_changed(o.shard, txn_find(o.shard, id_of(fix, i)));
     }
-    o.shard->base.backlog.shared_us = BRK_NEVER;
+    o.shard->base.backlog.shared_us = BROKER_NEVER;
     struct sti_transaction_call init = {.struct_size = sizeof init,
                                         .operation = STI_TRANSACTION_INIT,
                                         .request = &bob.request,
@@ -719,7 +720,7 @@ static void syncs_wait_for_their_turn(void **state)
 {
     struct fixture *fix = *state;
     struct producer eve = start_as(fix, "User:eve", "a");
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     struct fair_queue *syncing = &part->broker->partitions->syncing;
     struct produce_call c;
     SEND(&eve, 0);
@@ -733,7 +734,7 @@ static void syncs_wait_for_their_turn(void **state)
     produce_fini(&c);
     assert_int_equal(c.rows[0].status, STI_OK);
     assert_int_equal(syncing->running, 0);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static void scans_for_aborted_transactions_wait_for_their_turn(void **state)
@@ -794,7 +795,7 @@ static void each_producer_has_its_own_parked_batches(void **state)
 {
     struct fixture *fix = *state;
     struct producer p[2] = {start(fix, "a", 0), start(fix, "b", 0)};
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     struct produce_call calls[2];
     virtual_host_jitter(vh, 2000);
     for (int i = 0; i < 2; i++) {
@@ -804,13 +805,13 @@ static void each_producer_has_its_own_parked_batches(void **state)
         virtual_host_run(vh, 1);
     }
     virtual_host_jitter(vh, 0);
-    struct brk_unverified *parked =
-        LIST_OBJECT(list_first(&part->transactions.parked), struct brk_unverified, node);
+    struct broker_unverified *parked =
+        LIST_OBJECT(list_first(&part->transactions.parked), struct broker_unverified, node);
     assert_non_null(parked);
-    struct brk_batch *batch = parked->queue.head;
+    struct broker_batch *batch = parked->queue.head;
     assert_ptr_equal(batch, parked->queue.tail);
     int late = batch->header.producer_id == p[1].t.producer_id;
-    assert_true(brk_batch_cancel(part, batch));
+    assert_true(broker_batch_cancel(part, batch));
     assert_false(list_is_linked(&parked->node));
     batch->done(batch, STI_E_TIMED_OUT, &(struct sti_err){.code = STI_E_TIMED_OUT});
     for (int i = 0; i < 2; i++) {
@@ -819,16 +820,17 @@ static void each_producer_has_its_own_parked_batches(void **state)
     }
     p[late].sequences[0] = 0;
     SEND(&p[late], 0);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 /* Check a batch of one producer `times` times. @return the CPU time, in units of clock() */
-static int64_t check_join(struct brk_partition *part, int64_t producer_id, int times)
+static int64_t check_join(struct broker_partition *part, int64_t producer_id, int times)
 {
-    struct brk_batch batch = {.request = &brk_internal_request, .header.producer_id = producer_id};
+    struct broker_batch batch = {.request = &broker_internal_request,
+                                 .header.producer_id = producer_id};
     clock_t began = clock(); /* clock_gettime is virtual here */
     for (int i = 0; i < times; i++) {
-        assert_int_equal(brk_verification_check(part, &batch, NULL), BRK_MUST_PARK);
+        assert_int_equal(broker_verification_check(part, &batch, NULL), BROKER_MUST_PARK);
     }
     return clock() - began;
 }
@@ -845,7 +847,7 @@ static void a_batch_does_not_pay_for_the_transactions_of_others(void **state)
     SEND(&p, 0);
     assert_int_equal(end(fix, &p, true), STI_OK);
     virtual_host_run(vh, MOMENT_US);
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     for (int64_t id = 1; id <= JOINS; id++) {
         (void)check_join(part, id, 1);
     }
@@ -854,8 +856,8 @@ static void a_batch_does_not_pay_for_the_transactions_of_others(void **state)
         oldest = MAX(oldest, first);
         newest = MIN(newest, last);
     }
-    brk_verification_clear(part);
-    brk_partition_unref(part);
+    broker_verification_clear(part);
+    broker_partition_unref(part);
     assert_true(newest <= oldest * FACTOR);
 }
 
@@ -863,24 +865,24 @@ static void descriptions_of_producers_do_not_keep_appends_waiting(void **state)
 {
     struct fixture *fix = *state;
     struct producer eve = start_as(fix, "User:eve", "a");
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     struct sti_task other = {.run = keep_turn}; /* the description of another client */
     struct produce_call c;
-    assert_int_equal(brk_producers_hold(part, &other, NULL), STI_OK);
+    assert_int_equal(broker_producers_hold(part, &other, NULL), STI_OK);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
     send_begin(fix, &eve, 0, &c);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_E_THROTTLED);
-    brk_log_release(part, BRK_HOLD_DESCRIBE);
+    broker_log_release(part, BROKER_HOLD_DESCRIBE);
     produce_fini(&c);
     assert_int_equal(c.rows[0].status, STI_OK);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static void aborted_transactions_have_a_limit_and_free_their_memory(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
+    struct broker_partitions *parts = ((struct broker *)fix->self)->partitions;
     struct txnindex_limits limits = {.spans_max = 10000,
                                      .pool = &parts->producer_bytes,
                                      .shares = &parts->span_bytes,
@@ -908,7 +910,7 @@ static void a_long_transaction_needs_no_scan_of_merged_aborts(void **state)
     struct fixture *fix = *state;
     fix->conf.partitions.transactions_aborted_max = 4;
     struct producer slow = start_as(fix, "User:eve", "a"), eve = start_as(fix, "User:eve", "b");
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     enum sti_outcome outcome;
     int64_t since = 0, id = slow.t.producer_id;
     SEND(&eve, 0);
@@ -919,14 +921,15 @@ static void a_long_transaction_needs_no_scan_of_merged_aborts(void **state)
         assert_int_equal(end(fix, &eve, false), STI_OK);
         SEND(&eve, 0);
     }
-    assert_int_equal(brk_transaction_outcome(part, NULL, id, 3, &since, &outcome), STI_OK);
+    assert_int_equal(broker_transaction_outcome(part, NULL, id, 3, &since, &outcome), STI_OK);
     assert_int_equal(end(fix, &slow, false), STI_OK);
     assert_int_equal(end(fix, &eve, true), STI_OK);
     assert_string_equal(visible(fix, 0), "17 <20");
-    assert_int_equal(brk_transaction_outcome(part, NULL, id, 3, NULL, &outcome), STI_E_WOULD_BLOCK);
-    assert_int_equal(brk_transaction_outcome(part, NULL, id, 3, &since, &outcome), STI_OK);
+    assert_int_equal(broker_transaction_outcome(part, NULL, id, 3, NULL, &outcome),
+                     STI_E_WOULD_BLOCK);
+    assert_int_equal(broker_transaction_outcome(part, NULL, id, 3, &since, &outcome), STI_OK);
     assert_int_equal(outcome, STI_OUTCOME_ABORT);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static void a_user_has_a_part_of_the_reserve_of_a_full_disk(void **state)
@@ -934,7 +937,7 @@ static void a_user_has_a_part_of_the_reserve_of_a_full_disk(void **state)
     struct fixture *fix = *state;
     struct producer eve = start_as(fix, "User:eve", "a"), bob = start_as(fix, "User:bob", "b");
     struct producer wide = start_as(fix, "User:eve", "c");
-    struct brk_partition *empty = partition_of(fix, 1);
+    struct broker_partition *empty = partition_of(fix, 1);
     struct offsets o;
     SEND(&bob, 0);
     assert_int_equal(stage(fix, &bob, "g", &o), STI_OK);
@@ -957,7 +960,7 @@ static void a_user_has_a_part_of_the_reserve_of_a_full_disk(void **state)
     virtual_host_run(vh, 2 * TICK_US);
     assert_int_equal(atomic_load(&empty->offsets.written_end), 1);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_OK);
-    brk_partition_unref(empty);
+    broker_partition_unref(empty);
 }
 
 int main(void)

@@ -237,7 +237,7 @@ static void a_read_that_resumes_after_a_reload_is_not_stable(void **state)
     offsets_add(&o, "t", 0, 0);
     o.call.flags = STI_GROUP_AWAIT_STABLE;
     send_call(fix, &o);
-    struct brk_journal_queue *queue = &shard_of_g(fix)->base.calls;
+    struct broker_journal_queue *queue = &shard_of_g(fix)->base.calls;
     queue->posted = true; /* its calls wait */
     shard_of_g(fix)->base.leader_epoch--;
     virtual_host_run(vh, TICK_US);
@@ -258,7 +258,7 @@ static void a_marker_checks_only_the_waiting_calls_of_its_group(void **state)
     txn_commit_init(&other, &q, NULL, 0, 2);
     other.call.group = "e"; /* in the same shard */
     assert_int_equal(offsets_run(fix, &other), STI_OK);
-    struct grp_shard *shard = shard_of_g(fix);
+    struct group_shard *shard = shard_of_g(fix);
     struct sti_request gone = p.request;
     offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
     offsets_add(&o, "t", 0, 0);
@@ -269,7 +269,7 @@ static void a_marker_checks_only_the_waiting_calls_of_its_group(void **state)
     gone.cancelled = 1;
     END(&q, true);
     virtual_host_run(vh, MOMENT_US);
-    assert_true(list_is_empty(&grp_find(&shard->groups, "e")->txn_commits));
+    assert_true(list_is_empty(&group_find(&shard->groups, "e")->txn_commits));
     assert_int_equal(flag_get(&o.done), 0);
     END(&p, true);
     virtual_host_run(vh, MOMENT_US);
@@ -326,7 +326,7 @@ static void a_cancelled_write_puts_no_group_into_a_batch_twice(void **state)
     TXN_COMMIT(&p, NULL, 1, 1);
     reader_init(&a, "g", "t");
     reader_await(fix, &a, 1);
-    struct grp_shard *shard = shard_of_g(fix);
+    struct group_shard *shard = shard_of_g(fix);
     shard->base.rest_us = sti_now_us(&fix->host) + 2 * TICK_US; /* the shard learns of no marker */
     shard->base.check_posted = true;
     END(&p, true);
@@ -337,7 +337,7 @@ static void a_cancelled_write_puts_no_group_into_a_batch_twice(void **state)
     o.rows[0].topic = "u";
     send_call(fix, &o);
     assert_int_equal(fix_delete(fix, "u"), STI_OK);
-    shard->retry_us = GRP_NEVER;
+    shard->retry_us = GROUP_NEVER;
     reader_init(&b, "i", "t");
     reader_send(fix, &b);
     reader_init(&c, "g", "t");
@@ -347,7 +347,7 @@ static void a_cancelled_write_puts_no_group_into_a_batch_twice(void **state)
     assert_int_equal(flag_get(&o.done), 1);
     shard->base.check_posted = false;
     FAKE_SET(fix->fr, hold, false);
-    fr_release(fix->fr);
+    fake_replication_release(fix->fr);
     flag_wait(&b.done, 1);
     flag_wait(&c.done, 1);
     assert_int_equal(stable(fix, 1, STI_GROUP_AWAIT_STABLE), 1);
@@ -401,7 +401,7 @@ static void pending_offsets_count_against_the_limit(void **state)
     while (txn_commit(fix, &eve, NULL, 0, count) == STI_OK) {
         count++;
     }
-    assert_in_range(count, 2, 20000 / GRP_TXN_COMMIT_BYTES);
+    assert_in_range(count, 2, 20000 / GROUP_TXN_COMMIT_BYTES);
     fix_restart(fix);
     assert_int_equal(txn_commit(fix, &eve, NULL, 0, 1), STI_E_RESOURCE_EXHAUSTED);
     TXN_COMMIT(&bob, NULL, 1, 1);
@@ -436,8 +436,8 @@ static void a_commit_pays_for_its_batch_until_it_is_written(void **state)
     virtual_host_run(vh, 2 * TICK_US);
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_OK);
-    assert_true(waiting > GRP_TXN_COMMIT_BYTES + BUILDER_BYTES);
-    assert_in_range(held_by(fix, "User:eve") - before, GRP_TXN_COMMIT_BYTES, BUILDER_BYTES);
+    assert_true(waiting > GROUP_TXN_COMMIT_BYTES + BUILDER_BYTES);
+    assert_in_range(held_by(fix, "User:eve") - before, GROUP_TXN_COMMIT_BYTES, BUILDER_BYTES);
 }
 
 static void a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic(void **state)
@@ -461,10 +461,10 @@ static void a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic(v
     fix_restart(fix);
     assert_int_equal(stable(fix, 0, STI_GROUP_REQUIRE_STABLE), STI_E_UNSTABLE_OFFSET);
     assert_int_equal(held_by(fix, "User:bob"), before);
-    assert_true(held_by(fix, "User:eve") > GRP_TXN_COMMIT_BYTES);
+    assert_true(held_by(fix, "User:eve") > GROUP_TXN_COMMIT_BYTES);
 }
 
-static void marked(struct brk_marker *marker, int status)
+static void marked(struct broker_marker *marker, int status)
 {
     (void)marker;
     (void)status;
@@ -475,18 +475,21 @@ static void markers_do_not_delay_a_load(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
-    static struct brk_marker markers[3];
+    static struct broker_marker markers[3];
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
     FAKE_SET(fix->fr, hold, true);
-    struct grp_shard *shard = shard_of_g(fix);
-    struct brk_partition *part = shard->base.part;
-    struct fr_partition replica = fr_partition(fix->fr, BRK_OFFSETS_TOPIC, part->index);
+    struct group_shard *shard = shard_of_g(fix);
+    struct broker_partition *part = shard->base.part;
+    struct fake_replication_partition replica =
+        fake_replication_partition(fix->fr, BROKER_OFFSETS_TOPIC, part->index);
     for (int i = 0; i < 3; i++) { /* the watermark is always one marker behind */
         int64_t end = atomic_load(&part->offsets.written_end);
         markers[i].done = marked;
-        brk_partition_ref(part);
-        brk_marker_init(&markers[i], part, &(struct brk_decision){.producer_id = p.t.producer_id});
-        assert_int_equal(brk_log_append(part, &markers[i].batch, BRK_APPEND_NEW, NULL), STI_OK);
+        broker_partition_ref(part);
+        broker_marker_init(&markers[i], part,
+                           &(struct broker_decision){.producer_id = p.t.producer_id});
+        assert_int_equal(broker_log_append(part, &markers[i].batch, BROKER_APPEND_NEW, NULL),
+                         STI_OK);
         virtual_host_run(vh, MOMENT_US);
         replica.ops->set_high_watermark(replica.ctx, replica.role.generation, end, 1, 1);
         shard->base.leader_epoch -= i == 0; /* the next tick starts a new load */
@@ -494,7 +497,7 @@ static void markers_do_not_delay_a_load(void **state)
         assert_int_equal(shard->base.state, i == 0 ? COORDINATOR_LOADING : COORDINATOR_SERVING);
     }
     FAKE_SET(fix->fr, hold, false);
-    fr_release(fix->fr);
+    fake_replication_release(fix->fr);
     assert_int_equal(committed(fix, 0), 1);
 }
 

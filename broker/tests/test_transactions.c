@@ -145,7 +145,7 @@ static void test_old_protocol_and_a_delayed_commit(void **state)
     assert_int_equal(send_one(fix, &p, 0), STI_E_NO_TRANSACTION);
 }
 
-static void marked(struct brk_marker *marker, int status)
+static void marked(struct broker_marker *marker, int status)
 {
     marker->number = (uint64_t)-status;
 }
@@ -154,13 +154,13 @@ static void test_a_marker_of_another_transaction(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
-    struct brk_marker marker = {.done = marked};
+    struct broker_marker marker = {.done = marked};
     SEND(&p, 0);
-    struct brk_partition *part = partition_of(fix, 0);
-    brk_marker_init(
+    struct broker_partition *part = partition_of(fix, 0);
+    broker_marker_init(
         &marker, part,
-        &(struct brk_decision){.producer_id = p.t.producer_id, .number = 12345, .commit = true});
-    assert_int_equal(brk_log_append(part, &marker.batch, BRK_APPEND_NEW, NULL), STI_OK);
+        &(struct broker_decision){.producer_id = p.t.producer_id, .number = 12345, .commit = true});
+    assert_int_equal(broker_log_append(part, &marker.batch, BROKER_APPEND_NEW, NULL), STI_OK);
     assert_string_equal(visible(fix, 0), "<0");
     assert_int_equal(marker.number, -STI_E_UNAVAILABLE);
 }
@@ -170,12 +170,12 @@ static void test_the_next_batch_does_not_delay_a_marker(void **state)
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
     SEND(&p, 0);
-    struct brk_partition *part = partition_of(fix, 0);
-    brk_verification_clear(part);       /* like a new leader whose first question has failed */
+    struct broker_partition *part = partition_of(fix, 0);
+    broker_verification_clear(part);    /* like a new leader whose first question has failed */
     atomic_store(&part->min_insync, 2); /* the first marker fails, so the batch comes before it */
     assert_int_equal(end(fix, &p, true), STI_OK);
     atomic_store(&part->min_insync, 1);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     SEND(&p, 0);
     assert_memory_equal(visible(fix, 0), "0 <", 3);
 }
@@ -186,13 +186,13 @@ static void test_an_abort_waits_for_the_markers_of_the_last_transaction(void **s
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
     SEND(&p, 0);
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     atomic_store(&part->min_insync, 2); /* the markers fail */
     assert_int_equal(end(fix, &p, true), STI_OK);
     int32_t epoch = p.t.epoch;
     assert_int_equal(end(fix, &p, false), STI_E_CONCURRENT_TRANSACTIONS);
     atomic_store(&part->min_insync, 1);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     assert_int_equal(end(fix, &p, false), STI_OK);
     assert_int_equal(p.t.epoch, epoch + 1);
 }
@@ -203,8 +203,8 @@ static void test_a_transaction_that_the_coordinator_has_lost(void **state)
     struct producer p = start(fix, "a", 0);
     SEND(&p, 0);
     fix_stop(fix);
-    fs_cut(fix->fs, CAT_TRANSACTIONS_TOPIC, (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS),
-           0);
+    fake_storage_cut(fix->fs, CATALOG_TRANSACTIONS_TOPIC,
+                     (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS), 0);
     fix_start(fix);
     virtual_host_run(vh, TICK_US);
     assert_string_equal(visible(fix, 0), "<2");
@@ -217,15 +217,15 @@ static void test_a_loss_cancels_an_unfinished_commit_of_the_old_protocol(void **
     struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
     SEND(&p, 0);
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     atomic_store(&part->min_insync, 2); /* the markers fail */
     assert_int_equal(end(fix, &p, true), STI_OK);
     fix->loss = true;
-    (void)fix_role_begin(fix, CAT_TRANSACTIONS_TOPIC,
+    (void)fix_role_begin(fix, CATALOG_TRANSACTIONS_TOPIC,
                          (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS), 1, 2);
     virtual_host_run(vh, TICK_US);
     atomic_store(&part->min_insync, 1);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     virtual_host_run(vh, TICK_US);
     assert_string_equal(visible(fix, 0), "<2");
 }
@@ -237,7 +237,7 @@ static void test_a_loss_at_a_single_coordinator_aborts_what_is_open(void **state
     SEND(&p, 0);
 
     fix->loss = true;
-    (void)fix_role_begin(fix, CAT_TRANSACTIONS_TOPIC,
+    (void)fix_role_begin(fix, CATALOG_TRANSACTIONS_TOPIC,
                          (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS), 1, 1);
     virtual_host_run(vh, TICK_US);
 
@@ -252,18 +252,18 @@ static void test_an_old_loss_of_a_single_replica_cancels_no_commit(void **state)
     struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
     int32_t index = (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS);
     fix->loss = true;
-    (void)fix_role_begin(fix, CAT_TRANSACTIONS_TOPIC, index, 1, 1);
+    (void)fix_role_begin(fix, CATALOG_TRANSACTIONS_TOPIC, index, 1, 1);
     fix->loss = false;
     virtual_host_run(vh, TICK_US);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
     SEND(&p, 0);
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     atomic_store(&part->min_insync, 2); /* the markers fail */
     assert_int_equal(end(fix, &p, true), STI_OK);
-    (void)fix_role_begin(fix, CAT_TRANSACTIONS_TOPIC, index, 1, 2);
+    (void)fix_role_begin(fix, CATALOG_TRANSACTIONS_TOPIC, index, 1, 2);
     virtual_host_run(vh, TICK_US);
     atomic_store(&part->min_insync, 1);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     virtual_host_run(vh, TICK_US);
     assert_string_equal(visible(fix, 0), "0 <2");
 }
@@ -297,9 +297,9 @@ static void test_a_single_replica_is_synced(void **state)
     SEND(&p, 0);
     FAKE_SET(fix->fs, auto_sync, false);
     SEND(&p, 0);
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     assert_int_equal(atomic_load(&part->offsets.synced_end), 2);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static void test_limits_and_the_last_epoch(void **state)
@@ -352,18 +352,18 @@ static void use_the_id_again(struct fixture *fix)
     uint64_t index;
     size_t len = 0;
     struct sti_err err;
-    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
-    memcpy(id, cat_find(image, "t")->id, sizeof id);
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+    memcpy(id, catalog_find(image, "t")->id, sizeof id);
+    catalog_unref(image);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
-    for (int i = 0; i < CAT_DELETED_MAX; i++) {
+    for (int i = 0; i < CATALOG_DELETED_MAX; i++) {
         assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
         assert_int_equal(fix_delete(fix, "t"), STI_OK);
     }
-    const struct cat_create again = {
+    const struct catalog_create again = {
         .name = "t", .id = id, .partitions = 1, .replication = 1, .replicas = &fix->node.node_id};
-    uint8_t *command = cat_encode_create(&again, &len);
-    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    uint8_t *command = catalog_encode_create(&again, &len);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
     virtual_host_run(vh, MOMENT_US);
 }
@@ -464,7 +464,7 @@ static void apply_command(struct fixture *fix, uint8_t *command, const size_t *l
 {
     uint64_t index;
     struct sti_err err;
-    assert_int_equal(fm_commit(fix->fm, command, *len, &index, &err), STI_OK);
+    assert_int_equal(fake_metadata_commit(fix->fm, command, *len, &index, &err), STI_OK);
     free(command);
     virtual_host_run(vh, MOMENT_US);
 }
@@ -483,9 +483,9 @@ static void test_a_loss_counts_after_a_reassignment_to_one_replica(void **state)
     cl_elect(fix, SECOND);
     cl_in_sync(fix, cl_second, 1);
     cl_fence(fix, SECOND);
-    const struct cat_elect unclean = {
+    const struct catalog_elect unclean = {
         .id = id, .partition_epoch = cl_agreed(fix, id).epoch, .leader = SELF, .accept_loss = true};
-    apply_command(fix, cat_encode_elect(&unclean, 1, 0, &len), &len);
+    apply_command(fix, catalog_encode_elect(&unclean, 1, 0, &len), &len);
     cl_move(fix, cl_self, 1);
     assert_int_equal(cl_agreed(fix, id).replica_count, 1);
     fix_restart(fix);
@@ -510,7 +510,7 @@ static void test_old_ids_stay_and_keep_room_for_their_transactions(void **state)
 
 static void test_feature_level(void **state)
 {
-    struct producer p = {.t = {.id = "a", .producer_id = -1}, .request = brk_internal_request};
+    struct producer p = {.t = {.id = "a", .producer_id = -1}, .request = broker_internal_request};
     assert_int_equal(call(*state, &p, STI_TRANSACTION_INIT, 0), STI_E_UNSUPPORTED);
 }
 
@@ -520,7 +520,7 @@ static void snapshots_wait_for_their_turn(void **state)
     struct broker *broker = fix->self;
     struct fair_queue *syncs = &broker->fair_queues.syncs;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    struct brk_partition *part = partition_of(fix, 0);
+    struct broker_partition *part = partition_of(fix, 0);
     syncs->owners[syncs->running++] = 0; /* takes the only slot */
     syncs->max = 1;
     (void)fix_produce(fix, "t", 0, 1);
@@ -532,7 +532,7 @@ static void snapshots_wait_for_their_turn(void **state)
     virtual_host_run(vh, MOMENT_US);
     assert_false(atomic_load(&part->producers.saving));
     assert_int_equal(atomic_load(&broker->partitions->snapshot_bytes), 0);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 int main(void)

@@ -76,7 +76,7 @@ int end(struct fixture *fix, struct producer *p, bool commit)
 struct producer start(struct fixture *fix, const char *id, uint32_t flags)
 {
     struct producer p = {.t = {.id = id, .producer_id = -1, .flags = flags},
-                         .request = brk_internal_request};
+                         .request = broker_internal_request};
     (void)fix_create(fix, "t", 2, NULL, NULL);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
     return p;
@@ -146,10 +146,10 @@ const char *visible(struct fixture *fix, int32_t partition)
     return text;
 }
 
-struct brk_partition *partition_of(struct fixture *fix, int32_t partition)
+struct broker_partition *partition_of(struct fixture *fix, int32_t partition)
 {
     static const uint8_t any[16];
-    struct brk_partition *part;
-    assert_int_equal(brk_lookup(fix->self, "t", any, partition, &part, NULL), STI_OK);
+    struct broker_partition *part;
+    assert_int_equal(broker_lookup(fix->self, "t", any, partition, &part, NULL), STI_OK);
     return part;
 }

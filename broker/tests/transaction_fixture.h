@@ -28,7 +28,7 @@ void send_begin(struct fixture *fix, struct producer *p, int32_t partition, stru
 int send_one(struct fixture *fix, struct producer *p, int32_t partition);
 /* Return the offsets that a reader of committed records gets, and the LSO. It reads batch by batch. */
 const char *visible(struct fixture *fix, int32_t partition);
-struct brk_partition *partition_of(struct fixture *fix, int32_t partition);
+struct broker_partition *partition_of(struct fixture *fix, int32_t partition);
 
 #define SEND(p, partition) assert_int_equal(send_one(fix, p, partition), STI_OK)
 

@@ -17,7 +17,7 @@ void queue_set(struct fixture *fix, const char *key, const char *value)
     const struct sti_config_entry entry = {key, value}, *entries[] = {&entry};
     struct sti_group_settings call = {.struct_size = sizeof call,
                                       .operation = STI_GROUP_SETTINGS_ALTER,
-                                      .request = &brk_internal_request,
+                                      .request = &broker_internal_request,
                                       .group = "g",
                                       .config = entries,
                                       .config_count = 1,
@@ -163,7 +163,7 @@ static void answered(struct sti_queue_call *call)
 
 void worker_open(struct fixture *fix, struct worker *w, const struct sti_request *request)
 {
-    struct brk_topic *topic = brk_topic_get(fix->self, "t");
+    struct broker_topic *topic = broker_topic_get(fix->self, "t");
     uint32_t count = (uint32_t)topic->partition_count;
     struct sti_queue_row *rows = calloc(count, sizeof *rows);
     struct sti_queue_row **pointers = (struct sti_queue_row **)calloc(count, sizeof *pointers);
@@ -179,7 +179,7 @@ void worker_open(struct fixture *fix, struct worker *w, const struct sti_request
                                   .done = answered,
                                   .user = w}};
     memcpy(w->row.topic_id, topic->id, sizeof topic->id);
-    brk_topic_unref(topic);
+    broker_topic_unref(topic);
     for (uint32_t i = 0; i < count; i++) {
         rows[i] = w->row;
         rows[i].partition = (int32_t)i;

@@ -35,11 +35,12 @@ enum {
 
 static int partition_compare(const void *a, const void *b)
 {
-    const struct brk_partition *const *one = a, *const *other = b;
+    const struct broker_partition *const *one = a, *const *other = b;
     return ((uintptr_t)*one > (uintptr_t)*other) - ((uintptr_t)*one < (uintptr_t)*other);
 }
 
-static struct tier_partition *partition_find(struct tier_cache *cache, struct brk_partition *part)
+static struct tier_partition *partition_find(struct tier_cache *cache,
+                                             struct broker_partition *part)
 {
     struct tier_partition **node =
         (struct tier_partition **)tfind((const void *)&part, &cache->tree, partition_compare);
@@ -61,9 +62,9 @@ bool tier_cache_lock(struct tier_lookup *lookup)
         free(cached);
         return false;
     }
-    brk_partition_ref(cached->part);
+    broker_partition_ref(cached->part);
     list_push_back(&cache->partitions, &cached->node);
-    brk_ticker_schedule(&cache->ticker, lookup->now_us + IDLE_US);
+    broker_ticker_schedule(&cache->ticker, lookup->now_us + IDLE_US);
     lookup->cached = cached;
     return true;
 }
@@ -74,7 +75,7 @@ static void partition_free_if_empty(struct tier_cache *cache, struct tier_partit
         !list_is_linked(&cached->starved_node)) {
         (void)tdelete(cached, &cache->tree, partition_compare);
         list_remove(&cached->node);
-        brk_partition_unref(cached->part);
+        broker_partition_unref(cached->part);
         free(cached);
     }
 }
@@ -136,13 +137,13 @@ static void entry_free(struct sti_shared *shared)
     if (entry->parent != NULL) {
         sti_shared_unref(&entry->parent->shared);
     }
-    brk_partition_unref(entry->part);
+    broker_partition_unref(entry->part);
     free(entry);
 }
 
 static void entry_account(struct tier_entry *entry, uint64_t cost, bool pinned)
 {
-    struct brk_tiering *tiering = entry->io.tiering;
+    struct broker_tiering *tiering = entry->io.tiering;
     struct tier_cache *cache = &tiering->cache;
     uint64_t bytes = pinned ? MIN(cost, tiering->cache_bytes_max / 2) : 0;
     STI_ASSERT_LOCKED(&cache->mu);
@@ -275,15 +276,15 @@ void tier_cache_wake_one(struct tier_cache *cache)
     pthread_mutex_lock(&cache->mu);
     struct tier_partition *first =
         LIST_OBJECT(list_pop_front(&cache->starved), struct tier_partition, starved_node);
-    struct brk_partition *part = first == NULL ? NULL : first->part;
+    struct broker_partition *part = first == NULL ? NULL : first->part;
     if (part != NULL) {
         cache->starved_count--;
-        brk_partition_ref(part);
+        broker_partition_ref(part);
     }
     pthread_mutex_unlock(&cache->mu);
     if (part != NULL) {
-        brk_remote_loaded(part);
-        brk_partition_unref(part);
+        broker_remote_loaded(part);
+        broker_partition_unref(part);
     }
 }
 
@@ -301,9 +302,9 @@ static const struct tier_entry *manifest_of(const struct tier_entry *entry)
 static bool download_failed(struct tier_entry *entry)
 {
     struct tier_io *io = &entry->io;
-    struct brk_partition *part = entry->part;
-    struct brk_remote_view view;
-    bool tiered = brk_remote_view(part, false, &view) && view.generation == entry->generation;
+    struct broker_partition *part = entry->part;
+    struct broker_remote_view view;
+    bool tiered = broker_remote_view(part, false, &view) && view.generation == entry->generation;
     const struct tier_entry *range =
         entry->kind == TIER_BLOCKS && io->missing ? entry->parent : entry;
     int64_t end = range == entry && entry->kind == TIER_BLOCKS
@@ -314,7 +315,7 @@ static bool download_failed(struct tier_entry *entry)
     /* A deposed leader and an old cluster state name swept manifests too. A publish finds out. */
     bool unchecked = io->status == STI_E_DATA_LOSS && entry->kind == TIER_MANIFEST && io->missing;
     if (unchecked) {
-        brk_remote_set_manifest_missing(part, entry->object.nonce, true);
+        broker_remote_set_manifest_missing(part, entry->object.nonce, true);
     }
     if (io->status == STI_E_DATA_LOSS && tiered && !outdated && !unchecked &&
         end > view.row.start) {
@@ -369,7 +370,7 @@ static uint64_t decoded_bytes(const struct tier_io *io)
     const tier_index *index = io->index;
     if (index == NULL) {
         return io->manifest.count * sizeof *io->manifest.objects +
-               (m != NULL ? m->n_folders * CAT_FOLDER_SIZE : 0);
+               (m != NULL ? m->n_folders * CATALOG_FOLDER_SIZE : 0);
     }
     uint64_t bytes = (3 * index->n_ends + index->n_aborted) * sizeof *index->ends +
                      index->n_crcs * sizeof *index->crcs;
@@ -382,14 +383,14 @@ static uint64_t decoded_bytes(const struct tier_io *io)
 static void download_done(struct tier_io *io)
 {
     struct tier_entry *entry = STI_CONTAINER_OF(io, struct tier_entry, io);
-    struct brk_tiering *tiering = io->tiering;
+    struct broker_tiering *tiering = io->tiering;
     if (io->status == STI_OK && entry->kind <= TIER_PAGE &&
         !list_shrink(&io->manifest, entry->kind)) {
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
     bool outdated = io->status != STI_OK && download_failed(entry);
     struct tier_lookup lookup = {.tiering = tiering, .part = entry->part};
-    bool tiered = brk_remote_view(entry->part, false, &lookup.view);
+    bool tiered = broker_remote_view(entry->part, false, &lookup.view);
     pthread_mutex_lock(&tiering->cache.mu);
     lookup.cached = partition_find(&tiering->cache, entry->part);
     entry->state = io->status == STI_OK ? TIER_READY : TIER_FAILED;
@@ -415,7 +416,7 @@ static void download_done(struct tier_io *io)
         entry_evict(entry);
     }
     pthread_mutex_unlock(&tiering->cache.mu);
-    brk_remote_loaded(entry->part);
+    broker_remote_loaded(entry->part);
     sti_shared_unref(&entry->shared);
     sti_work_end(tiering->work);
 }
@@ -474,13 +475,13 @@ static void entry_start(struct tier_entry *entry)
 struct tier_entry *tier_cache_download(struct tier_lookup *lookup, struct tier_entry *parent,
                                        int64_t offset, uint64_t bytes)
 {
-    struct brk_tiering *tiering = lookup->tiering;
+    struct broker_tiering *tiering = lookup->tiering;
     struct tier_cache *cache = &tiering->cache;
     struct tier_entry *entry = calloc(1, sizeof *entry);
-    brk_ticker_schedule(&cache->ticker, lookup->now_us + TICK_US);
+    broker_ticker_schedule(&cache->ticker, lookup->now_us + TICK_US);
     if (entry != NULL) {
         sti_shared_init(&entry->shared, entry_free);
-        brk_partition_ref(lookup->part);
+        broker_partition_ref(lookup->part);
         entry->part = lookup->part;
         entry->generation = lookup->view.generation;
         entry->client_key_slot = client_key_slot(cache->owners, TIER_OWNER_SLOTS, lookup->owner);
@@ -547,7 +548,7 @@ static bool partition_expire(struct tier_cache *cache, struct tier_partition *ca
     return busy;
 }
 
-void tier_cache_drop(struct tier_cache *cache, struct brk_partition *part)
+void tier_cache_drop(struct tier_cache *cache, struct broker_partition *part)
 {
     pthread_mutex_lock(&cache->mu);
     struct tier_partition *cached = partition_find(cache, part);
@@ -555,14 +556,14 @@ void tier_cache_drop(struct tier_cache *cache, struct brk_partition *part)
         (void)partition_expire(cache, cached, 0, true);
     }
     pthread_mutex_unlock(&cache->mu);
-    brk_remote_loaded(part); /* its fetches may have waited for room */
+    broker_remote_loaded(part); /* its fetches may have waited for room */
 }
 
 uint64_t tier_cache_tick(void *ctx)
 {
-    struct brk_tiering *tiering = ctx;
+    struct broker_tiering *tiering = ctx;
     struct tier_cache *cache = &tiering->cache;
-    bool stopped = atomic_load(&tiering->broker->state) == BRK_STOPPED, busy = false;
+    bool stopped = atomic_load(&tiering->broker->state) == BROKER_STOPPED, busy = false;
     pthread_mutex_lock(&cache->mu);
     uint64_t now_us = sti_now_us(tiering->broker->host);
     LIST_FOR_EACH_SAFE (cached, &cache->partitions, struct tier_partition, node) {
@@ -574,5 +575,5 @@ uint64_t tier_cache_tick(void *ctx)
     for (; starved > 0; starved--) {
         tier_cache_wake_one(cache);
     }
-    return empty || stopped ? BRK_NEVER : now_us + (busy ? TICK_US : IDLE_US / 2);
+    return empty || stopped ? BROKER_NEVER : now_us + (busy ? TICK_US : IDLE_US / 2);
 }

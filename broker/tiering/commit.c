@@ -10,13 +10,13 @@
 enum { ROWS_MAX = 4096 /* of one command: about half of STI_METADATA_COMMAND_MAX */ };
 
 /* @return STI_OK, STI_E_STALE_EPOCH, or STI_E_WOULD_BLOCK if it is not decided */
-static int verdict_of(const struct cat_image *image, const struct cat_commit *commit)
+static int verdict_of(const struct catalog_image *image, const struct catalog_commit *commit)
 {
-    const struct cat_topic *topic = cat_find_id(image, commit->id);
+    const struct catalog_topic *topic = catalog_find_id(image, commit->id);
     if (topic == NULL || topic->remotes == NULL || topic->remote_generation != commit->generation) {
         return STI_E_STALE_EPOCH;
     }
-    const struct cat_remote *row = &topic->remotes[commit->partition];
+    const struct catalog_remote *row = &topic->remotes[commit->partition];
     if (row->version == commit->row.version && row->nonce == commit->row.nonce) {
         return STI_OK;
     }
@@ -37,7 +37,7 @@ static void commit_end(struct tier_commit *commit, int status)
 static void commits_done(struct broker *broker, struct list *commits, int status,
                          const struct sti_err *err)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     (void)status;
     (void)err;
     LIST_FOR_EACH_SAFE (commit, commits, struct tier_commit, node) {
@@ -49,43 +49,43 @@ static void commits_done(struct broker *broker, struct list *commits, int status
             commit_end(commit, verdict);
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
 }
 
 static uint8_t *commits_encode(struct list *commits, uint32_t count, size_t *len)
 {
-    const struct cat_commit **rows = calloc(count, sizeof(void *)), **row = rows;
+    const struct catalog_commit **rows = calloc(count, sizeof(void *)), **row = rows;
     if (rows == NULL) {
         return NULL;
     }
     LIST_FOR_EACH (commit, commits, struct tier_commit, node) {
         *row++ = &commit->value;
     }
-    uint8_t *command = cat_encode_commit(rows, count, len);
+    uint8_t *command = catalog_encode_commit(rows, count, len);
     free((void *)rows);
     return command;
 }
 
-const struct brk_proposal_kind tier_commit_proposals = {.rows_max = ROWS_MAX,
-                                                        .in_flight_max = 1,
-                                                        .interval_us = TIER_SECOND_US,
-                                                        .flags = STI_PROPOSAL_FREES_SPACE,
-                                                        .encode = commits_encode,
-                                                        .done = commits_done};
+const struct broker_proposal_kind tier_commit_proposals = {.rows_max = ROWS_MAX,
+                                                           .in_flight_max = 1,
+                                                           .interval_us = TIER_SECOND_US,
+                                                           .flags = STI_PROPOSAL_FREES_SPACE,
+                                                           .encode = commits_encode,
+                                                           .done = commits_done};
 
 void tier_commit(struct tier_io *io, struct tier_commit *commit, tier_step *next)
 {
     commit->io = io;
     commit->next = next;
-    if (!brk_proposals_add(&io->tiering->commits, &commit->node, false)) {
+    if (!broker_proposals_add(&io->tiering->commits, &commit->node, false)) {
         commit_end(commit, STI_E_CANCELLED);
     }
 }
 
-void tier_commits_stop(struct brk_tiering *tiering)
+void tier_commits_stop(struct broker_tiering *tiering)
 {
     struct list unsent = {0};
-    brk_proposals_stop(&tiering->commits, &unsent);
+    broker_proposals_stop(&tiering->commits, &unsent);
     while (!list_is_empty(&unsent)) {
         commit_end(STI_CONTAINER_OF(list_pop_front(&unsent), struct tier_commit, node),
                    STI_E_CANCELLED);

@@ -49,7 +49,7 @@ static const struct tier_object *object_find(const struct tier_manifest *manifes
 static void key_listed(struct sti_objects_call *call, const char *key, uint64_t len)
 {
     struct tier_listing *listing = STI_CONTAINER_OF(call, struct tier_listing, io.call);
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     struct tier_object name;
     enum tier_kind kind;
     int32_t partition;

@@ -26,18 +26,18 @@ static const char *const suffixes[] = {
 
 /* ---- keys ------------------------------------------------------------------------------------ */
 
-void tier_folder_of(const struct brk_partition *part, uint32_t generation,
-                    char folder[CAT_FOLDER_SIZE])
+void tier_folder_of(const struct broker_partition *part, uint32_t generation,
+                    char folder[CATALOG_FOLDER_SIZE])
 {
-    struct cat_topic topic = {.name = part->topic, .remote_generation = generation};
+    struct catalog_topic topic = {.name = part->topic, .remote_generation = generation};
     memcpy(topic.id, part->topic_id, sizeof topic.id);
-    cat_remote_folder(&topic, folder);
+    catalog_remote_folder(&topic, folder);
 }
 
-void tier_aside_folder(const char *folder, uint32_t number, char aside[CAT_FOLDER_SIZE])
+void tier_aside_folder(const char *folder, uint32_t number, char aside[CATALOG_FOLDER_SIZE])
 {
     size_t len = strlen(folder), at = len - MIN(len, 32); /* the ID */
-    (void)snprintf(aside, CAT_FOLDER_SIZE, "%.*s%08" PRIx32 "%s", (int)at, folder,
+    (void)snprintf(aside, CATALOG_FOLDER_SIZE, "%.*s%08" PRIx32 "%s", (int)at, folder,
                    sti_crc32c(number, folder, len), folder + MIN(at + 8, len));
 }
 
@@ -45,7 +45,7 @@ void tier_key(char key[TIER_KEY_SIZE], enum tier_kind kind, const char *folder, 
               const struct tier_object *object)
 {
     int len = snprintf(key, TIER_KEY_SIZE, "%s/%.*s/", kind == TIER_MANIFEST ? "manifests" : "logs",
-                       CAT_FOLDER_SIZE - 1, folder);
+                       CATALOG_FOLDER_SIZE - 1, folder);
     if (partition >= 0) {
         len += snprintf(key + len, TIER_KEY_SIZE - (size_t)len, "%d/", partition);
     }
@@ -67,7 +67,7 @@ static uint64_t number_next(const char **at, int base)
     return value;
 }
 
-bool tier_key_parse(const char *key, enum tier_kind *kind, char folder[CAT_FOLDER_SIZE],
+bool tier_key_parse(const char *key, enum tier_kind *kind, char folder[CATALOG_FOLDER_SIZE],
                     int32_t *partition, struct tier_object *object)
 {
     const char *name = strchr(key, '/'), *at = name == NULL ? NULL : strchr(++name, '/');
@@ -76,7 +76,7 @@ bool tier_key_parse(const char *key, enum tier_kind *kind, char folder[CAT_FOLDE
     if (at == NULL || dot == NULL) {
         return false;
     }
-    (void)snprintf(folder, CAT_FOLDER_SIZE, "%.*s", (int)(at++ - name), name);
+    (void)snprintf(folder, CATALOG_FOLDER_SIZE, "%.*s", (int)(at++ - name), name);
     *kind = TIER_MANIFEST;
     for (enum tier_kind k = TIER_PAGE; k <= TIER_BLOCKS; k++) {
         *kind = strcmp(dot, suffixes[k]) == 0 ? k : *kind;
@@ -174,26 +174,26 @@ static bool page_is_valid(const struct tier_manifest *page, const struct tier_ob
 
 static bool folder_is_valid(const char *folder)
 {
-    return strlen(folder) < CAT_FOLDER_SIZE && strchr(folder, '/') == NULL &&
+    return strlen(folder) < CATALOG_FOLDER_SIZE && strchr(folder, '/') == NULL &&
            sti_objects_key_ok(folder, false);
 }
 
 /* A restore copies these names to the cluster state. */
 static bool names_are_valid(const Streamit__Internal__Manifest *m)
 {
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     bool valid =
         strlen(m->topic) <= TOPIC_LEN_MAX && m->n_folders > 0 && m->n_folders <= FOLDERS_MAX;
     for (size_t i = 0; valid && i < m->n_folders; i++) {
         valid = folder_is_valid(m->folders[i]);
     }
-    for (const char *list = m->taken; valid && cat_folders_next(&list, folder);) {
+    for (const char *list = m->taken; valid && catalog_folders_next(&list, folder);) {
         valid = folder_is_valid(folder);
     }
     return valid;
 }
 
-static bool row_is_valid(const struct cat_remote *row, uint64_t bytes)
+static bool row_is_valid(const struct catalog_remote *row, uint64_t bytes)
 {
     return row->version <= TIER_VERSION_MAX && is_within(row->epoch, 0, EPOCH_MAX) &&
            is_within(row->last_epoch, -1, EPOCH_MAX) && is_within(row->start, 0, row->end) &&
@@ -205,12 +205,12 @@ static bool row_is_valid(const struct cat_remote *row, uint64_t bytes)
 static bool manifest_is_valid(const struct tier_manifest *manifest, const struct tier_object *name)
 {
     const Streamit__Internal__Manifest *m = manifest->message;
-    const struct cat_remote *row = &manifest->row;
+    const struct catalog_remote *row = &manifest->row;
     return row->version == name->version && row->epoch == name->epoch &&
            row_is_valid(row, bytes_sum(manifest)) &&
            (name->end == 0 || (row->start == name->start && row->end == name->end)) &&
            names_are_valid(m) && m->partition >= 0 && m->partition < m->partition_count &&
-           brk_remote_state_is_valid(m->state) && m->state->end == row->end &&
+           broker_remote_state_is_valid(m->state) && m->state->end == row->end &&
            m->state->epochs[m->state->n_epochs - 1] <= EPOCH_MAX &&
            (manifest->count == 0 ? row->start == row->end
                                  : row->start < manifest->objects[0].end &&
@@ -221,11 +221,11 @@ bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, c
                           size_t len, struct tier_manifest *out)
 {
     *out = (struct tier_manifest){
-        .message = brk_frame_unpack(&streamit__internal__manifest__descriptor, data, len)};
+        .message = broker_frame_unpack(&streamit__internal__manifest__descriptor, data, len)};
     bool valid = out->message != NULL && out->message->row != NULL &&
                  out->message->row->nonce == name->nonce && objects_take(out);
     if (valid) {
-        out->row = cat_remote_of(out->message->row);
+        out->row = catalog_remote_of(out->message->row);
         valid = kind == TIER_PAGE ? page_is_valid(out, name)
                                   : manifest_is_valid(out, name) &&
                                         len - out->message->state->producers.len <= TIER_LIST_BYTES;
@@ -237,15 +237,15 @@ bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, c
 }
 
 uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
-                              const struct cat_remote *row, const struct tier_object *objects,
+                              const struct catalog_remote *row, const struct tier_object *objects,
                               uint32_t count, size_t *len)
 {
     Streamit__Internal__Manifest m = *head;
     Streamit__Internal__RemoteRow row_message;
-    cat_remote_message(row, &row_message);
+    catalog_remote_message(row, &row_message);
     m.row = &row_message;
     m.n_objects = count;
-    m.objects = cat_alloc_rows(count, sizeof **m.objects);
+    m.objects = catalog_alloc_rows(count, sizeof **m.objects);
     for (uint32_t i = 0; m.objects != NULL && i < count; i++) {
         Streamit__Internal__RemoteObject *to = m.objects[i];
         streamit__internal__remote_object__init(to);
@@ -260,7 +260,7 @@ uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
         to->folder = objects[i].folder;
         to->page_objects = objects[i].page_objects;
     }
-    uint8_t *data = m.objects == NULL ? NULL : brk_frame_pack(&m.base, len);
+    uint8_t *data = m.objects == NULL ? NULL : broker_frame_pack(&m.base, len);
     free(m.objects);
     return data;
 }
@@ -290,7 +290,8 @@ const char *tier_object_folder(const struct tier_manifest *manifest,
 
 tier_index *tier_index_decode(const struct tier_object *object, const uint8_t *data, size_t len)
 {
-    tier_index *index = brk_frame_unpack(&streamit__internal__remote_index__descriptor, data, len);
+    tier_index *index =
+        broker_frame_unpack(&streamit__internal__remote_index__descriptor, data, len);
     size_t count = index == NULL ? 0 : index->n_ends;
     bool valid = count > 0 && index->nonce == object->nonce && index->n_positions == count &&
                  index->n_max_timestamps == count && index->n_crcs == count &&

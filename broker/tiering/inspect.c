@@ -30,11 +30,11 @@ static void logs_visit(struct tier_io *io)
     struct tier_found **all = tier_found_all(job, &count);
     for (uint32_t i = 0, length; io->status == STI_OK && i < count; i += length) {
         struct sti_remote_topic topic;
-        char name[CAT_FOLDER_SIZE];
+        char name[CATALOG_FOLDER_SIZE];
         length = tier_log_length(all + i, count - i);
         tier_describe(broker, all + i, length, name, &topic);
-        if (brk_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
-                              topic.name)) {
+        if (broker_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                 topic.name)) {
             call->visit_topic(call, &topic);
         }
     }
@@ -92,16 +92,16 @@ static void logs_found(struct tier_io *io)
 
 /* Read the current row of the worker's partition.
  * @param folder  may be NULL @return STI_OK, STI_E_UNKNOWN_TOPIC */
-static int row_get(struct tier_worker *worker, struct cat_remote *row, char *folder)
+static int row_get(struct tier_worker *worker, struct catalog_remote *row, char *folder)
 {
-    const struct cat_image *image = cat_get(worker->job->io.tiering->broker->catalog);
-    const struct cat_topic *topic = cat_find_id(image, worker->job->topic_id);
+    const struct catalog_image *image = catalog_get(worker->job->io.tiering->broker->catalog);
+    const struct catalog_topic *topic = catalog_find_id(image, worker->job->topic_id);
     bool exists = topic != NULL && topic->remotes != NULL;
-    *row = exists ? topic->remotes[worker->info.partition] : (struct cat_remote){.version = 0};
+    *row = exists ? topic->remotes[worker->info.partition] : (struct catalog_remote){.version = 0};
     if (exists && folder != NULL) {
-        cat_remote_folder(topic, folder);
+        catalog_remote_folder(topic, folder);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return exists ? STI_OK
                   : sti_err_set(&worker->listing.io.err, STI_E_UNKNOWN_TOPIC,
                                 "the remote log of %.150s was deleted meanwhile",
@@ -125,7 +125,7 @@ static void partition_begin(struct tier_worker *worker);
 static void partition_damaged(struct tier_worker *worker, int64_t from, int64_t to, bool is_list)
 {
     struct tier_io *io = &worker->listing.io;
-    struct cat_remote row;
+    struct catalog_remote row;
     int rc = row_get(worker, &row, NULL);
     bool has_changed = row.nonce != worker->nonce && io->missing;
     if (rc == STI_OK && has_changed && (to <= row.start || (is_list && worker->repeats++ < 2))) {
@@ -215,8 +215,8 @@ static void manifest_downloaded(struct tier_io *io)
 static void partition_begin(struct tier_worker *worker)
 {
     const struct sti_remote_call *call = worker->job->call;
-    char folder[CAT_FOLDER_SIZE];
-    struct cat_remote row;
+    char folder[CATALOG_FOLDER_SIZE];
+    struct catalog_remote row;
     streamit__internal__remote_index__free_unpacked(worker->index, NULL);
     worker->index = NULL;
     worker->step = 0;
@@ -241,8 +241,8 @@ static void verify_begin(struct tier_call *job)
 {
     const struct sti_remote_call *call = job->call;
     struct tier_io *io = &job->io;
-    const struct cat_image *image = cat_get(io->tiering->broker->catalog);
-    const struct cat_topic *topic = cat_find(image, call->topic);
+    const struct catalog_image *image = catalog_get(io->tiering->broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, call->topic);
     uint32_t count = topic == NULL || call->partition >= 0 ? 1 : (uint32_t)topic->partition_count;
     if (topic == NULL) {
         io->status =
@@ -250,14 +250,14 @@ static void verify_begin(struct tier_call *job)
     } else if (topic->remotes == NULL) {
         io->status =
             sti_err_set(&io->err, STI_E_PRECONDITION,
-                        "topic %.150s is not tiered: set " CAT_TIERED "=true", call->topic);
+                        "topic %.150s is not tiered: set " CATALOG_TIERED "=true", call->topic);
     } else if (call->partition < -1 || call->partition >= topic->partition_count) {
         io->status = sti_err_set(&io->err, STI_E_UNKNOWN_PARTITION,
                                  "topic %.150s has no partition %d", call->topic, call->partition);
     } else {
         memcpy(job->topic_id, topic->id, sizeof job->topic_id);
     }
-    cat_unref(image);
+    catalog_unref(image);
     if (io->status != STI_OK) {
         tier_call_end(io);
     } else {
@@ -286,32 +286,32 @@ static int call_check(struct broker *broker, const struct sti_remote_call *call,
 {
     const struct sti_request *request = call->request;
     uint32_t retry_after_ms;
-    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK && (call->operation != STI_REMOTE_LIST || call->topic[0] != '\0')) {
-        rc = brk_topic_name_check(call->topic, err);
+        rc = broker_topic_name_check(call->topic, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
     switch (call->operation) {
     case STI_REMOTE_LIST:
-        return brk_authorize_action(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "",
-                                    "list remote", err);
+        return broker_authorize_action(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "",
+                                       "list remote", err);
     case STI_REMOTE_VERIFY:
-        return brk_authorize_action(broker, request, STI_OP_ALTER, STI_RESOURCE_TOPIC, call->topic,
-                                    "verify remote", err);
+        return broker_authorize_action(broker, request, STI_OP_ALTER, STI_RESOURCE_TOPIC,
+                                       call->topic, "verify remote", err);
     case STI_REMOTE_RESTORE:
-        return brk_authorize_action(broker, request, STI_OP_ALTER, STI_RESOURCE_CLUSTER,
-                                    call->topic, "restore topic", err);
+        return broker_authorize_action(broker, request, STI_OP_ALTER, STI_RESOURCE_CLUSTER,
+                                       call->topic, "restore topic", err);
     default:
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", call->operation);
     }
 }
 
-int brk_remote_call(void *self, struct sti_remote_call *call, struct sti_err *err)
+int broker_remote_call(void *self, struct sti_remote_call *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    struct brk_tiering *tiering = broker->tiering;
+    struct broker_tiering *tiering = broker->tiering;
     int rc = call_check(broker, call, err);
     if (rc != STI_OK) {
         return rc;
@@ -323,12 +323,12 @@ int brk_remote_call(void *self, struct sti_remote_call *call, struct sti_err *er
             broker->host->node->node_id);
     }
     bool is_admin =
-        brk_is_authorized(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
+        broker_is_authorized(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
     bool has_room = atomic_fetch_add(&tiering->calls, 1) < (is_admin ? CALLS_MAX : CALLS_MAX / 2);
     struct tier_call *job = has_room ? calloc(1, sizeof *job) : NULL;
     if (job == NULL) {
         atomic_fetch_sub(&tiering->calls, 1);
-        brk_retry_after(call->request, TIER_SECOND_US / 1000);
+        broker_retry_after(call->request, TIER_SECOND_US / 1000);
         return has_room ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
                         : sti_err_set(err, STI_E_THROTTLED,
                                       "too many calls work on the object store; try again");

@@ -45,7 +45,7 @@ struct tier_object {
 /* A manifest or a page. All zero is an empty one. */
 struct tier_manifest {
     Streamit__Internal__Manifest *message; /* owned; without its objects */
-    struct cat_remote row;
+    struct catalog_remote row;
     struct tier_object *objects; /* owned */
     uint32_t count;
 };
@@ -53,20 +53,20 @@ struct tier_manifest {
 typedef Streamit__Internal__RemoteIndex tier_index;
 
 /* Write the folder of a partition's remote log, for the given generation. */
-void tier_folder_of(const struct brk_partition *part, uint32_t generation,
-                    char folder[CAT_FOLDER_SIZE]);
+void tier_folder_of(const struct broker_partition *part, uint32_t generation,
+                    char folder[CATALOG_FOLDER_SIZE]);
 /* Write the folder for the manifests that the log in `folder` sets aside for the `number`th time,
  * counted from 1. It has the same topic name, and another ID. */
-void tier_aside_folder(const char *folder, uint32_t number, char aside[CAT_FOLDER_SIZE]);
+void tier_aside_folder(const char *folder, uint32_t number, char aside[CATALOG_FOLDER_SIZE]);
 /* Write the key of an object. A manifest needs only the version, epoch and nonce of `object`. With
  * `object` NULL, write the folder of all such objects; with `partition` -1, of all partitions. */
 void tier_key(char key[TIER_KEY_SIZE], enum tier_kind kind, const char *folder, int32_t partition,
               const struct tier_object *object);
 /* The reverse of tier_key. Returns false for any key that it does not write. */
-bool tier_key_parse(const char *key, enum tier_kind *kind, char folder[CAT_FOLDER_SIZE],
+bool tier_key_parse(const char *key, enum tier_kind *kind, char folder[CATALOG_FOLDER_SIZE],
                     int32_t *partition, struct tier_object *object);
 /* The name of the manifest of a row, and the range that this manifest must have. */
-static inline struct tier_object tier_name_of(const struct cat_remote *row)
+static inline struct tier_object tier_name_of(const struct catalog_remote *row)
 {
     return (struct tier_object){.start = row->start,
                                 .end = row->end,
@@ -86,7 +86,7 @@ bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, c
                           size_t len, struct tier_manifest *out);
 /* Encode `head` with a row and objects. The caller frees the result; NULL: out of memory. */
 uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
-                              const struct cat_remote *row, const struct tier_object *objects,
+                              const struct catalog_remote *row, const struct tier_object *objects,
                               uint32_t count, size_t *len);
 void tier_manifest_clear(struct tier_manifest *manifest);
 /* Free the producers of a decoded manifest, for a job that keeps the rest. */
@@ -117,7 +117,7 @@ typedef void tier_step(struct tier_io *io);
 /* One request to the store at a time. Zero it, and set `tiering`. */
 struct tier_io {
     struct sti_objects_call call; /* must be first */
-    struct brk_tiering *tiering;
+    struct broker_tiering *tiering;
     const struct sti_request *request; /* NULL, or the client whose cancellation ends the job */
     /* Results, for the next step. `err` is set unless the status is STI_OK. */
     int status;
@@ -162,13 +162,14 @@ struct tier_store {
     uint32_t failures;
     struct tier_io probe;
     uint64_t candidate; /* the ID of a marker that this node has written, and not committed yet */
-    struct brk_proposal proposal;
+    struct broker_proposal proposal;
 };
 
 /* Use another instance, or with a NULL vtable none. The calls of the old one are cancelled. */
-void tier_store_set(struct brk_tiering *tiering, const struct sti_binding *objects);
+void tier_store_set(struct broker_tiering *tiering, const struct sti_binding *objects);
 /* Return the present instance, and copy its location unless `location` is NULL. */
-struct sti_binding tier_store_get(struct brk_tiering *tiering, char location[TIER_LOCATION_SIZE]);
+struct sti_binding tier_store_get(struct broker_tiering *tiering,
+                                  char location[TIER_LOCATION_SIZE]);
 /* Continue a job with `status` on the executor, without a request. */
 void tier_continue(struct tier_io *io, int status, tier_step *next);
 /* These start a request. Statuses: STI_OK, STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_CANCELLED,
@@ -197,20 +198,20 @@ void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition
                         int64_t to);
 enum tier_alarm { TIER_ALARM_DAMAGE, TIER_ALARM_SET_ASIDE, TIER_ALARMS };
 /* Show a message about the records in the store in /ready for some time. */
-void tier_alarm(struct brk_tiering *tiering, enum tier_alarm alarm, const char *message);
+void tier_alarm(struct broker_tiering *tiering, enum tier_alarm alarm, const char *message);
 /* End the alarms whose time is over. Returns true if one is still shown. */
-bool tier_alarms_expire(struct brk_tiering *tiering, uint64_t now_us);
+bool tier_alarms_expire(struct broker_tiering *tiering, uint64_t now_us);
 /* Probe the store if it is not known to work. With `needed`, a first use writes its marker.
  * @return STI_OK if jobs may start; STI_E_WOULD_BLOCK; or the error of the last probe */
-int tier_store_check(struct brk_tiering *tiering, bool needed, struct sti_err *err);
+int tier_store_check(struct broker_tiering *tiering, bool needed, struct sti_err *err);
 /* End the pause between two probes, because a client waits. */
-void tier_store_probe_now(struct brk_tiering *tiering);
+void tier_store_probe_now(struct broker_tiering *tiering);
 /* Return the error of the last probe, or STI_OK. */
-int tier_store_failure(struct brk_tiering *tiering, struct sti_err *err);
+int tier_store_failure(struct broker_tiering *tiering, struct sti_err *err);
 /* Cancel all requests, and refuse new ones. */
-void tier_store_stop(struct brk_tiering *tiering);
+void tier_store_stop(struct broker_tiering *tiering);
 /* Run the ticker of tiering.c soon. Any thread, with any lock. */
-void tier_wake(struct brk_tiering *tiering);
+void tier_wake(struct broker_tiering *tiering);
 
 /* ---- cache.c, read.c ------------------------------------------------------------------------- */
 
@@ -233,7 +234,7 @@ enum { TIER_OWNER_SLOTS = 1024 };
 struct tier_entry {
     struct sti_shared shared; /* must be first */
     struct list_node node, partition_node;
-    struct brk_partition *part; /* holds a reference */
+    struct broker_partition *part; /* holds a reference */
     uint32_t generation;
     enum tier_kind kind;
     enum tier_state state;
@@ -245,14 +246,14 @@ struct tier_entry {
     struct tier_entry
         *parent; /* that led to it, referenced; NULL: a manifest, a downloaded index */
     struct tier_object object;
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     size_t block, block_count;
     struct tier_io io; /* has the content, or the error */
 };
 
 /* What the cache has of one partition. The ticker frees it when it is empty. @locks cache.mu */
 struct tier_partition {
-    struct brk_partition *part; /* holds a reference; must be first, as the key of the tree */
+    struct broker_partition *part; /* holds a reference; must be first, as the key of the tree */
     struct list_node node, starved_node;
     struct list entries, readers;
 };
@@ -269,7 +270,7 @@ struct tier_cache {
     uint64_t bytes, pinned;
     uint64_t owner_pinned[TIER_OWNER_SLOTS];
     _Atomic uint64_t owners[TIER_OWNER_SLOTS]; /* for client_key_slot */
-    struct brk_ticker ticker;
+    struct broker_ticker ticker;
 };
 
 /* A client that reads a partition in order. @locks cache.mu */
@@ -283,10 +284,10 @@ struct tier_reader {
 
 /* One use of the cache. */
 struct tier_lookup {
-    struct brk_tiering *tiering;
-    struct brk_partition *part;
+    struct broker_tiering *tiering;
+    struct broker_partition *part;
     struct tier_partition *cached; /* set by tier_cache_lock */
-    struct brk_remote_view view;
+    struct broker_remote_view view;
     uint64_t owner, now_us;
     bool ahead;        /* nobody waits for it yet */
     int64_t blocks_at; /* set by tier_cache_find: the next cached blocks begin here */
@@ -318,7 +319,7 @@ static inline uint64_t tier_reader_piece(const struct tier_reader *reader)
     return MAX(reader == NULL ? 0 : reader->window / TIER_PIECES, (uint64_t)TIER_BLOCK_BYTES);
 }
 /* Free what the cache has of a partition that is closed or no longer tiered. @locks none */
-void tier_cache_drop(struct tier_cache *cache, struct brk_partition *part);
+void tier_cache_drop(struct tier_cache *cache, struct broker_partition *part);
 /* The index of the first object or block of a ready entry that ends above `offset`. */
 size_t tier_entry_search(const struct tier_entry *entry, int64_t offset);
 /* Wake the partition that has waited for room the longest. @locks none */
@@ -352,18 +353,18 @@ void tier_listing_clear(struct tier_listing *listing);
 /* ---- commit.c -------------------------------------------------------------------------------- */
 
 struct tier_commit {
-    struct cat_commit value;
+    struct catalog_commit value;
     struct list_node node;
     struct tier_io *io;
     tier_step *next;
 };
 
-extern const struct brk_proposal_kind tier_commit_proposals;
+extern const struct broker_proposal_kind tier_commit_proposals;
 /* Propose a row until the cluster state has decided. Statuses: STI_OK, STI_E_STALE_EPOCH (it can
  * never be committed), STI_E_CANCELLED (the node stops). */
 void tier_commit(struct tier_io *io, struct tier_commit *commit, tier_step *next);
 /* Cancel the rows that wait, and all later ones. */
-void tier_commits_stop(struct brk_tiering *tiering);
+void tier_commits_stop(struct broker_tiering *tiering);
 
 /* ---- upload.c, publish.c --------------------------------------------------------------------- */
 
@@ -381,9 +382,9 @@ struct tier_upload {
 
 /* The next version of a remote log; on a follower, only the download of its base. */
 struct tier_publish {
-    struct tier_io io;          /* must be first */
-    struct brk_partition *part; /* borrowed from its struct tier_log */
-    struct brk_remote_view view;
+    struct tier_io io;             /* must be first */
+    struct broker_partition *part; /* borrowed from its struct tier_log */
+    struct broker_remote_view view;
     /* Inputs. */
     bool checked;           /* the last listing of the manifests is still valid; also a result */
     int64_t upload_end;     /* upload closed segments up to here; -1: nothing */
@@ -395,15 +396,15 @@ struct tier_publish {
     _Atomic bool ended;
     bool adopted; /* it continues a manifest that the cluster state does not have */
     /* The rest belongs to the job. */
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     struct tier_object newest; /* of the listed manifests */
     struct tier_object next;   /* the oldest of them above the row, which descends from it */
     bool has_listed;
     bool rebuilt; /* it replaces a lost manifest, and the local log has all records of the store */
-    struct brk_proposal proposal;
+    struct broker_proposal proposal;
     Streamit__Internal__KeptVersions kept; /* those that it leaves behind; `last` is 0 if none */
     struct tier_manifest left;             /* the newest of them; empty if it cannot be read */
-    char aside[CAT_FOLDER_SIZE];           /* gets a copy of `left`; "" until it is looked for */
+    char aside[CATALOG_FOLDER_SIZE];       /* gets a copy of `left`; "" until it is looked for */
     uint32_t aside_number;                 /* of that folder */
     bool aside_is_used;                    /* it has another manifest of the partition */
     int64_t old_start, old_end;            /* of the version before */
@@ -417,7 +418,7 @@ struct tier_publish {
     uint32_t object_count; /* uploaded so far */
     uint64_t object_bytes; /* of those */
     struct tier_upload upload;
-    struct brk_base_offer offer;
+    struct broker_base_offer offer;
 };
 
 /* Upload one object with the batches from the new row's end on that begin below `limit`, and add it
@@ -428,9 +429,9 @@ void tier_upload(struct tier_publish *publish, int64_t limit, tier_step *done);
  * @return STI_OK, or an error of storage's `headers` */
 int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err);
 /* True if the local segment that has `offset` is closed, and ends at or below `limit`. */
-bool tier_segment_is_closed(struct brk_partition *part, int64_t offset, int64_t limit);
+bool tier_segment_is_closed(struct broker_partition *part, int64_t offset, int64_t limit);
 /* True if retention drops the first object of a row. */
-bool tier_is_expired(const struct brk_remote_view *view, const struct cat_remote *row,
+bool tier_is_expired(const struct broker_remote_view *view, const struct catalog_remote *row,
                      int64_t now_ms);
 /* Start a job whose inputs are set. It sets `ended` and io.status last; then the caller frees it. */
 void tier_publish_start(struct tier_publish *publish);
@@ -439,10 +440,10 @@ void tier_publish_start(struct tier_publish *publish);
 
 /* The removal of objects that a partition no longer needs, or of a deleted remote log. */
 struct tier_sweep {
-    struct tier_listing listing; /* must be first */
-    struct brk_partition *part;  /* borrowed; NULL for a deleted log */
-    struct brk_remote_view view; /* its row names the manifest to go by */
-    char folder[CAT_FOLDER_SIZE];
+    struct tier_listing listing;    /* must be first */
+    struct broker_partition *part;  /* borrowed; NULL for a deleted log */
+    struct broker_remote_view view; /* its row names the manifest to go by */
+    char folder[CATALOG_FOLDER_SIZE];
     bool forgets; /* a deleted log leaves the cluster state if it is empty */
     /* Results. */
     _Atomic bool ended;
@@ -455,7 +456,7 @@ struct tier_sweep {
     uint32_t asides;    /* a deleted log: the number of the last folder that was listed for it */
     struct buffer keys; /* each with its terminating zero */
     size_t pos;         /* in `keys`, or in `taken` while manifests are listed */
-    struct brk_proposal proposal;
+    struct broker_proposal proposal;
 };
 
 /* Start a job whose inputs are set. It ends like that of tier_publish_start. */
@@ -470,7 +471,7 @@ enum {
 
 /* A partition of a remote log in the store. */
 struct tier_found {
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     int32_t partition;
     uint32_t count;
     struct tier_object names[TIER_CANDIDATES]; /* the newest first */
@@ -524,7 +525,7 @@ void tier_work_done(struct tier_worker *worker, int status);
 /* Describe the log whose `count` partitions begin at `found`. `out` borrows from them.
  * @param name  receives the name if no manifest has it */
 void tier_describe(struct broker *broker, struct tier_found *const *found, uint32_t count,
-                   char name[CAT_FOLDER_SIZE], struct sti_remote_topic *out);
+                   char name[CATALOG_FOLDER_SIZE], struct sti_remote_topic *out);
 /* The number of partitions from `found` on that have the same folder. */
 uint32_t tier_log_length(struct tier_found *const *found, uint32_t count);
 /* Answer the call with io->status, and free it. */
@@ -543,17 +544,17 @@ struct tier_metrics {
     tier_metric cache_bytes, bytes, upload_lag, failing, removals, store_up;
 };
 
-struct brk_tiering {
+struct broker_tiering {
     struct broker *broker;
-    const struct brk_tiering_conf *conf;
+    const struct broker_tiering_conf *conf;
     uint64_t cache_bytes_max;
     uint32_t page_objects; /* TIER_PAGE_OBJECTS; tests lower it */
     struct sti_work *work;
     struct tier_metrics metrics;
     struct tier_store store;
     struct tier_cache cache;
-    struct brk_proposal_queue commits;
-    struct brk_ticker ticker;
+    struct broker_proposal_queue commits;
+    struct broker_ticker ticker;
     _Atomic bool started;
     _Atomic uint32_t log_count, uploads, downloads, calls;
     _Atomic uint64_t alarm_until_us[TIER_ALARMS]; /* /ready shows it until then; 0: not shown */

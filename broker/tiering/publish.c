@@ -28,7 +28,7 @@ static struct tier_publish *publish_of(struct tier_io *io)
     return STI_CONTAINER_OF(io, struct tier_publish, io);
 }
 
-static struct cat_remote *row_of(struct tier_publish *publish)
+static struct catalog_remote *row_of(struct tier_publish *publish)
 {
     return &publish->commit.value.row;
 }
@@ -45,7 +45,7 @@ static void slot_leave(struct tier_publish *publish)
 static void publish_end(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    struct brk_tiering *tiering = io->tiering;
+    struct broker_tiering *tiering = io->tiering;
     tier_io_clear(io);
     tier_manifest_clear(&publish->manifest);
     tier_manifest_clear(&publish->left);
@@ -71,7 +71,7 @@ static bool has_failed(struct tier_io *io)
 
 /* ---- the base -------------------------------------------------------------------------------- */
 
-static void offer_done(struct brk_base_offer *offer, bool taken)
+static void offer_done(struct broker_base_offer *offer, bool taken)
 {
     struct tier_publish *publish = STI_CONTAINER_OF(offer, struct tier_publish, offer);
     /* This only delays the next attempt; nothing is wrong with the store. */
@@ -84,8 +84,8 @@ static void offer_done(struct brk_base_offer *offer, bool taken)
 static void base_offer(struct tier_publish *publish, const Streamit__Internal__RemoteState *state)
 {
     publish->offer =
-        (struct brk_base_offer){.part = publish->part, .state = state, .done = offer_done};
-    if (!brk_base_offer(&publish->offer)) {
+        (struct broker_base_offer){.part = publish->part, .state = state, .done = offer_done};
+    if (!broker_base_offer(&publish->offer)) {
         offer_done(&publish->offer, false);
     }
 }
@@ -94,7 +94,7 @@ static void base_offer(struct tier_publish *publish, const Streamit__Internal__R
 
 static void kept_report(const struct tier_publish *publish)
 {
-    const struct brk_partition *part = publish->part;
+    const struct broker_partition *part = publish->part;
     const char *id = strrchr(publish->aside, '.');
     char message[320];
     (void)snprintf(
@@ -112,7 +112,7 @@ static void kept_report(const struct tier_publish *publish)
 static void committed(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct cat_remote *row = row_of(publish);
+    const struct catalog_remote *row = row_of(publish);
     if (has_failed(io)) {
         return;
     }
@@ -168,7 +168,7 @@ static int64_t age_timestamp(const struct tier_object *object)
 static void row_summarize(struct tier_publish *publish)
 {
     const struct tier_manifest *manifest = &publish->manifest;
-    struct cat_remote *row = row_of(publish);
+    struct catalog_remote *row = row_of(publish);
     row->bytes = 0;
     row->max_timestamp = -1;
     for (uint32_t i = 0; i < manifest->count; i++) {
@@ -183,7 +183,7 @@ static void row_summarize(struct tier_publish *publish)
 static bool state_finish(struct tier_publish *publish)
 {
     Streamit__Internal__RemoteState *state = &publish->state;
-    const struct cat_remote *row = row_of(publish);
+    const struct catalog_remote *row = row_of(publish);
     const struct producers_end end = {row->end, row->last_epoch, state->last_crc};
     int64_t idle_ms = (int64_t)publish->limits.idle_max_s * 1000, idle_end = 0;
     for (uint32_t i = 0; publish->now_ms >= 0 && i < publish->manifest.count &&
@@ -223,17 +223,17 @@ static void taken_keep(Streamit__Internal__Manifest *m)
 {
     struct range {
         Streamit__Internal__KeptVersions versions;
-        char folder[CAT_FOLDER_SIZE];
+        char folder[CATALOG_FOLDER_SIZE];
     };
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     size_t count = 0;
-    for (const char *list = m->taken; cat_folders_next(&list, folder);) {
+    for (const char *list = m->taken; catalog_folders_next(&list, folder);) {
         count++;
     }
-    m->kept = cat_alloc_rows(count + 1, sizeof(struct range));
+    m->kept = catalog_alloc_rows(count + 1, sizeof(struct range));
     for (const char *list = m->taken; m->kept != NULL && m->n_kept < count; m->n_kept++) {
         struct range *range = STI_CONTAINER_OF(m->kept[m->n_kept], struct range, versions);
-        (void)cat_folders_next(&list, range->folder);
+        (void)catalog_folders_next(&list, range->folder);
         streamit__internal__kept_versions__init(&range->versions);
         range->versions.folder = range->folder;
         range->versions.last = UINT64_MAX;
@@ -264,7 +264,7 @@ static void kept_fill(struct tier_publish *publish, Streamit__Internal__Manifest
 }
 
 /* Encode the manifest with the settings of the topic. Returns NULL if out of memory. */
-static uint8_t *manifest_encode(struct tier_publish *publish, const struct cat_topic *topic,
+static uint8_t *manifest_encode(struct tier_publish *publish, const struct catalog_topic *topic,
                                 size_t *len)
 {
     static const char *const keys[] = {"retention.ms", "retention.bytes"};
@@ -279,11 +279,11 @@ static uint8_t *manifest_encode(struct tier_publish *publish, const struct cat_t
     m.folders = old != NULL ? old->folders : &folder;
     m.taken = (char *)(uintptr_t)topic->taken;
     m.state = &publish->state;
-    m.state->settings_crc = cat_settings_crc(topic);
-    m.settings = cat_alloc_rows(topic->setting_count + 2u, sizeof **m.settings);
+    m.state->settings_crc = catalog_settings_crc(topic);
+    m.settings = catalog_alloc_rows(topic->setting_count + 2u, sizeof **m.settings);
     for (uint32_t i = 0; m.settings != NULL && i < topic->setting_count + 2u; i++) {
-        struct cat_setting setting =
-            i < 2 ? (struct cat_setting){keys[i], texts[i]} : topic->settings[i - 2];
+        struct catalog_setting setting =
+            i < 2 ? (struct catalog_setting){keys[i], texts[i]} : topic->settings[i - 2];
         if (i < 2) {
             units_text(NULL, values[i], texts[i]);
         } else if (strcmp(setting.key, keys[0]) == 0 || strcmp(setting.key, keys[1]) == 0) {
@@ -308,8 +308,8 @@ static uint8_t *manifest_encode(struct tier_publish *publish, const struct cat_t
  * never committed. */
 static bool is_current(const struct tier_publish *publish)
 {
-    struct brk_remote_view now;
-    return brk_remote_view(publish->part, false, &now) && now.leads &&
+    struct broker_remote_view now;
+    return broker_remote_view(publish->part, false, &now) && now.leads &&
            now.generation == publish->view.generation &&
            now.log_generation == publish->view.log_generation &&
            (now.row.version > 0 || now.local_start == publish->view.local_start);
@@ -320,7 +320,7 @@ static void aside_write(struct tier_publish *publish, tier_step *next)
 {
     Streamit__Internal__Manifest m = *publish->left.message;
     Streamit__Internal__RemoteState state = *m.state;
-    struct cat_remote row = publish->left.row;
+    struct catalog_remote row = publish->left.row;
     char **folders = (char **)calloc(m.n_folders + 1, sizeof *folders), nothing[] = "";
     uint8_t *data = NULL;
     size_t len = 0;
@@ -342,7 +342,7 @@ static void aside_write(struct tier_publish *publish, tier_step *next)
 static void aside_listed(struct sti_objects_call *call, const char *key, uint64_t len)
 {
     struct tier_publish *publish = STI_CONTAINER_OF(call, struct tier_publish, io.call);
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     struct tier_object name;
     enum tier_kind kind;
     int32_t partition;
@@ -387,11 +387,11 @@ static void manifest_write(struct tier_io *io)
     }
     publish->checked = false; /* the put may take effect even if the publish fails */
     row_summarize(publish);
-    const struct cat_image *image = cat_get(io->tiering->broker->catalog);
-    const struct cat_topic *topic = cat_find_id(image, publish->part->topic_id);
+    const struct catalog_image *image = catalog_get(io->tiering->broker->catalog);
+    const struct catalog_topic *topic = catalog_find_id(image, publish->part->topic_id);
     bool current = topic != NULL && is_current(publish);
     uint8_t *data = current ? manifest_encode(publish, topic, &len) : NULL;
-    cat_unref(image);
+    catalog_unref(image);
     if (!current) {
         tier_continue(io, STI_E_STALE_EPOCH, publish_end);
         return;
@@ -439,8 +439,8 @@ static void page_write(struct tier_publish *publish)
         page.bytes += first[i].bytes;
         page.max_timestamp = MAX(page.max_timestamp, first[i].max_timestamp);
     }
-    uint8_t *data =
-        tier_manifest_encode(&head, &(struct cat_remote){.nonce = page.nonce}, first, count, &len);
+    uint8_t *data = tier_manifest_encode(&head, &(struct catalog_remote){.nonce = page.nonce},
+                                         first, count, &len);
     *first = page;
     manifest->count -= count - 1;
     tier_key(io->key, TIER_PAGE, publish->folder, publish->part->index, &page);
@@ -455,14 +455,14 @@ static bool has_room(const struct tier_publish *publish)
 {
     uint32_t objects_max = (uint32_t)OBJECTS_MAX >> 2 * MIN(publish->attempt, 3);
     uint64_t bytes_max =
-        brk_disk_is_tight(brk_partition_disk(publish->part)) ? TIGHT_BYTES_MAX : BYTES_MAX;
+        broker_disk_is_tight(broker_partition_disk(publish->part)) ? TIGHT_BYTES_MAX : BYTES_MAX;
     return publish->object_count < objects_max && publish->object_bytes < bytes_max;
 }
 
 static void upload_next(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct cat_remote *row = row_of(publish);
+    const struct catalog_remote *row = row_of(publish);
     if (has_failed(io)) {
         return;
     }
@@ -483,7 +483,7 @@ static void upload_next(struct tier_io *io)
     }
 }
 
-bool tier_is_expired(const struct brk_remote_view *view, const struct cat_remote *row,
+bool tier_is_expired(const struct broker_remote_view *view, const struct catalog_remote *row,
                      int64_t now_ms)
 {
     return row->bytes > 0 && ((view->retention_bytes >= 0 &&
@@ -524,7 +524,7 @@ static void objects_drop(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     struct tier_manifest *manifest = &publish->manifest;
-    struct cat_remote *row = row_of(publish);
+    struct catalog_remote *row = row_of(publish);
     uint32_t dropped = 0;
     if (has_failed(io)) {
         return;
@@ -558,13 +558,13 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
 {
     const struct sti_host *host = publish->io.tiering->broker->host;
     const Streamit__Internal__Manifest *old = publish->manifest.message;
-    const struct brk_remote_view *view = &publish->view;
-    struct cat_commit *commit = &publish->commit.value;
+    const struct broker_remote_view *view = &publish->view;
+    struct catalog_commit *commit = &publish->commit.value;
     struct producers_end end;
-    *commit = (struct cat_commit){.partition = publish->part->index,
-                                  .generation = view->generation,
-                                  .replaces = view->row.version,
-                                  .row = publish->manifest.row};
+    *commit = (struct catalog_commit){.partition = publish->part->index,
+                                      .generation = view->generation,
+                                      .replaces = view->row.version,
+                                      .row = publish->manifest.row};
     memcpy(commit->id, publish->part->topic_id, sizeof commit->id);
     if (old == NULL) {
         commit->row.start = commit->row.end = view->local_start;
@@ -575,7 +575,7 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
     commit->row.start = MAX(commit->row.start, view->row.start);
     commit->row.version = MAX(commit->row.version, publish->kept.last) + 1;
     commit->row.epoch = view->leader_epoch;
-    commit->row.time_ms = brk_clock_stamp(publish->part->broker);
+    commit->row.time_ms = broker_clock_stamp(publish->part->broker);
     host->random(host->ctx, &commit->row.nonce, sizeof commit->row.nonce);
     /* Only the last manifest of one version and epoch can be committed, so it must be the newest. */
     commit->row.nonce = (uint64_t)publish->attempt << 48 | commit->row.nonce >> 16;
@@ -604,7 +604,7 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
 /* Refuse a version that no node can read, or whose kept versions an older leader would sweep. */
 static int version_check(struct tier_publish *publish, struct sti_err *err)
 {
-    const struct brk_partition *part = publish->part;
+    const struct broker_partition *part = publish->part;
     if (row_of(publish)->version > TIER_VERSION_MAX) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "%.80s-%d: its remote log has reached the highest version", part->topic,
@@ -613,10 +613,10 @@ static int version_check(struct tier_publish *publish, struct sti_err *err)
     if (publish->kept.last == 0) {
         return STI_OK;
     }
-    const struct cat_image *image = cat_get(part->broker->catalog);
-    int rc =
-        cat_level_require(image, CAT_LEVEL_KEPT_OBJECTS, "uploads that set records aside", err);
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(part->broker->catalog);
+    int rc = catalog_level_require(image, CATALOG_LEVEL_KEPT_OBJECTS,
+                                   "uploads that set records aside", err);
+    catalog_unref(image);
     return rc == STI_OK ? rc
                         : sti_err_wrap(err, rc == STI_E_UNSUPPORTED ? STI_E_PRECONDITION : rc,
                                        "%.80s-%d", part->topic, part->index);
@@ -625,8 +625,8 @@ static int version_check(struct tier_publish *publish, struct sti_err *err)
 static void version_plan(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    struct cat_remote *row = row_of(publish);
-    int64_t deleted = MAX(publish->view.goals[BRK_GOAL_DELETE], publish->view.row.start);
+    struct catalog_remote *row = row_of(publish);
+    int64_t deleted = MAX(publish->view.goals[BROKER_GOAL_DELETE], publish->view.row.start);
     io->status = version_begin(publish, &io->err);
     if (io->status == STI_OK) {
         io->status = version_check(publish, &io->err);
@@ -642,13 +642,14 @@ static void version_plan(struct tier_io *io)
 
 /* Read the header of the local batch before `end`. Its epoch is -1 if there is none.
  * @return false if the log is not open */
-static bool header_before(struct brk_partition *part, int64_t end, struct sti_batch_header *header)
+static bool header_before(struct broker_partition *part, int64_t end,
+                          struct sti_batch_header *header)
 {
-    struct brk_log *log = brk_log_get(part);
+    struct broker_log *log = broker_log_get(part);
     *header = (struct sti_batch_header){.leader_epoch = -1};
     if (log != NULL) {
-        (void)brk_read_header(log, end - 1, header, NULL);
-        brk_log_put(log);
+        (void)broker_read_header(log, end - 1, header, NULL);
+        broker_log_put(log);
     }
     return log != NULL;
 }
@@ -677,9 +678,9 @@ static void manifests_list(struct tier_io *io);
 static void manifest_lost(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct brk_remote_view *view = &publish->view;
-    int64_t deleted = view->goals[BRK_GOAL_DELETE];
-    struct brk_remote_view now;
+    const struct broker_remote_view *view = &publish->view;
+    int64_t deleted = view->goals[BROKER_GOAL_DELETE];
+    struct broker_remote_view now;
     publish->checked = false;
     bool is_local = view->leads && view->local_start <= MAX(view->row.start, deleted);
     bool deletes_all = deleted >= view->row.end && deleted > view->row.start;
@@ -687,7 +688,7 @@ static void manifest_lost(struct tier_io *io)
         manifests_list(io);
         return;
     }
-    if (is_local && !deletes_all && brk_uploadable_end(publish->part) < view->row.end) {
+    if (is_local && !deletes_all && broker_uploadable_end(publish->part) < view->row.end) {
         tier_continue(io, STI_E_WOULD_BLOCK, publish_end); /* a new leader cannot upload them yet */
         return;
     }
@@ -696,7 +697,7 @@ static void manifest_lost(struct tier_io *io)
         log_restart(publish);
         return;
     }
-    if (brk_remote_view(publish->part, false, &now) && now.row.nonce == view->row.nonce &&
+    if (broker_remote_view(publish->part, false, &now) && now.row.nonce == view->row.nonce &&
         now.generation == view->generation && view->leads &&
         (publish->has_listed || !io->missing)) { /* another leader may have swept it */
         tier_report_damage(io, publish->part->topic, publish->part->index, view->row.start,
@@ -711,7 +712,7 @@ static void manifest_cut(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     struct tier_manifest *manifest = &publish->manifest;
-    const struct cat_remote *row = &publish->view.row;
+    const struct catalog_remote *row = &publish->view.row;
     if (io->status == STI_OK && manifest->message == NULL) {
         *manifest = io->manifest;
         io->manifest = (struct tier_manifest){.count = 0};
@@ -763,7 +764,7 @@ static void manifest_cut(struct tier_io *io)
 static void manifest_downloaded(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct brk_remote_view *view = &publish->view;
+    const struct broker_remote_view *view = &publish->view;
     if (io->status == STI_E_DATA_LOSS && publish->next.version > 0) { /* it was swept since */
         tier_fetch(io, TIER_MANIFEST, publish->folder, publish->part->index, &publish->next,
                    manifest_cut);
@@ -773,7 +774,7 @@ static void manifest_downloaded(struct tier_io *io)
         (io->status == STI_E_DATA_LOSS ? manifest_lost : publish_end)(io);
         return;
     }
-    brk_remote_set_manifest_missing(publish->part, view->row.nonce, false);
+    broker_remote_set_manifest_missing(publish->part, view->row.nonce, false);
     publish->manifest = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
     if (!view->leads || view->wants_base) {
@@ -796,7 +797,7 @@ static void manifest_download(struct tier_io *io)
 }
 
 /* True if the local log begins above the remote end, so that no upload can continue there. */
-static bool has_gap(const struct brk_remote_view *view)
+static bool has_gap(const struct broker_remote_view *view)
 {
     return view->row.version > 0 && view->local_start > view->row.end;
 }
@@ -815,7 +816,8 @@ static bool log_continues(const struct tier_publish *publish, const struct tier_
 }
 
 /* True if the cluster state has missed that retention was raised: a newer manifest keeps more. */
-static bool retention_is_old(const struct brk_remote_view *view, const struct tier_manifest *newer)
+static bool retention_is_old(const struct broker_remote_view *view,
+                             const struct tier_manifest *newer)
 {
     const Streamit__Internal__Manifest *m = newer->message;
     for (size_t i = 0; m != NULL && !view->outdated && i < m->n_settings; i++) {
@@ -845,7 +847,7 @@ static void adopted_downloaded(struct tier_io *io)
 static void newest_downloaded(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct brk_remote_view *view = &publish->view;
+    const struct broker_remote_view *view = &publish->view;
     struct sti_batch_header header;
     if (io->status == STI_OK && !header_before(publish->part, io->manifest.row.end, &header)) {
         io->status = STI_E_STALE_EPOCH;
@@ -870,9 +872,9 @@ static void newest_downloaded(struct tier_io *io)
         manifest_download(io);
     } else {
         /* A manifest needs the epoch of its last batch, so this cannot wait for a full segment. */
-        publish->upload_end = view->stopped ? -1 : brk_uploadable_end(publish->part);
+        publish->upload_end = view->stopped ? -1 : broker_uploadable_end(publish->part);
         publish->uploads_all = true;
-        if (MAX(publish->upload_end, view->goals[BRK_GOAL_DELETE]) > view->local_start) {
+        if (MAX(publish->upload_end, view->goals[BROKER_GOAL_DELETE]) > view->local_start) {
             log_restart(publish);
             return;
         }
@@ -888,14 +890,14 @@ static void newest_downloaded(struct tier_io *io)
 static void state_confirmed(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct cat_image *image = cat_get(io->tiering->broker->catalog);
-    const struct cat_topic *topic = cat_find_id(image, publish->part->topic_id);
+    const struct catalog_image *image = catalog_get(io->tiering->broker->catalog);
+    const struct catalog_topic *topic = catalog_find_id(image, publish->part->topic_id);
     int32_t index = publish->part->index;
     bool leads = io->status == STI_OK && topic != NULL && topic->remotes != NULL &&
                  topic->remote_generation == publish->view.generation &&
                  topic->remotes[index].version == publish->view.row.version &&
                  topic->partitions[index].leader_epoch == publish->view.leader_epoch;
-    cat_unref(image);
+    catalog_unref(image);
     if (leads) {
         tier_fetch(io, TIER_MANIFEST, publish->folder, index, &publish->newest, newest_downloaded);
     } else {
@@ -903,7 +905,7 @@ static void state_confirmed(struct tier_io *io)
     }
 }
 
-static void state_proposed(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void state_proposed(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
     (void)err;
     tier_continue(&STI_CONTAINER_OF(proposal, struct tier_publish, proposal)->io, status,
@@ -915,16 +917,16 @@ static void state_proposed(struct brk_proposal *proposal, int status, const stru
 static void state_confirm(struct tier_publish *publish)
 {
     size_t len = 0;
-    uint8_t *command = cat_encode_store(0, "-", &len);
+    uint8_t *command = catalog_encode_store(0, "-", &len);
     publish->proposal.done = state_proposed;
-    brk_propose(publish->io.tiering->broker, &publish->proposal, STI_PROPOSAL_FREES_SPACE, command,
-                len);
+    broker_propose(publish->io.tiering->broker, &publish->proposal, STI_PROPOSAL_FREES_SPACE,
+                   command, len);
 }
 
 static void manifest_listed(struct sti_objects_call *call, const char *key, uint64_t len)
 {
     struct tier_publish *publish = STI_CONTAINER_OF(call, struct tier_publish, io.call);
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     struct tier_object name;
     enum tier_kind kind;
     int32_t partition;
@@ -943,7 +945,7 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
 static void manifests_listed(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct cat_remote *row = &publish->view.row;
+    const struct catalog_remote *row = &publish->view.row;
     if (has_failed(io)) {
         return;
     }
@@ -975,16 +977,16 @@ static void manifests_list(struct tier_io *io)
 
 void tier_publish_start(struct tier_publish *publish)
 {
-    struct brk_partition *part = publish->part;
+    struct broker_partition *part = publish->part;
     tier_folder_of(part, publish->view.generation, publish->folder);
     streamit__internal__remote_state__init(&publish->state);
     publish->limits = (struct producers_limits){
-        .max = atomic_load(&brk_live_config(part)->producers_max),
-        .idle_max_s = atomic_load(&brk_live_config(part)->producer_idle_max_s)};
+        .max = atomic_load(&broker_live_config(part)->producers_max),
+        .idle_max_s = atomic_load(&broker_live_config(part)->producer_idle_max_s)};
     atomic_fetch_add(publish->slot, 1);
     sti_work_begin(publish->io.tiering->work);
     /* Until this leader has committed, a manifest of the one before it may still arrive. */
-    const struct brk_remote_view *view = &publish->view;
+    const struct broker_remote_view *view = &publish->view;
     bool lists =
         !publish->checked || view->row.version == 0 || view->row.epoch != view->leader_epoch;
     tier_continue(&publish->io, STI_OK, view->leads && lists ? manifests_list : manifest_download);

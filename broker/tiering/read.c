@@ -10,13 +10,13 @@
 
 enum { AHEAD_STEPS_MAX = 32 /* entries that one read looks at, if the objects are small */ };
 
-static bool lookup_init(struct tier_lookup *lookup, struct brk_partition *part, uint64_t owner)
+static bool lookup_init(struct tier_lookup *lookup, struct broker_partition *part, uint64_t owner)
 {
     *lookup = (struct tier_lookup){.tiering = part->broker->tiering,
                                    .part = part,
                                    .owner = owner,
                                    .now_us = sti_now_us(part->broker->host)};
-    return brk_has_remote(part) && brk_remote_view(part, false, &lookup->view);
+    return broker_has_remote(part) && broker_remote_view(part, false, &lookup->view);
 }
 
 /* The result of a client's lookup. After an error, `entry` must not be used. */
@@ -79,7 +79,7 @@ static void read_ahead(struct tier_lookup *lookup, const struct tier_reader *rea
 static void reader_advance(const struct tier_lookup *lookup, struct tier_reader *reader,
                            const struct sti_storage_read *op)
 {
-    const struct brk_tiering *tiering = lookup->tiering;
+    const struct broker_tiering *tiering = lookup->tiering;
     uint64_t share = tiering->cache_bytes_max / 2 / tiering->cache.active_count;
     if (op->next_offset > reader->next) {
         reader->window =
@@ -94,7 +94,7 @@ static void reader_advance(const struct tier_lookup *lookup, struct tier_reader 
 
 /* Fill `op` from blocks, whose batches were checked when they were downloaded. */
 static void blocks_read(struct tier_entry *entry, struct sti_storage_read *op,
-                        const struct brk_remote_read *more)
+                        const struct broker_remote_read *more)
 {
     const tier_index *index = entry->parent->io.index;
     uint64_t base = tier_block_pos(index, entry->block);
@@ -140,7 +140,7 @@ static void aborted_collect(const tier_index *index, const struct sti_storage_re
 static int range_check(const struct tier_lookup *lookup, bool tiered, int64_t offset,
                        struct sti_err *err)
 {
-    const struct brk_partition *part = lookup->part;
+    const struct broker_partition *part = lookup->part;
     if (tiered && offset < lookup->view.row.start) {
         return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE, "%s-%d: offset %lld was deleted",
                            part->topic, part->index, (long long)offset);
@@ -176,8 +176,8 @@ static int blocks_acquire(struct tier_lookup *lookup, int64_t offset, bool searc
     return rc;
 }
 
-int brk_remote_read(struct brk_partition *part, struct sti_storage_read *op,
-                    struct brk_remote_read *more, struct sti_err *err)
+int broker_remote_read(struct broker_partition *part, struct sti_storage_read *op,
+                       struct broker_remote_read *more, struct sti_err *err)
 {
     struct tier_lookup lookup;
     bool tiered = lookup_init(&lookup, part, more->owner);
@@ -231,8 +231,8 @@ static int64_t skip_older(const struct tier_entry *entry, int64_t offset, int64_
     return offset;
 }
 
-int brk_remote_find_time(struct brk_partition *part, uint64_t owner, int64_t timestamp_ms,
-                         int64_t *offset, struct sti_err *err)
+int broker_remote_find_time(struct broker_partition *part, uint64_t owner, int64_t timestamp_ms,
+                            int64_t *offset, struct sti_err *err)
 {
     struct tier_lookup lookup;
     bool tiered = lookup_init(&lookup, part, owner);
@@ -264,7 +264,7 @@ int brk_remote_find_time(struct brk_partition *part, uint64_t owner, int64_t tim
     return rc;
 }
 
-int64_t brk_remote_max_timestamp(struct brk_partition *part)
+int64_t broker_remote_max_timestamp(struct broker_partition *part)
 {
     struct tier_lookup lookup;
     bool tiered = lookup_init(&lookup, part, 0);

@@ -12,19 +12,19 @@
 #include "broker/tiering/internal.h"
 #include "broker/topics/topics.h"
 
-enum { SETTINGS_MAX = TOPIC_SETTINGS_MAX, LIST_SIZE = 16 * CAT_FOLDER_SIZE };
+enum { SETTINGS_MAX = TOPIC_SETTINGS_MAX, LIST_SIZE = 16 * CATALOG_FOLDER_SIZE };
 
 struct tier_restore {
-    struct brk_restoration creation; /* must be first */
+    struct broker_restoration creation; /* must be first */
     struct tier_call *job;
     struct tier_found **found; /* the partitions of the chosen log that have manifests */
     uint32_t count;
     struct sti_err failure; /* of the creation, while the new manifests are removed */
-    char folder[CAT_FOLDER_SIZE], taken[LIST_SIZE], sources[LIST_SIZE];
+    char folder[CATALOG_FOLDER_SIZE], taken[LIST_SIZE], sources[LIST_SIZE];
     struct sti_config_entry entries[SETTINGS_MAX];
     const struct sti_config_entry *config[SETTINGS_MAX];
     bool *has_objects; /* for each partition, behind `rows`; set if one of them has no manifest */
-    struct cat_remote rows[];
+    struct catalog_remote rows[];
 };
 
 static struct tier_call *job_of(struct tier_io *io)
@@ -88,8 +88,8 @@ static void created(struct tier_io *io)
     }
     if (io->status == STI_OK) {
         memcpy(job->call->topic_id, restore->creation.id, sizeof job->call->topic_id);
-        brk_audit_done(broker, job->call->request, STI_OP_CREATE, STI_RESOURCE_TOPIC,
-                       creation->name);
+        broker_audit_done(broker, job->call->request, STI_OP_CREATE, STI_RESOURCE_TOPIC,
+                          creation->name);
         sti_log(broker->host, STI_LOG_INFO | STI_LOG_EVERY, "topic_restored",
                 "created a topic from the object store", STI_F_STR("topic", creation->name),
                 STI_F_STR("from", restore->found[0]->folder),
@@ -113,14 +113,14 @@ static void manifests_written(struct tier_io *io)
     }
     job->after = created;
     job->restore->creation.call.flags = 0;
-    brk_topic_restore(io->tiering->broker, &job->restore->creation);
+    broker_topic_restore(io->tiering->broker, &job->restore->creation);
 }
 
 static void manifest_write(struct tier_worker *worker)
 {
     struct tier_restore *restore = worker->job->restore;
     const struct tier_found *found = found_of(worker);
-    const struct cat_remote *row = &restore->rows[found->partition];
+    const struct catalog_remote *row = &restore->rows[found->partition];
     const struct tier_object name = tier_name_of(row);
     Streamit__Internal__Manifest m = *found->manifest.message;
     Streamit__Internal__RemoteState state = *m.state;
@@ -176,7 +176,7 @@ static void restore_visit(struct tier_call *job)
     const Streamit__Internal__Manifest *newest = newest_of(restore);
     struct sti_remote_call *call = job->call;
     struct sti_remote_topic topic;
-    char name[CAT_FOLDER_SIZE], *settings[SETTINGS_MAX];
+    char name[CATALOG_FOLDER_SIZE], *settings[SETTINGS_MAX];
     tier_describe(job->io.tiering->broker, restore->found, restore->count, name, &topic);
     for (size_t i = 0; i < newest->n_settings && topic.setting_count < SETTINGS_MAX; i++) {
         const Streamit__Internal__Setting *setting = newest->settings[i];
@@ -221,9 +221,9 @@ static void creation_checked(struct tier_io *io)
 static bool is_kept(struct broker *broker, const Streamit__Internal__Setting *setting,
                     int32_t replication)
 {
-    static const char *const replaced[] = {"retention.ms",   "retention.bytes",
-                                           CAT_TIERED,       CAT_DELETE_ON_DISABLE,
-                                           CAT_COPY_DISABLE, "cleanup.policy"};
+    static const char *const replaced[] = {"retention.ms",       "retention.bytes",
+                                           CATALOG_TIERED,       CATALOG_DELETE_ON_DISABLE,
+                                           CATALOG_COPY_DISABLE, "cleanup.policy"};
     for (size_t i = 0; i < sizeof replaced / sizeof replaced[0]; i++) {
         if (strcmp(setting->key, replaced[i]) == 0) {
             return false;
@@ -231,7 +231,7 @@ static bool is_kept(struct broker *broker, const Streamit__Internal__Setting *se
     }
     return topic_config_check(setting->key, setting->value, NULL) == STI_OK &&
            (strcmp(setting->key, "storage") != 0 ||
-            brk_disk_find(broker, setting->value) != NULL) &&
+            broker_disk_find(broker, setting->value) != NULL) &&
            (strcmp(setting->key, "min.insync.replicas") != 0 ||
             strtoll(setting->value, NULL, 10) <= replication);
 }
@@ -253,11 +253,11 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
     struct tier_restore *restore = job->restore;
     const struct sti_remote_call *call = job->call;
     const Streamit__Internal__Manifest *newest = newest_of(restore);
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     int32_t replication =
-        call->replication == -1 ? brk_topic_replication(broker, image) : call->replication;
-    cat_unref(image);
-    restore->creation = (struct brk_restoration){
+        call->replication == -1 ? broker_topic_replication(broker, image) : call->replication;
+    catalog_unref(image);
+    restore->creation = (struct broker_restoration){
         .call = {.struct_size = sizeof restore->creation.call,
                  .partitions = partitions,
                  .replication = replication,
@@ -268,7 +268,7 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
         .remotes = restore->rows,
         .taken = restore->taken,
         .sources = restore->sources};
-    config_add(restore, CAT_TIERED, "true");
+    config_add(restore, CATALOG_TIERED, "true");
     config_add(restore, "cleanup.policy", "delete");
     config_add(restore, "retention.ms", "-1");
     config_add(restore, "retention.bytes", "-1");
@@ -277,14 +277,14 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
             config_add(restore, newest->settings[i]->key, newest->settings[i]->value);
         }
     }
-    struct cat_topic draft = {.name = restore->creation.call.name};
-    brk_topic_id_new(broker, restore->creation.id);
+    struct catalog_topic draft = {.name = restore->creation.call.name};
+    broker_topic_id_new(broker, restore->creation.id);
     memcpy(draft.id, restore->creation.id, sizeof draft.id);
-    cat_remote_folder(&draft, restore->folder);
+    catalog_remote_folder(&draft, restore->folder);
     int32_t epoch = 0;
     for (uint32_t i = 0; i < restore->count; i++) {
         epoch = MAX(epoch, restore->found[i]->manifest.row.epoch);
-        struct cat_remote *row = &restore->rows[restore->found[i]->partition];
+        struct catalog_remote *row = &restore->rows[restore->found[i]->partition];
         *row = restore->found[i]->manifest.row;
         row->version = 1;
         row->time_ms = sti_now_ms(broker->host);
@@ -292,7 +292,7 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
     }
     for (int32_t i = 0; i < partitions; i++) { /* also those that have uploaded nothing */
         restore->rows[i].epoch =
-            MIN(epoch, INT32_MAX - CAT_RECOVERED_EPOCHS) + CAT_RECOVERED_EPOCHS;
+            MIN(epoch, INT32_MAX - CATALOG_RECOVERED_EPOCHS) + CATALOG_RECOVERED_EPOCHS;
     }
 }
 
@@ -300,17 +300,18 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
 static bool list_add(char *list, const char *folder)
 {
     size_t len = strlen(list);
-    return cat_folders_have(list, folder) ||
+    return catalog_folders_have(list, folder) ||
            (size_t)snprintf(list + len, LIST_SIZE - len, "%s ", folder) < LIST_SIZE - len;
 }
 
 /* Note the folders that the topic reads and takes over. Returns false if there are too many. */
 static bool folders_note(struct tier_restore *restore, bool takes)
 {
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     bool fits = list_add(restore->sources, restore->found[0]->folder) &&
                 (!takes || list_add(restore->taken, restore->found[0]->folder));
-    for (const char *list = newest_of(restore)->taken; takes && cat_folders_next(&list, folder);) {
+    for (const char *list = newest_of(restore)->taken;
+         takes && catalog_folders_next(&list, folder);) {
         fits = fits && list_add(restore->taken, folder);
     }
     for (uint32_t i = 0; i < restore->count; i++) {
@@ -346,16 +347,16 @@ static int use_check(struct tier_call *job, const struct sti_remote_topic *topic
                                found->info.err.msg);
         }
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    int rc = cat_check_restore(image, restore->sources, restore->taken, err);
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    int rc = catalog_check_restore(image, restore->sources, restore->taken, err);
+    catalog_unref(image);
     return rc;
 }
 
 static void object_listed(struct sti_objects_call *call, const char *key, uint64_t len)
 {
     struct tier_call *job = STI_CONTAINER_OF(call, struct tier_call, io.call);
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     struct tier_object name;
     enum tier_kind kind;
     int32_t partition;
@@ -374,19 +375,20 @@ static void creation_check(struct tier_io *io)
         return;
     }
     job->after = creation_checked;
-    brk_topic_restore(io->tiering->broker, &job->restore->creation);
+    broker_topic_restore(io->tiering->broker, &job->restore->creation);
 }
 
 static void manifests_chosen(struct tier_io *io)
 {
     struct tier_call *job = job_of(io);
     struct sti_remote_topic topic = {.partition_count = 0};
-    char name[CAT_FOLDER_SIZE];
+    char name[CATALOG_FOLDER_SIZE];
     if (io->status == STI_OK) {
         tier_describe(io->tiering->broker, job->restore->found, job->restore->count, name, &topic);
         io->status = use_check(job, &topic, &io->err);
     }
-    size_t rows_len = (size_t)topic.partition_count * (sizeof(struct cat_remote) + sizeof(bool));
+    size_t rows_len =
+        (size_t)topic.partition_count * (sizeof(struct catalog_remote) + sizeof(bool));
     struct tier_restore *grown =
         io->status == STI_OK ? realloc(job->restore, sizeof *grown + rows_len) : NULL;
     if (grown == NULL) {
@@ -506,10 +508,10 @@ static int log_choose(struct tier_call *job, struct tier_restore *restore, struc
     struct tier_found **all = tier_found_all(job, &count);
     for (uint32_t i = 0, length; i < count; i += length) {
         struct sti_remote_topic topic;
-        char name[CAT_FOLDER_SIZE];
+        char name[CATALOG_FOLDER_SIZE];
         length = tier_log_length(all + i, count - i);
         tier_describe(job->io.tiering->broker, all + i, length, name, &topic);
-        if (brk_id_is_zero(call->id) || memcmp(topic.id, call->id, sizeof topic.id) == 0) {
+        if (broker_id_is_zero(call->id) || memcmp(topic.id, call->id, sizeof topic.id) == 0) {
             if (unknown == 0) {
                 restore->found = all + i;
                 restore->count = length;

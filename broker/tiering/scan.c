@@ -26,7 +26,7 @@ static void found_free(void *node)
 void tier_call_end(struct tier_io *io)
 {
     struct tier_call *job = job_of(io);
-    struct brk_tiering *tiering = io->tiering;
+    struct broker_tiering *tiering = io->tiering;
     struct sti_remote_call *call = job->call;
     call->status = io->status;
     if (io->status != STI_OK) {
@@ -98,7 +98,7 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     size_t length = tier_key_parse(key, &kind, wanted.folder, &wanted.partition, &name)
                         ? name_length(wanted.folder)
                         : 0;
-    if (length == 0 || (topic[0] != '\0' && (length != strnlen(topic, CAT_FOLDER_NAME_MAX) ||
+    if (length == 0 || (topic[0] != '\0' && (length != strnlen(topic, CATALOG_FOLDER_NAME_MAX) ||
                                              strncmp(wanted.folder, topic, length) != 0))) {
         return;
     }
@@ -149,17 +149,17 @@ uint32_t tier_log_length(struct tier_found *const *found, uint32_t count)
 }
 
 void tier_describe(struct broker *broker, struct tier_found *const *found, uint32_t count,
-                   char name[CAT_FOLDER_SIZE], struct sti_remote_topic *out)
+                   char name[CATALOG_FOLDER_SIZE], struct sti_remote_topic *out)
 {
     const char *folder = found[0]->folder;
     size_t length = name_length(folder);
-    const struct cat_image *image = cat_get(broker->catalog);
-    int32_t use = cat_is_in_use(image, folder)          ? STI_REMOTE_IN_USE
-                  : cat_is_being_removed(image, folder) ? STI_REMOTE_DELETING
-                                                        : STI_REMOTE_UNKNOWN;
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    int32_t use = catalog_is_in_use(image, folder)          ? STI_REMOTE_IN_USE
+                  : catalog_is_being_removed(image, folder) ? STI_REMOTE_DELETING
+                                                            : STI_REMOTE_UNKNOWN;
     *out = (struct sti_remote_topic){.struct_size = sizeof *out, .use = use, .name = name};
-    cat_unref(image);
-    (void)snprintf(name, CAT_FOLDER_SIZE, "%.*s", (int)length, folder);
+    catalog_unref(image);
+    (void)snprintf(name, CATALOG_FOLDER_SIZE, "%.*s", (int)length, folder);
     for (size_t i = 0; i < sizeof out->id; i++) {
         const char digits[] = {folder[length + 1 + 2 * i], folder[length + 2 + 2 * i], '\0'};
         out->id[i] = (uint8_t)strtoul(digits, NULL, 16);
@@ -167,8 +167,8 @@ void tier_describe(struct broker *broker, struct tier_found *const *found, uint3
     for (uint32_t i = 0; i < count; i++) {
         const struct tier_manifest *manifest = &found[i]->manifest;
         if (manifest->message != NULL) {
-            bool is_cut = length == CAT_FOLDER_NAME_MAX &&
-                          brk_topic_name_check(manifest->message->topic, NULL) == STI_OK;
+            bool is_cut = length == CATALOG_FOLDER_NAME_MAX &&
+                          broker_topic_name_check(manifest->message->topic, NULL) == STI_OK;
             out->name = is_cut ? manifest->message->topic : name;
             out->partition_count = MAX(out->partition_count, manifest->message->partition_count);
             out->bytes += manifest->row.bytes;

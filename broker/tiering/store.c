@@ -30,12 +30,12 @@ enum {
     DAMAGE_SHOWN = 6     /* /ready shows damage for this many times remote_delete_delay_ms */
 };
 
-void tier_wake(struct brk_tiering *tiering)
+void tier_wake(struct broker_tiering *tiering)
 {
     if (atomic_load(&tiering->started)) {
-        brk_ticker_schedule(&tiering->ticker,
-                            sti_now_us(tiering->broker->host) +
-                                (uint64_t)atomic_load(&tiering->log_count) * WAKE_US_PER_LOG);
+        broker_ticker_schedule(&tiering->ticker,
+                               sti_now_us(tiering->broker->host) +
+                                   (uint64_t)atomic_load(&tiering->log_count) * WAKE_US_PER_LOG);
     }
 }
 
@@ -59,7 +59,7 @@ void tier_continue(struct tier_io *io, int status, tier_step *next)
 static void call_done(struct sti_objects_call *call, int status, const struct sti_err *err)
 {
     struct tier_io *io = STI_CONTAINER_OF(call, struct tier_io, call);
-    struct brk_tiering *tiering = io->tiering;
+    struct broker_tiering *tiering = io->tiering;
     bool failed =
         status == STI_E_UNAVAILABLE || (status == STI_E_TIMED_OUT && !io->has_short_timeout);
     pthread_mutex_lock(&tiering->store.mu);
@@ -79,12 +79,12 @@ static void call_done(struct sti_objects_call *call, int status, const struct st
 /* Start the request in io->call, whose timeout and other inputs are set. */
 static void call_start(struct tier_io *io, enum operation operation, tier_step *next)
 {
-    struct brk_tiering *tiering = io->tiering;
+    struct broker_tiering *tiering = io->tiering;
     struct tier_store *store = &tiering->store;
     uint64_t now_us = sti_now_us(tiering->broker->host);
-    int rc = io->request == NULL ? STI_OK : brk_request_status_at(io->request, now_us);
+    int rc = io->request == NULL ? STI_OK : broker_request_status_at(io->request, now_us);
     if (rc == STI_OK) {
-        uint64_t left_ms = (brk_deadline_us(io->request) - now_us) / 1000 + 1;
+        uint64_t left_ms = (broker_deadline_us(io->request) - now_us) / 1000 + 1;
         io->has_short_timeout = left_ms < io->call.timeout_ms;
         io->call.timeout_ms = (uint32_t)MIN(io->call.timeout_ms, left_ms);
     }
@@ -166,7 +166,7 @@ static void calls_cancel(struct tier_store *store)
     }
 }
 
-void tier_store_stop(struct brk_tiering *tiering)
+void tier_store_stop(struct broker_tiering *tiering)
 {
     struct tier_store *store = &tiering->store;
     pthread_mutex_lock(&store->mu);
@@ -175,7 +175,7 @@ void tier_store_stop(struct brk_tiering *tiering)
     pthread_mutex_unlock(&store->mu);
 }
 
-void tier_store_set(struct brk_tiering *tiering, const struct sti_binding *objects)
+void tier_store_set(struct broker_tiering *tiering, const struct sti_binding *objects)
 {
     struct tier_store *store = &tiering->store;
     const struct sti_objects *vt = sti_objects_of(objects);
@@ -190,7 +190,7 @@ void tier_store_set(struct brk_tiering *tiering, const struct sti_binding *objec
     tier_wake(tiering);
 }
 
-struct sti_binding tier_store_get(struct brk_tiering *tiering, char location[TIER_LOCATION_SIZE])
+struct sti_binding tier_store_get(struct broker_tiering *tiering, char location[TIER_LOCATION_SIZE])
 {
     pthread_mutex_lock(&tiering->store.mu);
     struct sti_binding objects = tiering->store.objects;
@@ -203,11 +203,11 @@ struct sti_binding tier_store_get(struct brk_tiering *tiering, char location[TIE
 
 /* ---- the marker ------------------------------------------------------------------------------ */
 
-static uint64_t store_id(const struct brk_tiering *tiering)
+static uint64_t store_id(const struct broker_tiering *tiering)
 {
-    const struct cat_image *image = cat_get(tiering->broker->catalog);
+    const struct catalog_image *image = catalog_get(tiering->broker->catalog);
     uint64_t id = image->store_id;
-    cat_unref(image);
+    catalog_unref(image);
     return id;
 }
 
@@ -218,7 +218,7 @@ static void marker_key(char *key, size_t size, uint64_t id)
 
 static void marker_read(struct tier_io *io)
 {
-    struct brk_tiering *tiering = io->tiering;
+    struct broker_tiering *tiering = io->tiering;
     if (io->status == STI_E_NOT_FOUND && io->marker_id == 0) { /* the cluster has no marker yet */
         io->status = STI_OK;
     } else if (io->status == STI_E_NOT_FOUND) {
@@ -401,7 +401,7 @@ void tier_fetch_blocks(struct tier_io *io, const char *folder, int32_t partition
 
 static const char *const alarm_conditions[TIER_ALARMS] = {"remote_data", "remote_set_aside"};
 
-void tier_alarm(struct brk_tiering *tiering, enum tier_alarm alarm, const char *message)
+void tier_alarm(struct broker_tiering *tiering, enum tier_alarm alarm, const char *message)
 {
     const struct sti_host *host = tiering->broker->host;
     atomic_store(&tiering->alarm_until_us[alarm],
@@ -410,7 +410,7 @@ void tier_alarm(struct brk_tiering *tiering, enum tier_alarm alarm, const char *
     host->health(host->ctx, alarm_conditions[alarm], STI_HEALTH_DEGRADED, message);
 }
 
-bool tier_alarms_expire(struct brk_tiering *tiering, uint64_t now_us)
+bool tier_alarms_expire(struct broker_tiering *tiering, uint64_t now_us)
 {
     const struct sti_host *host = tiering->broker->host;
     bool shown = false;
@@ -429,7 +429,7 @@ bool tier_alarms_expire(struct brk_tiering *tiering, uint64_t now_us)
 void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition, int64_t from,
                         int64_t to)
 {
-    struct brk_tiering *tiering = io->tiering;
+    struct broker_tiering *tiering = io->tiering;
     const struct sti_host *host = tiering->broker->host;
     const char *name = strrchr(io->key, '/');
     io->status = sti_err_set(
@@ -450,7 +450,7 @@ void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition
 /* End a probe. @param verified  the ID of the marker that it has found */
 static void probe_end(struct tier_io *io, uint64_t verified)
 {
-    struct brk_tiering *tiering = io->tiering;
+    struct broker_tiering *tiering = io->tiering;
     struct tier_store *store = &tiering->store;
     const struct sti_host *host = tiering->broker->host;
     bool works = io->status == STI_OK;
@@ -504,7 +504,7 @@ static void marker_decided(struct tier_io *io)
     }
 }
 
-static void marker_proposed(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void marker_proposed(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
     (void)err;
     tier_continue(&STI_CONTAINER_OF(proposal, struct tier_store, proposal)->probe, status,
@@ -520,9 +520,9 @@ static void marker_written(struct tier_io *io)
         probe_end(io, 0);
         return;
     }
-    uint8_t *command = cat_encode_store(store->candidate, "", &len);
+    uint8_t *command = catalog_encode_store(store->candidate, "", &len);
     store->proposal.done = marker_proposed;
-    brk_propose(io->tiering->broker, &store->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+    broker_propose(io->tiering->broker, &store->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 static void marker_create(struct tier_io *io)
@@ -540,14 +540,14 @@ static void marker_create(struct tier_io *io)
     tier_put_data(io, (uint8_t *)strdup(text), strlen(text), marker_written);
 }
 
-void tier_store_probe_now(struct brk_tiering *tiering)
+void tier_store_probe_now(struct broker_tiering *tiering)
 {
     pthread_mutex_lock(&tiering->store.mu);
     tiering->store.retry_us = 0;
     pthread_mutex_unlock(&tiering->store.mu);
 }
 
-int tier_store_failure(struct brk_tiering *tiering, struct sti_err *err)
+int tier_store_failure(struct broker_tiering *tiering, struct sti_err *err)
 {
     pthread_mutex_lock(&tiering->store.mu);
     int rc = tiering->store.failure.code == STI_OK
@@ -557,7 +557,7 @@ int tier_store_failure(struct brk_tiering *tiering, struct sti_err *err)
     return rc;
 }
 
-int tier_store_check(struct brk_tiering *tiering, bool needed, struct sti_err *err)
+int tier_store_check(struct broker_tiering *tiering, bool needed, struct sti_err *err)
 {
     struct tier_store *store = &tiering->store;
     uint64_t id = store_id(tiering);

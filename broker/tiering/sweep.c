@@ -25,7 +25,7 @@ static struct tier_sweep *sweep_of(struct tier_io *io)
 static void sweep_end(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
-    struct brk_tiering *tiering = io->tiering;
+    struct broker_tiering *tiering = io->tiering;
     tier_listing_clear(&sweep->listing);
     free(sweep->keys.data);
     free(sweep->taken);
@@ -77,7 +77,7 @@ static void object_unnamed(struct tier_listing *listing, const char *key, const 
     struct tier_sweep *sweep = sweep_of(&listing->io);
     bool is_manifest = key[0] == 'm';
     bool is_ours = strcmp(folder, sweep->folder) == 0 ? object->version <= sweep->view.row.version
-                                                      : cat_folders_have(sweep->taken, folder);
+                                                      : catalog_folders_have(sweep->taken, folder);
     bool is_copied = !is_manifest && object->start < sweep->copied_end;
     if (is_ours && (is_copied || is_kept(listing->manifest.message, folder, object->version))) {
         sweep->kept += !is_manifest && strcmp(strrchr(key, '.'), ".log") == 0;
@@ -89,7 +89,7 @@ static void object_unnamed(struct tier_listing *listing, const char *key, const 
 static void manifest_listed(struct sti_objects_call *call, const char *key, uint64_t len)
 {
     struct tier_sweep *sweep = STI_CONTAINER_OF(call, struct tier_sweep, listing.io.call);
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     struct tier_object name;
     enum tier_kind kind;
     int32_t partition;
@@ -105,8 +105,8 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
  * @param is_list  a manifest or a page is lost: a later version replaces it if it comes first */
 static void damage_report(struct tier_sweep *sweep, int64_t from, int64_t to, bool is_list)
 {
-    struct brk_remote_view now;
-    if (brk_remote_view(sweep->part, false, &now) && now.generation == sweep->view.generation &&
+    struct broker_remote_view now;
+    if (broker_remote_view(sweep->part, false, &now) && now.generation == sweep->view.generation &&
         now.leader_epoch == sweep->view.leader_epoch && to > now.row.start &&
         (!is_list || from > now.row.start || now.row.nonce == sweep->view.row.nonce)) {
         tier_report_damage(&sweep->listing.io, sweep->part->topic, sweep->part->index,
@@ -130,10 +130,10 @@ static void manifests_list(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
     const char *list = sweep->taken + sweep->pos;
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     if (io->status != STI_OK) {
         sweep_end(io);
-    } else if (cat_folders_next(&list, folder)) {
+    } else if (catalog_folders_next(&list, folder)) {
         sweep->pos = (size_t)(list - sweep->taken);
         tier_key(io->key, TIER_MANIFEST, folder, sweep->part->index, NULL);
         tier_list(io, manifest_listed, manifests_list);
@@ -147,7 +147,7 @@ static void manifest_downloaded(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
     if (io->status == STI_E_DATA_LOSS && io->missing) {
-        brk_remote_set_manifest_missing(sweep->part, sweep->view.row.nonce, true);
+        broker_remote_set_manifest_missing(sweep->part, sweep->view.row.nonce, true);
     } else if (io->status == STI_E_DATA_LOSS) {
         damage_report(sweep, sweep->view.row.start, sweep->view.row.end, true);
     }
@@ -162,12 +162,12 @@ static void manifest_downloaded(struct tier_io *io)
 }
 
 /* True if `topic` is another one that reads a folder in which the sweep removes objects. */
-static bool is_copy(const struct tier_sweep *sweep, const struct cat_topic *topic)
+static bool is_copy(const struct tier_sweep *sweep, const struct catalog_topic *topic)
 {
-    char folder[CAT_FOLDER_SIZE];
-    bool reads = cat_folders_have(topic->sources, sweep->folder);
-    for (const char *list = sweep->taken; !reads && cat_folders_next(&list, folder);) {
-        reads = cat_folders_have(topic->sources, folder);
+    char folder[CATALOG_FOLDER_SIZE];
+    bool reads = catalog_folders_have(topic->sources, sweep->folder);
+    for (const char *list = sweep->taken; !reads && catalog_folders_next(&list, folder);) {
+        reads = catalog_folders_have(topic->sources, folder);
     }
     return reads && memcmp(topic->id, sweep->part->topic_id, sizeof topic->id) != 0;
 }
@@ -176,18 +176,18 @@ static void partition_begin(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
     const struct tier_object name = tier_name_of(&sweep->view.row);
-    const struct cat_image *image = cat_get(io->tiering->broker->catalog);
-    const struct cat_topic *topic = cat_find_id(image, sweep->part->topic_id);
+    const struct catalog_image *image = catalog_get(io->tiering->broker->catalog);
+    const struct catalog_topic *topic = catalog_find_id(image, sweep->part->topic_id);
     sweep->taken = strdup(topic != NULL ? topic->taken : "");
     tier_folder_of(sweep->part, sweep->view.generation, sweep->folder);
-    for (struct cat_cursor at = {0};
-         sweep->taken != NULL && (topic = cat_next(image, &at)) != NULL;) {
+    for (struct catalog_cursor at = {0};
+         sweep->taken != NULL && (topic = catalog_next(image, &at)) != NULL;) {
         if (topic->remotes != NULL && sweep->part->index < topic->partition_count &&
             is_copy(sweep, topic)) {
             sweep->copied_end = MAX(sweep->copied_end, topic->remotes[sweep->part->index].end);
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     if (sweep->taken == NULL) {
         tier_continue(io, STI_E_NO_MEMORY, sweep_end);
     } else {
@@ -204,7 +204,7 @@ static void deleted_listed(struct sti_objects_call *call, const char *key, uint6
     key_add(STI_CONTAINER_OF(call, struct tier_sweep, listing.io.call), key);
 }
 
-static void forgotten(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void forgotten(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
     struct tier_sweep *sweep = STI_CONTAINER_OF(proposal, struct tier_sweep, proposal);
     sweep->listing.io.err = *err;
@@ -219,9 +219,9 @@ static void deleted_confirmed(struct tier_io *io)
         remove_next(io);
         return;
     }
-    uint8_t *command = cat_encode_store(0, sweep->folder, &len);
+    uint8_t *command = catalog_encode_store(0, sweep->folder, &len);
     sweep->proposal.done = forgotten;
-    brk_propose(io->tiering->broker, &sweep->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+    broker_propose(io->tiering->broker, &sweep->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 static void deleted_confirm(struct tier_io *io)
@@ -248,7 +248,7 @@ static void deleted_list_logs(struct tier_io *io)
 static void deleted_list_manifests(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
-    char aside[CAT_FOLDER_SIZE];
+    char aside[CATALOG_FOLDER_SIZE];
     if (io->status != STI_OK) {
         sweep_end(io);
     } else if (sweep->asides == 0 || sweep->keys.len > sweep->pos) {

@@ -29,7 +29,7 @@ enum {
 /* A tiered partition of this node. */
 struct tier_log {
     struct list_node node;
-    struct brk_partition *part; /* holds a reference */
+    struct broker_partition *part; /* holds a reference */
     struct tier_publish *publish;
     struct tier_sweep *sweep;
     uint32_t failures;
@@ -47,9 +47,9 @@ struct tier_log {
         uint64_t waiting_us; /* since when the oldest record has waited for its upload; 0: none */
         int64_t mark;        /* the records from this offset on are newer than mark_us; 0: none */
         uint64_t mark_us;
-        struct cat_remote swept; /* the row of the next sweep, or else of the last one */
-        uint64_t sweep_us;       /* when that sweep is due; 0: it is not planned */
-        bool is_daily;           /* nothing was committed since the last sweep */
+        struct catalog_remote swept; /* the row of the next sweep, or else of the last one */
+        uint64_t sweep_us;           /* when that sweep is due; 0: it is not planned */
+        bool is_daily;               /* nothing was committed since the last sweep */
     } term;
 };
 
@@ -58,12 +58,12 @@ struct emptied {
     struct list_node node;
     uint64_t due_us;
     bool was_empty;
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
 };
 
 /* One run of the ticker. */
 struct round {
-    struct brk_tiering *tiering;
+    struct broker_tiering *tiering;
     uint64_t now_us, delay_us;
     int64_t now_ms; /* -1 if the clock is not trusted */
     int store;      /* the result of tier_store_check */
@@ -78,12 +78,12 @@ struct round {
 
 /* ---- publishing ------------------------------------------------------------------------------ */
 
-static uint32_t goals_of(const struct brk_remote_view *view)
+static uint32_t goals_of(const struct broker_remote_view *view)
 {
-    return (view->goals[BRK_GOAL_UPLOAD] > (view->outdated ? 0 : view->row.end)
-                ? 1u << BRK_GOAL_UPLOAD
+    return (view->goals[BROKER_GOAL_UPLOAD] > (view->outdated ? 0 : view->row.end)
+                ? 1u << BROKER_GOAL_UPLOAD
                 : 0) |
-           (view->goals[BRK_GOAL_DELETE] > view->row.start ? 1u << BRK_GOAL_DELETE : 0);
+           (view->goals[BROKER_GOAL_DELETE] > view->row.start ? 1u << BROKER_GOAL_DELETE : 0);
 }
 
 static void publish_collect(struct round *round, struct tier_log *log)
@@ -101,7 +101,7 @@ static void publish_collect(struct round *round, struct tier_log *log)
         log->term.sweep_us = publish->adopted ? 0 : log->term.sweep_us;
     }
     if ((publish->checked && !publish->adopted) || status == STI_E_PRECONDITION) {
-        brk_remote_absent(log->part, publish->view.generation);
+        broker_remote_absent(log->part, publish->view.generation);
     }
     log->failures = status == STI_OK ? 0 : MIN(log->failures + 1, RETRY_DOUBLINGS);
     log->retry_us = status == STI_OK ? 0 : round->now_us + ((uint64_t)RETRY_US << log->failures);
@@ -111,8 +111,8 @@ static void publish_collect(struct round *round, struct tier_log *log)
         /* For a client, TIMED_OUT would mean that its upload goes on. */
         bool is_final = status == STI_E_DATA_LOSS || status == STI_E_PRECONDITION;
         sti_err_set(log->failure, is_final ? status : STI_E_UNAVAILABLE, "%s", publish->io.err.msg);
-        brk_goals_fail(log->part, goals_of(&publish->view), log->failure,
-                       round->now_us + TIER_SECOND_US);
+        broker_goals_fail(log->part, goals_of(&publish->view), log->failure,
+                          round->now_us + TIER_SECOND_US);
         sti_log(round->tiering->broker->host, STI_LOG_ERROR, "remote_change_failed",
                 log->failure->msg, STI_F_STR("topic", log->part->topic),
                 STI_F_INT("partition", log->part->index),
@@ -123,23 +123,24 @@ static void publish_collect(struct round *round, struct tier_log *log)
 }
 
 /* The offset at which the next upload begins. */
-static int64_t uploaded_end(const struct brk_remote_view *view)
+static int64_t uploaded_end(const struct broker_remote_view *view)
 {
     return view->row.version > 0 ? view->row.end : view->local_start;
 }
 
 /* The age of the oldest record that is not uploaded, by its timestamp; 0 if that is not known. */
-static uint64_t oldest_age_us(const struct round *round, struct brk_partition *part, int64_t offset)
+static uint64_t oldest_age_us(const struct round *round, struct broker_partition *part,
+                              int64_t offset)
 {
-    if (brk_disk_check_usable(brk_partition_disk(part), NULL) != STI_OK) {
+    if (broker_disk_check_usable(broker_partition_disk(part), NULL) != STI_OK) {
         return 0;
     }
 
     struct sti_batch_header header = {.max_timestamp = -1};
-    struct brk_log *log = brk_log_get(part);
+    struct broker_log *log = broker_log_get(part);
     if (log != NULL) {
-        (void)brk_read_header(log, offset, &header, NULL);
-        brk_log_put(log);
+        (void)broker_read_header(log, offset, &header, NULL);
+        broker_log_put(log);
     }
     bool known =
         header.max_timestamp >= STI_TIMESTAMP_MS_MIN && header.max_timestamp < round->now_ms;
@@ -148,7 +149,7 @@ static uint64_t oldest_age_us(const struct round *round, struct brk_partition *p
 
 /* Follow the time for which the oldest record of a leader has waited for its upload. */
 static void waiting_update(const struct round *round, struct tier_log *log,
-                           const struct brk_remote_view *view)
+                           const struct broker_remote_view *view)
 {
     struct tier_term *term = &log->term;
     if (term->mark > 0 && uploaded_end(view) >= term->mark) {
@@ -163,17 +164,17 @@ static void waiting_update(const struct round *round, struct tier_log *log,
         term->waiting_us =
             round->now_us - (is_older ? oldest_age_us(round, log->part, uploaded_end(view)) : 0);
     }
-    term->has_looked =
-        term->has_looked || term->waiting_us != 0 || view->high_watermark >= brk_log_end(log->part);
+    term->has_looked = term->has_looked || term->waiting_us != 0 ||
+                       view->high_watermark >= broker_log_end(log->part);
 }
 
 /* Decide what a leader uploads now. @return the limit of the upload, or -1 if none is due */
 static int64_t upload_plan(struct round *round, struct tier_log *log,
-                           const struct brk_remote_view *view, bool *all)
+                           const struct broker_remote_view *view, bool *all)
 {
     struct tier_term *term = &log->term;
     int64_t from = uploaded_end(view);
-    *all = view->goals[BRK_GOAL_UPLOAD] > from ||
+    *all = view->goals[BROKER_GOAL_UPLOAD] > from ||
            (term->waiting_us != 0 &&
             (round->now_us - term->waiting_us) / 1000 >= (uint64_t)view->upload_ms);
     if (term->waiting_us == 0 ||
@@ -181,7 +182,7 @@ static int64_t upload_plan(struct round *round, struct tier_log *log,
         return -1;
     }
     round->active = true;
-    int64_t stable = brk_uploadable_end(log->part);
+    int64_t stable = broker_uploadable_end(log->part);
     bool due = stable > from && (*all || tier_segment_is_closed(log->part, from, stable));
     term->quiet_high = !due && stable == view->high_watermark ? stable : -1;
     return due ? stable : -1;
@@ -189,20 +190,20 @@ static int64_t upload_plan(struct round *round, struct tier_log *log,
 
 /* True if a leader needs the store although it has nothing to upload. */
 static bool manifest_is_due(const struct round *round, const struct tier_log *log,
-                            const struct brk_remote_view *view)
+                            const struct broker_remote_view *view)
 {
     /* An old cluster state may lack the remote log that has the first records. */
-    bool looks = view->manifest_missing || brk_start_is_unknown(log->part) ||
+    bool looks = view->manifest_missing || broker_start_is_unknown(log->part) ||
                  (view->row.version == 0 && view->local_start > 0 && !log->term.checked);
-    return looks || view->outdated || (goals_of(view) & 1u << BRK_GOAL_DELETE) != 0 ||
+    return looks || view->outdated || (goals_of(view) & 1u << BROKER_GOAL_DELETE) != 0 ||
            tier_is_expired(view, &view->row, round->now_ms);
 }
 
 /* Start a job, unless too many run. `upload_end` and `all` are the results of upload_plan. */
 static void publish_try(struct round *round, struct tier_log *log,
-                        const struct brk_remote_view *view, int64_t upload_end, bool all)
+                        const struct broker_remote_view *view, int64_t upload_end, bool all)
 {
-    struct brk_tiering *tiering = round->tiering;
+    struct broker_tiering *tiering = round->tiering;
     _Atomic uint32_t *slot = upload_end >= 0 ? &tiering->uploads : &tiering->downloads;
     if (atomic_load(slot) >= (upload_end >= 0 ? tiering->conf->uploads_max : DOWNLOADS_MAX) ||
         (log->publish = malloc(sizeof *log->publish)) == NULL) {
@@ -219,7 +220,7 @@ static void publish_try(struct round *round, struct tier_log *log,
         .view = *view,
         .checked = log->term.checked,
         .attempt = log->term.attempt,
-        .upload_end = (goals_of(view) & 1u << BRK_GOAL_DELETE) != 0 ? -1 : upload_end,
+        .upload_end = (goals_of(view) & 1u << BROKER_GOAL_DELETE) != 0 ? -1 : upload_end,
         .uploads_all = all,
         .now_ms = round->now_ms,
         .slot = slot};
@@ -234,7 +235,7 @@ static void publish_try(struct round *round, struct tier_log *log,
 }
 
 static void publish_consider(struct round *round, struct tier_log *log,
-                             const struct brk_remote_view *view)
+                             const struct broker_remote_view *view)
 {
     bool leads = view->leads && view->online, all = false;
     uint32_t goals = leads ? goals_of(view) : 0;
@@ -250,7 +251,7 @@ static void publish_consider(struct round *round, struct tier_log *log,
         round->failure = &round->store_err;
         if (goals != 0) {
             tier_store_probe_now(round->tiering); /* the client's retry must not get an old error */
-            brk_goals_fail(log->part, goals, &round->store_err, round->now_us + TIER_SECOND_US);
+            broker_goals_fail(log->part, goals, &round->store_err, round->now_us + TIER_SECOND_US);
         }
     }
     /* A failure drops the goals, so one that is there now is new, and gets an attempt at once. */
@@ -303,9 +304,9 @@ static void sweep_collect(struct round *round, struct tier_log *log)
 }
 
 static void sweep_consider(struct round *round, struct tier_log *log,
-                           const struct brk_remote_view *view)
+                           const struct broker_remote_view *view)
 {
-    struct brk_tiering *tiering = round->tiering;
+    struct broker_tiering *tiering = round->tiering;
     const struct sti_host *host = tiering->broker->host;
     struct tier_term *term = &log->term;
     uint64_t day_us = round->delay_us * DELAYS_PER_DAY;
@@ -334,7 +335,7 @@ static void sweep_consider(struct round *round, struct tier_log *log,
 
 /* ---- deleted logs ---------------------------------------------------------------------------- */
 
-static struct emptied *emptied_get(struct brk_tiering *tiering, const char *folder)
+static struct emptied *emptied_get(struct broker_tiering *tiering, const char *folder)
 {
     LIST_FOR_EACH (emptied, &tiering->emptied, struct emptied, node) {
         if (strcmp(emptied->folder, folder) == 0) {
@@ -349,7 +350,7 @@ static struct emptied *emptied_get(struct brk_tiering *tiering, const char *fold
     return emptied;
 }
 
-static void emptied_clear(struct brk_tiering *tiering)
+static void emptied_clear(struct broker_tiering *tiering)
 {
     LIST_FOR_EACH_SAFE (emptied, &tiering->emptied, struct emptied, node) {
         list_remove(&emptied->node);
@@ -359,7 +360,7 @@ static void emptied_clear(struct brk_tiering *tiering)
 
 static void removal_collect(struct round *round)
 {
-    struct brk_tiering *tiering = round->tiering;
+    struct broker_tiering *tiering = round->tiering;
     struct tier_sweep *sweep = tiering->removal;
     struct emptied *emptied = emptied_get(tiering, sweep->folder);
     bool ok = sweep->listing.io.status == STI_OK;
@@ -381,10 +382,10 @@ static void removal_collect(struct round *round)
 }
 
 /* Start to remove the next deleted log that is due. */
-static void removal_consider(struct round *round, const struct cat_image *image)
+static void removal_consider(struct round *round, const struct catalog_image *image)
 {
-    const struct cat_entries *removals = image->removals;
-    struct brk_tiering *tiering = round->tiering;
+    const struct catalog_entries *removals = image->removals;
+    struct broker_tiering *tiering = round->tiering;
     if (tiering->removals_seen != removals->version) {
         tiering->removals_seen = removals->version;
         for (uint32_t i = 0; i < removals->count; i++) {
@@ -392,7 +393,7 @@ static void removal_consider(struct round *round, const struct cat_image *image)
         }
     }
     LIST_FOR_EACH (emptied, &tiering->emptied, struct emptied, node) {
-        if (emptied->due_us <= round->now_us && cat_is_in_use(image, emptied->folder)) {
+        if (emptied->due_us <= round->now_us && catalog_is_in_use(image, emptied->folder)) {
             emptied->due_us = round->now_us + round->delay_us;
         } else if (emptied->due_us <= round->now_us &&
                    (tiering->removal = calloc(1, sizeof *tiering->removal)) != NULL) {
@@ -407,10 +408,10 @@ static void removal_consider(struct round *round, const struct cat_image *image)
 
 /* ---- the ticker ------------------------------------------------------------------------------ */
 
-static void log_free(struct brk_tiering *tiering, struct tier_log *log)
+static void log_free(struct broker_tiering *tiering, struct tier_log *log)
 {
     list_remove(&log->node);
-    brk_partition_unref(log->part);
+    broker_partition_unref(log->part);
     free(log->publish);
     free(log->sweep);
     free(log->failure);
@@ -420,9 +421,9 @@ static void log_free(struct brk_tiering *tiering, struct tier_log *log)
 
 /* Run local retention more often than retention_check_interval_ms if the topic or the disk need it. */
 static void trim_consider(const struct round *round, struct tier_log *log,
-                          const struct brk_remote_view *view)
+                          const struct broker_remote_view *view)
 {
-    bool tight = brk_disk_is_tight(brk_partition_disk(log->part));
+    bool tight = broker_disk_is_tight(broker_partition_disk(log->part));
     uint64_t every_us = tight                ? TIGHT_TRIM_US
                         : view->local_ms < 0 ? UINT64_MAX
                                              : (uint64_t)MIN(view->local_ms / 4, INT32_MAX) * 1000u;
@@ -430,14 +431,14 @@ static void trim_consider(const struct round *round, struct tier_log *log,
     if (tight != log->tight ||
         (has_records && round->now_us - log->trim_us >= MAX(every_us, TIER_SECOND_US))) {
         log->trim_us = round->now_us;
-        brk_retention_post(log->part);
+        broker_retention_post(log->part);
     }
     log->tight = tight;
 }
 
 static void log_visit(struct round *round, struct tier_log *log)
 {
-    struct brk_remote_view view;
+    struct broker_remote_view view;
     if (log->publish != NULL && atomic_load(&log->publish->ended)) {
         publish_collect(round, log);
     }
@@ -445,7 +446,7 @@ static void log_visit(struct round *round, struct tier_log *log)
         sweep_collect(round, log);
     }
     bool idle = log->publish == NULL && log->sweep == NULL;
-    if (!brk_remote_view(log->part, idle, &view)) {
+    if (!broker_remote_view(log->part, idle, &view)) {
         if (idle) {
             tier_cache_drop(&round->tiering->cache, log->part);
             log_free(round->tiering, log);
@@ -485,7 +486,7 @@ static void log_visit(struct round *round, struct tier_log *log)
 
 static void round_report(const struct round *round)
 {
-    struct brk_tiering *tiering = round->tiering;
+    struct broker_tiering *tiering = round->tiering;
     const struct sti_host *host = tiering->broker->host;
     char detail[400];
     sti_metric_set(tiering->metrics.bytes, round->bytes);
@@ -503,9 +504,10 @@ static void round_report(const struct round *round)
 }
 
 /* Run the controller's part of a round. Returns true if there are deleted logs. */
-static bool removals_visit(struct round *round, const struct cat_image *image, bool is_controller)
+static bool removals_visit(struct round *round, const struct catalog_image *image,
+                           bool is_controller)
 {
-    struct brk_tiering *tiering = round->tiering;
+    struct broker_tiering *tiering = round->tiering;
     uint32_t count = image->removals == NULL ? 0 : image->removals->count;
     if (tiering->removal != NULL && atomic_load(&tiering->removal->ended)) {
         removal_collect(round);
@@ -522,7 +524,7 @@ static bool removals_visit(struct round *round, const struct cat_image *image, b
 
 static uint64_t tick(void *ctx)
 {
-    struct brk_tiering *tiering = ctx;
+    struct broker_tiering *tiering = ctx;
     struct broker *broker = tiering->broker;
     struct round round = {.tiering = tiering,
                           .now_us = sti_now_us(broker->host),
@@ -532,7 +534,7 @@ static uint64_t tick(void *ctx)
     pthread_mutex_lock(&tiering->mu);
     list_move_all(&tiering->logs, &tiering->arrivals);
     pthread_mutex_unlock(&tiering->mu);
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     bool is_controller =
         sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &controller);
     bool needed = !list_is_empty(&tiering->logs) ||
@@ -542,7 +544,7 @@ static uint64_t tick(void *ctx)
     } else {
         broker->host->health(broker->host->ctx, "object_store", STI_HEALTH_OK, "");
     }
-    if (!needed || !brk_clock_read(broker, &round.now_ms)) {
+    if (!needed || !broker_clock_read(broker, &round.now_ms)) {
         round.now_ms = -1;
     }
     LIST_FOR_EACH_SAFE (log, &tiering->logs, struct tier_log, node) {
@@ -550,25 +552,25 @@ static uint64_t tick(void *ctx)
     }
     list_move_all(&tiering->logs, &round.started);
     needed = removals_visit(&round, image, is_controller) || needed;
-    cat_unref(image);
+    catalog_unref(image);
     round_report(&round);
     bool has_alarm = tier_alarms_expire(tiering, round.now_us);
     return round.active || round.store == STI_E_WOULD_BLOCK ? round.now_us + ACTIVE_TICK_US
            : needed || round.store != STI_OK || has_alarm   ? round.now_us + TIER_SECOND_US
-                                                            : BRK_NEVER;
+                                                            : BROKER_NEVER;
 }
 
 /* ---- lifecycle ------------------------------------------------------------------------------- */
 
-void brk_tiering_changed(struct brk_partition *part, bool attach)
+void broker_tiering_changed(struct broker_partition *part, bool attach)
 {
-    struct brk_tiering *tiering = part->broker->tiering;
+    struct broker_tiering *tiering = part->broker->tiering;
     if (attach) {
         struct tier_log *log = calloc(1, sizeof *log);
         if (log == NULL) {
-            brk_fatal(part->broker, "out of memory while applying a committed remote log");
+            broker_fatal(part->broker, "out of memory while applying a committed remote log");
         }
-        brk_partition_ref(part);
+        broker_partition_ref(part);
         log->part = part;
         atomic_fetch_add(&tiering->log_count, 1);
         pthread_mutex_lock(&tiering->mu);
@@ -578,15 +580,15 @@ void brk_tiering_changed(struct brk_partition *part, bool attach)
     tier_wake(tiering);
 }
 
-void brk_tiering_on_removals(struct broker *broker)
+void broker_tiering_on_removals(struct broker *broker)
 {
     tier_wake(broker->tiering);
 }
 
-bool brk_tiering_init(struct broker *broker, const void *options)
+bool broker_tiering_init(struct broker *broker, const void *options)
 {
-    const struct brk_tiering_conf *conf = options;
-    struct brk_tiering *tiering = broker->tiering = calloc(1, sizeof *tiering);
+    const struct broker_tiering_conf *conf = options;
+    struct broker_tiering *tiering = broker->tiering = calloc(1, sizeof *tiering);
     if (tiering == NULL) {
         return false;
     }
@@ -599,16 +601,16 @@ bool brk_tiering_init(struct broker *broker, const void *options)
     pthread_mutex_init(&tiering->mu, NULL);
     pthread_mutex_init(&tiering->store.mu, NULL);
     pthread_mutex_init(&tiering->cache.mu, NULL);
-    brk_ticker_init(&tiering->ticker, broker->host, tick, tiering);
-    brk_ticker_init(&tiering->cache.ticker, broker->host, tier_cache_tick, tiering);
-    brk_proposals_init(&tiering->commits, broker, &tier_commit_proposals);
+    broker_ticker_init(&tiering->ticker, broker->host, tick, tiering);
+    broker_ticker_init(&tiering->cache.ticker, broker->host, tier_cache_tick, tiering);
+    broker_proposals_init(&tiering->commits, broker, &tier_commit_proposals);
     tiering->work = sti_work_new();
     return tiering->work != NULL;
 }
 
-void brk_tiering_fini(struct broker *broker)
+void broker_tiering_fini(struct broker *broker)
 {
-    struct brk_tiering *tiering = broker->tiering;
+    struct broker_tiering *tiering = broker->tiering;
     if (tiering == NULL) {
         return;
     }
@@ -618,9 +620,9 @@ void brk_tiering_fini(struct broker *broker)
     }
     emptied_clear(tiering);
     free(tiering->removal);
-    brk_proposals_fini(&tiering->commits);
-    brk_ticker_fini(&tiering->cache.ticker);
-    brk_ticker_fini(&tiering->ticker);
+    broker_proposals_fini(&tiering->commits);
+    broker_ticker_fini(&tiering->cache.ticker);
+    broker_ticker_fini(&tiering->ticker);
     pthread_mutex_destroy(&tiering->cache.mu);
     pthread_mutex_destroy(&tiering->store.mu);
     pthread_mutex_destroy(&tiering->mu);
@@ -628,7 +630,7 @@ void brk_tiering_fini(struct broker *broker)
     free(tiering);
 }
 
-static void metrics_register(struct brk_tiering *tiering)
+static void metrics_register(struct broker_tiering *tiering)
 {
     static const char *const operations[] = {"operation=\"put\"", "operation=\"get\"",
                                              "operation=\"list\"", "operation=\"remove\""};
@@ -661,19 +663,19 @@ static void metrics_register(struct brk_tiering *tiering)
          "1 if the last probe of the object store has succeeded, else 0."}};
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         int type = strstr(rows[i].name, "_total") != NULL ? STI_METRIC_COUNTER : STI_METRIC_GAUGE;
-        *rows[i].metric = brk_metric(tiering->broker, type, rows[i].name, NULL, rows[i].help);
+        *rows[i].metric = broker_metric(tiering->broker, type, rows[i].name, NULL, rows[i].help);
     }
     for (size_t i = 0; i < sizeof operations / sizeof operations[0]; i++) {
         m->requests[i] =
-            brk_metric(tiering->broker, STI_METRIC_COUNTER, "streamit_remote_requests_total",
-                       operations[i], "Requests to the object store.");
+            broker_metric(tiering->broker, STI_METRIC_COUNTER, "streamit_remote_requests_total",
+                          operations[i], "Requests to the object store.");
     }
 }
 
-int brk_tiering_bind(struct broker *broker, const char *name, struct sti_err *err)
+int broker_tiering_bind(struct broker *broker, const char *name, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
-    struct brk_tiering *tiering = broker->tiering;
+    struct broker_tiering *tiering = broker->tiering;
     struct sti_binding objects;
     struct sti_err cause;
     int rc = host->bind(host->ctx, STI_OBJECTS_ID, name, STI_OBJECTS_MAJOR, 0, &objects, &cause);
@@ -690,16 +692,16 @@ int brk_tiering_bind(struct broker *broker, const char *name, struct sti_err *er
     return STI_OK;
 }
 
-int brk_tiering_check(struct broker *broker, const struct sti_binding *next, struct sti_err *err)
+int broker_tiering_check(struct broker *broker, const struct sti_binding *next, struct sti_err *err)
 {
     const char *present = tier_store_get(broker->tiering, NULL).name;
     if (present == NULL || (next != NULL && next->name == present)) {
         return STI_OK;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic;
-    struct cat_cursor at = {0};
-    while ((topic = cat_next(image, &at)) != NULL && topic->remotes == NULL) {
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic;
+    struct catalog_cursor at = {0};
+    while ((topic = catalog_next(image, &at)) != NULL && topic->remotes == NULL) {
     }
     int rc = STI_OK;
     if (topic != NULL) {
@@ -713,11 +715,11 @@ int brk_tiering_check(struct broker *broker, const struct sti_binding *next, str
                          "until streamit_remote_topics_deleting is 0",
                          present);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return rc;
 }
 
-bool brk_tiering_uses(struct broker *broker, const struct sti_binding *objects)
+bool broker_tiering_uses(struct broker *broker, const struct sti_binding *objects)
 {
     struct tier_store *store = &broker->tiering->store;
     pthread_mutex_lock(&store->mu);
@@ -729,24 +731,24 @@ bool brk_tiering_uses(struct broker *broker, const struct sti_binding *objects)
     return used;
 }
 
-void brk_tiering_start(struct broker *broker)
+void broker_tiering_start(struct broker *broker)
 {
-    struct brk_tiering *tiering = broker->tiering;
+    struct broker_tiering *tiering = broker->tiering;
     atomic_store(&tiering->started, true);
     if (tier_store_get(tiering, NULL).vtable != NULL || atomic_load(&tiering->log_count) > 0) {
         tier_wake(tiering);
     }
 }
 
-void brk_tiering_stop(struct broker *broker)
+void broker_tiering_stop(struct broker *broker)
 {
-    brk_ticker_stop(&broker->tiering->ticker);
-    brk_ticker_stop(&broker->tiering->cache.ticker);
+    broker_ticker_stop(&broker->tiering->ticker);
+    broker_ticker_stop(&broker->tiering->cache.ticker);
     tier_commits_stop(broker->tiering);
     tier_store_stop(broker->tiering);
 }
 
-bool brk_tiering_stopped(struct broker *broker, uint32_t deadline_ms)
+bool broker_tiering_stopped(struct broker *broker, uint32_t deadline_ms)
 {
     bool stopped = sti_work_wait(broker->tiering->work, deadline_ms, NULL) == STI_OK;
     (void)tier_cache_tick(broker->tiering);

@@ -26,20 +26,20 @@ static struct tier_publish *publish_of(struct tier_io *io)
 }
 
 /* The end of the local segment that has `offset`; INT64_MAX unless that segment is closed. */
-static int64_t segment_end(struct brk_partition *part, int64_t offset)
+static int64_t segment_end(struct broker_partition *part, int64_t offset)
 {
-    struct brk_log *log = brk_log_get(part);
+    struct broker_log *log = broker_log_get(part);
     int64_t end = INT64_MAX, newest_ms;
     uint64_t bytes;
     if (log == NULL) {
         return INT64_MAX;
     }
     int rc = log->vt->segment(log->store, offset, &end, &bytes, &newest_ms);
-    brk_log_put(log);
+    broker_log_put(log);
     return rc == STI_OK && end > offset ? end : INT64_MAX;
 }
 
-bool tier_segment_is_closed(struct brk_partition *part, int64_t offset, int64_t limit)
+bool tier_segment_is_closed(struct broker_partition *part, int64_t offset, int64_t limit)
 {
     return segment_end(part, offset) <= limit;
 }
@@ -49,7 +49,7 @@ bool tier_segment_is_closed(struct brk_partition *part, int64_t offset, int64_t 
 /* Move the new row over one batch, and note its epoch and its producer. */
 static int batch_note(struct tier_publish *publish, const struct sti_batch_header *header)
 {
-    struct cat_remote *row = &publish->commit.value.row;
+    struct catalog_remote *row = &publish->commit.value.row;
     if (header->leader_epoch > row->last_epoch) {
         buffer_put(&publish->epochs, &header->leader_epoch, sizeof header->leader_epoch);
         buffer_put(&publish->epoch_starts, &header->base_offset, sizeof header->base_offset);
@@ -71,20 +71,20 @@ static int skip_header(void *arg, const struct sti_batch_header *header)
     if (sti_batch_last_offset(header) < skip->offset) {
         return batch_note(skip->publish, header);
     }
-    struct cat_remote *row = &skip->publish->commit.value.row;
+    struct catalog_remote *row = &skip->publish->commit.value.row;
     row->end = MAX(row->end, header->base_offset); /* the caller uploads this batch */
     return STI_OK;
 }
 
-static int not_open(const struct brk_partition *part, struct sti_err *err)
+static int not_open(const struct broker_partition *part, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
 }
 
 int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err)
 {
-    struct brk_partition *part = publish->part;
-    struct brk_log *log = brk_log_get(part);
+    struct broker_partition *part = publish->part;
+    struct broker_log *log = broker_log_get(part);
     struct skip skip = {publish, offset};
     if (log == NULL) {
         return not_open(part, err);
@@ -96,7 +96,7 @@ int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err)
     if (rc == STI_E_DATA_LOSS) { /* a deletion is the way to get rid of corrupted records */
         rc = vt->headers(log->store, offset - 1, offset, skip_header, &skip, err);
     }
-    brk_log_put(log);
+    broker_log_put(log);
     return rc;
 }
 
@@ -157,7 +157,7 @@ static void blocks_written(struct tier_io *io)
     index.nonce = upload->object.nonce;
     bool failed = upload->ends.failed || upload->positions.failed ||
                   upload->max_timestamps.failed || upload->crcs.failed;
-    uint8_t *data = failed ? NULL : brk_frame_pack(&index.base, &len);
+    uint8_t *data = failed ? NULL : broker_frame_pack(&index.base, &len);
     tier_key(io->key, TIER_INDEX, publish->folder, publish->part->index, &upload->object);
     tier_put_data(io, data, len, upload_end);
 }
@@ -181,7 +181,7 @@ static int batch_add(struct tier_publish *publish, struct cursor *at)
 {
     struct tier_upload *upload = &publish->upload;
     struct tier_object *object = &upload->object;
-    const struct cat_remote *row = &publish->commit.value.row;
+    const struct catalog_remote *row = &publish->commit.value.row;
     struct sti_slice slices[STEP_SLICES];
     struct sti_batch_header header;
     uint8_t head[STI_BATCH_HEADER_LEN];
@@ -214,10 +214,10 @@ static int batch_add(struct tier_publish *publish, struct cursor *at)
 }
 
 /* Report the corruption at `offset`. @return STI_E_DATA_LOSS */
-static int damage_report(struct brk_partition *part, struct brk_log *log, int64_t offset,
+static int damage_report(struct broker_partition *part, struct broker_log *log, int64_t offset,
                          struct sti_err *err)
 {
-    brk_corruption_report(log, offset);
+    broker_corruption_report(log, offset);
     return sti_err_set(
         err, STI_E_DATA_LOSS,
         "%.80s-%d: the batch at offset %lld is corrupted on node %d, and is not uploaded",
@@ -225,10 +225,10 @@ static int damage_report(struct brk_partition *part, struct brk_log *log, int64_
 }
 
 /* Read and check the next batches. @return STI_E_END if the object is complete */
-static int batches_read(struct tier_publish *publish, struct brk_log *log, struct sti_err *err)
+static int batches_read(struct tier_publish *publish, struct broker_log *log, struct sti_err *err)
 {
     struct tier_upload *upload = &publish->upload;
-    const struct cat_remote *row = &publish->commit.value.row;
+    const struct catalog_remote *row = &publish->commit.value.row;
     uint64_t room = TIER_OBJECT_BYTES - MIN(upload->object.bytes, (uint64_t)TIER_OBJECT_BYTES);
     struct sti_slice slices[STEP_SLICES];
     struct sti_storage_read op = {.struct_size = sizeof op,
@@ -266,14 +266,14 @@ static int batches_read(struct tier_publish *publish, struct brk_log *log, struc
 
 /* List the aborted transactions that overlap the object. Their outcomes are final. A marker that is
  * not replicated may get another offset, but that is also beyond the object. */
-static int aborted_list(struct tier_publish *publish, struct brk_log *log, struct sti_err *err)
+static int aborted_list(struct tier_publish *publish, struct broker_log *log, struct sti_err *err)
 {
-    struct brk_partition *part = publish->part;
+    struct broker_partition *part = publish->part;
     struct tier_upload *upload = &publish->upload;
-    uint32_t version = brk_transactions_version(part);
-    int rc = brk_aborted_find(part, log, MAX(upload->object.start, brk_local_start(part)),
-                              upload->object.end, &upload->aborted);
-    if (rc == STI_OK && version != brk_transactions_version(part)) {
+    uint32_t version = broker_transactions_version(part);
+    int rc = broker_aborted_find(part, log, MAX(upload->object.start, broker_local_start(part)),
+                                 upload->object.end, &upload->aborted);
+    if (rc == STI_OK && version != broker_transactions_version(part)) {
         rc = STI_E_UNAVAILABLE;
     }
     return rc == STI_OK
@@ -286,15 +286,15 @@ static void read_step(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     struct tier_upload *upload = &publish->upload;
-    struct brk_partition *part = publish->part;
-    struct brk_log *log = brk_log_get(part);
+    struct broker_partition *part = publish->part;
+    struct broker_log *log = broker_log_get(part);
     int rc = log == NULL ? not_open(part, &io->err) : batches_read(publish, log, &io->err);
     bool complete = rc == STI_E_END;
     if (complete) {
         rc = aborted_list(publish, log, &io->err);
     }
     if (log != NULL) {
-        brk_log_put(log);
+        broker_log_put(log);
     }
     if (rc != STI_OK || !complete) {
         tier_continue(io, rc, rc == STI_OK ? read_step : upload_end);
@@ -308,7 +308,7 @@ static void read_step(struct tier_io *io)
 
 void tier_upload(struct tier_publish *publish, int64_t limit, tier_step *done)
 {
-    const struct cat_remote *row = &publish->commit.value.row;
+    const struct catalog_remote *row = &publish->commit.value.row;
     const Streamit__Internal__Manifest *old = publish->manifest.message;
     int64_t end = segment_end(publish->part, row->end);
     STI_ASSERT(row->end < limit);

@@ -29,19 +29,19 @@ enum { FLYING_COST_MAX = 330 };
 enum { PENDING_REPLICAS_MAX = 16384 };
 
 /* A change in progress. `call` is NULL for a deletion that rolls back a creation. */
-struct brk_change {
+struct broker_change {
     struct sti_proposal proposal;
-    struct brk_change *next; /* in topic->waiting */
+    struct broker_change *next; /* in topic->waiting */
     struct broker *broker;
     struct sti_topic_change *call;
-    struct brk_change *waiting; /* of a rollback: the calls to answer when it ends */
+    struct broker_change *waiting; /* of a rollback: the calls to answer when it ends */
     struct sti_err failure;
     struct sti_err cause; /* of a rollback: why the creation failed */
     uint8_t *command;
     uint8_t id[16];
     bool creation, deletion, adds;
     struct list_node node; /* in topics->reserved or topics->deletions. @locks admin_mu */
-    struct brk_growth growth;
+    struct broker_growth growth;
     int32_t reserved_topics, reserved_partitions;
     int32_t reserved_until; /* the topic's partition count after the change */
     bool committed, purged; /* a deletion is answered when both are true. @locks admin_mu */
@@ -53,7 +53,7 @@ struct brk_change {
 struct call_state {
     struct broker *broker;
     union {
-        const struct brk_topic_call_kind *kind; /* until the barrier */
+        const struct broker_topic_call_kind *kind; /* until the barrier */
         uint64_t index; /* during the barrier for a validator: what the leaders must have applied */
     };
 };
@@ -69,7 +69,7 @@ static struct call_state *state_of(struct sti_topic_change *call)
 
 /* Take a change off its list, and release what it has reserved. May be called twice.
  * @locks admin_mu held */
-static void change_unlink(struct broker *broker, struct brk_change *change)
+static void change_unlink(struct broker *broker, struct broker_change *change)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     list_remove(&change->node);
@@ -79,10 +79,10 @@ static void change_unlink(struct broker *broker, struct brk_change *change)
     STI_ASSERT(broker->topics->reserved_partitions >= 0);
 }
 
-void brk_change_applied(struct broker *broker, const struct cat_topic *topic)
+void broker_change_applied(struct broker *broker, const struct catalog_topic *topic)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    LIST_FOR_EACH_SAFE (change, &broker->topics->reserved, struct brk_change, node) {
+    LIST_FOR_EACH_SAFE (change, &broker->topics->reserved, struct broker_change, node) {
         if (memcmp(change->id, topic->id, sizeof change->id) == 0 &&
             topic->partition_count >= change->reserved_until) {
             change_unlink(broker, change);
@@ -90,7 +90,7 @@ void brk_change_applied(struct broker *broker, const struct cat_topic *topic)
     }
 }
 
-static void change_free(struct brk_change *change)
+static void change_free(struct broker_change *change)
 {
     free(change->growth.replicas);
     free(change->command);
@@ -126,9 +126,9 @@ static void on_validator_applied(void *ctx, bool confirmed)
     const struct call_state *state = state_of(call);
     (void)confirmed; /* it includes followers, and leaves out fenced leaders */
 
-    int32_t node_id = brk_unconfirmed_leader(state->broker, call->name, state->index);
+    int32_t node_id = broker_unconfirmed_leader(state->broker, call->name, state->index);
     if (node_id >= 0) {
-        call->retry_after_ms = BRK_RETRY_AFTER_MS;
+        call->retry_after_ms = BROKER_RETRY_AFTER_MS;
         call->status =
             sti_err_set(&call->err, STI_E_TIMED_OUT,
                         "topic %.60s: the change is stored, but node %d has not confirmed "
@@ -139,17 +139,17 @@ static void on_validator_applied(void *ctx, bool confirmed)
     call->done(call);
 }
 
-void brk_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err)
+void broker_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err)
 {
     call->status = status;
     if (status != STI_OK && err != NULL) {
         call->err = *err;
     }
     if (status == STI_E_UNAVAILABLE) {
-        call->retry_after_ms = BRK_RETRY_AFTER_MS;
+        call->retry_after_ms = BROKER_RETRY_AFTER_MS;
     }
-    brk_audit_topic_change(state_of(call)->broker, call, state_of(call)->kind->operation, status,
-                           err);
+    broker_audit_topic_change(state_of(call)->broker, call, state_of(call)->kind->operation, status,
+                              err);
 
     /* A client that loses the race to create a topic also goes on to use it. */
     bool in_effect = status == STI_OK || status == STI_E_ALREADY_EXISTS;
@@ -160,37 +160,37 @@ void brk_topic_call_answer(struct sti_topic_change *call, int status, const stru
 
     struct broker *broker = state_of(call)->broker;
     if (!alters_validator(call)) {
-        brk_barrier(broker, on_applied_everywhere, call);
+        broker_barrier(broker, on_applied_everywhere, call);
         return;
     }
 
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     state_of(call)->index = image->index;
-    cat_unref(image);
-    brk_barrier(broker, on_validator_applied, call);
+    catalog_unref(image);
+    broker_barrier(broker, on_validator_applied, call);
 }
 
-static void waiting_answer(struct brk_change *waiting, const struct sti_err *failure)
+static void waiting_answer(struct broker_change *waiting, const struct sti_err *failure)
 {
     while (waiting != NULL) {
-        struct brk_change *next = waiting->next;
-        brk_topic_call_answer(waiting->call, failure->code, failure);
+        struct broker_change *next = waiting->next;
+        broker_topic_call_answer(waiting->call, failure->code, failure);
         change_free(waiting);
         waiting = next;
     }
 }
 
-void brk_applied_index_schedule(struct broker *broker)
+void broker_applied_index_schedule(struct broker *broker)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     broker->topics->note_needed = true;
-    brk_ticker_schedule(&broker->topics->note_ticker, sti_now_us(broker->host));
+    broker_ticker_schedule(&broker->topics->note_ticker, sti_now_us(broker->host));
 }
 
-void brk_changes_take(struct brk_topic *topic, struct brk_change **list)
+void broker_changes_take(struct broker_topic *topic, struct broker_change **list)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
-    struct brk_change **end = &topic->waiting;
+    struct broker_change **end = &topic->waiting;
     while (*end != NULL) {
         end = &(*end)->next;
     }
@@ -199,7 +199,7 @@ void brk_changes_take(struct brk_topic *topic, struct brk_change **list)
     topic->waiting = NULL;
 }
 
-void brk_changes_answer(struct brk_change *list)
+void broker_changes_answer(struct broker_change *list)
 {
     struct sti_err none;
     sti_err_clear(&none);
@@ -207,10 +207,10 @@ void brk_changes_answer(struct brk_change *list)
 }
 
 /* Answer the caller of a finished deletion, or the creation that it has rolled back. */
-static void deletion_answer(struct brk_change *change, int status, const struct sti_err *err)
+static void deletion_answer(struct broker_change *change, int status, const struct sti_err *err)
 {
     if (change->call != NULL) {
-        brk_topic_call_answer(change->call, status, err);
+        broker_topic_call_answer(change->call, status, err);
     } else {
         change->cause.traits |= status == STI_OK ? 0 : STI_TRAIT_INDEFINITE;
         waiting_answer(change->waiting, &change->cause);
@@ -224,7 +224,7 @@ static void deletions_answer(struct broker *broker, const uint8_t id[16],
 {
     struct list ready = {0};
     pthread_mutex_lock(&broker->admin_mu);
-    LIST_FOR_EACH_SAFE (change, &broker->topics->deletions, struct brk_change, node) {
+    LIST_FOR_EACH_SAFE (change, &broker->topics->deletions, struct broker_change, node) {
         if (memcmp(change->id, id, sizeof change->id) == 0) {
             change->purged = true;
             change->failure = *failure;
@@ -235,15 +235,15 @@ static void deletions_answer(struct broker *broker, const uint8_t id[16],
         }
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    LIST_FOR_EACH_SAFE (change, &ready, struct brk_change, node) {
+    LIST_FOR_EACH_SAFE (change, &ready, struct broker_change, node) {
         deletion_answer(change, change->failure.code, &change->failure);
     }
 }
 
-void brk_deletion_purged(struct broker *broker, const uint8_t id[16])
+void broker_deletion_purged(struct broker *broker, const uint8_t id[16])
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    LIST_FOR_EACH (change, &broker->topics->deletions, struct brk_change, node) {
+    LIST_FOR_EACH (change, &broker->topics->deletions, struct broker_change, node) {
         change->purged = change->purged || memcmp(change->id, id, sizeof change->id) == 0;
     }
 }
@@ -253,7 +253,7 @@ void brk_deletion_purged(struct broker *broker, const uint8_t id[16])
  * @thread the metadata plugin's */
 static void deletion_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_change *change = STI_CONTAINER_OF(proposal, struct brk_change, proposal);
+    struct broker_change *change = STI_CONTAINER_OF(proposal, struct broker_change, proposal);
     struct broker *broker = change->broker;
     pthread_mutex_lock(&broker->admin_mu);
     change->committed = true;
@@ -269,11 +269,11 @@ static void deletion_done(struct sti_proposal *proposal, int status, const struc
     }
 }
 
-static bool roll_back(struct brk_topic *topic, struct brk_change *waiting,
+static bool roll_back(struct broker_topic *topic, struct broker_change *waiting,
                       const struct sti_err *failure);
 
 /* Fail calls whose change is committed, but whose partitions could not all be opened. */
-static void changes_fail(struct brk_topic *topic, struct brk_change *waiting,
+static void changes_fail(struct broker_topic *topic, struct broker_change *waiting,
                          const struct sti_err *failure)
 {
     if (waiting != NULL && !roll_back(topic, waiting, failure)) {
@@ -283,8 +283,8 @@ static void changes_fail(struct brk_topic *topic, struct brk_change *waiting,
     }
 }
 
-void brk_change_settled(struct brk_topic *topic, struct brk_change *waiting, bool gone,
-                        const struct sti_err *failure)
+void broker_change_settled(struct broker_topic *topic, struct broker_change *waiting, bool gone,
+                           const struct sti_err *failure)
 {
     if (!gone && failure->code != STI_OK) {
         changes_fail(topic, waiting, failure);
@@ -299,17 +299,18 @@ void brk_change_settled(struct brk_topic *topic, struct brk_change *waiting, boo
 /* Answer a call whose proposal has failed. An alteration that was computed from outdated settings,
  * or paid for too few partitions, runs again instead. So does a creation with a chosen ID whose name
  * is taken, because its own earlier attempt may have taken it. */
-static void call_rejected(const struct brk_change *change, int status, const struct sti_err *err)
+static void call_rejected(const struct broker_change *change, int status, const struct sti_err *err)
 {
     struct sti_topic_change *call = change->call;
     bool alters = status == STI_E_STALE_EPOCH && state_of(call)->kind->operation == STI_OP_ALTER;
     bool creates =
-        status == STI_E_ALREADY_EXISTS && change->creation && !brk_id_is_zero(call->topic_id);
+        status == STI_E_ALREADY_EXISTS && change->creation && !broker_id_is_zero(call->topic_id);
     struct sti_err cause;
     if (!alters && !creates) {
-        brk_topic_call_answer(call, status, err);
-    } else if (brk_topic_call_run(change->broker, call, state_of(call)->kind, &cause) != STI_OK) {
-        brk_topic_call_answer(call, cause.code, &cause);
+        broker_topic_call_answer(call, status, err);
+    } else if (broker_topic_call_run(change->broker, call, state_of(call)->kind, &cause) !=
+               STI_OK) {
+        broker_topic_call_answer(call, cause.code, &cause);
     }
 }
 
@@ -318,7 +319,7 @@ static void call_rejected(const struct brk_change *change, int status, const str
  * @thread the metadata plugin's */
 static void change_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_change *change = STI_CONTAINER_OF(proposal, struct brk_change, proposal);
+    struct broker_change *change = STI_CONTAINER_OF(proposal, struct broker_change, proposal);
     struct broker *broker = change->broker;
     struct sti_topic_change *call = change->call;
     struct sti_err failure;
@@ -331,18 +332,18 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
         change_free(change);
         return;
     }
-    struct brk_topic *topic = NULL;
+    struct broker_topic *topic = NULL;
     bool waits = false;
-    const struct cat_topic *cat = cat_find_id(broker->catalog->image, change->id);
-    if (cat != NULL) {
-        call->partition_count = cat->partition_count;
-        call->replication_factor = cat->replication;
-        memcpy(call->topic_id, cat->id, sizeof call->topic_id);
-        topic = brk_topic_get(broker, cat->name);
+    const struct catalog_topic *catalog = catalog_find_id(broker->catalog->image, change->id);
+    if (catalog != NULL) {
+        call->partition_count = catalog->partition_count;
+        call->replication_factor = catalog->replication;
+        memcpy(call->topic_id, catalog->id, sizeof call->topic_id);
+        topic = broker_topic_get(broker, catalog->name);
         /* The partitions may be open already, while the note is not written yet. */
         bool unnoted = topic != NULL && topic->undone && topic->first_failure.code == STI_OK;
         if (unnoted && topic->pending == 0) {
-            brk_applied_index_schedule(broker);
+            broker_applied_index_schedule(broker);
         }
         if (topic != NULL && (topic->pending > 0 || unnoted)) {
             change->next = topic->waiting;
@@ -351,7 +352,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
             /* Some partitions may still be in the queue from the start of the node. */
             for (int32_t i = 0; i < topic->partition_count; i++) {
                 if (topic->partitions[i] != NULL) {
-                    brk_open_queue_prioritize(topic->partitions[i]);
+                    broker_open_queue_prioritize(topic->partitions[i]);
                 }
             }
         } else if (topic != NULL && change->adds) { /* the failure may be from long ago */
@@ -364,18 +365,18 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
     } else if (!waits) {
         waiting_answer(change, &failure);
     }
-    brk_topic_unref(topic);
+    broker_topic_unref(topic);
 }
 
 /* ---- proposals in flight -------------------------------------------------------------------- */
 
-static int change_submit(struct brk_change *change, struct sti_err *err)
+static int change_submit(struct broker_change *change, struct sti_err *err)
 {
     const struct sti_binding *metadata = &change->broker->metadata;
     return sti_metadata_of(metadata)->propose(metadata->self, &change->proposal, err);
 }
 
-static void change_ended(struct brk_change *change, int status, const struct sti_err *err)
+static void change_ended(struct broker_change *change, int status, const struct sti_err *err)
 {
     (change->deletion ? deletion_done : change_done)(&change->proposal, status, err);
 }
@@ -385,14 +386,14 @@ static bool client_has_room(struct broker *broker, uint64_t client)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     uint64_t cost = 0;
-    LIST_FOR_EACH (change, &broker->topics->flying, struct brk_change, turn) {
+    LIST_FOR_EACH (change, &broker->topics->flying, struct broker_change, turn) {
         cost += change->client == client ? change->cost : 0;
     }
     return cost < FLYING_COST_MAX;
 }
 
 /* Count a change as in flight, or else queue it. @return false if it is queued */
-static bool turn_begin(struct brk_change *change)
+static bool turn_begin(struct broker_change *change)
 {
     struct broker *broker = change->broker;
     pthread_mutex_lock(&broker->admin_mu);
@@ -404,15 +405,15 @@ static bool turn_begin(struct brk_change *change)
 
 /* Remove `ended` from the changes in flight, unless it is NULL.
  * @return the next change of the client, which is now in flight; NULL if none can be */
-static struct brk_change *turn_next(struct broker *broker, uint64_t client,
-                                    struct brk_change *ended)
+static struct broker_change *turn_next(struct broker *broker, uint64_t client,
+                                       struct broker_change *ended)
 {
-    struct brk_change *next = NULL;
+    struct broker_change *next = NULL;
     pthread_mutex_lock(&broker->admin_mu);
     if (ended != NULL) {
         list_remove(&ended->turn);
     }
-    LIST_FOR_EACH (change, &broker->topics->queued, struct brk_change, turn) {
+    LIST_FOR_EACH (change, &broker->topics->queued, struct broker_change, turn) {
         if (change->client == client) {
             next = client_has_room(broker, client) ? change : NULL;
             break;
@@ -428,17 +429,17 @@ static struct brk_change *turn_next(struct broker *broker, uint64_t client,
 
 /* End the turn of a change whose proposal has ended with `status`, and propose the next ones of its
  * client. Without a controller they fail at once, instead of timing out one after another. */
-static void turn_end(struct brk_change *change, int status)
+static void turn_end(struct broker_change *change, int status)
 {
     struct broker *broker = change->broker;
     bool stuck = status == STI_E_TIMED_OUT || status == STI_E_NOT_CONTROLLER;
-    struct brk_change *next = turn_next(broker, change->client, change);
+    struct broker_change *next = turn_next(broker, change->client, change);
     while (next != NULL) {
         struct sti_err err;
         int rc = stuck ? sti_err_set(&err, STI_E_UNAVAILABLE,
                                      "the cluster did not commit an earlier change; try again")
                        : change_submit(next, &err);
-        struct brk_change *failed = rc == STI_OK ? NULL : next;
+        struct broker_change *failed = rc == STI_OK ? NULL : next;
         next = turn_next(broker, change->client, failed);
         if (failed != NULL) {
             change_ended(failed, rc, &err);
@@ -449,7 +450,7 @@ static void turn_end(struct brk_change *change, int status)
 /* @thread the metadata plugin's */
 static void proposal_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_change *change = STI_CONTAINER_OF(proposal, struct brk_change, proposal);
+    struct broker_change *change = STI_CONTAINER_OF(proposal, struct broker_change, proposal);
     if (change->cost > 0) {
         turn_end(change, status);
     }
@@ -458,10 +459,10 @@ static void proposal_done(struct sti_proposal *proposal, int status, const struc
 
 /* ---- the calls ------------------------------------------------------------------------------ */
 
-void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call,
-                         const struct brk_topic_call_kind *kind)
+void broker_topic_call_init(struct broker *broker, struct sti_topic_change *call,
+                            const struct broker_topic_call_kind *kind)
 {
-    call->flags &= call->request == NULL ? UINT32_MAX : ~BRK_TOPIC_INTERNAL;
+    call->flags &= call->request == NULL ? UINT32_MAX : ~BROKER_TOPIC_INTERNAL;
     *state_of(call) = (struct call_state){.broker = broker, .kind = kind};
     call->status = STI_OK;
     call->partition_count = 0;
@@ -477,8 +478,8 @@ void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call,
 
 /* List a change that adds partitions until it is applied. If it reserves them, check the limits
  * again. So the changes of one node cannot exceed a limit together, even before
- * CAT_LEVEL_TOPIC_LIMITS. */
-static int change_reserve(struct broker *broker, struct brk_change *change, struct sti_err *err)
+ * CATALOG_LEVEL_TOPIC_LIMITS. */
+static int change_reserve(struct broker *broker, struct broker_change *change, struct sti_err *err)
 {
     struct sti_topic_change *call = change->call;
     int32_t more = change->growth.partitions;
@@ -486,7 +487,7 @@ static int change_reserve(struct broker *broker, struct brk_change *change, stru
 
     pthread_mutex_lock(&broker->admin_mu);
     if (change->growth.reserves) {
-        rc = brk_topic_limits_check(broker, call, "", more, change->creation, err);
+        rc = broker_topic_limits_check(broker, call, "", more, change->creation, err);
     }
 
     if (rc == STI_OK && change->growth.reserves) {
@@ -505,20 +506,20 @@ static int change_reserve(struct broker *broker, struct brk_change *change, stru
 }
 
 /* Allocate a change. `command` is given, and may be NULL. Returns NULL if out of memory. */
-static struct brk_change *change_new(struct broker *broker, const uint8_t id[16], uint8_t *command,
-                                     size_t len, enum brk_change_kind kind)
+static struct broker_change *change_new(struct broker *broker, const uint8_t id[16],
+                                        uint8_t *command, size_t len, enum broker_change_kind kind)
 {
-    struct brk_change *change = command == NULL ? NULL : calloc(1, sizeof *change);
+    struct broker_change *change = command == NULL ? NULL : calloc(1, sizeof *change);
     if (change == NULL) {
         free(command);
         return NULL;
     }
     change->broker = broker;
     change->command = command;
-    change->creation = kind == BRK_CHANGE_CREATE;
-    change->deletion = kind == BRK_CHANGE_DELETE;
+    change->creation = kind == BROKER_CHANGE_CREATE;
+    change->deletion = kind == BROKER_CHANGE_DELETE;
     memcpy(change->id, id, sizeof change->id);
-    change->adds = kind == BRK_CHANGE_CREATE || kind == BRK_CHANGE_ADD_PARTITIONS;
+    change->adds = kind == BROKER_CHANGE_CREATE || kind == BROKER_CHANGE_ADD_PARTITIONS;
     change->proposal = (struct sti_proposal){.struct_size = sizeof change->proposal,
                                              .flags = change->adds ? 0 : STI_PROPOSAL_FREES_SPACE,
                                              .command = command,
@@ -528,7 +529,7 @@ static struct brk_change *change_new(struct broker *broker, const uint8_t id[16]
 }
 
 /* Propose a change. It is freed here after an error, and otherwise when it is answered. */
-static int change_send(struct brk_change *change, struct sti_err *err)
+static int change_send(struct broker_change *change, struct sti_err *err)
 {
     struct broker *broker = change->broker;
     if (change->deletion) {
@@ -552,11 +553,12 @@ static int change_send(struct brk_change *change, struct sti_err *err)
     return rc;
 }
 
-int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
-                       uint8_t *command, size_t len, struct brk_bill bill,
-                       enum brk_change_kind kind, struct brk_growth growth, struct sti_err *err)
+int broker_change_propose(struct broker *broker, struct sti_topic_change *call,
+                          const uint8_t id[16], uint8_t *command, size_t len,
+                          struct broker_bill bill, enum broker_change_kind kind,
+                          struct broker_growth growth, struct sti_err *err)
 {
-    struct brk_change *change = change_new(broker, id, command, len, kind);
+    struct broker_change *change = change_new(broker, id, command, len, kind);
     if (change == NULL) {
         free(growth.replicas);
         return sti_err_set(err, STI_E_NO_MEMORY, "topic %s: out of memory", call->name);
@@ -565,33 +567,34 @@ int brk_change_propose(struct broker *broker, struct sti_topic_change *call, con
     change->growth = growth;
     change->call = call;
     change->client = client_key(bill.caller, strlen(bill.caller));
-    change->cost = brk_bill_cost(bill);
+    change->cost = broker_bill_cost(bill);
     return change_send(change, err);
 }
 
 /* If `waiting` contains the creation of the topic, delete the topic and answer the calls
  * afterwards. The topic stays if a producer may have written to it.
  * @return false if no deletion was proposed; the caller then answers `waiting` */
-static bool roll_back(struct brk_topic *topic, struct brk_change *waiting,
+static bool roll_back(struct broker_topic *topic, struct broker_change *waiting,
                       const struct sti_err *failure)
 {
     struct broker *broker = topic->broker;
-    struct brk_partition *part;
+    struct broker_partition *part;
     bool created = false;
-    bool unused = !broker->clustered && atomic_load(&broker->state) == BRK_SERVING;
-    for (const struct brk_change *change = waiting; change != NULL; change = change->next) {
+    bool unused = !broker->clustered && atomic_load(&broker->state) == BROKER_SERVING;
+    for (const struct broker_change *change = waiting; change != NULL; change = change->next) {
         created = created || change->creation;
     }
-    for (int32_t at = 0; created && unused && (part = brk_partition_next(topic, &at)) != NULL;) {
-        unused = brk_partition_suspend_if_empty(part, failure);
-        brk_partition_unref(part);
+    for (int32_t at = 0; created && unused && (part = broker_partition_next(topic, &at)) != NULL;) {
+        unused = broker_partition_suspend_if_empty(part, failure);
+        broker_partition_unref(part);
     }
     if (!created || !unused) {
         return false;
     }
     size_t len = 0;
-    uint8_t *command = cat_encode_delete(topic->id, &len);
-    struct brk_change *change = change_new(broker, topic->id, command, len, BRK_CHANGE_DELETE);
+    uint8_t *command = catalog_encode_delete(topic->id, &len);
+    struct broker_change *change =
+        change_new(broker, topic->id, command, len, BROKER_CHANGE_DELETE);
     if (change == NULL) {
         return false;
     }
@@ -600,7 +603,8 @@ static bool roll_back(struct brk_topic *topic, struct brk_change *waiting,
     return change_send(change, NULL) == STI_OK;
 }
 
-int32_t brk_topic_default_replication(const struct broker *broker, const struct cat_image *image)
+int32_t broker_topic_default_replication(const struct broker *broker,
+                                         const struct catalog_image *image)
 {
     /* The nodes of a new cluster register one after the other, and the first topic must wait for
      * them. Later, a node of node.cluster that is not registered has been removed. */
@@ -609,10 +613,10 @@ int32_t brk_topic_default_replication(const struct broker *broker, const struct 
     if ((broker->partitions->replication.vtable->caps & STI_REPLICATION_MANY) == 0) {
         return 1;
     }
-    return cat_default_replication(image, forming ? broker->host->node->cluster_count : 0);
+    return catalog_default_replication(image, forming ? broker->host->node->cluster_count : 0);
 }
 
-/* Copy the replica lists of the changes in progress, in the form that cat_place takes. Without
+/* Copy the replica lists of the changes in progress, in the form that catalog_place takes. Without
  * them, all topics of one request would get the same leader.
  * @return the caller frees it; NULL if there are none, or memory has run out
  * @locks admin_mu held */
@@ -629,8 +633,8 @@ static int32_t *pending_replicas(struct broker *broker)
     }
 
     size_t used = 0;
-    LIST_FOR_EACH (change, &broker->topics->reserved, struct brk_change, node) {
-        const struct brk_growth *growth = &change->growth;
+    LIST_FOR_EACH (change, &broker->topics->reserved, struct broker_change, node) {
+        const struct broker_growth *growth = &change->growth;
         size_t count = (size_t)growth->replication;
 
         for (size_t i = 0; i < (size_t)growth->partitions; i++) {
@@ -645,9 +649,9 @@ static int32_t *pending_replicas(struct broker *broker)
     return lists;
 }
 
-int32_t *brk_topic_place(struct broker *broker, const struct sti_topic_change *call,
-                         int32_t partitions, int32_t replication, uint32_t min_insync,
-                         struct sti_err *err)
+int32_t *broker_topic_place(struct broker *broker, const struct sti_topic_change *call,
+                            int32_t partitions, int32_t replication, uint32_t min_insync,
+                            struct sti_err *err)
 {
     int32_t *replicas = calloc((size_t)partitions * (size_t)replication + 1u, sizeof *replicas);
     if (replicas != NULL && partitions > 0 && call->replicas != NULL) {
@@ -656,20 +660,20 @@ int32_t *brk_topic_place(struct broker *broker, const struct sti_topic_change *c
 
     /* Under the lock, each change is either in the image or pending. */
     pthread_mutex_lock(&broker->admin_mu);
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     int32_t *pending = pending_replicas(broker);
     pthread_mutex_unlock(&broker->admin_mu);
 
     int rc = replicas == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-                              : cat_place(image, call->name, broker->host->node->node_id,
-                                          partitions, replication, pending, replicas, err);
+                              : catalog_place(image, call->name, broker->host->node->node_id,
+                                              partitions, replication, pending, replicas, err);
     free(pending);
 
     /* If any chosen node is down, all partitions have the same nodes. So the first one decides. */
     if (rc == STI_OK && replicas != NULL && partitions > 0 && image->nodes != NULL) {
         uint32_t up = 0;
         for (int32_t i = 0; i < replication; i++) {
-            up += cat_node_is_up(image, replicas[i]);
+            up += catalog_node_is_up(image, replicas[i]);
         }
         if (up < min_insync && up < (uint32_t)replication) {
             rc = sti_err_set(err, STI_E_UNAVAILABLE,
@@ -678,7 +682,7 @@ int32_t *brk_topic_place(struct broker *broker, const struct sti_topic_change *c
                              replication, min_insync, min_insync, up);
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     if (rc != STI_OK) {
         free(replicas);
         replicas = NULL;
@@ -695,30 +699,31 @@ static int call_authorize(struct broker *broker, const struct sti_topic_change *
     bool grows = call->partitions != -1 || (call->flags & STI_TOPIC_MUST_GROW) != 0;
     if (operation == STI_OP_ALTER && (!grows || call->config_count > 0)) {
         int resource = call->name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC;
-        bool may_alter = brk_is_authorized(broker, request, STI_OP_ALTER, resource, call->name);
+        bool may_alter = broker_is_authorized(broker, request, STI_OP_ALTER, resource, call->name);
         bool may_configure =
-            brk_is_authorized(broker, request, STI_OP_ALTER_CONFIGS, resource, call->name);
+            broker_is_authorized(broker, request, STI_OP_ALTER_CONFIGS, resource, call->name);
         if (may_alter != may_configure && (may_alter || !grows)) {
             operation = STI_OP_ALTER_CONFIGS;
         }
     }
-    return brk_authorize(broker, request, operation, call->name, err);
+    return broker_authorize(broker, request, operation, call->name, err);
 }
 
-int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call,
-                       const struct brk_topic_call_kind *kind, struct sti_err *err)
+int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
+                          const struct broker_topic_call_kind *kind, struct sti_err *err)
 {
     struct sti_err cause;
-    int rc = brk_node_check_serving(broker, err);
+    int rc = broker_node_check_serving(broker, err);
     if (rc != STI_OK) {
         return rc;
     }
     sti_err_clear(&cause);
-    brk_topic_call_init(broker, call, kind);
-    rc = brk_request_enter(broker, call->request, sti_now_us(broker->host), &call->retry_after_ms,
-                           &cause);
+    broker_topic_call_init(broker, call, kind);
+    rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
+                              &call->retry_after_ms, &cause);
     if (rc == STI_OK && (call->flags & STI_TOPIC_DEFAULTS) == 0) {
-        rc = brk_topic_blame(call, STI_TOPIC_PART_NAME, brk_topic_name_check(call->name, &cause));
+        rc = broker_topic_blame(call, STI_TOPIC_PART_NAME,
+                                broker_topic_name_check(call->name, &cause));
     } else if (rc == STI_OK && (kind->operation != STI_OP_ALTER || call->name[0] != '\0')) {
         rc = sti_err_set(&cause, STI_E_INVALID_ARGUMENT,
                          "to change the defaults of all topics, leave out the topic name");
@@ -728,11 +733,11 @@ int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call,
     }
     if (rc == STI_OK) {
         char caller[CLIENT_NAME_SIZE];
-        brk_owner_of(broker, call->request, caller);
+        broker_owner_of(broker, call->request, caller);
         rc = kind->run(broker, call, caller, &cause);
     }
     if (rc != STI_OK) {
-        brk_topic_call_answer(call, rc, &cause);
+        broker_topic_call_answer(call, rc, &cause);
     }
     return STI_OK;
 }

@@ -4,26 +4,27 @@
 
 #include "broker/topics/topics.h"
 
-enum { BRK_VALUE_SIZE = 96 /* bytes for a formatted value of a setting */ };
+enum { BROKER_VALUE_SIZE = 96 /* bytes for a formatted value of a setting */ };
 
-struct brk_change;
+struct broker_change;
 
 /* A topic of this node, with the fields that only this folder uses. apply.c explains them.
  * @locks admin_mu */
-struct brk_local_topic {
-    struct brk_topic topic; /* must be first: the last reference frees it */
+struct broker_local_topic {
+    struct broker_topic topic; /* must be first: the last reference frees it */
     bool held;
     int32_t postponed;     /* the committed partitions beyond topic.partition_count */
     struct list_node node; /* in topics->postponed, while `postponed` is not 0 */
 };
 
-static inline struct brk_local_topic *brk_local_of(struct brk_topic *topic)
+static inline struct broker_local_topic *broker_local_of(struct broker_topic *topic)
 {
-    return STI_CONTAINER_OF(topic, struct brk_local_topic, topic);
+    return STI_CONTAINER_OF(topic, struct broker_local_topic, topic);
 }
 
 /* Returns `rc`. If that is an error, it was caused by this part of the call. */
-static inline int brk_topic_blame(struct sti_topic_change *call, enum sti_topic_part part, int rc)
+static inline int broker_topic_blame(struct sti_topic_change *call, enum sti_topic_part part,
+                                     int rc)
 {
     if (rc != STI_OK) {
         call->refused = (int32_t)part;
@@ -34,216 +35,221 @@ static inline int brk_topic_blame(struct sti_topic_change *call, enum sti_topic_
 /* ---- settings.c ----------------------------------------------------------------------------- */
 
 /* The settings of a call in the form in which they are stored. A NULL value is a reset. */
-struct brk_settings {
+struct broker_settings {
     uint32_t count, base_count;
-    struct cat_setting
+    struct catalog_setting
         bases[TOPIC_SETTINGS_MAX]; /* the old values of lists that are extended or reduced */
-    struct cat_setting rows[TOPIC_SETTINGS_MAX + 2]; /* a creation may add two */
-    char texts[][TOPIC_CONFIG_VALUE_MAX + 1];        /* the values of the rows */
+    struct catalog_setting rows[TOPIC_SETTINGS_MAX + 2]; /* a creation may add two */
+    char texts[][TOPIC_CONFIG_VALUE_MAX + 1];            /* the values of the rows */
 };
 
 /* Check that each setting of a call is known, valid and given only once. With `alter`, a NULL value
  * resets a setting to its default.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_UNSUPPORTED */
-int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err);
+int broker_topic_settings_check(const struct sti_topic_change *call, bool alter,
+                                struct sti_err *err);
 /* Make all checks of a call's settings that concern one setting at a time, and convert them.
- * @param caller  the result of brk_owner_of
+ * @param caller  the result of broker_owner_of
  * @param out     returned (free), also after an error; it borrows strings from the call and the image
- * @return as brk_topic_settings_check; STI_E_PERMISSION_DENIED, STI_E_NO_MEMORY */
-int brk_topic_settings_prepare(struct broker *broker, const struct cat_image *image,
-                               struct sti_topic_change *call, bool alter, const char *caller,
-                               struct brk_settings **out, struct sti_err *err);
+ * @return as broker_topic_settings_check; STI_E_PERMISSION_DENIED, STI_E_NO_MEMORY */
+int broker_topic_settings_prepare(struct broker *broker, const struct catalog_image *image,
+                                  struct sti_topic_change *call, bool alter, const char *caller,
+                                  struct broker_settings **out, struct sti_err *err);
 /* Visit all settings of a topic or draft. One with the name "" stands for the cluster. */
-void brk_topic_settings_visit(const struct broker *broker, const struct cat_topic *topic,
-                              void (*visit)(void *arg, const struct sti_topic_config *config),
-                              void *arg);
+void broker_topic_settings_visit(const struct broker *broker, const struct catalog_topic *topic,
+                                 void (*visit)(void *arg, const struct sti_topic_config *config),
+                                 void *arg);
 
 /* ---- create.c and validate.c ---------------------------------------------------------------- */
 
 /* Create a topic on behalf of the node: a declared, automatic or internal topic. Unlike
  * sti_broker.create_topic, this needs no authorization and works before the node is serving. The
  * result always arrives through call->done. */
-void brk_topic_create(struct broker *broker, struct sti_topic_change *call);
-/* Like brk_topic_create, within the limits of a client. `owner` is borrowed until the return. */
-void brk_topic_create_for(struct broker *broker, struct sti_topic_change *call, const char *owner);
+void broker_topic_create(struct broker *broker, struct sti_topic_change *call);
+/* Like broker_topic_create, within the limits of a client. `owner` is borrowed until the return. */
+void broker_topic_create_for(struct broker *broker, struct sti_topic_change *call,
+                             const char *owner);
 /* Check that the topic's storage instance exists and supports its flush policy. This may be called
  * before the broker has started.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNSUPPORTED */
-int brk_topic_storage_check(const struct sti_host *host, const struct topic_config *values,
-                            struct sti_err *err);
+int broker_topic_storage_check(const struct sti_host *host, const struct topic_config *values,
+                               struct sti_err *err);
 /* Check that this node has an object store if the topic is tiered. This too may be called before
  * the broker has started. @return STI_OK, STI_E_UNSUPPORTED */
-int brk_topic_objects_check(const struct sti_host *host, const struct topic_config *values,
-                            struct sti_err *err);
+int broker_topic_objects_check(const struct sti_host *host, const struct topic_config *values,
+                               struct sti_err *err);
 /* Check the replica lists of a call that adds `more` partitions, if it has any.
  * @param replication  of the topic
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int brk_topic_replicas_check(const struct broker *broker, const struct cat_image *image,
-                             struct sti_topic_change *call, int32_t more, int32_t replication,
-                             struct sti_err *err);
+int broker_topic_replicas_check(const struct broker *broker, const struct catalog_image *image,
+                                struct sti_topic_change *call, int32_t more, int32_t replication,
+                                struct sti_err *err);
 /* Check the limits on topics and partitions before a proposal. Reserved changes count too. An
  * internal topic has no limits.
  * @param owner  of the topic
  * @param more   the number of new partitions
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED
  * @locks admin_mu held */
-int brk_topic_limits_check(struct broker *broker, const struct sti_topic_change *call,
-                           const char *owner, int32_t more, bool new_topic, struct sti_err *err);
+int broker_topic_limits_check(struct broker *broker, const struct sti_topic_change *call,
+                              const char *owner, int32_t more, bool new_topic, struct sti_err *err);
 /* The limits that the command of a call carries, so that they are checked again when it is applied.
  * @param shares  the topic has an owner, or the caller may not alter the cluster */
-struct cat_limits brk_topic_limits(const struct broker *broker, const struct cat_image *image,
-                                   const struct sti_topic_change *call, bool shares);
+struct catalog_limits broker_topic_limits(const struct broker *broker,
+                                          const struct catalog_image *image,
+                                          const struct sti_topic_change *call, bool shares);
 
 /* ---- limits.c: the owner "" is not limited -------------------------------------------------- */
 
-void brk_owners_init(struct broker *broker);
-void brk_owners_fini(struct broker *broker);
-/* Callback of cat_diff that charges the change of a topic. `ctx` is the broker.
+void broker_owners_init(struct broker *broker);
+void broker_owners_fini(struct broker *broker);
+/* Callback of catalog_diff that charges the change of a topic. `ctx` is the broker.
  * @locks admin_mu held */
-void brk_owner_recount(void *ctx, const struct cat_topic *before, const struct cat_topic *after);
+void broker_owner_recount(void *ctx, const struct catalog_topic *before,
+                          const struct catalog_topic *after);
 /* Check that an owner has room for more topics and partitions.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY
  * @locks admin_mu held */
-int brk_owner_limits_check(struct broker *broker, const char *owner, int32_t topics,
-                           int32_t partitions, struct sti_err *err);
+int broker_owner_limits_check(struct broker *broker, const char *owner, int32_t topics,
+                              int32_t partitions, struct sti_err *err);
 /* Count new or deleted partitions, but at least one, for controller_mutation_rate.
  * @return STI_OK, STI_E_THROTTLED (call->retry_after_ms is set) */
-int brk_mutations_take(struct broker *broker, struct sti_topic_change *call, int32_t partitions,
-                       struct sti_err *err);
+int broker_mutations_take(struct broker *broker, struct sti_topic_change *call, int32_t partitions,
+                          struct sti_err *err);
 
 /* The client that pays for a change, and the number of partitions that it pays for. */
-struct brk_bill {
+struct broker_bill {
     const char *caller;
     int32_t partitions;
 };
 
 /* The cost of a change, in partitions. It is 0 if the caller is not limited. */
-uint64_t brk_bill_cost(struct brk_bill bill);
+uint64_t broker_bill_cost(struct broker_bill bill);
 /* Check that a caller may use settings in their stored form.
  * @return STI_OK, STI_E_PERMISSION_DENIED */
-int brk_owner_settings_check(const struct broker *broker, const char *owner,
-                             const struct cat_setting *settings, uint32_t count,
-                             struct sti_err *err);
+int broker_owner_settings_check(const struct broker *broker, const char *owner,
+                                const struct catalog_setting *settings, uint32_t count,
+                                struct sti_err *err);
 
 /* ---- admin.c -------------------------------------------------------------------------------- */
 
 /* A change that adds no partitions may use the space that is reserved for a full disk. */
-enum brk_change_kind {
-    BRK_CHANGE_CREATE,
-    BRK_CHANGE_ADD_PARTITIONS,
-    BRK_CHANGE_SETTINGS,
-    BRK_CHANGE_DELETE
+enum broker_change_kind {
+    BROKER_CHANGE_CREATE,
+    BROKER_CHANGE_ADD_PARTITIONS,
+    BROKER_CHANGE_SETTINGS,
+    BROKER_CHANGE_DELETE
 };
 
 /* The partitions that a change adds. */
-struct brk_growth {
+struct broker_growth {
     int32_t partitions, replication;
-    int32_t *replicas; /* from brk_topic_place */
+    int32_t *replicas; /* from broker_topic_place */
     /* They count towards the limits on this node until the command is applied. It is false for a
      * command with shares: that may be refused, and must not displace others. */
     bool reserves;
 };
 
-struct brk_topic_call_kind {
+struct broker_topic_call_kind {
     int operation; /* STI_OP_CREATE, STI_OP_ALTER or STI_OP_DELETE */
     /* Check and propose the change. After an error the call has not been answered.
-     * @param caller  the result of brk_owner_of */
+     * @param caller  the result of broker_owner_of */
     int (*run)(struct broker *broker, struct sti_topic_change *call, const char *caller,
                struct sti_err *err);
 };
 
-/* Clear the results of a call, and store what brk_topic_call_answer needs in its state. */
-void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call,
-                         const struct brk_topic_call_kind *kind);
+/* Clear the results of a call, and store what broker_topic_call_answer needs in its state. */
+void broker_topic_call_init(struct broker *broker, struct sti_topic_change *call,
+                            const struct broker_topic_call_kind *kind);
 /* Set the result of a call, log it, and run call->done. `err` may be NULL with STI_OK. */
-void brk_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err);
+void broker_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err);
 /* Check deadline, quota, topic name and authorization, then call `run`. An error of these steps
  * becomes the answer of the call.
  * @return STI_OK; STI_E_UNAVAILABLE if the node is not serving: call->done does not run */
-int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call,
-                       const struct brk_topic_call_kind *kind, struct sti_err *err);
+int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
+                          const struct broker_topic_call_kind *kind, struct sti_err *err);
 /* Propose the command of a call with its bill, in the turn of the caller. After STI_OK, the call is
  * answered when the change is complete.
  * @param command  given; NULL means that the caller ran out of memory while encoding it
  * @param growth   its replicas are given
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, or an error of the metadata plugin */
-int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
-                       uint8_t *command, size_t len, struct brk_bill bill,
-                       enum brk_change_kind kind, struct brk_growth growth, struct sti_err *err);
+int broker_change_propose(struct broker *broker, struct sti_topic_change *call,
+                          const uint8_t id[16], uint8_t *command, size_t len,
+                          struct broker_bill bill, enum broker_change_kind kind,
+                          struct broker_growth growth, struct sti_err *err);
 /* Choose the nodes for new partitions, unless the call has replica lists. At least `min_insync` of
  * the chosen nodes of each partition are up.
  * @return node IDs, which the caller frees; NULL with STI_E_UNAVAILABLE or STI_E_NO_MEMORY in `err`
  */
-int32_t *brk_topic_place(struct broker *broker, const struct sti_topic_change *call,
-                         int32_t partitions, int32_t replication, uint32_t min_insync,
-                         struct sti_err *err);
+int32_t *broker_topic_place(struct broker *broker, const struct sti_topic_change *call,
+                            int32_t partitions, int32_t replication, uint32_t min_insync,
+                            struct sti_err *err);
 /* Release the reservations of the changes that `topic` now contains: the image counts them.
  * @locks admin_mu held */
-void brk_change_applied(struct broker *broker, const struct cat_topic *topic);
+void broker_change_applied(struct broker *broker, const struct catalog_topic *topic);
 
 /* Answer the calls in `waiting` after all partitions of a topic have opened or closed. They fail if
  * `failure` has a code.
  * @param gone  the topic is deleted, and its partitions were closed
  * @locks none */
-void brk_change_settled(struct brk_topic *topic, struct brk_change *waiting, bool gone,
-                        const struct sti_err *failure);
+void broker_change_settled(struct broker_topic *topic, struct broker_change *waiting, bool gone,
+                           const struct sti_err *failure);
 
 /* Record that a deleted topic has no files on this node. Its deletion is answered once committed.
  * @locks admin_mu held */
-void brk_deletion_purged(struct broker *broker, const uint8_t id[16]);
+void broker_deletion_purged(struct broker *broker, const uint8_t id[16]);
 /* Write the note soon, because files were created or deleted. Waiting calls are answered then.
  * @locks admin_mu held */
-void brk_applied_index_schedule(struct broker *broker);
+void broker_applied_index_schedule(struct broker *broker);
 /* Move the calls that wait for a topic to the front of `list`. @locks admin_mu held */
-void brk_changes_take(struct brk_topic *topic, struct brk_change **list);
+void broker_changes_take(struct broker_topic *topic, struct broker_change **list);
 /* Answer the calls in a list with STI_OK, and free the list. @locks none */
-void brk_changes_answer(struct brk_change *list);
+void broker_changes_answer(struct broker_change *list);
 
 /* ---- applied_index.c: the caller holds admin_mu, except for the functions _run and _stop ---- */
 
-/* Free the note that brk_applied_index_load has read. */
-void brk_applied_index_unload(struct broker *broker);
+/* Free the note that broker_applied_index_load has read. */
+void broker_applied_index_unload(struct broker *broker);
 /* True if an earlier process had begun command `index` when it wrote its last note. Always false
- * after brk_applied_index_unload. */
-bool brk_was_noted(const struct broker *broker, uint64_t index);
+ * after broker_applied_index_unload. */
+bool broker_was_noted(const struct broker *broker, uint64_t index);
 /* True if an earlier process had carried out command `index` for a partition. Always false after
- * brk_applied_index_unload.
+ * broker_applied_index_unload.
  * @param partition  -1 stands for the deletion of the topic */
-bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t id[16],
-                     int32_t partition);
+bool broker_was_applied(const struct broker *broker, uint64_t index, const uint8_t id[16],
+                        int32_t partition);
 /* Record that files of a topic have yet to be created or deleted. Takes a reference. */
-void brk_applied_index_track(struct brk_topic *topic);
+void broker_applied_index_track(struct broker_topic *topic);
 /* True if a deleted topic of this name still has files on this node. */
-bool brk_is_being_deleted(const struct broker *broker, const char *name);
+bool broker_is_being_deleted(const struct broker *broker, const char *name);
 /* Ticker function: write the note if it is needed. */
-uint64_t brk_applied_index_run(void *ctx);
+uint64_t broker_applied_index_run(void *ctx);
 /* Write the note for the last time, and release the topics. Call this after closing all
  * partitions. */
-void brk_applied_index_stop(struct broker *broker);
+void broker_applied_index_stop(struct broker *broker);
 
 /* ---- orphans.c, apply.c and metrics.c ------------------------------------------------------- */
 
 /* Ticker function: search for topics that have files but are not in the metadata (orphans.c). */
-uint64_t brk_orphans_run(void *ctx);
+uint64_t broker_orphans_run(void *ctx);
 /* Remove the files of deleted topics, if the node has missed more deletions than the metadata lists.
- * Call it after brk_watermarks_load, before any partition opens. It blocks. @locks none */
-void brk_orphans_remove_deleted(struct broker *broker);
+ * Call it after broker_watermarks_load, before any partition opens. It blocks. @locks none */
+void broker_orphans_remove_deleted(struct broker *broker);
 /* Ticker function: replace unusable replicas, and retry failed removals of files. A new failure
  * schedules the next run. */
-uint64_t brk_recheck_run(void *ctx);
+uint64_t broker_recheck_run(void *ctx);
 
 /* Remove the local files of a partition that has moved to other nodes, if they are older than the
  * move. Any thread.
  * @locks none */
-void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id);
+void broker_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id);
 
-void brk_topic_metrics_init(struct brk_topic_series *series);
-void brk_topic_metrics_fini(struct brk_topic_series *series);
+void broker_topic_metrics_init(struct broker_topic_series *series);
+void broker_topic_metrics_fini(struct broker_topic_series *series);
 /* Add a topic to the topic table or remove it, and update its row of metrics (metrics.c).
  * @param owner  the client that the topic counts for, or "" */
-void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic, const char *owner);
-void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic);
+void broker_topic_metrics_add(struct broker *broker, struct broker_topic *topic, const char *owner);
+void broker_topic_metrics_remove(struct broker *broker, struct broker_topic *topic);
 /* Remove a partition from the topic table, and add its counters to those of its topic. */
-void brk_topic_metrics_leave(struct brk_topic *topic, struct brk_partition *part);
+void broker_topic_metrics_leave(struct broker_topic *topic, struct broker_partition *part);
 
 #endif /* STREAMIT_BROKER_TOPICS_ADMIN_H */

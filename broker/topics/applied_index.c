@@ -29,52 +29,52 @@ static const char note_name[] = "done";
 
 /* ---- after a start -------------------------------------------------------------------------- */
 
-int brk_applied_index_load(struct broker *broker, struct sti_err *err)
+int broker_applied_index_load(struct broker *broker, struct sti_err *err)
 {
     int rc;
     Streamit__Internal__Done *done =
-        brk_note_load(broker, note_name, &streamit__internal__done__descriptor, &rc, err);
+        broker_note_load(broker, note_name, &streamit__internal__done__descriptor, &rc, err);
     if (done != NULL) {
-        brk_note_sort(done->undone, done->n_undone);
+        broker_note_sort(done->undone, done->n_undone);
     }
     broker->topics->stored_note = done;
     return rc;
 }
 
-void brk_applied_index_unload(struct broker *broker)
+void broker_applied_index_unload(struct broker *broker)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     Streamit__Internal__Done *done = broker->topics->stored_note;
     /* If the metadata has lost its newest commands, their indexes will be used again. */
     if (done->index > broker->catalog->image->index) {
-        brk_applied_index_schedule(broker);
+        broker_applied_index_schedule(broker);
     }
     streamit__internal__done__free_unpacked(done, NULL);
     broker->topics->stored_note = NULL;
 }
 
-bool brk_was_noted(const struct broker *broker, uint64_t index)
+bool broker_was_noted(const struct broker *broker, uint64_t index)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     const Streamit__Internal__Done *done = broker->topics->stored_note;
     return done != NULL && index <= done->index;
 }
 
-bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t id[16],
-                     int32_t partition)
+bool broker_was_applied(const struct broker *broker, uint64_t index, const uint8_t id[16],
+                        int32_t partition)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     const Streamit__Internal__Done *done = broker->topics->stored_note;
-    return brk_was_noted(broker, index) &&
-           brk_note_find(done->undone, done->n_undone, id, partition) == NULL;
+    return broker_was_noted(broker, index) &&
+           broker_note_find(done->undone, done->n_undone, id, partition) == NULL;
 }
 
 /* ---- pending changes of files --------------------------------------------------------------- */
 
-void brk_applied_index_track(struct brk_topic *topic)
+void broker_applied_index_track(struct broker_topic *topic)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
-    struct brk_topics *topics = topic->broker->topics;
+    struct broker_topics *topics = topic->broker->topics;
     topic->noted = false;
     if (!topic->undone) {
         atomic_fetch_add_explicit(&topic->refs, 1, memory_order_relaxed);
@@ -86,28 +86,28 @@ void brk_applied_index_track(struct brk_topic *topic)
 
 /* True if a partition's files have yet to be created. With `partition` -1: true if the files of a
  * deleted topic have yet to be removed. */
-static bool is_unfinished(const struct brk_topic *topic, int32_t partition)
+static bool is_unfinished(const struct broker_topic *topic, int32_t partition)
 {
     if (partition < 0) {
-        return topic->deleted && topic->removal != BRK_REMOVED;
+        return topic->deleted && topic->removal != BROKER_REMOVED;
     }
     if (partition >= topic->partition_count) {
         return true; /* it is postponed */
     }
     return topic->partitions[partition] != NULL &&
-           brk_partition_is_new(topic->partitions[partition]);
+           broker_partition_is_new(topic->partitions[partition]);
 }
 
 /* The number of partitions for which the note may need a row. */
-static int32_t committed_count(struct brk_topic *topic)
+static int32_t committed_count(struct broker_topic *topic)
 {
-    return topic->deleted ? 0 : topic->partition_count + brk_local_of(topic)->postponed;
+    return topic->deleted ? 0 : topic->partition_count + broker_local_of(topic)->postponed;
 }
 
-bool brk_is_being_deleted(const struct broker *broker, const char *name)
+bool broker_is_being_deleted(const struct broker *broker, const char *name)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    const struct brk_topic *topic = broker->topics->undone;
+    const struct broker_topic *topic = broker->topics->undone;
     while (topic != NULL && (!is_unfinished(topic, -1) || strcmp(topic->name, name) != 0)) {
         topic = topic->undone_next;
     }
@@ -121,13 +121,13 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
     STI_ASSERT_LOCKED(&broker->admin_mu);
     Streamit__Internal__Done done = STREAMIT__INTERNAL__DONE__INIT;
     size_t most = 0;
-    for (struct brk_topic *t = broker->topics->undone; t != NULL; t = t->undone_next) {
+    for (struct broker_topic *t = broker->topics->undone; t != NULL; t = t->undone_next) {
         t->noted = t->pending == 0;
         most += (size_t)committed_count(t) + 1;
     }
     done.index = broker->topics->index;
-    done.undone = cat_alloc_rows(most, sizeof **done.undone);
-    for (struct brk_topic *t = broker->topics->undone; done.undone != NULL && t != NULL;
+    done.undone = catalog_alloc_rows(most, sizeof **done.undone);
+    for (struct broker_topic *t = broker->topics->undone; done.undone != NULL && t != NULL;
          t = t->undone_next) {
         for (int32_t i = -1; i < committed_count(t); i++) {
             if (is_unfinished(t, i)) {
@@ -138,7 +138,7 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
             }
         }
     }
-    uint8_t *data = done.undone == NULL ? NULL : cat_pack(&done.base, len);
+    uint8_t *data = done.undone == NULL ? NULL : catalog_pack(&done.base, len);
     free(done.undone);
     return data;
 }
@@ -148,27 +148,27 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
 /* Answer the calls that waited for the note, and release the topics that have nothing pending. */
 static void note_ended(struct broker *broker)
 {
-    struct brk_change *waiting = NULL;
+    struct broker_change *waiting = NULL;
     pthread_mutex_lock(&broker->admin_mu);
-    for (struct brk_topic **at = &broker->topics->undone; *at != NULL;) {
-        struct brk_topic *topic = *at;
+    for (struct broker_topic **at = &broker->topics->undone; *at != NULL;) {
+        struct broker_topic *topic = *at;
         bool left = !topic->noted;
         for (int32_t i = -1; !left && i < committed_count(topic); i++) {
             left = is_unfinished(topic, i);
         }
         if (topic->noted) {
-            brk_changes_take(topic, &waiting);
+            broker_changes_take(topic, &waiting);
         }
         if (left) {
             at = &topic->undone_next;
         } else {
             *at = topic->undone_next;
             topic->undone = false;
-            brk_topic_unref(topic);
+            broker_topic_unref(topic);
         }
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    brk_changes_answer(waiting);
+    broker_changes_answer(waiting);
 }
 
 /* Write the note if it is needed. Returns false if the write failed. */
@@ -185,7 +185,7 @@ static bool note_write(struct broker *broker)
         return true;
     }
     STI_CRASH_POINT("topics.before_note");
-    int rc = brk_note_save(broker, note_name, data, len, &err);
+    int rc = broker_note_save(broker, note_name, data, len, &err);
     STI_CRASH_POINT("topics.after_note");
     if (rc != STI_OK) {
         sti_log(broker->host, STI_LOG_WARN, "topic_note_failed", err.msg,
@@ -198,13 +198,13 @@ static bool note_write(struct broker *broker)
     return rc == STI_OK;
 }
 
-uint64_t brk_applied_index_run(void *ctx)
+uint64_t broker_applied_index_run(void *ctx)
 {
     struct broker *broker = ctx;
-    return note_write(broker) ? BRK_NEVER : sti_now_us(broker->host) + RETRY_MS * UINT64_C(1000);
+    return note_write(broker) ? BROKER_NEVER : sti_now_us(broker->host) + RETRY_MS * UINT64_C(1000);
 }
 
-void brk_applied_index_stop(struct broker *broker)
+void broker_applied_index_stop(struct broker *broker)
 {
     pthread_mutex_lock(&broker->admin_mu);
     broker->topics->note_needed |= broker->topics->undone != NULL;
@@ -214,8 +214,8 @@ void brk_applied_index_stop(struct broker *broker)
                                             NULL); /* if never booted */
     broker->topics->stored_note = NULL;
     while (broker->topics->undone != NULL) {
-        struct brk_topic *topic = broker->topics->undone;
+        struct broker_topic *topic = broker->topics->undone;
         broker->topics->undone = topic->undone_next;
-        brk_topic_unref(topic);
+        broker_topic_unref(topic);
     }
 }

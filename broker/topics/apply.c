@@ -2,7 +2,7 @@
  *
  * Each command yields a new image. This file acts on its differences from the previous image, and
  * then publishes it. Partitions open and close on their own strands, and open in the order of
- * partition/lifecycle/open_queue.c. Each reports to brk_topic_settled. After the last partition of a topic,
+ * partition/lifecycle/open_queue.c. Each reports to broker_topic_settled. After the last partition of a topic,
  * the waiting calls are answered (admin.c). If files were created, the note is written first
  * (applied_index.c).
  *
@@ -32,18 +32,18 @@
 /* ---- local topics --------------------------------------------------------------------------- */
 
 /* True if this node has a replica of the partition. */
-static bool has_local_replica(const struct broker *broker, const struct cat_partition *from)
+static bool has_local_replica(const struct broker *broker, const struct catalog_partition *from)
 {
-    return cat_replica_index(from, broker->host->node->node_id) >= 0;
+    return catalog_replica_index(from, broker->host->node->node_id) >= 0;
 }
 
-static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic *from)
+static struct broker_topic *topic_new(struct broker *broker, const struct catalog_topic *from)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    struct brk_local_topic *local = calloc(1, sizeof *local);
-    struct brk_topic *topic = local != NULL ? &local->topic : NULL;
+    struct broker_local_topic *local = calloc(1, sizeof *local);
+    struct broker_topic *topic = local != NULL ? &local->topic : NULL;
     if (topic == NULL || (topic->name = strdup(from->name)) == NULL) {
-        brk_fatal(broker, "out of memory while applying a committed topic");
+        broker_fatal(broker, "out of memory while applying a committed topic");
     }
     atomic_init(&topic->refs, 1);
     topic->broker = broker;
@@ -57,46 +57,47 @@ static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic
 /* True if missing files of a partition may be created. That is so if this node has never created
  * them, or if the cluster does not rely on the replica, which then copies its log from the
  * leader. */
-static bool may_create(const struct broker *broker, const struct cat_topic *topic, int32_t i)
+static bool may_create(const struct broker *broker, const struct catalog_topic *topic, int32_t i)
 {
-    const struct cat_partition *p = &topic->partitions[i];
-    int replica = cat_replica_index(p, broker->host->node->node_id);
+    const struct catalog_partition *p = &topic->partitions[i];
+    int replica = catalog_replica_index(p, broker->host->node->node_id);
     uint32_t relied = p->isr | p->eligible | p->doubtful;
-    return !brk_was_applied(broker, p->added, topic->id, i) ||
+    return !broker_was_applied(broker, p->added, topic->id, i) ||
            (replica >= 0 && (relied >> replica & 1u) == 0);
 }
 
-static struct brk_partition *partition_new(struct brk_topic *topic, const struct cat_topic *from,
-                                           int32_t i, const struct topic_config *values)
+static struct broker_partition *partition_new(struct broker_topic *topic,
+                                              const struct catalog_topic *from, int32_t i,
+                                              const struct topic_config *values)
 {
     bool create = may_create(topic->broker, from, i);
-    struct brk_watermarks_entry checkpoint;
-    struct brk_partition *part =
-        brk_partition_new(topic, i, brk_role_new(&from->partitions[i]), values, create);
+    struct broker_watermarks_entry checkpoint;
+    struct broker_partition *part =
+        broker_partition_new(topic, i, broker_role_new(&from->partitions[i]), values, create);
     if (part == NULL) {
-        brk_fatal(topic->broker, "out of memory while applying committed partitions");
+        broker_fatal(topic->broker, "out of memory while applying committed partitions");
     }
-    brk_remote_update(part, from);
+    broker_remote_update(part, from);
     bool stored = !topic->broker->topics->booted &&
-                  brk_watermarks_find(topic->broker, topic->id, i, &checkpoint);
+                  broker_watermarks_find(topic->broker, topic->id, i, &checkpoint);
     if (stored) {
-        brk_partition_restore(part, &checkpoint);
+        broker_partition_restore(part, &checkpoint);
     }
     return part;
 }
 
 /* Give the local topic the first `count` committed partitions. A deleted topic also gets those that
  * have no replica here, since their files may be left. */
-static void topic_grow(struct brk_topic *topic, const struct cat_topic *from, int32_t count)
+static void topic_grow(struct broker_topic *topic, const struct catalog_topic *from, int32_t count)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     struct broker *broker = topic->broker;
-    struct brk_table_shard *shard = brk_shard_of(broker, topic->name);
+    struct broker_table_shard *shard = broker_shard_of(broker, topic->name);
     int32_t old_count = topic->partition_count;
     struct topic_config values;
-    struct brk_partition **grown = calloc((size_t)count, sizeof(*grown));
+    struct broker_partition **grown = calloc((size_t)count, sizeof(*grown));
     if (grown == NULL) {
-        brk_fatal(broker, "out of memory while applying committed partitions");
+        broker_fatal(broker, "out of memory while applying committed partitions");
     }
     topic_config_of(broker->defaults, from, &values);
     for (int32_t i = 0; i < count; i++) {
@@ -106,7 +107,7 @@ static void topic_grow(struct brk_topic *topic, const struct cat_topic *from, in
                        : NULL;
     }
     pthread_rwlock_wrlock(&shard->lock);
-    struct brk_partition **old = topic->partitions;
+    struct broker_partition **old = topic->partitions;
     topic->partitions = grown;
     topic->partition_count = count;
     pthread_rwlock_unlock(&shard->lock);
@@ -118,7 +119,7 @@ static void topic_grow(struct brk_topic *topic, const struct cat_topic *from, in
 static int64_t removals_max(const struct broker *broker)
 {
     enum { BACKLOG_MAX = 20000 };
-    uint32_t partitions = brk_topics_capacity(broker->host, broker->topics->conf).partitions;
+    uint32_t partitions = broker_topics_capacity(broker->host, broker->topics->conf).partitions;
     return partitions < BACKLOG_MAX ? partitions : BACKLOG_MAX;
 }
 
@@ -126,15 +127,15 @@ static int64_t removals_max(const struct broker *broker)
 static bool has_backlog(const struct broker *broker, uint64_t owner)
 {
     int64_t count = 0;
-    for (const struct brk_topic *t = broker->topics->undone; t != NULL; t = t->undone_next) {
+    for (const struct broker_topic *t = broker->topics->undone; t != NULL; t = t->undone_next) {
         count += t->deleted && t->pending > 0 && t->owner == owner ? t->partition_count : 0;
     }
     return count > removals_max(broker);
 }
 
-static void topic_set_postponed(struct brk_topic *topic, int32_t count)
+static void topic_set_postponed(struct broker_topic *topic, int32_t count)
 {
-    struct brk_local_topic *local = brk_local_of(topic);
+    struct broker_local_topic *local = broker_local_of(topic);
     local->postponed = count;
     list_remove(&local->node);
     if (count > 0) {
@@ -143,7 +144,8 @@ static void topic_set_postponed(struct brk_topic *topic, int32_t count)
 }
 
 /* Add the committed partitions that the topic lacks, or postpone them. The caller opens them. */
-static void topic_extend(struct brk_topic *topic, const struct cat_topic *from, bool postpone)
+static void topic_extend(struct broker_topic *topic, const struct catalog_topic *from,
+                         bool postpone)
 {
     int32_t old_count = topic->partition_count;
     bool unfinished = postpone;
@@ -152,14 +154,14 @@ static void topic_extend(struct brk_topic *topic, const struct cat_topic *from, 
         topic_grow(topic, from, from->partition_count);
     }
     for (int32_t i = old_count; i < topic->partition_count; i++) {
-        unfinished |= topic->partitions[i] != NULL && brk_partition_is_new(topic->partitions[i]);
+        unfinished |= topic->partitions[i] != NULL && broker_partition_is_new(topic->partitions[i]);
     }
     if (unfinished) {
-        brk_applied_index_track(topic);
+        broker_applied_index_track(topic);
     }
 }
 
-static void topic_pending_add(struct brk_topic *topic)
+static void topic_pending_add(struct broker_topic *topic)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     if (topic->pending == 0) {
@@ -169,28 +171,28 @@ static void topic_pending_add(struct brk_topic *topic)
     sti_work_begin(topic->broker->pending);
 }
 
-static void partition_open(struct brk_topic *topic, struct brk_partition *part, bool urgent)
+static void partition_open(struct broker_topic *topic, struct broker_partition *part, bool urgent)
 {
     topic_pending_add(topic);
-    if (!brk_local_of(topic)->held) {
-        brk_partition_open(part, urgent);
+    if (!broker_local_of(topic)->held) {
+        broker_partition_open(part, urgent);
     }
 }
 
 /* Count a close as pending. In a held topic, it takes the place of the open that never began. */
-static void partition_prepare_close(struct brk_topic *topic, struct brk_partition *part)
+static void partition_prepare_close(struct broker_topic *topic, struct broker_partition *part)
 {
-    if (brk_local_of(topic)->held) {
-        brk_partition_adopt(part);
+    if (broker_local_of(topic)->held) {
+        broker_partition_adopt(part);
     } else {
         topic_pending_add(topic);
     }
 }
 
 /* True if partitions of a deleted topic of this name are still closing. Unlike with
- * brk_is_being_deleted, a removal that has failed does not count.
+ * broker_is_being_deleted, a removal that has failed does not count.
  * @param old  the first topic to look at, in the list `undone` */
-static bool name_is_closing(const struct brk_topic *old, const char *name)
+static bool name_is_closing(const struct broker_topic *old, const char *name)
 {
     while (old != NULL && !(old->deleted && old->pending > 0 && strcmp(old->name, name) == 0)) {
         old = old->undone_next;
@@ -201,21 +203,22 @@ static bool name_is_closing(const struct brk_topic *old, const char *name)
 /* Open the partitions of the topic of this name, if it is held and need not wait any longer. */
 static void topic_release(struct broker *broker, const char *name)
 {
-    struct brk_topic *topic = brk_topic_get(broker, name);
-    if (topic != NULL && brk_local_of(topic)->held &&
+    struct broker_topic *topic = broker_topic_get(broker, name);
+    if (topic != NULL && broker_local_of(topic)->held &&
         !name_is_closing(broker->topics->undone, name)) {
-        brk_local_of(topic)->held = false;
+        broker_local_of(topic)->held = false;
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            if (topic->partitions[i] != NULL && !brk_partition_is_leaving(topic->partitions[i])) {
-                brk_partition_open(topic->partitions[i], true);
+            if (topic->partitions[i] != NULL &&
+                !broker_partition_is_leaving(topic->partitions[i])) {
+                broker_partition_open(topic->partitions[i], true);
             }
         }
     }
-    brk_topic_unref(topic);
+    broker_topic_unref(topic);
 }
 
 /* Open the local partitions, starting at index `from`. `urgent` means that a client is waiting. */
-static void topic_open(struct brk_topic *topic, int32_t from, bool urgent)
+static void topic_open(struct broker_topic *topic, int32_t from, bool urgent)
 {
     for (int32_t i = from; i < topic->partition_count; i++) {
         if (topic->partitions[i] != NULL) {
@@ -227,31 +230,31 @@ static void topic_open(struct brk_topic *topic, int32_t from, bool urgent)
 /* Add and open the postponed partitions of an owner, if it has no backlog any more. */
 static void owner_resume(struct broker *broker, uint64_t owner)
 {
-    struct brk_topics *topics = broker->topics;
+    struct broker_topics *topics = broker->topics;
     if (list_is_empty(&topics->postponed) || !topics->booted || has_backlog(broker, owner)) {
         return;
     }
-    LIST_FOR_EACH_SAFE (local, &topics->postponed, struct brk_local_topic, node) {
-        struct brk_topic *topic = &local->topic;
+    LIST_FOR_EACH_SAFE (local, &topics->postponed, struct broker_local_topic, node) {
+        struct broker_topic *topic = &local->topic;
         int32_t old_count = topic->partition_count;
         if (topic->owner == owner) {
-            topic_extend(topic, cat_find(broker->catalog->image, topic->name), false);
+            topic_extend(topic, catalog_find(broker->catalog->image, topic->name), false);
             topic_open(topic, old_count, true);
         }
     }
 }
 
-static void topic_close(struct brk_topic *topic, bool remove)
+static void topic_close(struct broker_topic *topic, bool remove)
 {
     for (int32_t i = 0; i < topic->partition_count; i++) {
-        struct brk_partition *part = topic->partitions[i];
+        struct broker_partition *part = topic->partitions[i];
         if (part != NULL &&
-            !brk_partition_is_leaving(part)) { /* a leaving partition is already closing */
+            !broker_partition_is_leaving(part)) { /* a leaving partition is already closing */
             partition_prepare_close(topic, part);
-            brk_partition_close(part, remove);
+            broker_partition_close(part, remove);
         }
     }
-    brk_local_of(topic)->held = false; /* nothing is left to open */
+    broker_local_of(topic)->held = false; /* nothing is left to open */
 }
 
 static void count_metrics(struct broker *broker)
@@ -263,28 +266,28 @@ static void count_metrics(struct broker *broker)
 /* ---- partitions that move ------------------------------------------------------------------- */
 
 /* Create and open a replica that the cluster has assigned to this node. */
-static void partition_enter(struct brk_topic *topic, const struct cat_topic *from, int32_t i)
+static void partition_enter(struct broker_topic *topic, const struct catalog_topic *from, int32_t i)
 {
     struct topic_config values;
     topic_config_of(topic->broker->defaults, from, &values);
-    struct brk_partition *part = partition_new(topic, from, i, &values);
-    brk_table_put(topic, i, part);
-    brk_applied_index_track(topic);
+    struct broker_partition *part = partition_new(topic, from, i, &values);
+    broker_table_put(topic, i, part);
+    broker_applied_index_track(topic);
     partition_open(topic, part, true);
 }
 
 /* Close a replica and remove its files. `to` is the new state of the partition. */
-static void partition_leave(struct brk_topic *topic, struct brk_partition *part,
-                            const struct cat_partition *to)
+static void partition_leave(struct broker_topic *topic, struct broker_partition *part,
+                            const struct catalog_partition *to)
 {
-    brk_table_hide(topic, part);
+    broker_table_hide(topic, part);
     partition_prepare_close(topic, part);
-    brk_partition_leave(part, brk_role_new(to));
+    broker_partition_leave(part, broker_role_new(to));
 }
 
 /* Remove an unusable replica that no other node needs. partition_left then creates it again. */
-static void partition_replace(struct brk_topic *topic, struct brk_partition *part,
-                              const struct cat_partition *as)
+static void partition_replace(struct broker_topic *topic, struct broker_partition *part,
+                              const struct catalog_partition *as)
 {
     sti_log(topic->broker->host, STI_LOG_WARN, "replica_replaced",
             "the log of this replica is corrupted or missing: copying it from the leader",
@@ -295,40 +298,41 @@ static void partition_replace(struct brk_topic *topic, struct brk_partition *par
 
 /* Finish the removal of a replica. If the partition is assigned to this node again by now, start a
  * new, empty replica. */
-static void partition_left(struct brk_topic *topic, struct brk_partition *part)
+static void partition_left(struct broker_topic *topic, struct broker_partition *part)
 {
     struct broker *broker = topic->broker;
-    const struct cat_topic *cat = cat_find_id(broker->catalog->image, topic->id);
+    const struct catalog_topic *catalog = catalog_find_id(broker->catalog->image, topic->id);
     int32_t i = part->index;
-    brk_topic_metrics_leave(topic, part);
-    if (broker->topics->booted && cat != NULL && i < cat->partition_count &&
-        has_local_replica(broker, &cat->partitions[i])) {
-        partition_enter(topic, cat, i);
+    broker_topic_metrics_leave(topic, part);
+    if (broker->topics->booted && catalog != NULL && i < catalog->partition_count &&
+        has_local_replica(broker, &catalog->partitions[i])) {
+        partition_enter(topic, catalog, i);
     }
 }
 
-void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id)
+void broker_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id)
 {
     struct topic_config values;
-    struct brk_watermarks_entry checkpoint;
+    struct broker_watermarks_entry checkpoint;
     int32_t i = id->partition;
     pthread_mutex_lock(&broker->admin_mu);
-    struct brk_topic *topic = brk_topic_get(broker, id->topic);
-    const struct cat_topic *cat = cat_find_id(broker->catalog->image, id->topic_id);
-    bool moved = topic != NULL && cat != NULL && broker->topics->booted &&
-                 !brk_local_of(topic)->held && i < topic->partition_count &&
-                 topic->partitions[i] == NULL && !has_local_replica(broker, &cat->partitions[i]);
-    bool older = moved && brk_watermarks_find(broker, id->topic_id, i, &checkpoint) &&
-                 checkpoint.partition_epoch < cat->partitions[i].epoch;
+    struct broker_topic *topic = broker_topic_get(broker, id->topic);
+    const struct catalog_topic *catalog = catalog_find_id(broker->catalog->image, id->topic_id);
+    bool moved = topic != NULL && catalog != NULL && broker->topics->booted &&
+                 !broker_local_of(topic)->held && i < topic->partition_count &&
+                 topic->partitions[i] == NULL &&
+                 !has_local_replica(broker, &catalog->partitions[i]);
+    bool older = moved && broker_watermarks_find(broker, id->topic_id, i, &checkpoint) &&
+                 checkpoint.partition_epoch < catalog->partitions[i].epoch;
     if (older) {
-        topic_config_of(broker->defaults, cat, &values);
-        struct brk_partition *part = partition_new(topic, cat, i, &values);
-        brk_table_put(topic, i, part);
-        brk_partition_adopt(part);
-        partition_leave(topic, part, &cat->partitions[i]);
+        topic_config_of(broker->defaults, catalog, &values);
+        struct broker_partition *part = partition_new(topic, catalog, i, &values);
+        broker_table_put(topic, i, part);
+        broker_partition_adopt(part);
+        partition_leave(topic, part, &catalog->partitions[i]);
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    brk_topic_unref(topic);
+    broker_topic_unref(topic);
     if (moved) {
         sti_log(broker->host, older ? STI_LOG_INFO : STI_LOG_WARN,
                 older ? "replica_removed" : "replica_kept",
@@ -341,48 +345,49 @@ void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_i
 
 /* True if the local log is missing or beyond repair, the cluster does not rely on it, and enough
  * other replicas are in sync. */
-static bool should_replace(struct brk_partition *part, const struct cat_partition *current)
+static bool should_replace(struct broker_partition *part, const struct catalog_partition *current)
 {
-    int replica = cat_replica_index(current, part->broker->host->node->node_id);
+    int replica = catalog_replica_index(current, part->broker->host->node->node_id);
     uint32_t relied = current->isr | current->eligible | current->doubtful;
-    bool unusable = brk_partition_is_unusable(part);
+    bool unusable = broker_partition_is_unusable(part);
     return unusable && current->leader >= 0 && (relied >> replica & 1u) == 0 &&
            (uint32_t)__builtin_popcount(current->isr) >= current->min_insync;
 }
 
 /* Open a replica soon if clients need it, although their calls do not make it urgent: it belongs to a
  * coordinator, or its leader has too few in-sync replicas. `part` may be NULL. */
-static void open_if_needed(struct brk_partition *part, const struct cat_partition *state)
+static void open_if_needed(struct broker_partition *part, const struct catalog_partition *state)
 {
     if (part == NULL) {
         return;
     }
-    int32_t at = cat_replica_index(state, part->broker->host->node->node_id);
+    int32_t at = catalog_replica_index(state, part->broker->host->node->node_id);
     bool is_missed = state->leader >= 0 && at >= 0 && (state->isr >> at & 1) == 0 &&
                      (uint32_t)__builtin_popcount(state->isr) < state->min_insync;
-    if (is_missed || cat_is_journal(part->topic)) {
-        brk_open_queue_promote(part);
+    if (is_missed || catalog_is_journal(part->topic)) {
+        broker_open_queue_promote(part);
     }
 }
 
-static void partition_alter(struct brk_topic *topic, const struct cat_topic *after, int32_t i)
+static void partition_alter(struct broker_topic *topic, const struct catalog_topic *after,
+                            int32_t i)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
-    struct brk_partition *part = topic->partitions[i];
-    const struct cat_partition *current = &after->partitions[i];
+    struct broker_partition *part = topic->partitions[i];
+    const struct catalog_partition *current = &after->partitions[i];
     bool local = has_local_replica(topic->broker, current);
     if (part == NULL) {
         if (local) {
             partition_enter(topic, after, i);
         }
-    } else if (brk_partition_is_leaving(part)) {
+    } else if (broker_partition_is_leaving(part)) {
         return; /* partition_left checks the assignment again */
     } else if (!local) {
         partition_leave(topic, part, current);
     } else if (should_replace(part, current)) {
         partition_replace(topic, part, current);
     } else {
-        brk_partition_update_role(part, brk_role_new(current));
+        broker_partition_update_role(part, broker_role_new(current));
         open_if_needed(part, current);
     }
 }
@@ -390,21 +395,21 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
 /* ---- what a command changes ----------------------------------------------------------------- */
 
 /* Look for missing validators again, if a new, altered or deleted topic names one. */
-static void validator_note(struct broker *broker, const struct cat_topic *topic)
+static void validator_note(struct broker *broker, const struct catalog_topic *topic)
 {
-    if (cat_setting(topic, TOPIC_CONFIG_VALIDATOR, NULL) != NULL) {
-        brk_validators_schedule_report(broker);
+    if (catalog_setting(topic, TOPIC_CONFIG_VALIDATOR, NULL) != NULL) {
+        broker_validators_schedule_report(broker);
     }
 }
 
 /* @param undone  the tail of topics->undone that contains all deleted topics */
-static void topic_add_local(struct broker *broker, const struct cat_topic *from,
-                            const struct brk_topic *undone, bool urgent)
+static void topic_add_local(struct broker *broker, const struct catalog_topic *from,
+                            const struct broker_topic *undone, bool urgent)
 {
-    struct brk_topic *topic = topic_new(broker, from);
-    brk_local_of(topic)->held = name_is_closing(undone, from->name);
+    struct broker_topic *topic = topic_new(broker, from);
+    broker_local_of(topic)->held = name_is_closing(undone, from->name);
     topic_extend(topic, from, broker->topics->booted && has_backlog(broker, topic->owner));
-    brk_topic_metrics_add(broker, topic, from->owner);
+    broker_topic_metrics_add(broker, topic, from->owner);
     validator_note(broker, from);
     topic_open(topic, 0, urgent);
     for (int32_t i = 0; !urgent && i < topic->partition_count; i++) {
@@ -412,19 +417,19 @@ static void topic_add_local(struct broker *broker, const struct cat_topic *from,
     }
 }
 
-static void topic_alter(struct broker *broker, const struct cat_topic *before,
-                        const struct cat_topic *after)
+static void topic_alter(struct broker *broker, const struct catalog_topic *before,
+                        const struct catalog_topic *after)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     struct topic_config values;
-    struct brk_topic *topic = brk_topic_get(broker, after->name);
+    struct broker_topic *topic = broker_topic_get(broker, after->name);
     int32_t old_count = topic->partition_count;
     for (int32_t i = 0; i < old_count; i++) {
-        const struct cat_partition *previous = &before->partitions[i],
-                                   *current = &after->partitions[i];
+        const struct catalog_partition *previous = &before->partitions[i],
+                                       *current = &after->partitions[i];
         /* The remote log comes first: a new leader checks its log against it. */
         if (topic->partitions[i] != NULL && (before->remotes != NULL || after->remotes != NULL)) {
-            brk_remote_update(topic->partitions[i], after);
+            broker_remote_update(topic->partitions[i], after);
         }
         if (previous->leader_epoch != current->leader_epoch || previous->epoch != current->epoch) {
             partition_alter(topic, after, i);
@@ -436,7 +441,7 @@ static void topic_alter(struct broker *broker, const struct cat_topic *before,
         topic_config_of(broker->defaults, after, &values);
         for (int32_t i = 0; i < old_count; i++) {
             if (topic->partitions[i] != NULL) {
-                brk_partition_update_config(topic->partitions[i], &values);
+                broker_partition_update_config(topic->partitions[i], &values);
             }
         }
         if (after->partition_count > old_count) {
@@ -444,40 +449,41 @@ static void topic_alter(struct broker *broker, const struct cat_topic *before,
             topic_open(topic, old_count, true);
         }
     }
-    brk_topic_unref(topic);
+    broker_topic_unref(topic);
 }
 
-static void topic_drop(struct broker *broker, const struct cat_topic *from)
+static void topic_drop(struct broker *broker, const struct catalog_topic *from)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    struct brk_topic *topic = brk_topic_get(broker, from->name);
+    struct broker_topic *topic = broker_topic_get(broker, from->name);
     topic->deleted = true;
     topic_set_postponed(topic, 0);
     sti_err_clear(&topic->first_failure);
-    brk_topic_metrics_remove(broker, topic);
+    broker_topic_metrics_remove(broker, topic);
     validator_note(broker, from);
     topic_close(topic, true);
     if (topic->pending > 0) {
-        brk_applied_index_track(topic);
+        broker_applied_index_track(topic);
     } else { /* this node has no files of the topic */
-        topic->removal = BRK_REMOVED;
-        brk_deletion_purged(broker, topic->id);
+        topic->removal = BROKER_REMOVED;
+        broker_deletion_purged(broker, topic->id);
         if (topic->undone) { /* the next note releases it */
-            brk_applied_index_schedule(broker);
+            broker_applied_index_schedule(broker);
         }
     }
-    brk_topic_unref(topic); /* the reference from brk_topic_get */
-    brk_topic_unref(topic); /* the table's; each partition holds its own until it is closed */
+    broker_topic_unref(topic); /* the reference from broker_topic_get */
+    broker_topic_unref(topic); /* the table's; each partition holds its own until it is closed */
 }
 
-static void on_changed(void *ctx, const struct cat_topic *before, const struct cat_topic *after)
+static void on_changed(void *ctx, const struct catalog_topic *before,
+                       const struct catalog_topic *after)
 {
     struct broker *broker = ctx;
     if (after == NULL) {
         topic_drop(broker, before);
         return;
     }
-    brk_change_applied(broker, after);
+    broker_change_applied(broker, after);
     if (before == NULL) {
         topic_add_local(broker, after, broker->topics->undone, true);
     } else {
@@ -486,9 +492,9 @@ static void on_changed(void *ctx, const struct cat_topic *before, const struct c
 }
 
 /* Act on the changes in an image, and publish it. */
-static void image_install(struct broker *broker, struct cat_image *image)
+static void image_install(struct broker *broker, struct catalog_image *image)
 {
-    if (cat_find(image, CAT_TRANSACTIONS_TOPIC) != NULL) {
+    if (catalog_find(image, CATALOG_TRANSACTIONS_TOPIC) != NULL) {
         atomic_store(&broker->partitions->has_transactions, true);
     }
 
@@ -498,25 +504,25 @@ static void image_install(struct broker *broker, struct cat_image *image)
 
     /* The published index tells other nodes that the users and rules of this image hold here. */
     struct sti_err err;
-    if (!replays && brk_users_load(broker, image->access, &err) != STI_OK) {
-        brk_fatal(broker, err.msg);
+    if (!replays && broker_users_load(broker, image->access, &err) != STI_OK) {
+        broker_fatal(broker, err.msg);
     }
 
     /* Replication must know new nodes before it gets roles that name them. */
-    brk_cluster_before_publish(broker, broker->catalog->image, image);
+    broker_cluster_before_publish(broker, broker->catalog->image, image);
     pthread_mutex_lock(&broker->admin_mu);
     if (broker->topics->booted) {
-        cat_diff(broker->catalog->image, image, on_changed, broker);
+        catalog_diff(broker->catalog->image, image, on_changed, broker);
         broker->topics->index = image->index;
     }
-    cat_diff(broker->catalog->image, image, brk_owner_recount, broker);
+    catalog_diff(broker->catalog->image, image, broker_owner_recount, broker);
     bool removes = image->removals != broker->catalog->image->removals;
-    cat_publish(broker->catalog, image);
+    catalog_publish(broker->catalog, image);
     count_metrics(broker);
     pthread_mutex_unlock(&broker->admin_mu);
 
-    brk_users_upgrade_if_due(broker);
-    brk_cluster_after_publish(broker);
+    broker_users_upgrade_if_due(broker);
+    broker_cluster_after_publish(broker);
     if (removes) {
         broker->topics->removals_changed(broker);
     }
@@ -526,34 +532,34 @@ static void image_install(struct broker *broker, struct cat_image *image)
 
 /* Remove the files of the first `count` partitions of a deleted topic again, after a restart or a
  * failed attempt. */
-static void purge_retry(struct broker *broker, const struct cat_topic *from, int32_t count)
+static void purge_retry(struct broker *broker, const struct catalog_topic *from, int32_t count)
 {
-    struct brk_topic *topic = topic_new(broker, from);
+    struct broker_topic *topic = topic_new(broker, from);
     topic->deleted = true;
     topic_grow(topic, from, count);
-    brk_applied_index_track(topic);
+    broker_applied_index_track(topic);
     for (int32_t i = 0; i < topic->partition_count; i++) {
-        brk_partition_adopt(topic->partitions[i]);
+        broker_partition_adopt(topic->partitions[i]);
     }
     topic_close(topic, true);
-    brk_topic_unref(topic);
+    broker_topic_unref(topic);
 }
 
 /* Carry out the deletions that the note lacks, at a start. A client may have created and deleted any
  * number of partitions while this node was down, and each removal takes memory. Partitions that are
  * newer than the note have files only if the node stopped just after it had created them. So only
  * broker.partitions_max of them are tried, and orphans.c reports the files of the others. */
-static void purge_missed(struct broker *broker, const struct cat_page *deleted)
+static void purge_missed(struct broker *broker, const struct catalog_page *deleted)
 {
-    int64_t tries = brk_topics_capacity(broker->host, broker->topics->conf).partitions;
+    int64_t tries = broker_topics_capacity(broker->host, broker->topics->conf).partitions;
     for (uint32_t i = 0; deleted != NULL && i < deleted->count; i++) {
-        const struct cat_topic *topic = deleted->slots[i].topic;
-        if (brk_was_applied(broker, topic->deleted, topic->id, -1)) {
+        const struct catalog_topic *topic = deleted->slots[i].topic;
+        if (broker_was_applied(broker, topic->deleted, topic->id, -1)) {
             continue;
         }
         int32_t count = 0;
         while (count < topic->partition_count &&
-               (brk_was_noted(broker, topic->partitions[count].added) || tries-- > 0)) {
+               (broker_was_noted(broker, topic->partitions[count].added) || tries-- > 0)) {
             count++;
         }
         if (count > 0) {
@@ -566,42 +572,43 @@ static void purge_missed(struct broker *broker, const struct cat_page *deleted)
 static void replace_unusable(struct broker *broker)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    struct cat_cursor at = {0};
-    const struct cat_topic *from;
-    while (broker->topics->booted && (from = cat_next(broker->catalog->image, &at)) != NULL) {
-        struct brk_topic *topic = brk_topic_get(broker, from->name);
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *from;
+    while (broker->topics->booted && (from = catalog_next(broker->catalog->image, &at)) != NULL) {
+        struct broker_topic *topic = broker_topic_get(broker, from->name);
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            struct brk_partition *part = topic->partitions[i];
-            if (part != NULL && !brk_partition_is_leaving(part) &&
+            struct broker_partition *part = topic->partitions[i];
+            if (part != NULL && !broker_partition_is_leaving(part) &&
                 should_replace(part, &from->partitions[i])) {
                 partition_replace(topic, part, &from->partitions[i]);
             }
         }
-        brk_topic_unref(topic);
+        broker_topic_unref(topic);
     }
 }
 
-uint64_t brk_recheck_run(void *ctx)
+uint64_t broker_recheck_run(void *ctx)
 {
     struct broker *broker = ctx;
     pthread_mutex_lock(&broker->admin_mu);
     if (broker->clustered) {
         replace_unusable(broker);
     }
-    const struct cat_page *deleted = broker->catalog->image->deleted;
-    for (struct brk_topic *topic = broker->topics->undone; topic != NULL;
+    const struct catalog_page *deleted = broker->catalog->image->deleted;
+    for (struct broker_topic *topic = broker->topics->undone; topic != NULL;
          topic = topic->undone_next) {
         for (uint32_t i = 0;
-             topic->removal == BRK_REMOVAL_FAILED && deleted != NULL && i < deleted->count; i++) {
-            const struct cat_topic *from = deleted->slots[i].topic;
+             topic->removal == BROKER_REMOVAL_FAILED && deleted != NULL && i < deleted->count;
+             i++) {
+            const struct catalog_topic *from = deleted->slots[i].topic;
             if (memcmp(from->id, topic->id, sizeof topic->id) == 0) {
-                topic->removal = BRK_REMOVED; /* purge_retry tracks the files in a new topic */
+                topic->removal = BROKER_REMOVED; /* purge_retry tracks the files in a new topic */
                 purge_retry(broker, from, MIN(from->partition_count, topic->partition_count));
             }
         }
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    return BRK_NEVER;
+    return BROKER_NEVER;
 }
 
 /* ---- the state machine of the metadata plugin ----------------------------------------------- */
@@ -610,13 +617,13 @@ static int fsm_apply(void *ctx, uint64_t index, const void *command, size_t len,
                      struct sti_err *err)
 {
     struct broker *broker = ctx;
-    struct cat_image *next;
+    struct catalog_image *next;
     /* Only this thread replaces the current image. */
-    int rc = cat_apply(broker->catalog->image, index, command, len, &next, verdict, err);
+    int rc = catalog_apply(broker->catalog->image, index, command, len, &next, verdict, err);
     if (rc == STI_OK) {
         image_install(broker, next);
     } else if (broker->topics->booted || broker->clustered) {
-        brk_fatal(broker, err->msg);
+        broker_fatal(broker, err->msg);
     }
     return rc;
 }
@@ -625,7 +632,7 @@ static int fsm_recovered(void *ctx, uint64_t index, struct sti_err *err)
 {
     size_t len;
     int verdict;
-    uint8_t *command = cat_encode_recovery_bump(NULL, CAT_RECOVERED_EPOCHS, &len);
+    uint8_t *command = catalog_encode_recovery_bump(NULL, CATALOG_RECOVERED_EPOCHS, &len);
     int rc = command == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a command")
                              : fsm_apply(ctx, index, command, len, &verdict, err);
     free(command);
@@ -635,17 +642,17 @@ static int fsm_recovered(void *ctx, uint64_t index, struct sti_err *err)
 static int fsm_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
 {
     struct broker *broker = ctx;
-    const struct cat_image *image = cat_get(broker->catalog);
-    int rc = cat_snapshot(image, sink, err);
-    cat_unref(image);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    int rc = catalog_snapshot(image, sink, err);
+    catalog_unref(image);
     return rc;
 }
 
 static int fsm_restore(void *ctx, uint64_t index, const void *data, size_t len, struct sti_err *err)
 {
     struct broker *broker = ctx;
-    struct cat_image *image;
-    int rc = cat_restore(index, data, len, &image, err);
+    struct catalog_image *image;
+    int rc = catalog_restore(index, data, len, &image, err);
     if (rc == STI_OK) {
         image_install(broker, image);
     }
@@ -658,14 +665,14 @@ static void fsm_leadership(void *ctx, bool leader, uint64_t term)
     sti_log(broker->host, STI_LOG_INFO, "metadata_leadership",
             leader ? "this node is the controller now" : "this node is no longer the controller",
             STI_F_UINT("term", term));
-    brk_cluster_on_leadership(broker, leader, term);
+    broker_cluster_on_leadership(broker, leader, term);
 }
 
 static bool fsm_describe_node(void *ctx, int32_t node_id, struct sti_metadata_node *out)
 {
     struct broker *broker = ctx;
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_node *node = cat_node(image, node_id);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_node *node = catalog_node(image, node_id);
     bool registered = node != NULL;
 
     if (registered) {
@@ -673,54 +680,54 @@ static bool fsm_describe_node(void *ctx, int32_t node_id, struct sti_metadata_no
         (void)snprintf(out->rack, sizeof out->rack, "%s", node->rack);
     }
 
-    cat_unref(image);
+    catalog_unref(image);
     return registered;
 }
 
-const struct sti_metadata_fsm brk_fsm = {.struct_size = sizeof(struct sti_metadata_fsm),
-                                         .apply = fsm_apply,
-                                         .snapshot = fsm_snapshot,
-                                         .restore = fsm_restore,
-                                         .leadership = fsm_leadership,
-                                         .recovered = fsm_recovered,
-                                         .describe_node = fsm_describe_node};
+const struct sti_metadata_fsm broker_fsm = {.struct_size = sizeof(struct sti_metadata_fsm),
+                                            .apply = fsm_apply,
+                                            .snapshot = fsm_snapshot,
+                                            .restore = fsm_restore,
+                                            .leadership = fsm_leadership,
+                                            .recovered = fsm_recovered,
+                                            .describe_node = fsm_describe_node};
 
 /* ---- completion of opens and closes --------------------------------------------------------- */
 
-void brk_topics_schedule_recheck(struct broker *broker)
+void broker_topics_schedule_recheck(struct broker *broker)
 {
     uint64_t pause_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
     if (pause_us > 0) {
-        brk_ticker_schedule(&broker->topics->recheck, sti_now_us(broker->host) + pause_us);
+        broker_ticker_schedule(&broker->topics->recheck, sti_now_us(broker->host) + pause_us);
     }
 }
 
 /* Record whether a deleted topic's files were removed, and schedule a retry if not.
  * @locks admin_mu held */
-static void topic_removed(struct brk_topic *topic)
+static void topic_removed(struct broker_topic *topic)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     struct broker *broker = topic->broker;
     bool failed = topic->first_failure.code != STI_OK;
-    topic->removal = failed ? BRK_REMOVAL_FAILED : BRK_REMOVED;
+    topic->removal = failed ? BROKER_REMOVAL_FAILED : BROKER_REMOVED;
     if (failed) {
-        brk_topics_schedule_recheck(broker);
+        broker_topics_schedule_recheck(broker);
     }
 }
 
-void brk_topic_settled(struct brk_topic *topic, struct brk_partition *part, bool closed, int status,
-                       const struct sti_err *err)
+void broker_topic_settled(struct broker_topic *topic, struct broker_partition *part, bool closed,
+                          int status, const struct sti_err *err)
 {
     struct broker *broker = part->broker;
-    struct brk_change *waiting = NULL;
+    struct broker_change *waiting = NULL;
     atomic_store(&broker->topics->progress_us, sti_now_us(broker->host));
 
     pthread_mutex_lock(&broker->admin_mu);
-    bool left = closed && brk_partition_is_leaving(part) && !topic->deleted;
+    bool left = closed && broker_partition_is_leaving(part) && !topic->deleted;
     if (left) {
         partition_left(topic, part);
     } else if (!closed && status == STI_E_DATA_LOSS && broker->clustered) {
-        brk_topics_schedule_recheck(broker);
+        broker_topics_schedule_recheck(broker);
     }
     /* For a deleted topic only failed closes count; for any other topic only failed opens. */
     if (status != STI_OK && closed == topic->deleted && topic->first_failure.code == STI_OK) {
@@ -737,7 +744,7 @@ void brk_topic_settled(struct brk_topic *topic, struct brk_partition *part, bool
     }
     bool note = last && topic->undone && failure.code == STI_OK;
     if (note) {
-        brk_applied_index_schedule(broker);
+        broker_applied_index_schedule(broker);
     }
     bool answer = last && ((closed && !left) || !note); /* else note_ended answers */
     if (answer) {
@@ -745,63 +752,64 @@ void brk_topic_settled(struct brk_topic *topic, struct brk_partition *part, bool
         topic->waiting = NULL;
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    brk_offline_report(broker);
+    broker_offline_report(broker);
     if (answer) {
-        brk_change_settled(topic, waiting, gone, &failure);
+        broker_change_settled(topic, waiting, gone, &failure);
     }
     if (closed) {
-        brk_topic_unref(topic);
+        broker_topic_unref(topic);
     }
     sti_work_end(broker->pending);
 }
 
 /* ---- all topics at once --------------------------------------------------------------------- */
 
-void brk_topics_open_all(struct broker *broker)
+void broker_topics_open_all(struct broker *broker)
 {
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    brk_watermarks_load(broker); /* outside admin_mu, because it reads a file */
-    brk_orphans_remove_deleted(broker);
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
+    broker_watermarks_load(broker); /* outside admin_mu, because it reads a file */
+    broker_orphans_remove_deleted(broker);
 
     pthread_mutex_lock(&broker->admin_mu);
-    const struct cat_image *image = broker->catalog->image;
-    brk_open_queue_pause(broker);
+    const struct catalog_image *image = broker->catalog->image;
+    broker_open_queue_pause(broker);
     purge_missed(broker, image->deleted); /* first, so that a new topic of the same name is held */
-    const struct brk_topic *purged = broker->topics->undone; /* the others go in front of these */
-    while ((topic = cat_next(image, &at)) != NULL) {
+    const struct broker_topic *purged =
+        broker->topics->undone; /* the others go in front of these */
+    while ((topic = catalog_next(image, &at)) != NULL) {
         topic_add_local(broker, topic, purged, false);
     }
-    brk_applied_index_unload(broker);
+    broker_applied_index_unload(broker);
     broker->topics->index = image->index;
     broker->topics->booted = true;
     pthread_mutex_unlock(&broker->admin_mu);
-    brk_open_queue_resume(broker);
+    broker_open_queue_resume(broker);
 }
 
 /* Answer the requests that wait for a partition to open. */
 static void drain_partitions(struct broker *broker)
 {
-    struct brk_topic **topics = NULL;
-    int64_t count = brk_table_all(broker, &topics);
+    struct broker_topic **topics = NULL;
+    int64_t count = broker_table_all(broker, &topics);
     for (int64_t i = 0; i < count; i++) {
-        struct brk_partition *part;
-        for (int32_t at = 0; (part = brk_partition_next(topics[i], &at)) != NULL;) {
-            brk_partition_drain(part);
-            brk_partition_unref(part);
+        struct broker_partition *part;
+        for (int32_t at = 0; (part = broker_partition_next(topics[i], &at)) != NULL;) {
+            broker_partition_drain(part);
+            broker_partition_unref(part);
         }
-        brk_topic_unref(topics[i]);
+        broker_topic_unref(topics[i]);
     }
     free(topics);
 }
 
-void brk_topics_drain(struct broker *broker)
+void broker_topics_drain(struct broker *broker)
 {
-    brk_ticker_stop(&broker->topics->orphans.ticker);
-    brk_ticker_stop(&broker->topics->declared_ticker);
-    brk_ticker_stop(&broker->topics->recheck);
-    brk_ticker_stop(&broker->topics->note_ticker);
-    brk_ticker_stop(&broker->topics->validators_ticker);
+    broker_ticker_stop(&broker->topics->orphans.ticker);
+    broker_ticker_stop(&broker->topics->declared_ticker);
+    broker_ticker_stop(&broker->topics->recheck);
+    broker_ticker_stop(&broker->topics->note_ticker);
+    broker_ticker_stop(&broker->topics->validators_ticker);
     drain_partitions(broker);
 }
 
@@ -820,14 +828,14 @@ static bool wait_while_progressing(struct broker *broker, uint32_t timeout_ms)
 }
 
 /* Log each disk that still has open partitions of these topics. */
-static void log_unclosed(struct broker *broker, struct brk_topic **topics, int64_t count)
+static void log_unclosed(struct broker *broker, struct broker_topic **topics, int64_t count)
 {
-    const struct brk_disks *disks = broker->limits->disks;
+    const struct broker_disks *disks = broker->limits->disks;
 
     for (uint32_t d = 0; disks != NULL && d < disks->count; d++) {
         uint32_t unclosed = 0;
         for (int64_t i = 0; i < count; i++) {
-            unclosed += brk_topic_count_unclosed(topics[i], disks->rows[d]);
+            unclosed += broker_topic_count_unclosed(topics[i], disks->rows[d]);
         }
 
         if (unclosed > 0) {
@@ -839,12 +847,12 @@ static void log_unclosed(struct broker *broker, struct brk_topic **topics, int64
     }
 }
 
-bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
+bool broker_topics_close_all(struct broker *broker, uint32_t deadline_ms)
 {
-    struct brk_topic **topics = NULL;
+    struct broker_topic **topics = NULL;
     pthread_mutex_lock(&broker->admin_mu);
     broker->topics->booted = false; /* later commands take effect after a restart */
-    int64_t count = brk_table_all(broker, &topics);
+    int64_t count = broker_table_all(broker, &topics);
     for (int64_t i = 0; i < count; i++) {
         topic_close(topics[i], false);
     }
@@ -857,10 +865,10 @@ bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
         all = wait_while_progressing(broker, deadline_ms);
     }
 
-    brk_applied_index_stop(broker);
-    brk_watermarks_stop(broker);
+    broker_applied_index_stop(broker);
+    broker_watermarks_stop(broker);
     for (int64_t i = 0; i < count; i++) {
-        brk_topic_unref(topics[i]);
+        broker_topic_unref(topics[i]);
     }
     free(topics);
     return all;

@@ -28,7 +28,7 @@ enum {
 
 /* A topic that is being created. Freed by whichever ends last: the creation, or the request that
  * started it. */
-struct brk_auto_creation {
+struct broker_auto_creation {
     struct sti_topic_change call;
     struct list_node node; /* in topics->auto_creations. @locks admin_mu */
     struct broker *broker;
@@ -37,10 +37,10 @@ struct brk_auto_creation {
     char owner[CLIENT_NAME_SIZE];
 };
 
-static struct brk_auto_creation *auto_find(struct broker *broker, const char *name)
+static struct broker_auto_creation *auto_find(struct broker *broker, const char *name)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    LIST_FOR_EACH (entry, &broker->topics->auto_creations, struct brk_auto_creation, node) {
+    LIST_FOR_EACH (entry, &broker->topics->auto_creations, struct broker_auto_creation, node) {
         if (strcmp(entry->name, name) == 0) {
             return entry;
         }
@@ -53,7 +53,7 @@ static bool auto_has_room(struct broker *broker, const char *owner)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     int64_t max = broker->topics->conf->auto_create_parallel, own = 0;
-    LIST_FOR_EACH (entry, &broker->topics->auto_creations, struct brk_auto_creation, node) {
+    LIST_FOR_EACH (entry, &broker->topics->auto_creations, struct broker_auto_creation, node) {
         own += owner[0] != '\0' && strcmp(entry->owner, owner) == 0;
     }
     return broker->topics->auto_count < max && own < max - max / 2;
@@ -61,7 +61,7 @@ static bool auto_has_room(struct broker *broker, const char *owner)
 
 static void auto_done(struct sti_topic_change *call)
 {
-    struct brk_auto_creation *entry = call->user;
+    struct broker_auto_creation *entry = call->user;
     struct broker *broker = entry->broker;
     pthread_mutex_lock(&broker->admin_mu);
     list_remove(&entry->node);
@@ -87,13 +87,13 @@ static void auto_done(struct sti_topic_change *call)
 
 /* Register a creation. Returns NULL and sets *rc if the topic exists or is being created or
  * deleted, if too many creations are in progress, or if out of memory. */
-static struct brk_auto_creation *auto_begin(struct broker *broker, const char *name,
-                                            const char *owner, int *rc, struct sti_err *err)
+static struct broker_auto_creation *auto_begin(struct broker *broker, const char *name,
+                                               const char *owner, int *rc, struct sti_err *err)
 {
-    struct brk_auto_creation *entry = NULL;
+    struct broker_auto_creation *entry = NULL;
     pthread_mutex_lock(&broker->admin_mu);
-    if (auto_find(broker, name) != NULL || cat_find(broker->catalog->image, name) != NULL ||
-        brk_is_being_deleted(broker, name)) {
+    if (auto_find(broker, name) != NULL || catalog_find(broker->catalog->image, name) != NULL ||
+        broker_is_being_deleted(broker, name)) {
         *rc = sti_err_set(err, STI_E_UNAVAILABLE, "topic %s is being created; try again", name);
     } else if (!auto_has_room(broker, owner)) {
         *rc = sti_err_set(err, STI_E_UNAVAILABLE,
@@ -123,17 +123,17 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
                        bool asked, struct sti_err *err)
 {
     if (!broker->topics->conf->auto_create_topics ||
-        brk_node_check_serving(broker, NULL) != STI_OK) {
+        broker_node_check_serving(broker, NULL) != STI_OK) {
         return STI_E_UNKNOWN_TOPIC;
     }
-    int rc = brk_topic_name_check(name, err);
+    int rc = broker_topic_name_check(name, err);
     if (rc == STI_OK && sti_topic_is_internal(name) && !asked) {
         return sti_err_set(err, STI_E_UNKNOWN_TOPIC,
                            "topic %s does not exist, and this request creates no internal topic",
                            name);
     }
     if (rc == STI_OK) {
-        rc = brk_authorize(broker, request, STI_OP_CREATE, name, err);
+        rc = broker_authorize(broker, request, STI_OP_CREATE, name, err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -145,8 +145,8 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
                    : STI_E_UNKNOWN_TOPIC;
     }
     char owner[CLIENT_NAME_SIZE];
-    brk_owner_of(broker, request, owner);
-    struct brk_auto_creation *entry = auto_begin(broker, name, owner, &rc, err);
+    broker_owner_of(broker, request, owner);
+    struct broker_auto_creation *entry = auto_begin(broker, name, owner, &rc, err);
     if (entry == NULL) {
         return rc;
     }
@@ -157,7 +157,7 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
                 STI_F_STR("client_id", request->client_id), STI_F_STR("peer", request->peer),
                 STI_F_STR("trace_id", request->trace_id));
     }
-    brk_topic_create_for(broker, &entry->call, owner);
+    broker_topic_create_for(broker, &entry->call, owner);
     rc = sti_err_set(err, STI_E_UNAVAILABLE, "topic %s is being created; try again", name);
     pthread_mutex_lock(&broker->admin_mu);
     bool last = entry->ended;
@@ -175,31 +175,31 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
     return rc;
 }
 
-int brk_auto_create(struct broker *broker, const struct sti_request *request, const char *name,
-                    struct sti_err *err)
+int broker_auto_create(struct broker *broker, const struct sti_request *request, const char *name,
+                       struct sti_err *err)
 {
     return broker->topics->conf->auto_create_kafka_only
                ? STI_E_UNKNOWN_TOPIC
                : auto_create(broker, request, name, false, err);
 }
 
-int brk_auto_create_asked(struct broker *broker, const struct sti_request *request,
-                          const char *name, struct sti_err *err)
+int broker_auto_create_asked(struct broker *broker, const struct sti_request *request,
+                             const char *name, struct sti_err *err)
 {
     return auto_create(broker, request, name, true, err);
 }
 
 /* Kafka's producers wait for a missing topic without a message, and ask for it again and again. A
  * name that finds a slot gets exactly one line. Further names are left to the log's rate limit. */
-void brk_topic_log_missing(struct broker *broker, const struct sti_request *request,
-                           const char *name)
+void broker_topic_log_missing(struct broker *broker, const struct sti_request *request,
+                              const char *name)
 {
     uint64_t hash = siphash_slot(0, name, strlen(name)) | UINT64_C(1) << 63;
     bool stored = false;
     for (uint64_t i = 0; i < MISSING_PROBES && !stored; i++) {
         uint64_t found = 0;
         stored = atomic_compare_exchange_strong(
-            &broker->topics->missing[(hash + i) % BRK_MISSING_SLOTS], &found, hash);
+            &broker->topics->missing[(hash + i) % BROKER_MISSING_SLOTS], &found, hash);
         if (found == hash) {
             return;
         }
@@ -211,12 +211,12 @@ void brk_topic_log_missing(struct broker *broker, const struct sti_request *requ
             STI_F_STR("client_id", request->client_id), STI_F_STR("peer", request->peer));
 }
 
-static bool is_waited_for(const struct brk_wanted_topic *topic)
+static bool is_waited_for(const struct broker_wanted_topic *topic)
 {
     return topic->requests >= WAITING_REQUESTS && topic->last_us >= topic->first_us + WAITING_US;
 }
 
-static bool is_current(const struct brk_wanted_topic *topic, uint64_t now_us)
+static bool is_current(const struct broker_wanted_topic *topic, uint64_t now_us)
 {
     uint64_t keep_us = is_waited_for(topic) ? REPORTED_US : RETRY_GAP_US;
     return topic->requests > 0 && now_us < topic->last_us + keep_us;
@@ -224,13 +224,13 @@ static bool is_current(const struct brk_wanted_topic *topic, uint64_t now_us)
 
 /* Find or add a name. Returns NULL if the table is full. Nothing current is evicted: with more names
  * than slots, none would stay long enough to be reported. */
-static struct brk_wanted_topic *wanted_slot(struct brk_topics *topics, const char *name,
-                                            uint64_t now_us)
+static struct broker_wanted_topic *wanted_slot(struct broker_topics *topics, const char *name,
+                                               uint64_t now_us)
 {
     STI_ASSERT_LOCKED(&topics->wanted_mu);
-    struct brk_wanted_topic *unused = NULL;
-    for (size_t i = 0; i < BRK_WANTED_MAX; i++) {
-        struct brk_wanted_topic *topic = &topics->wanted[i];
+    struct broker_wanted_topic *unused = NULL;
+    for (size_t i = 0; i < BROKER_WANTED_MAX; i++) {
+        struct broker_wanted_topic *topic = &topics->wanted[i];
         if (!is_current(topic, now_us)) {
             unused = topic;
         } else if (strcmp(topic->name, name) == 0) {
@@ -240,20 +240,20 @@ static struct brk_wanted_topic *wanted_slot(struct brk_topics *topics, const cha
 
     if (unused != NULL) {
         STI_ASSERT(strlen(name) < sizeof unused->name);
-        *unused = (struct brk_wanted_topic){.first_us = now_us};
+        *unused = (struct broker_wanted_topic){.first_us = now_us};
         memcpy(unused->name, name, strlen(name) + 1);
     }
     return unused;
 }
 
-void brk_missing_topics_note(struct broker *broker, const char *name, uint64_t now_us)
+void broker_missing_topics_note(struct broker *broker, const char *name, uint64_t now_us)
 {
     if (sti_topic_is_internal(name)) {
         return; /* the node creates it when it is needed */
     }
 
     pthread_mutex_lock(&broker->topics->wanted_mu);
-    struct brk_wanted_topic *topic = wanted_slot(broker->topics, name, now_us);
+    struct broker_wanted_topic *topic = wanted_slot(broker->topics, name, now_us);
     if (topic != NULL) {
         topic->last_us = now_us;
         topic->requests++;
@@ -261,21 +261,21 @@ void brk_missing_topics_note(struct broker *broker, const char *name, uint64_t n
     pthread_mutex_unlock(&broker->topics->wanted_mu);
 }
 
-void brk_missing_topics_list(struct broker *broker, const struct sti_request *request,
-                             const struct cat_image *image, uint64_t now_us,
-                             struct brk_missing_topics *out)
+void broker_missing_topics_list(struct broker *broker, const struct sti_request *request,
+                                const struct catalog_image *image, uint64_t now_us,
+                                struct broker_missing_topics *out)
 {
     pthread_mutex_lock(&broker->topics->wanted_mu);
     memcpy(out->copy, broker->topics->wanted, sizeof out->copy);
     pthread_mutex_unlock(&broker->topics->wanted_mu);
 
     size_t count = 0;
-    for (size_t i = 0; i < BRK_WANTED_MAX; i++) {
-        const struct brk_wanted_topic *topic = &out->copy[i];
+    for (size_t i = 0; i < BROKER_WANTED_MAX; i++) {
+        const struct broker_wanted_topic *topic = &out->copy[i];
         bool is_missing = is_current(topic, now_us) && is_waited_for(topic) &&
-                          cat_find(image, topic->name) == NULL;
-        if (is_missing &&
-            brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name)) {
+                          catalog_find(image, topic->name) == NULL;
+        if (is_missing && broker_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                               topic->name)) {
             out->names[count++] = topic->name;
         }
     }

@@ -9,23 +9,23 @@
  * that the ID of a deleted topic never returns: a node may still have its files (decisions/metadata.md#creating-topics). */
 enum { CHOSEN_ID_BYTES = 8 };
 
-/* A flag of struct sti_topic_change: it is the first member of a struct brk_restoration. */
+/* A flag of struct sti_topic_change: it is the first member of a struct broker_restoration. */
 #define RESTORES 0x40000000u
 
-void brk_topic_id_new(const struct broker *broker, uint8_t id[16])
+void broker_topic_id_new(const struct broker *broker, uint8_t id[16])
 {
     broker->host->random(broker->host->ctx, id, 16);
     id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
     id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);
 }
 
-int32_t brk_topic_replication(const struct broker *broker, const struct cat_image *image)
+int32_t broker_topic_replication(const struct broker *broker, const struct catalog_image *image)
 {
     int32_t configured = (int32_t)broker->topics->conf->default_replication;
-    return configured > 0 ? configured : brk_topic_default_replication(broker, image);
+    return configured > 0 ? configured : broker_topic_default_replication(broker, image);
 }
 
-static int replication_check(const struct broker *broker, const struct cat_image *image,
+static int replication_check(const struct broker *broker, const struct catalog_image *image,
                              const struct sti_topic_change *call, struct sti_err *err)
 {
     if (call->replication > 1 &&
@@ -35,37 +35,38 @@ static int replication_check(const struct broker *broker, const struct cat_image
                            "keeps 1 replica",
                            call->name, call->replication, broker->partitions->replication.name);
     }
-    return cat_check_replication(image, broker->host->node->cluster_count, call->replication, err);
+    return catalog_check_replication(image, broker->host->node->cluster_count, call->replication,
+                                     err);
 }
 
-static int counts_check(struct broker *broker, const struct cat_image *image,
+static int counts_check(struct broker *broker, const struct catalog_image *image,
                         struct sti_topic_change *call, struct sti_err *err)
 {
     if (call->partitions == -1) {
         call->partitions = (int32_t)broker->topics->conf->default_partitions;
     }
     if (call->replication == -1) {
-        call->replication = brk_topic_replication(broker, image);
+        call->replication = broker_topic_replication(broker, image);
     }
     if (call->partitions < 1 || call->replication < 1) {
         int rc =
             sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: %s must be at least 1, found %d",
                         call->name, call->partitions < 1 ? "partitions" : "replication",
                         call->partitions < 1 ? call->partitions : call->replication);
-        return brk_topic_blame(
+        return broker_topic_blame(
             call, call->replication < 1 ? STI_TOPIC_PART_REPLICATION : STI_TOPIC_PART_PARTITIONS,
             rc);
     }
     int rc =
-        brk_topic_replicas_check(broker, image, call, call->partitions, call->replication, err);
+        broker_topic_replicas_check(broker, image, call, call->partitions, call->replication, err);
     return rc != STI_OK ? rc
-                        : brk_topic_blame(call, STI_TOPIC_PART_REPLICATION,
-                                          replication_check(broker, image, call, err));
+                        : broker_topic_blame(call, STI_TOPIC_PART_REPLICATION,
+                                             replication_check(broker, image, call, err));
 }
 
 /* Append a setting unless the key is already present. The array must have space for it. Returns the
  * new count. */
-static uint32_t setting_pin(struct cat_setting *settings, uint32_t count, const char *key,
+static uint32_t setting_pin(struct catalog_setting *settings, uint32_t count, const char *key,
                             const char *value)
 {
     for (uint32_t i = 0; i < count; i++) {
@@ -73,17 +74,17 @@ static uint32_t setting_pin(struct cat_setting *settings, uint32_t count, const 
             return count;
         }
     }
-    settings[count] = (struct cat_setting){.key = key, .value = value};
+    settings[count] = (struct catalog_setting){.key = key, .value = value};
     return count + 1;
 }
 
 /* Store the node's default storage in the topic, so that a later change of the default does not
  * move it. In a cluster, also store the node's flush policy, because elections depend on it. */
-static uint32_t settings_pin(const struct broker *broker, const struct cat_topic *defaults,
-                             struct cat_setting *settings, uint32_t count)
+static uint32_t settings_pin(const struct broker *broker, const struct catalog_topic *defaults,
+                             struct catalog_setting *settings, uint32_t count)
 {
     int32_t policy = broker->defaults->flush_policy;
-    bool shared = defaults != NULL && cat_setting(defaults, "flush.policy", NULL) != NULL;
+    bool shared = defaults != NULL && catalog_setting(defaults, "flush.policy", NULL) != NULL;
     if (broker->clustered && policy != STI_FLUSH_ONROLL && !shared) {
         count = setting_pin(settings, count, "flush.policy", topic_config_flush_policies[policy]);
     }
@@ -93,131 +94,134 @@ static uint32_t settings_pin(const struct broker *broker, const struct cat_topic
 /* Check a creation against storage, disk space, existing topics and limits.
  * @param more  out: the number of new partitions; 0 if the call repeats an earlier creation */
 static int create_check(struct broker *broker, struct sti_topic_change *call, const char *owner,
-                        int32_t *more, const struct cat_topic *defaults,
-                        const struct brk_settings *settings, struct sti_err *err)
+                        int32_t *more, const struct catalog_topic *defaults,
+                        const struct broker_settings *settings, struct sti_err *err)
 {
-    const struct cat_topic draft = {.replication = call->replication,
-                                    .setting_count = settings->count,
-                                    .settings = settings->rows,
-                                    .defaults = defaults};
+    const struct catalog_topic draft = {.replication = call->replication,
+                                        .setting_count = settings->count,
+                                        .settings = settings->rows,
+                                        .defaults = defaults};
     struct topic_config values;
     topic_config_of(broker->defaults, &draft, &values);
     int rc = topic_config_check_combination(settings->rows, settings->count, call->replication,
                                             &values, err);
     if (rc == STI_OK) {
-        rc = brk_topic_storage_check(broker->host, &values, err);
+        rc = broker_topic_storage_check(broker->host, &values, err);
     }
     if (rc == STI_OK) {
-        rc = brk_topic_objects_check(broker->host, &values, err);
+        rc = broker_topic_objects_check(broker->host, &values, err);
     }
-    rc = brk_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
-    bool reserve = (call->flags & BRK_TOPIC_INTERNAL) != 0 &&
-                   brk_disk_has_reserve(brk_disk_find(broker, values.storage),
-                                        (uint64_t)call->partitions * BRK_PARTITION_BYTES);
+    rc = broker_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
+    bool reserve = (call->flags & BROKER_TOPIC_INTERNAL) != 0 &&
+                   broker_disk_has_reserve(broker_disk_find(broker, values.storage),
+                                           (uint64_t)call->partitions * BROKER_PARTITION_BYTES);
     if (rc == STI_OK && !reserve) {
-        rc = brk_disk_check_create(broker, values.storage, call->name, err);
+        rc = broker_disk_check_create(broker, values.storage, call->name, err);
     }
     if (rc == STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
-        const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
-        bool repeated = cat != NULL && !brk_id_is_zero(call->topic_id) &&
-                        memcmp(cat->id, call->topic_id, CHOSEN_ID_BYTES) == 0;
+        const struct catalog_topic *catalog = catalog_find(broker->catalog->image, call->name);
+        bool repeated = catalog != NULL && !broker_id_is_zero(call->topic_id) &&
+                        memcmp(catalog->id, call->topic_id, CHOSEN_ID_BYTES) == 0;
         *more = repeated ? 0 : call->partitions;
         if (repeated) {
-            memcpy(call->topic_id, cat->id, sizeof call->topic_id);
+            memcpy(call->topic_id, catalog->id, sizeof call->topic_id);
         }
-        if (repeated && call->partitions <= cat->partition_count) {
+        if (repeated && call->partitions <= catalog->partition_count) {
             rc = STI_OK;
-        } else if (cat != NULL) {
+        } else if (catalog != NULL) {
             rc = sti_err_set(err, STI_E_ALREADY_EXISTS, "topic %s already exists", call->name);
-        } else if (brk_is_being_deleted(broker, call->name)) {
+        } else if (broker_is_being_deleted(broker, call->name)) {
             rc = sti_err_set(
                 err, STI_E_UNAVAILABLE,
                 "topic %s: the deleted topic of this name is still being removed; try again",
                 call->name);
         } else {
-            rc = brk_topic_limits_check(broker, call, owner, call->partitions, true, err);
+            rc = broker_topic_limits_check(broker, call, owner, call->partitions, true, err);
         }
         pthread_mutex_unlock(&broker->admin_mu);
     }
     /* A repeat proposes the whole ID. A node that is cut off may not know that it was deleted. */
-    return rc == STI_OK && *more == 0 ? brk_check_metadata_current(broker, err) : rc;
+    return rc == STI_OK && *more == 0 ? broker_check_metadata_current(broker, err) : rc;
 }
 
 static int create_propose(struct broker *broker, struct sti_topic_change *call, const char *owner,
-                          const struct cat_image *image, const struct cat_setting *settings,
+                          const struct catalog_image *image, const struct catalog_setting *settings,
                           uint32_t count, int32_t more, struct sti_err *err)
 {
     uint8_t id[16];
     size_t len = 0;
     bool shares = owner[0] != '\0';
-    const struct cat_topic draft = {
+    const struct catalog_topic draft = {
         .setting_count = count, .settings = settings, .defaults = image->defaults};
-    int32_t *replicas = brk_topic_place(broker, call, call->partitions, call->replication,
-                                        cat_min_insync(&draft, (uint32_t)call->replication), err);
+    int32_t *replicas =
+        broker_topic_place(broker, call, call->partitions, call->replication,
+                           catalog_min_insync(&draft, (uint32_t)call->replication), err);
     if (replicas == NULL) {
         return err->code;
     }
-    brk_topic_id_new(broker, id);
-    if (!brk_id_is_zero(call->topic_id)) {
+    broker_topic_id_new(broker, id);
+    if (!broker_id_is_zero(call->topic_id)) {
         memcpy(id, call->topic_id, more == 0 ? sizeof id : CHOSEN_ID_BYTES);
     }
-    struct cat_create create = {.name = call->name,
-                                .id = id,
-                                .partitions = call->partitions,
-                                .replication = call->replication,
-                                .replicas = replicas,
-                                .settings = settings,
-                                .setting_count = count,
-                                .owner = owner,
-                                .limits = brk_topic_limits(broker, image, call, shares)};
+    struct catalog_create create = {.name = call->name,
+                                    .id = id,
+                                    .partitions = call->partitions,
+                                    .replication = call->replication,
+                                    .replicas = replicas,
+                                    .settings = settings,
+                                    .setting_count = count,
+                                    .owner = owner,
+                                    .limits = broker_topic_limits(broker, image, call, shares)};
     if (call->request == NULL && (call->flags & RESTORES) != 0) {
-        const struct brk_restoration *from = STI_CONTAINER_OF(call, struct brk_restoration, call);
+        const struct broker_restoration *from =
+            STI_CONTAINER_OF(call, struct broker_restoration, call);
         memcpy(id, from->id, sizeof id);
         create.remotes = from->remotes;
         create.taken = from->taken;
         create.sources = from->sources;
     }
-    uint8_t *command = cat_encode_create(&create, &len);
-    const struct brk_bill bill = {owner, call->partitions};
-    const struct brk_growth growth = {.partitions = more,
-                                      .replication = call->replication,
-                                      .replicas = replicas,
-                                      .reserves = !shares};
+    uint8_t *command = catalog_encode_create(&create, &len);
+    const struct broker_bill bill = {owner, call->partitions};
+    const struct broker_growth growth = {.partitions = more,
+                                         .replication = call->replication,
+                                         .replicas = replicas,
+                                         .reserves = !shares};
     /* A repeated creation and a restore are never rolled back: their logs may have records. */
-    enum brk_change_kind kind =
-        more > 0 && create.remotes == NULL ? BRK_CHANGE_CREATE : BRK_CHANGE_ADD_PARTITIONS;
-    return brk_change_propose(broker, call, id, command, len, bill, kind, growth, err);
+    enum broker_change_kind kind =
+        more > 0 && create.remotes == NULL ? BROKER_CHANGE_CREATE : BROKER_CHANGE_ADD_PARTITIONS;
+    return broker_change_propose(broker, call, id, command, len, bill, kind, growth, err);
 }
 
 /* Check that a creation may use its name. */
-static int name_check(const struct cat_image *image, struct sti_topic_change *call,
+static int name_check(const struct catalog_image *image, struct sti_topic_change *call,
                       struct sti_err *err)
 {
-    if ((call->flags & STI_TOPIC_LENIENT) != 0 && brk_id_is_zero(call->topic_id) &&
-        cat_find(image, call->name) != NULL) {
+    if ((call->flags & STI_TOPIC_LENIENT) != 0 && broker_id_is_zero(call->topic_id) &&
+        catalog_find(image, call->name) != NULL) {
         return sti_err_set(err, STI_E_ALREADY_EXISTS, "topic %s already exists", call->name);
     }
-    if ((call->flags & BRK_TOPIC_INTERNAL) != 0) {
+    if ((call->flags & BROKER_TOPIC_INTERNAL) != 0) {
         return STI_OK;
     }
-    return brk_topic_blame(call, STI_TOPIC_PART_NAME,
-                           brk_topic_check_not_reserved(call->name, err));
+    return broker_topic_blame(call, STI_TOPIC_PART_NAME,
+                              broker_topic_check_not_reserved(call->name, err));
 }
 
 /* Show the caller the settings that its topic will have, if it asks for them. */
-static void settings_show(struct broker *broker, const struct cat_image *image,
-                          const struct sti_topic_change *call, const struct brk_settings *settings)
+static void settings_show(struct broker *broker, const struct catalog_image *image,
+                          const struct sti_topic_change *call,
+                          const struct broker_settings *settings)
 {
-    const struct cat_topic draft = {.name = call->name,
-                                    .replication = call->replication,
-                                    .setting_count = settings->count,
-                                    .settings = settings->rows,
-                                    .defaults = image->defaults};
+    const struct catalog_topic draft = {.name = call->name,
+                                        .replication = call->replication,
+                                        .setting_count = settings->count,
+                                        .settings = settings->rows,
+                                        .defaults = image->defaults};
     if (call->visit_config != NULL &&
-        brk_is_authorized(broker, call->request, STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_TOPIC,
-                          call->name)) {
-        brk_topic_settings_visit(broker, &draft, call->visit_config, call->user);
+        broker_is_authorized(broker, call->request, STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_TOPIC,
+                             call->name)) {
+        broker_topic_settings_visit(broker, &draft, call->visit_config, call->user);
     }
 }
 
@@ -225,23 +229,23 @@ static void settings_show(struct broker *broker, const struct cat_image *image,
 static int create_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
                       struct sti_err *err)
 {
-    struct brk_settings *settings = NULL;
+    struct broker_settings *settings = NULL;
     int32_t more = 0;
-    const struct cat_image *image = cat_get(broker->catalog);
-    const char *owner = cat_level_finalized(image, CAT_LEVEL_TOPIC_OWNERS) ? caller : "";
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const char *owner = catalog_level_finalized(image, CATALOG_LEVEL_TOPIC_OWNERS) ? caller : "";
     int rc = name_check(image, call, err);
     if (rc == STI_OK) {
         rc = counts_check(broker, image, call, err);
     }
     if (rc == STI_OK) {
-        rc = brk_topic_settings_prepare(broker, image, call, false, caller, &settings, err);
+        rc = broker_topic_settings_prepare(broker, image, call, false, caller, &settings, err);
     }
     if (rc == STI_OK) {
         rc = create_check(broker, call, owner, &more, image->defaults, settings, err);
     }
     bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
     if (rc == STI_OK && !dry_run) {
-        rc = brk_mutations_take(broker, call, call->partitions, err);
+        rc = broker_mutations_take(broker, call, call->partitions, err);
     }
     if (rc == STI_OK) {
         settings->count = settings_pin(broker, image->defaults, settings->rows, settings->count);
@@ -250,44 +254,45 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
     if (rc == STI_OK && dry_run) {
         call->partition_count = call->partitions;
         call->replication_factor = call->replication;
-        brk_topic_call_answer(call, STI_OK, NULL);
+        broker_topic_call_answer(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
         rc = create_propose(broker, call, owner, image, settings->rows, settings->count, more, err);
     }
-    cat_unref(image);
+    catalog_unref(image);
     free(settings);
     return rc;
 }
 
-static const struct brk_topic_call_kind creation = {STI_OP_CREATE, create_run};
+static const struct broker_topic_call_kind creation = {STI_OP_CREATE, create_run};
 
-void brk_topic_create(struct broker *broker, struct sti_topic_change *call)
+void broker_topic_create(struct broker *broker, struct sti_topic_change *call)
 {
-    brk_topic_create_for(broker, call, "");
+    broker_topic_create_for(broker, call, "");
 }
 
-void brk_topic_create_for(struct broker *broker, struct sti_topic_change *call, const char *owner)
+void broker_topic_create_for(struct broker *broker, struct sti_topic_change *call,
+                             const char *owner)
 {
     struct sti_err cause;
     sti_err_clear(&cause);
-    brk_topic_call_init(broker, call, &creation);
-    int rc = brk_topic_name_check(call->name, &cause);
+    broker_topic_call_init(broker, call, &creation);
+    int rc = broker_topic_name_check(call->name, &cause);
     if (rc == STI_OK) {
         rc = create_run(broker, call, owner, &cause);
     }
     if (rc != STI_OK) {
-        brk_topic_call_answer(call, rc, &cause);
+        broker_topic_call_answer(call, rc, &cause);
     }
 }
 
-void brk_topic_restore(struct broker *broker, struct brk_restoration *restoration)
+void broker_topic_restore(struct broker *broker, struct broker_restoration *restoration)
 {
     restoration->call.request = NULL;
     restoration->call.flags |= RESTORES;
-    brk_topic_create(broker, &restoration->call);
+    broker_topic_create(broker, &restoration->call);
 }
 
-int brk_create_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
+int broker_create_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
 {
-    return brk_topic_call_run(self, call, &creation, err);
+    return broker_topic_call_run(self, call, &creation, err);
 }

@@ -27,12 +27,12 @@ struct declared_call {
     pthread_cond_t answered;
     bool done; /* @locks mu */
     struct sti_config_entry *entries;
-    struct cat_setting *settings; /* the same settings as `entries` */
+    struct catalog_setting *settings; /* the same settings as `entries` */
     const struct sti_config_entry **rows;
     char *texts; /* storage for the keys and values */
 };
 
-static const struct brk_declared *row_at(const struct brk_topics_conf *conf, size_t i)
+static const struct broker_declared *row_at(const struct broker_topics_conf *conf, size_t i)
 {
     return conf->declared.rows[i];
 }
@@ -58,7 +58,8 @@ static void call_fini(struct declared_call *d)
 
 /* Parse a declaration. The caller must call call_fini even after an error.
  * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
-static int call_init(struct declared_call *d, const struct brk_declared *row, struct sti_err *err)
+static int call_init(struct declared_call *d, const struct broker_declared *row,
+                     struct sti_err *err)
 {
     size_t count = row->config.count, bytes = 1;
     for (size_t i = 0; i < count; i++) {
@@ -93,7 +94,7 @@ static int call_init(struct declared_call *d, const struct brk_declared *row, st
         }
         *equals = '\0';
         d->entries[i] = (struct sti_config_entry){.key = at, .value = equals + 1};
-        d->settings[i] = (struct cat_setting){.key = at, .value = equals + 1};
+        d->settings[i] = (struct catalog_setting){.key = at, .value = equals + 1};
         d->rows[i] = &d->entries[i];
         at += len;
     }
@@ -102,14 +103,14 @@ static int call_init(struct declared_call *d, const struct brk_declared *row, st
 
 /* Check one declaration. */
 static int row_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
-                     const struct brk_topics_conf *conf, size_t i, struct sti_err *err)
+                     const struct broker_topics_conf *conf, size_t i, struct sti_err *err)
 {
-    const struct brk_declared *row = row_at(conf, i);
+    const struct broker_declared *row = row_at(conf, i);
     struct declared_call d;
     struct topic_config values;
     struct sti_err cause;
     sti_err_clear(&cause);
-    int rc = brk_topic_name_check(row->name, &cause);
+    int rc = broker_topic_name_check(row->name, &cause);
     if (rc != STI_OK) {
         return sti_err_set(err, STI_E_CONFIG, "%s.name: %s", row->where, cause.msg);
     }
@@ -128,13 +129,13 @@ static int row_check(const struct sti_host *host, const struct topic_config_defa
     }
     rc = call_init(&d, row, &cause);
     if (rc == STI_OK) {
-        rc = brk_topic_settings_check(&d.call, false, &cause);
+        rc = broker_topic_settings_check(&d.call, false, &cause);
         if (rc == STI_OK) {
-            const struct cat_topic draft = {
+            const struct catalog_topic draft = {
                 .replication = 1, .setting_count = d.call.config_count, .settings = d.settings};
             topic_config_of(defaults, &draft, &values);
-            rc = brk_topic_storage_check(host, &values, &cause);
-            rc = rc == STI_OK ? brk_topic_objects_check(host, &values, &cause) : rc;
+            rc = broker_topic_storage_check(host, &values, &cause);
+            rc = rc == STI_OK ? broker_topic_objects_check(host, &values, &cause) : rc;
         }
         if (rc != STI_OK) {
             rc = sti_err_set(err, STI_E_CONFIG, "%s: topic %s: %s", row->where, row->name,
@@ -147,11 +148,11 @@ static int row_check(const struct sti_host *host, const struct topic_config_defa
     return rc;
 }
 
-int brk_declared_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
-                       const struct brk_topics_conf *conf, struct sti_err *err)
+int broker_declared_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
+                          const struct broker_topics_conf *conf, struct sti_err *err)
 {
     int rc = STI_OK;
-    uint32_t topics_max = brk_topics_capacity(host, conf).topics;
+    uint32_t topics_max = broker_topics_capacity(host, conf).topics;
     if (conf->declared.count > topics_max) {
         return sti_err_set(
             err, STI_E_CONFIG, "%s: %zu topics are declared, broker.topics_max = %lld",
@@ -165,7 +166,7 @@ int brk_declared_check(const struct sti_host *host, const struct topic_config_de
 
 /* ---- at the start --------------------------------------------------------------------------- */
 
-static void warn_differs(struct broker *broker, const struct brk_declared *row, const char *what,
+static void warn_differs(struct broker *broker, const struct broker_declared *row, const char *what,
                          const char *current, const char *declared)
 {
     sti_log(broker->host, STI_LOG_WARN, "topic_differs",
@@ -174,7 +175,7 @@ static void warn_differs(struct broker *broker, const struct brk_declared *row, 
             STI_F_STR("declared", declared), STI_F_STR("where", row->where));
 }
 
-static void warn_if_number_differs(struct broker *broker, const struct brk_declared *row,
+static void warn_if_number_differs(struct broker *broker, const struct broker_declared *row,
                                    const char *what, int32_t current, int64_t declared)
 {
     char a[TEXT_MAX], b[TEXT_MAX];
@@ -186,18 +187,18 @@ static void warn_if_number_differs(struct broker *broker, const struct brk_decla
 }
 
 /* Log a warning for each difference between a topic and its declaration. @locks admin_mu held */
-static void compare(struct broker *broker, const struct brk_declared *row,
-                    const struct declared_call *d, const struct cat_topic *cat)
+static void compare(struct broker *broker, const struct broker_declared *row,
+                    const struct declared_call *d, const struct catalog_topic *catalog)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    warn_if_number_differs(broker, row, "partitions", cat->partition_count, row->partitions);
-    warn_if_number_differs(broker, row, "replication", cat->replication, row->replication);
+    warn_if_number_differs(broker, row, "partitions", catalog->partition_count, row->partitions);
+    warn_if_number_differs(broker, row, "replication", catalog->replication, row->replication);
     for (uint32_t i = 0; i < d->call.config_count; i++) {
         const char *key = d->settings[i].key;
         char a[TEXT_MAX], b[TEXT_MAX];
-        const struct cat_topic draft = {
-            .replication = cat->replication, .setting_count = 1, .settings = &d->settings[i]};
-        topic_config_text(key, broker->defaults, cat, a, sizeof a);
+        const struct catalog_topic draft = {
+            .replication = catalog->replication, .setting_count = 1, .settings = &d->settings[i]};
+        topic_config_text(key, broker->defaults, catalog, a, sizeof a);
         topic_config_text(key, broker->defaults, &draft, b, sizeof b);
         if (strcmp(a, b) != 0) {
             warn_differs(broker, row, key, a, b);
@@ -211,7 +212,8 @@ static void await_deletion(struct broker *broker, const char *name)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     const struct timespec moment = {.tv_nsec = PURGE_POLL_MS * 1000000L};
-    for (int i = 0; brk_is_being_deleted(broker, name) && i < PURGE_WAIT_MS / PURGE_POLL_MS; i++) {
+    for (int i = 0; broker_is_being_deleted(broker, name) && i < PURGE_WAIT_MS / PURGE_POLL_MS;
+         i++) {
         pthread_mutex_unlock(&broker->admin_mu);
         nanosleep(&moment, NULL);
         pthread_mutex_lock(&broker->admin_mu);
@@ -226,7 +228,7 @@ static bool is_config_error(int status)
 }
 
 /* Log the result of a creation. Returns STI_E_CONFIG if the declaration is wrong, else STI_OK. */
-static int creation_result(struct broker *broker, const struct brk_declared *row,
+static int creation_result(struct broker *broker, const struct broker_declared *row,
                            const struct sti_topic_change *call, struct sti_err *err)
 {
     if (call->status == STI_OK) {
@@ -244,10 +246,10 @@ static int creation_result(struct broker *broker, const struct brk_declared *row
 }
 
 /* Create the topic, and wait until its partitions are open. */
-static int create(struct broker *broker, const struct brk_declared *row, struct declared_call *d,
+static int create(struct broker *broker, const struct broker_declared *row, struct declared_call *d,
                   struct sti_err *err)
 {
-    brk_topic_create(broker, &d->call);
+    broker_topic_create(broker, &d->call);
     pthread_mutex_lock(&d->mu);
     while (!d->done) {
         pthread_cond_wait(&d->answered, &d->mu);
@@ -257,24 +259,24 @@ static int create(struct broker *broker, const struct brk_declared *row, struct 
     return creation_result(broker, row, &d->call, err);
 }
 
-int brk_declared_start(struct broker *broker, struct sti_err *err)
+int broker_declared_start(struct broker *broker, struct sti_err *err)
 {
-    const struct brk_topics_conf *conf = broker->topics->conf;
+    const struct broker_topics_conf *conf = broker->topics->conf;
     int rc = STI_OK;
     for (size_t i = 0; rc == STI_OK && i < conf->declared.count; i++) {
-        const struct brk_declared *row = row_at(conf, i);
+        const struct broker_declared *row = row_at(conf, i);
         struct declared_call d;
         rc = call_init(&d, row, err);
         if (rc == STI_OK) {
             STI_CRASH_POINT("declared.before_create");
             pthread_mutex_lock(&broker->admin_mu);
             await_deletion(broker, row->name);
-            const struct cat_topic *cat = cat_find(broker->catalog->image, row->name);
-            if (cat != NULL) {
-                compare(broker, row, &d, cat);
+            const struct catalog_topic *catalog = catalog_find(broker->catalog->image, row->name);
+            if (catalog != NULL) {
+                compare(broker, row, &d, catalog);
             }
             pthread_mutex_unlock(&broker->admin_mu);
-            rc = cat != NULL ? STI_OK : create(broker, row, &d, err);
+            rc = catalog != NULL ? STI_OK : create(broker, row, &d, err);
         }
         call_fini(&d);
     }
@@ -287,7 +289,7 @@ int brk_declared_start(struct broker *broker, struct sti_err *err)
 struct background_call {
     struct declared_call d;
     struct broker *broker;
-    const struct brk_declared *row;
+    const struct broker_declared *row;
 };
 
 static void background_done(struct sti_topic_change *call)
@@ -305,17 +307,17 @@ static void background_done(struct sti_topic_change *call)
     broker->topics->declared += retry ? 0 : 1;
     call_fini(&background->d);
     free(background);
-    brk_ticker_schedule(&broker->topics->declared_ticker,
-                        sti_now_us(broker->host) + (retry ? RETRY_MS * UINT64_C(1000) : 0));
+    broker_ticker_schedule(&broker->topics->declared_ticker,
+                           sti_now_us(broker->host) + (retry ? RETRY_MS * UINT64_C(1000) : 0));
 }
 
-uint64_t brk_declared_run(void *ctx)
+uint64_t broker_declared_run(void *ctx)
 {
     struct broker *broker = ctx;
-    const struct brk_topics_conf *conf = broker->topics->conf;
+    const struct broker_topics_conf *conf = broker->topics->conf;
     struct sti_err err;
     if (broker->topics->declared == conf->declared.count) {
-        return BRK_NEVER;
+        return BROKER_NEVER;
     }
     struct background_call *background = calloc(1, sizeof *background);
     if (background == NULL) {
@@ -327,23 +329,24 @@ uint64_t brk_declared_run(void *ctx)
     background->d.call.done = background_done;
     background->d.call.user = background;
     pthread_mutex_lock(&broker->admin_mu);
-    const struct cat_topic *cat = cat_find(broker->catalog->image, background->row->name);
-    bool wait = cat == NULL && brk_is_being_deleted(broker, background->row->name);
-    if (cat != NULL && ok) {
-        compare(broker, background->row, &background->d, cat);
+    const struct catalog_topic *catalog =
+        catalog_find(broker->catalog->image, background->row->name);
+    bool wait = catalog == NULL && broker_is_being_deleted(broker, background->row->name);
+    if (catalog != NULL && ok) {
+        compare(broker, background->row, &background->d, catalog);
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    if (ok && cat == NULL && !wait) {
-        brk_topic_create(broker, &background->d.call);
-        return BRK_NEVER;
+    if (ok && catalog == NULL && !wait) {
+        broker_topic_create(broker, &background->d.call);
+        return BROKER_NEVER;
     }
-    broker->topics->declared += cat != NULL ? 1 : 0;
+    broker->topics->declared += catalog != NULL ? 1 : 0;
     call_fini(&background->d);
     free(background);
-    return sti_now_us(broker->host) + (cat != NULL ? 0 : RETRY_MS * UINT64_C(1000));
+    return sti_now_us(broker->host) + (catalog != NULL ? 0 : RETRY_MS * UINT64_C(1000));
 }
 
-void brk_declared_start_background(struct broker *broker)
+void broker_declared_start_background(struct broker *broker)
 {
-    brk_ticker_schedule(&broker->topics->declared_ticker, sti_now_us(broker->host));
+    broker_ticker_schedule(&broker->topics->declared_ticker, sti_now_us(broker->host));
 }

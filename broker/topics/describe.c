@@ -12,13 +12,13 @@
 
 static int by_name(const void *a, const void *b)
 {
-    const struct cat_topic *left = *(const struct cat_topic *const *)a;
-    const struct cat_topic *right = *(const struct cat_topic *const *)b;
+    const struct catalog_topic *left = *(const struct catalog_topic *const *)a;
+    const struct catalog_topic *right = *(const struct catalog_topic *const *)b;
     return strcmp(left->name, right->name);
 }
 
 /* The part of a topic's description that comes from the cluster state. */
-static struct sti_topic_info info_of(const struct cat_topic *topic)
+static struct sti_topic_info info_of(const struct catalog_topic *topic)
 {
     struct sti_topic_info info = {.struct_size = sizeof info,
                                   .replication = topic->replication,
@@ -27,31 +27,32 @@ static struct sti_topic_info info_of(const struct cat_topic *topic)
     memcpy(info.topic_id, topic->id, sizeof info.topic_id);
     for (int32_t i = 0; i < topic->partition_count; i++) {
         info.leaderless += topic->partitions[i].leader < 0;
-        info.under_replicated += cat_under_replicated(&topic->partitions[i]);
+        info.under_replicated += catalog_under_replicated(&topic->partitions[i]);
     }
     return info;
 }
 
-int brk_list_topics(void *self, const struct sti_request *request,
-                    void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
-                    struct sti_err *err)
+int broker_list_topics(void *self, const struct sti_request *request,
+                       void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
+                       struct sti_err *err)
 {
     struct broker *broker = self;
-    struct cat_cursor at = {0};
+    struct catalog_cursor at = {0};
     uint32_t retry_after_ms;
     size_t count = 0;
-    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
-        rc = brk_audit_unrestricted(broker, request, "list", STI_RESOURCE_TOPIC, err);
+        rc = broker_audit_unrestricted(broker, request, "list", STI_RESOURCE_TOPIC, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic **topics = calloc(image->topic_count + 1u, sizeof *topics), *topic;
-    while (topics != NULL && (topic = cat_next(image, &at)) != NULL) {
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic **topics = calloc(image->topic_count + 1u, sizeof *topics), *topic;
+    while (topics != NULL && (topic = catalog_next(image, &at)) != NULL) {
         /* Omit the topics that the caller may not describe. */
-        if (brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name)) {
+        if (broker_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                 topic->name)) {
             topics[count++] = topic;
         }
     }
@@ -65,7 +66,7 @@ int brk_list_topics(void *self, const struct sti_request *request,
         visit(arg, &info);
     }
     free(topics);
-    cat_unref(image);
+    catalog_unref(image);
     return rc;
 }
 
@@ -77,12 +78,12 @@ struct description {
     int32_t *isr; /* the ISRs of all partitions, one after another */
     struct sti_topic_config config[TOPIC_SETTINGS_MAX];
     const struct sti_topic_config *config_rows[TOPIC_SETTINGS_MAX];
-    char values[TOPIC_SETTINGS_MAX][BRK_VALUE_SIZE];
+    char values[TOPIC_SETTINGS_MAX][BROKER_VALUE_SIZE];
 };
 
 /* Fill in the offsets and status of the local replica. `part` is NULL if there is none.
  * @param storage  the instance that the topic names */
-static void partition_describe(struct brk_partition *part, const char *storage,
+static void partition_describe(struct broker_partition *part, const char *storage,
                                struct sti_partition_info *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -91,41 +92,41 @@ static void partition_describe(struct brk_partition *part, const char *storage,
     if (part == NULL) {
         return;
     }
-    struct brk_log *log = brk_log_get(part);
+    struct broker_log *log = broker_log_get(part);
     if (log != NULL) {
-        state = brk_log_state(log);
-        brk_log_put(log);
+        state = broker_log_state(log);
+        broker_log_put(log);
         out->bytes = state.bytes;
-        out->log_start = brk_log_start(part);
-        out->local_start = MAX(out->log_start, brk_local_start(part));
-        out->high_watermark = brk_high_watermark(part);
-        out->log_end = brk_log_end(part);
+        out->log_start = broker_log_start(part);
+        out->local_start = MAX(out->log_start, broker_local_start(part));
+        out->high_watermark = broker_high_watermark(part);
+        out->log_end = broker_log_end(part);
     }
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     out->storage = snapshot.storage.name;
     if (out->storage != NULL && strcmp(out->storage, storage) != 0) {
-        out->bytes_to_move = out->bytes - MIN(out->bytes, brk_move_copied(part));
+        out->bytes_to_move = out->bytes - MIN(out->bytes, broker_move_copied(part));
     }
     if (snapshot.leads && !snapshot.high_known) {
         out->high_watermark = -1;
     } else if (snapshot.leads && snapshot.readable) {
-        out->last_stable = brk_stable_offset_load(part);
+        out->last_stable = broker_stable_offset_load(part);
     }
-    if (snapshot.state == BRK_PART_ONLINE || snapshot.state == BRK_PART_OFFLINE) {
+    if (snapshot.state == BROKER_PART_ONLINE || snapshot.state == BROKER_PART_OFFLINE) {
         out->status = snapshot.offline_code;
     }
 }
 
-static void partitions_fill(struct broker *broker, const struct cat_topic *topic,
+static void partitions_fill(struct broker *broker, const struct catalog_topic *topic,
                             struct description *d)
 {
     int32_t *isr = d->isr;
     struct topic_config values;
     topic_config_of(broker->defaults, topic, &values);
     for (int32_t i = 0; i < topic->partition_count; i++) {
-        const struct cat_partition *from = &topic->partitions[i];
-        struct brk_partition *part;
-        (void)brk_lookup(broker, topic->name, topic->id, i, &part, NULL);
+        const struct catalog_partition *from = &topic->partitions[i];
+        struct broker_partition *part;
+        (void)broker_lookup(broker, topic->name, topic->id, i, &part, NULL);
         d->partitions[i] = (struct sti_partition_info){.struct_size = sizeof d->partitions[i],
                                                        .partition = i,
                                                        .leader = from->leader,
@@ -148,12 +149,12 @@ static void partitions_fill(struct broker *broker, const struct cat_topic *topic
         }
         d->partition_rows[i] = &d->partitions[i];
         if (part != NULL) {
-            brk_partition_unref(part);
+            broker_partition_unref(part);
         }
     }
 }
 
-static int description_fill(struct broker *broker, const struct cat_topic *topic,
+static int description_fill(struct broker *broker, const struct catalog_topic *topic,
                             struct description *d, struct sti_err *err)
 {
     size_t count = (size_t)topic->partition_count, replicas = 0;
@@ -169,10 +170,10 @@ static int description_fill(struct broker *broker, const struct cat_topic *topic
     partitions_fill(broker, topic, d);
     uint32_t shown = 0;
     for (int i = 0; i < topic_setting_count; i++) {
-        topic_config_describe(i, broker->defaults, topic, d->values[i], BRK_VALUE_SIZE,
+        topic_config_describe(i, broker->defaults, topic, d->values[i], BROKER_VALUE_SIZE,
                               &d->config[i]);
         if (strcmp(d->config[i].key, "max.message.bytes") == 0 &&
-            strtoull(d->values[i], NULL, 10) > brk_replicable_bytes_max(broker)) {
+            strtoull(d->values[i], NULL, 10) > broker_replicable_bytes_max(broker)) {
             d->config[i].help = "No effect. message_bytes_max of the peer plugin is lower.";
         }
         bool matters =
@@ -189,35 +190,35 @@ static int description_fill(struct broker *broker, const struct cat_topic *topic
 }
 
 /* Returns NULL and sets `err` if the topic does not exist. */
-static const struct cat_topic *find_topic(const struct cat_image *image, const char *name,
-                                          struct sti_err *err)
+static const struct catalog_topic *find_topic(const struct catalog_image *image, const char *name,
+                                              struct sti_err *err)
 {
-    const struct cat_topic *topic = cat_find(image, name);
+    const struct catalog_topic *topic = catalog_find(image, name);
     if (topic == NULL) {
         (void)sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist", name);
     }
     return topic;
 }
 
-int brk_describe_topic(void *self, const struct sti_request *request, const char *name,
-                       void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
-                       struct sti_err *err)
+int broker_describe_topic(void *self, const struct sti_request *request, const char *name,
+                          void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
+                          struct sti_err *err)
 {
     struct broker *broker = self;
     struct description *d = NULL;
     uint32_t retry_after_ms;
-    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
-        rc = brk_authorize(broker, request, STI_OP_DESCRIBE, name, err);
+        rc = broker_authorize(broker, request, STI_OP_DESCRIBE, name, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     /* An empty name describes the settings of a topic that overrides nothing. */
-    const struct cat_topic any = {
-        .replication = CAT_REPLICATION_MAX, .defaults = image->defaults, .name = ""};
-    const struct cat_topic *topic = name[0] == '\0' ? &any : find_topic(image, name, err);
+    const struct catalog_topic any = {
+        .replication = CATALOG_REPLICATION_MAX, .defaults = image->defaults, .name = ""};
+    const struct catalog_topic *topic = name[0] == '\0' ? &any : find_topic(image, name, err);
     if (topic == NULL) {
         rc = STI_E_UNKNOWN_TOPIC;
     } else if ((d = calloc(1, sizeof *d)) == NULL) {
@@ -225,7 +226,7 @@ int brk_describe_topic(void *self, const struct sti_request *request, const char
     } else {
         rc = description_fill(broker, topic, d, err);
         int resource = name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC;
-        if (!brk_is_authorized(broker, request, STI_OP_DESCRIBE_CONFIGS, resource, name)) {
+        if (!broker_is_authorized(broker, request, STI_OP_DESCRIBE_CONFIGS, resource, name)) {
             d->info.config_count = 0;
         }
     }
@@ -238,35 +239,35 @@ int brk_describe_topic(void *self, const struct sti_request *request, const char
         free(d->isr);
         free(d);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return rc;
 }
 
-int brk_describe_settings(void *self, const struct sti_request *request, const char *name,
-                          void (*visit)(void *arg, const struct sti_topic_config *config),
-                          void *arg, struct sti_err *err)
+int broker_describe_settings(void *self, const struct sti_request *request, const char *name,
+                             void (*visit)(void *arg, const struct sti_topic_config *config),
+                             void *arg, struct sti_err *err)
 {
     struct broker *broker = self;
     uint32_t retry_after_ms;
-    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK && name[0] != '\0') {
-        rc = brk_topic_name_check(name, err);
+        rc = broker_topic_name_check(name, err);
     }
     if (rc == STI_OK) {
-        rc = brk_authorize(broker, request, STI_OP_DESCRIBE_CONFIGS, name, err);
+        rc = broker_authorize(broker, request, STI_OP_DESCRIBE_CONFIGS, name, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic any = {.replication = brk_topic_replication(broker, image),
-                                  .defaults = image->defaults,
-                                  .name = ""};
-    const struct cat_topic *topic = name[0] == '\0' ? &any : find_topic(image, name, err);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic any = {.replication = broker_topic_replication(broker, image),
+                                      .defaults = image->defaults,
+                                      .name = ""};
+    const struct catalog_topic *topic = name[0] == '\0' ? &any : find_topic(image, name, err);
     if (topic != NULL) {
-        brk_topic_settings_visit(broker, topic, visit, arg);
+        broker_topic_settings_visit(broker, topic, visit, arg);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return topic != NULL ? STI_OK : STI_E_UNKNOWN_TOPIC;
 }
 
@@ -274,36 +275,36 @@ int brk_describe_settings(void *self, const struct sti_request *request, const c
 static bool leads_locally(struct broker *broker, const char *name, int32_t partition)
 {
     static const uint8_t any[16];
-    struct brk_partition *part;
-    if (brk_lookup(broker, name, any, partition, &part, NULL) != STI_OK) {
+    struct broker_partition *part;
+    if (broker_lookup(broker, name, any, partition, &part, NULL) != STI_OK) {
         return false;
     }
-    bool leads = brk_partition_check_serving(part, -1, NULL, NULL) == STI_OK;
-    brk_partition_unref(part);
+    bool leads = broker_partition_check_serving(part, -1, NULL, NULL) == STI_OK;
+    broker_partition_unref(part);
     return leads;
 }
 
-int brk_find_leader(void *self, const struct sti_request *request, const char *name,
-                    int32_t partition, struct sti_node_info *out, struct sti_err *err)
+int broker_find_leader(void *self, const struct sti_request *request, const char *name,
+                       int32_t partition, struct sti_node_info *out, struct sti_err *err)
 {
     struct broker *broker = self;
     uint32_t retry_after_ms;
-    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
-        rc = brk_authorize(broker, request, STI_OP_DESCRIBE, name, err);
+        rc = broker_authorize(broker, request, STI_OP_DESCRIBE, name, err);
     }
-    if (rc == STI_OK && brk_check_metadata_current(broker, err) != STI_OK &&
+    if (rc == STI_OK && broker_check_metadata_current(broker, err) != STI_OK &&
         !leads_locally(broker, name, partition)) {
         rc = STI_E_UNAVAILABLE;
     }
     if (rc != STI_OK) {
         return rc;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = find_topic(image, name, err);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = find_topic(image, name, err);
     if (topic == NULL) {
-        rc = brk_auto_create(broker, request, name, err);
-        brk_retry_after(request, rc == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0);
+        rc = broker_auto_create(broker, request, name, err);
+        broker_retry_after(request, rc == STI_E_UNAVAILABLE ? BROKER_RETRY_AFTER_MS : 0);
     } else if (partition < 0 || partition >= topic->partition_count) {
         rc = sti_err_set(err, STI_E_UNKNOWN_PARTITION,
                          "topic %s has %d partitions; there is no partition %d", name,
@@ -318,6 +319,6 @@ int brk_find_leader(void *self, const struct sti_request *request, const char *n
                                                  topic->partitions[partition].leader_epoch};
         sti_result_copy(out, &leader);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return rc;
 }

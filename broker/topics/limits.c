@@ -3,7 +3,7 @@
  * A client that may alter the cluster is not limited here, and its owner is "". On a node without
  * authentication that is every client. Any other client has
  *   - a share of the topics and of the partitions. A topic counts for its creator, which the
- *     cluster state stores from CAT_LEVEL_TOPIC_OWNERS on. Added partitions count too;
+ *     cluster state stores from CATALOG_LEVEL_TOPIC_OWNERS on. Added partitions count too;
  *   - a smaller range for the settings that cost files, memory or time.
  *
  * The quota controller_mutation_rate applies to every client that has it.
@@ -46,25 +46,25 @@ static uint32_t share_of(const struct sti_host *host, int64_t configured, uint32
 }
 
 /* The number of nodes does not count, because a client can put all its replicas on one of them. */
-struct cat_limits brk_topics_capacity(const struct sti_host *host,
-                                      const struct brk_topics_conf *conf)
+struct catalog_limits broker_topics_capacity(const struct sti_host *host,
+                                             const struct broker_topics_conf *conf)
 {
     uint32_t topics = total_of(host, conf->topics_max, TOPIC_BYTES);
     uint32_t partitions = total_of(host, conf->partitions_max, PARTITION_BYTES);
 
-    return (struct cat_limits){.topics = topics,
-                               .partitions = partitions,
-                               .topics_share = share_of(host, conf->topics_per_client_max, topics),
-                               .partitions_share =
-                                   share_of(host, conf->partitions_per_client_max, partitions)};
+    return (struct catalog_limits){
+        .topics = topics,
+        .partitions = partitions,
+        .topics_share = share_of(host, conf->topics_per_client_max, topics),
+        .partitions_share = share_of(host, conf->partitions_per_client_max, partitions)};
 }
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */
 
-void brk_owners_init(struct broker *broker)
+void broker_owners_init(struct broker *broker)
 {
-    const struct cat_limits limits = brk_topics_capacity(broker->host, broker->topics->conf);
-    struct brk_owners *owners = &broker->topics->owners;
+    const struct catalog_limits limits = broker_topics_capacity(broker->host, broker->topics->conf);
+    struct broker_owners *owners = &broker->topics->owners;
     pool_init(&owners->topics,
               &(struct pool_limits){.resource = "topics",
                                     .what = "topics",
@@ -83,24 +83,24 @@ void brk_owners_init(struct broker *broker)
     pool_publish(&owners->partitions, broker->host);
 }
 
-void brk_owners_fini(struct broker *broker)
+void broker_owners_fini(struct broker *broker)
 {
-    struct brk_owners *owners = &broker->topics->owners;
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    struct broker_owners *owners = &broker->topics->owners;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     pthread_mutex_lock(&broker->admin_mu);
-    while ((topic = cat_next(broker->catalog->image, &at)) != NULL) {
-        brk_owner_recount(broker, topic, NULL);
+    while ((topic = catalog_next(broker->catalog->image, &at)) != NULL) {
+        broker_owner_recount(broker, topic, NULL);
     }
     pthread_mutex_unlock(&broker->admin_mu);
     pool_fini(&owners->partitions);
     pool_fini(&owners->topics);
 }
 
-void brk_owner_of(struct broker *broker, const struct sti_request *request,
-                  char owner[CLIENT_NAME_SIZE])
+void broker_owner_of(struct broker *broker, const struct sti_request *request,
+                     char owner[CLIENT_NAME_SIZE])
 {
-    bool unlimited = brk_is_authorized(broker, request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
+    bool unlimited = broker_is_authorized(broker, request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
     client_name_of(unlimited ? NULL : request, owner);
     const char *subject = principal_subject(owner);
     if (subject != NULL) { /* a new rule for the subject must not give the client a second share */
@@ -119,7 +119,7 @@ static void pool_adjust(const struct broker *broker, struct resource_pool *pool,
     }
     struct pool_account *account = pool_open(pool, owner);
     if (account == NULL) {
-        brk_fatal(broker, "out of memory while counting topics");
+        broker_fatal(broker, "out of memory while counting topics");
     }
     if (pool_held(account) == 0) {
         (void)pool_ref(account);
@@ -143,7 +143,8 @@ static void owner_charge(struct broker *broker, const char *owner, int32_t topic
     pool_adjust(broker, &broker->topics->owners.partitions, owner, partitions);
 }
 
-void brk_owner_recount(void *ctx, const struct cat_topic *before, const struct cat_topic *after)
+void broker_owner_recount(void *ctx, const struct catalog_topic *before,
+                          const struct catalog_topic *after)
 {
     if (after != NULL) {
         owner_charge(ctx, after->owner, 1, after->partition_count);
@@ -171,11 +172,11 @@ static int room_check(struct resource_pool *pool, const char *owner, int32_t amo
     return rc;
 }
 
-int brk_owner_limits_check(struct broker *broker, const char *owner, int32_t topics,
-                           int32_t partitions, struct sti_err *err)
+int broker_owner_limits_check(struct broker *broker, const char *owner, int32_t topics,
+                              int32_t partitions, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    struct brk_owners *owners = &broker->topics->owners;
+    struct broker_owners *owners = &broker->topics->owners;
     if (owner[0] == '\0') {
         return STI_OK;
     }
@@ -185,23 +186,23 @@ int brk_owner_limits_check(struct broker *broker, const char *owner, int32_t top
 
 /* ---- the rate of changes -------------------------------------------------------------------- */
 
-uint64_t brk_bill_cost(struct brk_bill bill)
+uint64_t broker_bill_cost(struct broker_bill bill)
 {
     return bill.caller[0] == '\0' ? 0 : PARTITIONS_PER_CHANGE + (uint64_t)bill.partitions;
 }
 
-int brk_mutations_take(struct broker *broker, struct sti_topic_change *call, int32_t partitions,
-                       struct sti_err *err)
+int broker_mutations_take(struct broker *broker, struct sti_topic_change *call, int32_t partitions,
+                          struct sti_err *err)
 {
     struct quota_refusal refusal;
-    if (call->request == NULL || call->request == &brk_internal_request ||
+    if (call->request == NULL || call->request == &broker_internal_request ||
         quota_take(&broker->limits->quota, call->request, QUOTA_MUTATIONS,
                    partitions > 0 ? (uint64_t)partitions : 1, sti_now_us(broker->host), &refusal)) {
         return STI_OK;
     }
     call->retry_after_ms = refusal.retry_after_ms;
     call->refused = STI_TOPIC_PART_PARTITIONS;
-    return brk_quota_refused(call->request, &refusal, err);
+    return broker_quota_refused(call->request, &refusal, err);
 }
 
 /* ---- settings ------------------------------------------------------------------------------- */
@@ -225,7 +226,8 @@ static const struct {
               {"producers.per.partition.max", 1, 10000, "at most 10000"}};
 
 /* Returns what the value of a setting must be, or NULL if it is allowed. */
-static const char *setting_refusal(const struct broker *broker, const struct cat_setting *setting)
+static const char *setting_refusal(const struct broker *broker,
+                                   const struct catalog_setting *setting)
 {
     if (setting->value == NULL) {
         return NULL;
@@ -244,9 +246,9 @@ static const char *setting_refusal(const struct broker *broker, const struct cat
     return NULL;
 }
 
-int brk_owner_settings_check(const struct broker *broker, const char *owner,
-                             const struct cat_setting *settings, uint32_t count,
-                             struct sti_err *err)
+int broker_owner_settings_check(const struct broker *broker, const char *owner,
+                                const struct catalog_setting *settings, uint32_t count,
+                                struct sti_err *err)
 {
     bool limited = owner[0] != '\0' && broker->topics->conf->limit_topic_settings;
     for (uint32_t i = 0; limited && i < count; i++) {

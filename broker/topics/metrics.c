@@ -22,11 +22,11 @@
 /* The sums of one row: one topic, or all topics that have no row of their own. */
 struct sums {
     char labels[STI_TOPIC_NAME_MAX + 16];
-    struct brk_counts counts;
+    struct broker_counts counts;
     uint64_t partitions, offline, bytes;
 };
 
-static void counts_add(struct brk_counts *to, const struct brk_counts *from)
+static void counts_add(struct broker_counts *to, const struct broker_counts *from)
 {
     to->records += __atomic_load_n(&from->records, __ATOMIC_RELAXED);
     to->bytes += __atomic_load_n(&from->bytes, __ATOMIC_RELAXED);
@@ -34,28 +34,28 @@ static void counts_add(struct brk_counts *to, const struct brk_counts *from)
     to->refused += __atomic_load_n(&from->refused, __ATOMIC_RELAXED);
 }
 
-static void partition_add(struct sums *to, struct brk_partition *part)
+static void partition_add(struct sums *to, struct broker_partition *part)
 {
-    counts_add(&to->counts, brk_partition_counts(part));
+    counts_add(&to->counts, broker_partition_counts(part));
     to->partitions++;
-    to->offline += brk_partition_snapshot(part).state == BRK_PART_OFFLINE ? 1 : 0;
-    to->bytes += brk_log_bytes(part);
+    to->offline += broker_partition_snapshot(part).state == BROKER_PART_OFFLINE ? 1 : 0;
+    to->bytes += broker_log_bytes(part);
 }
 
-static void topic_add(struct sums *to, struct brk_topic *topic)
+static void topic_add(struct sums *to, struct broker_topic *topic)
 {
-    struct brk_partition *part;
+    struct broker_partition *part;
     counts_add(&to->counts, &topic->moved);
-    for (int32_t at = 0; (part = brk_partition_next(topic, &at)) != NULL;) {
+    for (int32_t at = 0; (part = broker_partition_next(topic, &at)) != NULL;) {
         partition_add(to, part);
-        brk_partition_unref(part);
+        broker_partition_unref(part);
     }
 }
 
 /* Take the row from the topic at `index` of series->own. @locks series->mu held */
-static void row_remove(struct brk_topic_series *series, size_t index)
+static void row_remove(struct broker_topic_series *series, size_t index)
 {
-    struct brk_own_series *row = &series->own[index];
+    struct broker_own_series *row = &series->own[index];
     row->topic->own_series = false;
     pool_give(row->account, 1);
     pool_close(row->account);
@@ -64,7 +64,7 @@ static void row_remove(struct brk_topic_series *series, size_t index)
 
 /* Free a row for a client that has `held` rows, if another one has at least two more.
  * @locks series->mu held */
-static void make_room(struct brk_topic_series *series, uint64_t held)
+static void make_room(struct broker_topic_series *series, uint64_t held)
 {
     struct pool_usage usage;
     pool_usage(&series->owners, &usage);
@@ -83,9 +83,9 @@ static void make_room(struct brk_topic_series *series, uint64_t held)
     }
 }
 
-void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic, const char *owner)
+void broker_topic_metrics_add(struct broker *broker, struct broker_topic *topic, const char *owner)
 {
-    struct brk_topic_series *series = &broker->topics->series;
+    struct broker_topic_series *series = &broker->topics->series;
     size_t max = (size_t)broker->topics->conf->metrics_topics_max;
     struct pool_account *account = pool_open(&series->owners, owner);
     pthread_mutex_lock(&series->mu);
@@ -99,23 +99,23 @@ void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic, const
     topic->own_series = possible && series->own_count < max;
     if (topic->own_series) {
         pool_force(account, 1);
-        series->own[series->own_count++] = (struct brk_own_series){topic, pool_ref(account)};
+        series->own[series->own_count++] = (struct broker_own_series){topic, pool_ref(account)};
     }
-    brk_table_add(broker, topic);
+    broker_table_add(broker, topic);
     pthread_mutex_unlock(&series->mu);
     pool_close(account);
 }
 
-void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic)
+void broker_topic_metrics_remove(struct broker *broker, struct broker_topic *topic)
 {
-    struct brk_topic_series *series = &broker->topics->series;
+    struct broker_topic_series *series = &broker->topics->series;
     pthread_mutex_lock(&series->mu);
     if (!topic->own_series) {
         counts_add(&series->gone, &topic->moved);
     }
     for (int32_t i = 0; !topic->own_series && i < topic->partition_count; i++) {
         if (topic->partitions[i] != NULL) {
-            counts_add(&series->gone, brk_partition_counts(topic->partitions[i]));
+            counts_add(&series->gone, broker_partition_counts(topic->partitions[i]));
         }
     }
     for (size_t i = 0; topic->own_series; i++) {
@@ -123,16 +123,16 @@ void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic)
             row_remove(series, i);
         }
     }
-    brk_table_remove(broker, topic);
+    broker_table_remove(broker, topic);
     pthread_mutex_unlock(&series->mu);
 }
 
-void brk_topic_metrics_leave(struct brk_topic *topic, struct brk_partition *part)
+void broker_topic_metrics_leave(struct broker_topic *topic, struct broker_partition *part)
 {
-    struct brk_topic_series *series = &topic->broker->topics->series;
+    struct broker_topic_series *series = &topic->broker->topics->series;
     pthread_mutex_lock(&series->mu);
-    counts_add(&topic->moved, brk_partition_counts(part));
-    brk_table_put(topic, part->index, NULL);
+    counts_add(&topic->moved, broker_partition_counts(part));
+    broker_table_put(topic, part->index, NULL);
     pthread_mutex_unlock(&series->mu);
 }
 
@@ -173,7 +173,7 @@ static void rows_report(const struct sums *rows, size_t count,
 
 /* Report the metrics of all topics. Row 0 is topic="*".
  * @locks series.mu held, so that no topic changes its row */
-static void collect_topics(struct broker *broker, struct brk_topic **topics, int64_t topic_count,
+static void collect_topics(struct broker *broker, struct broker_topic **topics, int64_t topic_count,
                            const struct sti_metrics_visitor *visitor, void *arg)
 {
     STI_ASSERT_LOCKED(&broker->topics->series.mu);
@@ -199,37 +199,37 @@ static void collect_topics(struct broker *broker, struct brk_topic **topics, int
     }
     free(rows);
     sti_metric_set(broker->metrics.memory,
-                   sizeof *broker + (uint64_t)topic_count * sizeof(struct brk_topic) +
-                       partitions * (sizeof(struct brk_partition) + sizeof(void *)));
+                   sizeof *broker + (uint64_t)topic_count * sizeof(struct broker_topic) +
+                       partitions * (sizeof(struct broker_partition) + sizeof(void *)));
 }
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
-    struct brk_topic_series *series =
-        STI_CONTAINER_OF(collector, struct brk_topic_series, collector);
+    struct broker_topic_series *series =
+        STI_CONTAINER_OF(collector, struct broker_topic_series, collector);
     struct broker *broker = series->broker;
-    struct brk_topic **topics;
+    struct broker_topic **topics;
     if (visitor->value == NULL) {
         return;
     }
     pthread_mutex_lock(&series->mu);
-    int64_t count = brk_table_all(broker, &topics);
+    int64_t count = broker_table_all(broker, &topics);
     collect_topics(broker, topics, count, visitor, arg);
     pthread_mutex_unlock(&series->mu);
     for (int64_t i = 0; i < count; i++) {
-        brk_topic_unref(topics[i]);
+        broker_topic_unref(topics[i]);
     }
     free(topics);
 }
 
-void brk_topic_metrics_init(struct brk_topic_series *series)
+void broker_topic_metrics_init(struct broker_topic_series *series)
 {
     pthread_mutex_init(&series->mu, NULL);
     pool_init(&series->owners, &(struct pool_limits){.resource = "topic_series"});
 }
 
-void brk_topic_metrics_fini(struct brk_topic_series *series)
+void broker_topic_metrics_fini(struct broker_topic_series *series)
 {
     for (size_t i = 0; i < series->own_count; i++) { /* the topics may be freed already */
         pool_give(series->own[i].account, 1);
@@ -240,7 +240,7 @@ void brk_topic_metrics_fini(struct brk_topic_series *series)
     pthread_mutex_destroy(&series->mu);
 }
 
-void brk_topic_metrics_start(struct broker *broker)
+void broker_topic_metrics_start(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     broker->topics->series.broker = broker;
@@ -248,7 +248,7 @@ void brk_topic_metrics_start(struct broker *broker)
     host->collector_add(host->ctx, &broker->topics->series.collector);
 }
 
-void brk_topic_metrics_stop(struct broker *broker)
+void broker_topic_metrics_stop(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     host->collector_remove(host->ctx, &broker->topics->series.collector);

@@ -11,7 +11,7 @@
  * cluster state has a newer partition epoch than the local checkpoint
  * (partition/log/watermark_checkpoint.c). After a restore of older metadata, it may not.
  *
- * The metadata lists only the last CAT_DELETED_MAX deletions. If all of them are newer than this
+ * The metadata lists only the last CATALOG_DELETED_MAX deletions. If all of them are newer than this
  * node's last run, the metadata is far ahead of the files. A replica that was in use in that run, and
  * whose topic is gone, was then deleted and not lost. Its files are removed at the start.
  *
@@ -50,20 +50,20 @@ struct search {
  * decides. This also purges a partition that has moved to other nodes. */
 static bool is_known(struct broker *broker, const struct sti_partition_id *id)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *cat = cat_find(image, id->topic);
-    bool known = cat != NULL && id->partition < cat->partition_count &&
-                 (brk_id_is_zero(id->topic_id) || memcmp(cat->id, id->topic_id, 16) == 0);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *catalog = catalog_find(image, id->topic);
+    bool known = catalog != NULL && id->partition < catalog->partition_count &&
+                 (broker_id_is_zero(id->topic_id) || memcmp(catalog->id, id->topic_id, 16) == 0);
     bool moved =
-        known && !brk_id_is_zero(id->topic_id) &&
-        cat_replica_index(&cat->partitions[id->partition], broker->host->node->node_id) < 0;
-    cat_unref(image);
+        known && !broker_id_is_zero(id->topic_id) &&
+        catalog_replica_index(&catalog->partitions[id->partition], broker->host->node->node_id) < 0;
+    catalog_unref(image);
     if (moved) {
-        brk_purge_moved_replica(broker, id);
+        broker_purge_moved_replica(broker, id);
     }
     if (!known) {
         pthread_mutex_lock(&broker->admin_mu);
-        known = brk_is_being_deleted(broker, id->topic);
+        known = broker_is_being_deleted(broker, id->topic);
         pthread_mutex_unlock(&broker->admin_mu);
     }
     return known;
@@ -73,7 +73,7 @@ static int on_partition(void *arg, const struct sti_partition_id *id)
 {
     struct search *s = arg;
     size_t i = 0;
-    if (atomic_load(&s->broker->state) >= BRK_DRAINING) {
+    if (atomic_load(&s->broker->state) >= BROKER_DRAINING) {
         return STI_E_CANCELLED;
     }
     if (is_known(s->broker, id)) {
@@ -104,7 +104,7 @@ static void search_instance(void *arg, const struct sti_binding *binding)
 {
     struct search *s = arg;
     const struct sti_storage *vt = sti_storage_of(binding);
-    if (brk_disk_check_usable(brk_disk_find(s->broker, binding->name), NULL) != STI_OK) {
+    if (broker_disk_check_usable(broker_disk_find(s->broker, binding->name), NULL) != STI_OK) {
         return;
     }
 
@@ -160,23 +160,23 @@ static bool search_all(struct broker *broker)
     return s.topics > 0;
 }
 
-uint64_t brk_orphans_run(void *ctx)
+uint64_t broker_orphans_run(void *ctx)
 {
     struct broker *broker = ctx;
     /* Opening partitions has priority over the search. */
     bool opening = atomic_load(&broker->partitions->open_queue.pending) > 0;
     if (!opening && !search_all(broker)) {
         pthread_mutex_lock(&broker->admin_mu);
-        brk_watermarks_unload(broker);
+        broker_watermarks_unload(broker);
         pthread_mutex_unlock(&broker->admin_mu);
-        return BRK_NEVER;
+        return BROKER_NEVER;
     }
     return sti_now_us(broker->host) + (opening ? OPEN_POLL_MS : RETRY_MS) * UINT64_C(1000);
 }
 
-void brk_orphans_start(struct broker *broker)
+void broker_orphans_start(struct broker *broker)
 {
-    brk_ticker_schedule(&broker->topics->orphans.ticker, sti_now_us(broker->host));
+    broker_ticker_schedule(&broker->topics->orphans.ticker, sti_now_us(broker->host));
 }
 
 /* ---- deletions that the metadata does not list any more ------------------------------------- */
@@ -188,18 +188,18 @@ struct deleted_replica {
 
 struct deletion_search {
     struct broker *broker;
-    const struct cat_image *image;
+    const struct catalog_image *image;
     struct buffer found; /* of struct deleted_replica */
 };
 
 static int collect_deleted(void *arg, const struct sti_partition_id *id)
 {
     struct deletion_search *search = arg;
-    struct brk_watermarks_entry entry;
+    struct broker_watermarks_entry entry;
 
     /* Files that were orphans in the last run are not in the checkpoint, so they stay. */
-    bool was_in_use = brk_watermarks_find(search->broker, id->topic_id, id->partition, &entry);
-    if (was_in_use && cat_find_id(search->image, id->topic_id) == NULL) {
+    bool was_in_use = broker_watermarks_find(search->broker, id->topic_id, id->partition, &entry);
+    if (was_in_use && catalog_find_id(search->image, id->topic_id) == NULL) {
         struct deleted_replica replica = {
             .id = {.struct_size = sizeof replica.id, .partition = id->partition}};
         memcpy(replica.id.topic_id, id->topic_id, sizeof replica.id.topic_id);
@@ -214,7 +214,7 @@ static void remove_deleted(void *arg, const struct sti_binding *binding)
 {
     struct deletion_search *search = arg;
     const struct sti_storage *vt = sti_storage_of(binding);
-    if (brk_disk_check_usable(brk_disk_find(search->broker, binding->name), NULL) != STI_OK) {
+    if (broker_disk_check_usable(broker_disk_find(search->broker, binding->name), NULL) != STI_OK) {
         return;
     }
 
@@ -235,20 +235,20 @@ static void remove_deleted(void *arg, const struct sti_binding *binding)
     free(replicas);
 }
 
-void brk_orphans_remove_deleted(struct broker *broker)
+void broker_orphans_remove_deleted(struct broker *broker)
 {
-    struct deletion_search search = {.broker = broker, .image = cat_get(broker->catalog)};
-    const struct cat_page *deleted = search.image->deleted;
-    bool is_full = deleted != NULL && deleted->count == CAT_DELETED_MAX;
+    struct deletion_search search = {.broker = broker, .image = catalog_get(broker->catalog)};
+    const struct catalog_page *deleted = search.image->deleted;
+    bool is_full = deleted != NULL && deleted->count == CATALOG_DELETED_MAX;
 
     pthread_mutex_lock(&broker->admin_mu);
-    bool has_note = brk_was_noted(broker, 1);
+    bool has_note = broker_was_noted(broker, 1);
     bool missed_all =
-        is_full && has_note && !brk_was_noted(broker, deleted->slots[0].topic->deleted);
+        is_full && has_note && !broker_was_noted(broker, deleted->slots[0].topic->deleted);
     pthread_mutex_unlock(&broker->admin_mu);
 
     if (missed_all) {
         broker->host->each(broker->host->ctx, STI_STORAGE_ID, remove_deleted, &search);
     }
-    cat_unref(search.image);
+    catalog_unref(search.image);
 }

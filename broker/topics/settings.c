@@ -23,7 +23,8 @@ static int given_twice(const char *key, struct sti_err *err)
     return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s is given twice", key);
 }
 
-int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err)
+int broker_topic_settings_check(const struct sti_topic_change *call, bool alter,
+                                struct sti_err *err)
 {
     for (uint32_t i = 0; i < call->config_count; i++) {
         const struct sti_config_entry *entry = call->config[i];
@@ -112,7 +113,7 @@ static void items_append(char *out, const char *list, const char *except)
 
 /* Write the list that results from an operation. Only a list of throttled replicas, which has no
  * effect, can be valid and too long. It becomes "*". */
-static void list_rewrite(const struct broker *broker, const struct cat_topic *topic,
+static void list_rewrite(const struct broker *broker, const struct catalog_topic *topic,
                          const struct sti_config_entry *entry, int operation, char *out)
 {
     char current[TEXT_SIZE] = "";
@@ -132,7 +133,7 @@ static void list_rewrite(const struct broker *broker, const struct cat_topic *to
 }
 
 /* Write the value of an entry as StreamIt spells it. `out` is empty. */
-static int value_rewrite(const struct broker *broker, const struct cat_topic *topic,
+static int value_rewrite(const struct broker *broker, const struct catalog_topic *topic,
                          const struct sti_config_entry *entry, int operation, char *out,
                          struct sti_err *err)
 {
@@ -159,7 +160,7 @@ static int value_rewrite(const struct broker *broker, const struct cat_topic *to
 
 /* True if an entry of an alteration could be refused, although it changes nothing. Tools send back
  * all settings that they have read. */
-static bool changes_nothing(const struct broker *broker, const struct cat_topic *topic,
+static bool changes_nothing(const struct broker *broker, const struct catalog_topic *topic,
                             const struct sti_config_entry *entry)
 {
     const struct topic_setting *setting = topic_setting_find(entry->key);
@@ -169,10 +170,10 @@ static bool changes_nothing(const struct broker *broker, const struct cat_topic 
 
     if (setting != NULL && setting->skips_default) {
         return strcmp(entry->value, setting->def) == 0 &&
-               cat_setting(topic, entry->key, NULL) == NULL;
+               catalog_setting(topic, entry->key, NULL) == NULL;
     }
 
-    const char *storage = cat_setting(topic, "storage", NULL);
+    const char *storage = catalog_setting(topic, "storage", NULL);
     return strcmp(entry->key, "storage") == 0 &&
            strcmp(entry->value, storage != NULL ? storage : broker->defaults->storage) == 0;
 }
@@ -183,16 +184,17 @@ static int too_many(struct sti_err *err)
 }
 
 /* Fill `out` with the rewritten settings of a call, and check them. */
-static int settings_rewrite(const struct broker *broker, const struct cat_image *image,
+static int settings_rewrite(const struct broker *broker, const struct catalog_image *image,
                             const struct sti_topic_change *call, bool alter,
-                            struct brk_settings *out, struct sti_err *err)
+                            struct broker_settings *out, struct sti_err *err)
 {
     struct sti_config_entry entries[TOPIC_SETTINGS_MAX];
     const struct sti_config_entry *config[TOPIC_SETTINGS_MAX];
-    const struct cat_topic draft = {.replication = alter ? CAT_REPLICATION_MAX : call->replication,
-                                    .defaults = image->defaults};
-    const struct cat_topic *found = alter ? cat_find(image, call->name) : NULL;
-    const struct cat_topic *topic = found != NULL ? found : &draft;
+    const struct catalog_topic draft = {.replication =
+                                            alter ? CATALOG_REPLICATION_MAX : call->replication,
+                                        .defaults = image->defaults};
+    const struct catalog_topic *found = alter ? catalog_find(image, call->name) : NULL;
+    const struct catalog_topic *topic = found != NULL ? found : &draft;
     const uint8_t *operations = alter ? call->operations : NULL;
     if (call->config_count > 2 * (uint32_t)topic_setting_count) {
         return too_many(err);
@@ -219,31 +221,31 @@ static int settings_rewrite(const struct broker *broker, const struct cat_image 
             }
             entry.value = out->texts[out->count];
             if (operation != STI_CONFIG_SET &&
-                cat_level_finalized(image, CAT_LEVEL_KAFKA_SETTINGS)) {
-                out->bases[out->base_count++] = (struct cat_setting){
-                    .key = entry.key, .value = cat_setting(topic, entry.key, NULL)};
+                catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_SETTINGS)) {
+                out->bases[out->base_count++] = (struct catalog_setting){
+                    .key = entry.key, .value = catalog_setting(topic, entry.key, NULL)};
             }
         }
         entries[out->count] = entry;
         config[out->count] = &entries[out->count];
-        out->rows[out->count++] = (struct cat_setting){.key = entry.key, .value = entry.value};
+        out->rows[out->count++] = (struct catalog_setting){.key = entry.key, .value = entry.value};
     }
     const struct sti_topic_change rewritten = {
         .flags = call->flags, .config = config, .config_count = out->count};
-    return brk_topic_settings_check(&rewritten, alter, err);
+    return broker_topic_settings_check(&rewritten, alter, err);
 }
 
 /* ---- the rows ------------------------------------------------------------------------------- */
 
 /* Check a valid setting against what the cluster supports. */
-static int cluster_check(const struct broker *broker, const struct cat_image *image,
-                         const struct cat_setting *row, const char *given, struct sti_err *err)
+static int cluster_check(const struct broker *broker, const struct catalog_image *image,
+                         const struct catalog_setting *row, const char *given, struct sti_err *err)
 {
     if (row->value == NULL) {
         return STI_OK;
     }
 
-    uint64_t limit = brk_replicable_bytes_max(broker);
+    uint64_t limit = broker_replicable_bytes_max(broker);
     if (strcmp(row->key, "max.message.bytes") == 0 && strtoull(row->value, NULL, 10) > limit) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "max.message.bytes = %.40s: only batches of up to %llu bytes can be "
@@ -259,7 +261,7 @@ static int cluster_check(const struct broker *broker, const struct cat_image *im
         return STI_OK;
     }
 
-    int rc = cat_level_require(image, feature->level, feature->name, err);
+    int rc = catalog_level_require(image, feature->level, feature->name, err);
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s=%.40s", row->key, given);
 }
 
@@ -270,24 +272,25 @@ static bool is_mirror(const char *mode)
 
 /* A mirrored topic is exempt from the rules for records, and one foreign record ends its copy. So only
  * a client that may alter the cluster can begin or end that mode. */
-static int mode_authorize(struct broker *broker, const struct cat_topic *topic,
-                          const struct sti_request *request, const struct cat_setting *row,
+static int mode_authorize(struct broker *broker, const struct catalog_topic *topic,
+                          const struct sti_request *request, const struct catalog_setting *row,
                           struct sti_err *err)
 {
     if (strcmp(row->key, TOPIC_CONFIG_APPEND_MODE) != 0 ||
-        is_mirror(row->value) == (topic != NULL && is_mirror(cat_setting(topic, row->key, NULL)))) {
+        is_mirror(row->value) ==
+            (topic != NULL && is_mirror(catalog_setting(topic, row->key, NULL)))) {
         return STI_OK;
     }
-    int rc = brk_authorize(broker, request, STI_OP_ALTER, "", err);
+    int rc = broker_authorize(broker, request, STI_OP_ALTER, "", err);
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "a change to or from append.mode=mirror");
 }
 
-int brk_topic_settings_prepare(struct broker *broker, const struct cat_image *image,
-                               struct sti_topic_change *call, bool alter, const char *caller,
-                               struct brk_settings **out, struct sti_err *err)
+int broker_topic_settings_prepare(struct broker *broker, const struct catalog_image *image,
+                                  struct sti_topic_change *call, bool alter, const char *caller,
+                                  struct broker_settings **out, struct sti_err *err)
 {
     size_t texts = MIN(call->config_count, (size_t)topic_setting_count);
-    struct brk_settings *settings = calloc(1, sizeof *settings + texts * TEXT_SIZE);
+    struct broker_settings *settings = calloc(1, sizeof *settings + texts * TEXT_SIZE);
     *out = settings;
     if (settings == NULL) {
         (void)sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
@@ -295,46 +298,46 @@ int brk_topic_settings_prepare(struct broker *broker, const struct cat_image *im
     }
     bool lenient = (call->flags & STI_TOPIC_LENIENT) != 0;
     int rc = lenient ? settings_rewrite(broker, image, call, alter, settings, err)
-                     : brk_topic_settings_check(call, alter, err);
+                     : broker_topic_settings_check(call, alter, err);
     /* Checked keys are known and differ, so they fit. */
     for (uint32_t i = 0; rc == STI_OK && !lenient && i < call->config_count; i++) {
         settings->rows[settings->count++] =
-            (struct cat_setting){.key = call->config[i]->key, .value = call->config[i]->value};
+            (struct catalog_setting){.key = call->config[i]->key, .value = call->config[i]->value};
     }
     for (uint32_t i = 0; rc == STI_OK && i < settings->count; i++) {
-        struct cat_setting *row = &settings->rows[i];
+        struct catalog_setting *row = &settings->rows[i];
         const char *given = row->value;
         row->value = topic_config_stored(row->key, given, settings->texts[i]);
         rc = cluster_check(broker, image, row, given, err);
         if (rc == STI_OK && caller[0] != '\0') {
-            rc = mode_authorize(broker, alter ? cat_find(image, call->name) : NULL, call->request,
-                                row, err);
+            rc = mode_authorize(broker, alter ? catalog_find(image, call->name) : NULL,
+                                call->request, row, err);
         }
     }
     if (rc == STI_OK) {
-        rc = brk_owner_settings_check(broker, caller, settings->rows, settings->count, err);
+        rc = broker_owner_settings_check(broker, caller, settings->rows, settings->count, err);
     }
     if (rc == STI_OK) {
-        rc = brk_validator_check_settings(broker, alter ? cat_find(image, call->name) : NULL,
-                                          settings->rows, settings->count, err);
+        rc = broker_validator_check_settings(broker, alter ? catalog_find(image, call->name) : NULL,
+                                             settings->rows, settings->count, err);
     }
-    return brk_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
+    return broker_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
 }
 
-void brk_topic_settings_visit(const struct broker *broker, const struct cat_topic *topic,
-                              void (*visit)(void *arg, const struct sti_topic_config *config),
-                              void *arg)
+void broker_topic_settings_visit(const struct broker *broker, const struct catalog_topic *topic,
+                                 void (*visit)(void *arg, const struct sti_topic_config *config),
+                                 void *arg)
 {
-    const struct cat_topic shared = {.replication = topic->replication,
-                                     .defaults = topic->defaults};
+    const struct catalog_topic shared = {.replication = topic->replication,
+                                         .defaults = topic->defaults};
     for (int i = 0; i < topic_setting_count; i++) {
-        char value[BRK_VALUE_SIZE], of_table[BRK_VALUE_SIZE], of_node[BRK_VALUE_SIZE];
+        char value[BROKER_VALUE_SIZE], of_table[BROKER_VALUE_SIZE], of_node[BROKER_VALUE_SIZE];
         struct sti_topic_config config;
-        topic_config_describe(i, broker->defaults, topic, value, BRK_VALUE_SIZE, &config);
-        topic_config_fallbacks(i, broker->defaults, topic, of_table, of_node, BRK_VALUE_SIZE);
+        topic_config_describe(i, broker->defaults, topic, value, BROKER_VALUE_SIZE, &config);
+        topic_config_fallbacks(i, broker->defaults, topic, of_table, of_node, BROKER_VALUE_SIZE);
         config.values[STI_CONFIG_DEFAULT] = of_table;
         config.values[STI_CONFIG_NODE] = strcmp(of_node, of_table) != 0 ? of_node : NULL;
-        config.values[STI_CONFIG_CLUSTER] = cat_setting(&shared, config.key, NULL);
+        config.values[STI_CONFIG_CLUSTER] = catalog_setting(&shared, config.key, NULL);
         config.values[STI_CONFIG_TOPIC] = config.source == STI_CONFIG_TOPIC ? config.value : NULL;
         /* A default of min.insync.replicas is shown as it was set, not capped by the replicas. */
         if (topic->name[0] == '\0' && config.source == STI_CONFIG_CLUSTER) {

@@ -5,7 +5,7 @@
 #include "broker/topics/admin.h"
 #include "streamit/objects.h"
 
-int brk_topic_name_check(const char *name, struct sti_err *err)
+int broker_topic_name_check(const char *name, struct sti_err *err)
 {
     size_t len = strlen(name);
     if (len == 0 || len > STI_TOPIC_NAME_MAX) {
@@ -49,19 +49,19 @@ static void note_instance(void *found, const struct sti_binding *binding)
     *(bool *)found = true;
 }
 
-int brk_topic_objects_check(const struct sti_host *host, const struct topic_config *values,
-                            struct sti_err *err)
+int broker_topic_objects_check(const struct sti_host *host, const struct topic_config *values,
+                               struct sti_err *err)
 {
     bool found = values->tiered == 0;
     host->each(host->ctx, STI_OBJECTS_ID, note_instance, &found);
     return found ? STI_OK
                  : sti_err_set(err, STI_E_UNSUPPORTED,
-                               CAT_TIERED "=true needs an object store: add the plugin "
-                                          "objects_s3 or objects_folder to every node");
+                               CATALOG_TIERED "=true needs an object store: add the plugin "
+                                              "objects_s3 or objects_folder to every node");
 }
 
-int brk_topic_storage_check(const struct sti_host *host, const struct topic_config *values,
-                            struct sti_err *err)
+int broker_topic_storage_check(const struct sti_host *host, const struct topic_config *values,
+                               struct sti_err *err)
 {
     struct find_storage find = {.name = values->storage};
     host->each(host->ctx, STI_STORAGE_ID, find_storage_visit, &find);
@@ -78,7 +78,7 @@ int brk_topic_storage_check(const struct sti_host *host, const struct topic_conf
     return STI_OK;
 }
 
-int brk_topic_check_not_reserved(const char *name, struct sti_err *err)
+int broker_topic_check_not_reserved(const char *name, struct sti_err *err)
 {
     if (sti_topic_is_internal(name)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -88,12 +88,12 @@ int brk_topic_check_not_reserved(const char *name, struct sti_err *err)
 }
 
 /* Returns why these nodes cannot store a new partition, or NULL if they can. */
-static const char *replicas_refusal(const struct broker *broker, const struct cat_image *image,
+static const char *replicas_refusal(const struct broker *broker, const struct catalog_image *image,
                                     const int32_t *nodes, int32_t count)
 {
     bool standalone = image->nodes == NULL || image->nodes->count == 0, up = standalone;
     for (int32_t i = 0; i < count; i++) {
-        const struct cat_node *node = cat_node(image, nodes[i]);
+        const struct catalog_node *node = catalog_node(image, nodes[i]);
         if (standalone ? nodes[i] != broker->host->node->node_id
                        : node == NULL || node->controller_only || node->leaving) {
             return "one of its nodes does not exist, or takes no partitions";
@@ -108,20 +108,21 @@ static const char *replicas_refusal(const struct broker *broker, const struct ca
     return up ? NULL : "none of its nodes is up";
 }
 
-int brk_topic_replicas_check(const struct broker *broker, const struct cat_image *image,
-                             struct sti_topic_change *call, int32_t more, int32_t replication,
-                             struct sti_err *err)
+int broker_topic_replicas_check(const struct broker *broker, const struct catalog_image *image,
+                                struct sti_topic_change *call, int32_t more, int32_t replication,
+                                struct sti_err *err)
 {
     int rc = STI_OK;
     if (call->replicas == NULL) {
         return STI_OK;
     }
-    if (call->replication != replication || replication < 1 || replication > CAT_REPLICATION_MAX ||
+    if (call->replication != replication || replication < 1 ||
+        replication > CATALOG_REPLICATION_MAX ||
         (int64_t)more * replication != call->replica_count) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                          "topic %s: expected %d replica lists, each with the topic's number of "
                          "replicas (1 to %d)",
-                         call->name, more, CAT_REPLICATION_MAX);
+                         call->name, more, CATALOG_REPLICATION_MAX);
     }
     for (int32_t i = 0; rc == STI_OK && i < more; i++) {
         const int32_t *nodes = call->replicas + (size_t)i * (size_t)replication;
@@ -131,19 +132,20 @@ int brk_topic_replicas_check(const struct broker *broker, const struct cat_image
                              "topic %s: replica list %d is invalid: %s", call->name, i, refusal);
         }
     }
-    return brk_topic_blame(call, STI_TOPIC_PART_REPLICAS, rc);
+    return broker_topic_blame(call, STI_TOPIC_PART_REPLICAS, rc);
 }
 
-struct cat_limits brk_topic_limits(const struct broker *broker, const struct cat_image *image,
-                                   const struct sti_topic_change *call, bool shares)
+struct catalog_limits broker_topic_limits(const struct broker *broker,
+                                          const struct catalog_image *image,
+                                          const struct sti_topic_change *call, bool shares)
 {
-    const struct brk_topics_conf *conf = broker->topics->conf;
-    if ((call->flags & BRK_TOPIC_INTERNAL) != 0 ||
-        !cat_level_finalized(image, CAT_LEVEL_TOPIC_LIMITS)) {
-        return (struct cat_limits){0};
+    const struct broker_topics_conf *conf = broker->topics->conf;
+    if ((call->flags & BROKER_TOPIC_INTERNAL) != 0 ||
+        !catalog_level_finalized(image, CATALOG_LEVEL_TOPIC_LIMITS)) {
+        return (struct catalog_limits){0};
     }
 
-    struct cat_limits limits = brk_topics_capacity(broker->host, conf);
+    struct catalog_limits limits = broker_topics_capacity(broker->host, conf);
     if (!shares) {
         limits.topics_share = 0;
         limits.partitions_share = 0;
@@ -151,18 +153,18 @@ struct cat_limits brk_topic_limits(const struct broker *broker, const struct cat
     return limits;
 }
 
-int brk_topic_limits_check(struct broker *broker, const struct sti_topic_change *call,
-                           const char *owner, int32_t more, bool new_topic, struct sti_err *err)
+int broker_topic_limits_check(struct broker *broker, const struct sti_topic_change *call,
+                              const char *owner, int32_t more, bool new_topic, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    if ((call->flags & BRK_TOPIC_INTERNAL) != 0) {
+    if ((call->flags & BROKER_TOPIC_INTERNAL) != 0) {
         return STI_OK;
     }
 
     const char *name = call->name;
     int32_t partitions = call->partitions;
-    const struct brk_topics_conf *conf = broker->topics->conf;
-    const struct cat_limits limits = brk_topics_capacity(broker->host, conf);
+    const struct broker_topics_conf *conf = broker->topics->conf;
+    const struct catalog_limits limits = broker_topics_capacity(broker->host, conf);
     int64_t existing =
         (int64_t)broker->catalog->image->partition_count + broker->topics->reserved_partitions;
     int64_t topics = (int64_t)broker->catalog->image->topic_count + broker->topics->reserved_topics;
@@ -187,5 +189,5 @@ int brk_topic_limits_check(struct broker *broker, const struct sti_topic_change 
                            (long long)limits.topics);
     }
 
-    return brk_owner_limits_check(broker, owner, new_topic ? 1 : 0, more, err);
+    return broker_owner_limits_check(broker, owner, new_topic ? 1 : 0, more, err);
 }

@@ -25,10 +25,10 @@ struct call {
 };
 
 /* @param topic  may be NULL */
-static struct call call_of(const struct cat_topic *topic)
+static struct call call_of(const struct catalog_topic *topic)
 {
-    const char *instance = cat_setting(topic, TOPIC_CONFIG_VALIDATOR, NULL);
-    const char *config = cat_setting(topic, TOPIC_CONFIG_VALIDATOR_CONFIG, NULL);
+    const char *instance = catalog_setting(topic, TOPIC_CONFIG_VALIDATOR, NULL);
+    const char *config = catalog_setting(topic, TOPIC_CONFIG_VALIDATOR_CONFIG, NULL);
     return (struct call){.instance = instance != NULL ? instance : "",
                          .config = config != NULL ? config : ""};
 }
@@ -79,10 +79,10 @@ static int call_run(const struct broker *broker, struct call *call)
 
 /* ---- batches -------------------------------------------------------------------------------- */
 
-static int batch_check(struct brk_batch *batch, const struct cat_topic *topic,
+static int batch_check(struct broker_batch *batch, const struct catalog_topic *topic,
                        struct sti_batch_iter records, uint32_t *wait_ms, struct sti_err *err)
 {
-    const struct brk_partition *part = batch->part;
+    const struct broker_partition *part = batch->part;
     struct call call = call_of(topic);
     char client[CLIENT_NAME_SIZE];
     client_name_of(batch->request, client);
@@ -108,7 +108,7 @@ static int batch_check(struct brk_batch *batch, const struct cat_topic *topic,
     }
     if (rc == STI_E_INVALID_ARGUMENT) {
         bool exists = validation.record >= 0 && validation.record < batch->header.record_count;
-        brk_batch_refuse(batch, exists ? validation.record : -1, "%s", call.reason);
+        broker_batch_refuse(batch, exists ? validation.record : -1, "%s", call.reason);
     } else if (rc != STI_OK) {
         *wait_ms = validation.retry_after_ms;
         return sti_err_set(err, STI_E_UNAVAILABLE, "%.50s-%d: validator %.32s: %s", part->topic,
@@ -117,34 +117,35 @@ static int batch_check(struct brk_batch *batch, const struct cat_topic *topic,
     return STI_OK;
 }
 
-int brk_validator_check_batch(struct brk_batch *batch, const struct sti_batch_iter *records,
-                              uint32_t *wait_ms, struct sti_err *err)
+int broker_validator_check_batch(struct broker_batch *batch, const struct sti_batch_iter *records,
+                                 uint32_t *wait_ms, struct sti_err *err)
 {
-    struct brk_partition *part = batch->part;
-    struct brk_partition_snapshot role;
+    struct broker_partition *part = batch->part;
+    struct broker_partition_snapshot role;
     *wait_ms = 0;
-    int rc = brk_partition_check_serving(part, -1, &role, err);
+    int rc = broker_partition_check_serving(part, -1, &role, err);
     if (rc != STI_OK) {
         batch->row->leader_hint = role.leads ? -1 : role.leader;
         batch->row->leader_epoch = role.leads ? -1 : role.leader_epoch;
         return rc;
     }
-    const struct cat_image *image = cat_get(part->broker->catalog);
-    const struct cat_topic *topic = cat_find_id(image, part->topic_id);
+    const struct catalog_image *image = catalog_get(part->broker->catalog);
+    const struct catalog_topic *topic = catalog_find_id(image, part->topic_id);
     rc = topic != NULL ? batch_check(batch, topic, *records, wait_ms, err)
                        : sti_err_set(err, STI_E_UNAVAILABLE,
                                      "topic %.80s is being created or deleted", part->topic);
-    cat_unref(image);
+    catalog_unref(image);
     return rc;
 }
 
 /* ---- settings and instances ----------------------------------------------------------------- */
 
-int brk_validator_check_settings(const struct broker *broker, const struct cat_topic *topic,
-                                 const struct cat_setting *changes, uint32_t count,
-                                 struct sti_err *err)
+int broker_validator_check_settings(const struct broker *broker, const struct catalog_topic *topic,
+                                    const struct catalog_setting *changes, uint32_t count,
+                                    struct sti_err *err)
 {
-    const struct cat_topic draft = {.settings = changes, .setting_count = count, .defaults = topic};
+    const struct catalog_topic draft = {
+        .settings = changes, .setting_count = count, .defaults = topic};
     struct call before = call_of(topic), after = call_of(&draft);
     bool same_config = strcmp(before.config, after.config) == 0;
     if (!same_config && after.config[0] != '\0' && after.instance[0] == '\0') {
@@ -159,7 +160,7 @@ int brk_validator_check_settings(const struct broker *broker, const struct cat_t
                        "validator %.64s: %s", after.instance, after.reason);
 }
 
-static int reload_check(const struct broker *broker, const struct cat_topic *topic,
+static int reload_check(const struct broker *broker, const struct catalog_topic *topic,
                         struct reload_bindings planned, struct sti_err *err)
 {
     struct call before = call_of(topic), after = before;
@@ -184,43 +185,44 @@ static int reload_check(const struct broker *broker, const struct cat_topic *top
                              after.instance, topic->name, after.reason);
 }
 
-int brk_validators_check_reload(struct broker *broker, struct reload_bindings planned,
-                                struct sti_err *err)
+int broker_validators_check_reload(struct broker *broker, struct reload_bindings planned,
+                                   struct sti_err *err)
 {
-    const struct cat_image *image = cat_get(broker->catalog);
-    struct cat_cursor at = {0};
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    struct catalog_cursor at = {0};
     int rc = STI_OK;
-    for (const struct cat_topic *topic; rc == STI_OK && (topic = cat_next(image, &at)) != NULL;) {
+    for (const struct catalog_topic *topic;
+         rc == STI_OK && (topic = catalog_next(image, &at)) != NULL;) {
         rc = reload_check(broker, topic, planned, err);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return rc;
 }
 
-void brk_validators_schedule_report(struct broker *broker)
+void broker_validators_schedule_report(struct broker *broker)
 {
-    brk_ticker_schedule(&broker->topics->validators_ticker,
-                        sti_now_us(broker->host) + REPORT_DELAY_US);
+    broker_ticker_schedule(&broker->topics->validators_ticker,
+                           sti_now_us(broker->host) + REPORT_DELAY_US);
 }
 
-uint64_t brk_validators_report(void *ctx)
+uint64_t broker_validators_report(void *ctx)
 {
     struct broker *broker = ctx;
-    struct cat_cursor at = {0};
+    struct catalog_cursor at = {0};
     char detail[256] = "";
     pthread_mutex_lock(&broker->admin_mu); /* the change that has scheduled this run is published */
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     pthread_mutex_unlock(&broker->admin_mu);
-    for (const struct cat_topic *topic;
-         detail[0] == '\0' && (topic = cat_next(image, &at)) != NULL;) {
+    for (const struct catalog_topic *topic;
+         detail[0] == '\0' && (topic = catalog_next(image, &at)) != NULL;) {
         struct call call = call_of(topic);
         if (call_run(broker, &call) != STI_OK) {
             (void)snprintf(detail, sizeof detail, "topic %.50s needs the validator %.32s: %s",
                            topic->name, call.instance, call.reason);
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     broker->host->health(broker->host->ctx, "validator_missing",
                          detail[0] != '\0' ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
-    return BRK_NEVER;
+    return BROKER_NEVER;
 }

@@ -6,24 +6,24 @@
 
 /* Let the validator of its topic check a produced batch.
  * @param wait_ms  out: if not 0, the validator asks to be called again after this time
- * @return STI_OK: append the batch, which may be marked by brk_batch_refuse; STI_E_UNAVAILABLE; an
- * error of brk_partition_check_serving
+ * @return STI_OK: append the batch, which may be marked by broker_batch_refuse; STI_E_UNAVAILABLE; an
+ * error of broker_partition_check_serving
  * @thread executor */
-int brk_validator_check_batch(struct brk_batch *batch, const struct sti_batch_iter *records,
-                              uint32_t *wait_ms, struct sti_err *err);
+int broker_validator_check_batch(struct broker_batch *batch, const struct sti_batch_iter *records,
+                                 uint32_t *wait_ms, struct sti_err *err);
 /* Check a change of settings against the validators of this node.
  * @param topic  NULL if it is new
  * @return STI_OK, STI_E_NOT_FOUND (no such instance), STI_E_INVALID_ARGUMENT */
-int brk_validator_check_settings(const struct broker *broker, const struct cat_topic *topic,
-                                 const struct cat_setting *changes, uint32_t count,
-                                 struct sti_err *err);
+int broker_validator_check_settings(const struct broker *broker, const struct catalog_topic *topic,
+                                    const struct catalog_setting *changes, uint32_t count,
+                                    struct sti_err *err);
 /* Check that a reload keeps a validator for each topic that has one now.
  * @return STI_OK, STI_E_CONFIG */
-int brk_validators_check_reload(struct broker *broker, struct reload_bindings planned,
-                                struct sti_err *err);
+int broker_validators_check_reload(struct broker *broker, struct reload_bindings planned,
+                                   struct sti_err *err);
 /* Update the health condition `validator_missing` soon. @locks any */
-void brk_validators_schedule_report(struct broker *broker);
+void broker_validators_schedule_report(struct broker *broker);
 /* The function of the ticker that does so. */
-uint64_t brk_validators_report(void *ctx);
+uint64_t broker_validators_report(void *ctx);
 
 #endif /* STREAMIT_BROKER_TOPICS_VALIDATORS_H */

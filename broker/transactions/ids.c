@@ -83,7 +83,7 @@ static void uncharge(struct txn *txn)
 {
     if (txn->owner != NULL) {
         pool_give(txn->account, txn->charged);
-        pool_give(brk_retained_account(txn->account), id_cost(txn->id));
+        pool_give(broker_retained_account(txn->account), id_cost(txn->id));
         list_remove(&txn->by_owner);
         owner_close(txn->owner);
     }
@@ -100,7 +100,7 @@ static void set_owner(struct txn *txn, struct txn_owner *owner)
 
     txn->charged = partitions_cost(txn->row_count);
     pool_force(txn->account, txn->charged);
-    pool_force(brk_retained_account(txn->account), id_cost(txn->id));
+    pool_force(broker_retained_account(txn->account), id_cost(txn->id));
 }
 
 void txn_free(struct txn *txn)
@@ -180,11 +180,11 @@ static struct list_node *mark_dirty(struct txn_shard *shard, struct txn *txn)
 
 void txn_changed(struct txn_shard *shard, struct txn *txn)
 {
-    txn->used_ms = brk_clock_stamp(shard->broker);
+    txn->used_ms = broker_clock_stamp(shard->broker);
     txn->loss_epoch = shard->loss_epoch;
     relink(shard, txn);
     if (!txn->dirty) {
-        brk_backlog_add(&shard->base.backlog, txn->account->owner, mark_dirty(shard, txn));
+        broker_backlog_add(&shard->base.backlog, txn->account->owner, mark_dirty(shard, txn));
     }
 }
 
@@ -193,7 +193,8 @@ static bool drop_oldest(struct txn_shard *shard, int64_t idle_ms)
 {
     struct txn *txn = LIST_OBJECT(list_first(&shard->idle), struct txn, node);
     int64_t now_ms;
-    if (txn == NULL || !brk_clock_read(shard->broker, &now_ms) || now_ms - txn->used_ms < idle_ms) {
+    if (txn == NULL || !broker_clock_read(shard->broker, &now_ms) ||
+        now_ms - txn->used_ms < idle_ms) {
         return false;
     }
     table_remove(shard, txn);
@@ -213,7 +214,7 @@ void txn_expire(struct txn_shard *shard)
 /* Charge for partitions of an open transaction. */
 static int charge(const struct txn_owner *owner, uint64_t bytes, struct sti_err *err)
 {
-    enum pool_verdict verdict = brk_journal_charge(owner->account, bytes);
+    enum pool_verdict verdict = broker_journal_charge(owner->account, bytes);
     if (verdict != POOL_OK) {
         return pool_refusal(owner->account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
@@ -225,10 +226,10 @@ static int charge(const struct txn_owner *owner, uint64_t bytes, struct sti_err 
 static int check_room(const struct txn_owner *owner, const char *id, const struct txn *txn,
                       struct sti_err *err)
 {
-    struct pool_account *retained = brk_retained_account(owner->account);
+    struct pool_account *retained = broker_retained_account(owner->account);
     uint64_t bytes = id_cost(id);
-    enum pool_verdict verdict =
-        txn != NULL ? brk_charge_in_use(retained, bytes) : brk_journal_charge(retained, bytes);
+    enum pool_verdict verdict = txn != NULL ? broker_charge_in_use(retained, bytes)
+                                            : broker_journal_charge(retained, bytes);
     if (verdict != POOL_OK) {
         return pool_refusal(retained, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
@@ -331,10 +332,10 @@ bool txn_has_id(struct txn_shard *shard)
     if (asks) {
         struct sti_init_producer *call = &shard->id_call;
         *call = (struct sti_init_producer){.struct_size = sizeof *call,
-                                           .request = &brk_internal_request,
+                                           .request = &broker_internal_request,
                                            .done = id_arrived,
                                            .user = shard};
-        int rc = brk_init_producer(shard->broker, call, NULL);
+        int rc = broker_init_producer(shard->broker, call, NULL);
         if (rc != STI_OK) {
             call->status = rc;
             id_arrived(call);
@@ -345,7 +346,7 @@ bool txn_has_id(struct txn_shard *shard)
 
 struct txn_producer txn_take_id(struct txn_shard *shard)
 {
-    struct brk_transactions *all = shard->broker->transactions;
+    struct broker_transactions *all = shard->broker->transactions;
     pthread_mutex_lock(&all->coordinator.mu);
     const struct txn_producer producer = {.id = shard->spare_id, .epoch = all->conf->first_epoch};
     shard->spare_id = 0;

@@ -40,7 +40,7 @@ struct appends {
     protobuf_c_boolean *written;
     size_t count;
     struct append {
-        struct brk_marker marker;
+        struct broker_marker marker;
         struct appends *of;
     } rows[];
 };
@@ -53,10 +53,10 @@ static void appends_put(struct appends *appends)
     }
 }
 
-static void append_done(struct brk_marker *marker, int status)
+static void append_done(struct broker_marker *marker, int status)
 {
     struct append *row = STI_CONTAINER_OF(marker, struct append, marker);
-    brk_marker_release(marker->batch.part);
+    broker_marker_release(marker->batch.part);
     row->of->written[row - row->of->rows] = status == STI_OK;
     appends_put(row->of);
 }
@@ -65,11 +65,11 @@ static void append_done(struct brk_marker *marker, int status)
 static bool append_all(struct broker *broker, const Streamit__Internal__MarkersRequest *m,
                        void (*done)(struct appends *appends), void *user)
 {
-    const struct brk_decision decision = {.producer_id = m->producer_id,
-                                          .epoch = m->epoch,
-                                          .coordinator_epoch = m->coordinator_epoch,
-                                          .number = m->number,
-                                          .commit = m->commit != 0};
+    const struct broker_decision decision = {.producer_id = m->producer_id,
+                                             .epoch = m->epoch,
+                                             .coordinator_epoch = m->coordinator_epoch,
+                                             .number = m->number,
+                                             .commit = m->commit != 0};
     struct appends *appends =
         calloc(1, sizeof *appends + m->n_rows * (sizeof *appends->rows + sizeof *appends->written));
     if (appends == NULL) {
@@ -82,33 +82,33 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
                          .pending = 1,
                          .written = (protobuf_c_boolean *)(void *)(appends->rows + m->n_rows),
                          .count = m->n_rows};
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     for (size_t i = 0; i < m->n_rows; i++) {
         const Streamit__Internal__ReplicaOf *of = m->rows[i];
-        const struct cat_topic *topic =
-            of->topic_id.len == 16 ? cat_find_id(image, of->topic_id.data) : NULL;
+        const struct catalog_topic *topic =
+            of->topic_id.len == 16 ? catalog_find_id(image, of->topic_id.data) : NULL;
         struct append *row = &appends->rows[i];
-        struct brk_partition *part;
+        struct broker_partition *part;
         struct sti_err err;
         if (topic == NULL ||
-            brk_lookup(broker, topic->name, topic->id, of->partition, &part, &err) != STI_OK) {
+            broker_lookup(broker, topic->name, topic->id, of->partition, &part, &err) != STI_OK) {
             continue;
         }
-        if (!brk_marker_admit(part, TXN_MARKERS_HELD)) {
-            brk_partition_unref(part);
+        if (!broker_marker_admit(part, TXN_MARKERS_HELD)) {
+            broker_partition_unref(part);
             continue;
         }
         row->of = appends;
         row->marker.done = append_done;
-        brk_marker_init(&row->marker, part, &decision);
+        broker_marker_init(&row->marker, part, &decision);
         atomic_fetch_add(&appends->pending, 1);
-        if (brk_log_append(part, &row->marker.batch, BRK_APPEND_NEW, &err) != STI_OK) {
-            brk_marker_release(part);
-            brk_partition_unref(part);
+        if (broker_log_append(part, &row->marker.batch, BROKER_APPEND_NEW, &err) != STI_OK) {
+            broker_marker_release(part);
+            broker_partition_unref(part);
             atomic_fetch_sub(&appends->pending, 1); /* this function still holds a count */
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     appends_put(appends);
     return true;
 }
@@ -119,16 +119,16 @@ static void served_done(struct appends *appends)
     Streamit__Internal__MarkersAnswer m = STREAMIT__INTERNAL__MARKERS_ANSWER__INIT;
     m.n_written = appends->count;
     m.written = appends->written;
-    brk_peer_reply(appends->broker, incoming, &m.base);
+    broker_peer_reply(appends->broker, incoming, &m.base);
 }
 
-void brk_transactions_serve_markers(struct broker *broker, struct sti_peer_incoming *incoming)
+void broker_transactions_serve_markers(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     Streamit__Internal__MarkersRequest *m =
-        brk_peer_unpack(&streamit__internal__markers_request__descriptor, incoming->request,
-                        incoming->request_count);
+        broker_peer_unpack(&streamit__internal__markers_request__descriptor, incoming->request,
+                           incoming->request_count);
     bool valid = m != NULL && m->number != 0 && producer_id_is_transactional(m->producer_id);
-    if (!valid || brk_node_check_serving(broker, NULL) != STI_OK ||
+    if (!valid || broker_node_check_serving(broker, NULL) != STI_OK ||
         !append_all(broker, m, served_done, incoming)) {
         sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
     }
@@ -173,7 +173,7 @@ static void advance(struct txn_shard *shard, struct txn *txn)
         uint64_t pause_us = (now - txn->failed_us) / RETRY_PART;
         txn->due_us = now + MIN(MAX(pause_us, (uint64_t)RETRY_MIN_US), (uint64_t)RETRY_MAX_US);
     } else {
-        txn->due_us = BRK_NEVER;
+        txn->due_us = BROKER_NEVER;
     }
     coordinator_schedule(&shard->base, txn->due_us);
     if (complete) {
@@ -220,8 +220,8 @@ static void delivered_there(struct sti_peer_call *call, int status, const struct
 {
     Streamit__Internal__MarkersAnswer *m =
         status != STI_OK ? NULL
-                         : brk_peer_unpack(&streamit__internal__markers_answer__descriptor,
-                                           call->response, call->response_count);
+                         : broker_peer_unpack(&streamit__internal__markers_answer__descriptor,
+                                              call->response, call->response_count);
     (void)err;
     delivered(STI_CONTAINER_OF(call, struct delivery, call), m == NULL ? NULL : m->written,
               m == NULL ? 0 : m->n_written);
@@ -241,7 +241,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     Streamit__Internal__MarkersRequest m = STREAMIT__INTERNAL__MARKERS_REQUEST__INIT;
     int32_t node = targets->leader;
     struct delivery *delivery = calloc(1, sizeof *delivery + count * sizeof *delivery->rows);
-    m.rows = cat_alloc_rows(count, sizeof **m.rows);
+    m.rows = catalog_alloc_rows(count, sizeof **m.rows);
     if (delivery == NULL || m.rows == NULL) {
         free(delivery);
         free((void *)m.rows);
@@ -263,7 +263,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     for (struct target *target = targets; target < targets + count; target++) {
         if (target->leader == node) {
             uint32_t i = target->index;
-            struct brk_participant *row = &txn->rows[i].participant;
+            struct broker_participant *row = &txn->rows[i].participant;
             target->leader = -1;
             txn->rows[i].marker = TXN_MARKER_SENT;
             delivery->rows[m.n_rows].index = i;
@@ -290,13 +290,13 @@ static void send_some(struct txn_shard *shard, struct txn *txn)
 {
     struct target targets[TXN_WINDOW];
     uint32_t count = 0;
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     for (; txn->next_row < txn->row_count && count < TXN_WINDOW; txn->next_row++) {
         struct txn_row *row = &txn->rows[txn->next_row];
         if (row->marker != TXN_MARKER_DUE) {
             continue;
         }
-        const struct cat_topic *topic = cat_find_id(image, row->participant.topic_id);
+        const struct catalog_topic *topic = catalog_find_id(image, row->participant.topic_id);
         /* The ID of a deleted topic can return, as a topic that takes no markers. */
         if (topic != NULL && row->participant.partition < topic->partition_count &&
             topic->partitions[row->participant.partition].added <= row->participant.added) {
@@ -307,7 +307,7 @@ static void send_some(struct txn_shard *shard, struct txn *txn)
             row->marker = TXN_MARKER_WRITTEN; /* the partition was deleted, and is not too new */
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     for (uint32_t i = 0; i < count; i++) {
         if (targets[i].leader >= 0) {
             deliver(shard, txn, targets + i, count - i);

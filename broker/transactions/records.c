@@ -54,7 +54,7 @@ static void put_value(struct buffer *out, const struct txn *txn)
     put_text(out, txn->account->owner);
     buffer_put32(out, txn->row_count);
     for (uint32_t i = 0; i < txn->row_count; i++) {
-        const struct brk_participant *row = &txn->rows[i].participant;
+        const struct broker_participant *row = &txn->rows[i].participant;
         buffer_put(out, row->topic_id, sizeof row->topic_id);
         buffer_put32(out,
                      (uint32_t)row->partition | (txn->rows[i].replicated ? REPLICATED_BIT : 0));
@@ -114,7 +114,7 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[CLIENT_NAME_
         return STI_E_NO_MEMORY;
     }
     for (; txn->row_count < count; txn->row_count++) {
-        struct brk_participant *row = &txn->rows[txn->row_count].participant;
+        struct broker_participant *row = &txn->rows[txn->row_count].participant;
         (void)cursor_copy(in, row->topic_id, sizeof row->topic_id);
         uint32_t partition = cursor_get32(in);
         row->partition = (int32_t)(partition & ~REPLICATED_BIT);

@@ -26,7 +26,7 @@ static void respond(struct sti_transaction_call *call)
         call->producer_id = call->epoch = -1;
     }
     if (call->status == STI_E_UNAVAILABLE || call->status == STI_E_CONCURRENT_TRANSACTIONS) {
-        call->retry_after_ms = BRK_RETRY_AFTER_MS;
+        call->retry_after_ms = BROKER_RETRY_AFTER_MS;
     }
     call->done(call);
 }
@@ -34,7 +34,7 @@ static void respond(struct sti_transaction_call *call)
 /* Respond to a call that call_run has begun. An inquiry leaves its turn. */
 static void call_end(struct broker *broker, struct sti_transaction_call *call)
 {
-    struct brk_transactions *all = broker->transactions;
+    struct broker_transactions *all = broker->transactions;
     if (!is_inquiry(call)) {
         respond(call);
         return;
@@ -50,7 +50,7 @@ static void request_end(struct txn_request *request)
     struct broker *broker = request->broker;
     call->err = request->err;
     call->leader_hint = request->leader;
-    brk_regex_free(request->listing.regex);
+    broker_regex_free(request->listing.regex);
     free(request);
     call_end(broker, call);
 }
@@ -78,26 +78,26 @@ static void listing_next(struct sti_task *task)
 {
     struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, listing.next);
     struct broker *broker = request->broker;
-    int rc = brk_request_check_alive(broker, request->call->request);
+    int rc = broker_request_check_alive(broker, request->call->request);
     if (rc != STI_OK && request->err.code == STI_OK) {
         (void)sti_err_set(&request->err, rc, "the call ended before the listing was complete");
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = cat_find(image, CAT_TRANSACTIONS_TOPIC);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, CATALOG_TRANSACTIONS_TOPIC);
     int32_t index = request->index + (request->listing.bucket == 0);
     int32_t count = topic == NULL || request->err.code != STI_OK ? 0 : topic->partition_count;
     while (topic != NULL && index < count &&
            topic->partitions[index].leader != broker->host->node->node_id) {
         index++;
     }
-    cat_unref(image);
+    catalog_unref(image);
     if (index < count) {
         request->listing.bucket = index == request->index ? request->listing.bucket : 0;
         txn_submit(request, index);
         return;
     }
     if (request->err.code == STI_OK) {
-        request->leader = brk_journal_next_node(&broker->transactions->coordinator.topic);
+        request->leader = broker_journal_next_node(&broker->transactions->coordinator.topic);
     }
     request_end(request);
 }
@@ -112,14 +112,14 @@ static void listing_post(struct txn_request *request)
 static int list(struct broker *broker, struct sti_transaction_call *call)
 {
     const char *pattern = call->transaction.id;
-    int rc = brk_audit_unrestricted(broker, call->request, "list transactions",
-                                    STI_RESOURCE_TRANSACTIONAL_ID, &call->err);
+    int rc = broker_audit_unrestricted(broker, call->request, "list transactions",
+                                       STI_RESOURCE_TRANSACTIONAL_ID, &call->err);
     struct txn_request *request = rc == STI_OK ? request_new(broker, call, 0) : NULL;
     if (request == NULL) {
         return rc != STI_OK ? rc : no_memory(call);
     }
     if (pattern != NULL && pattern[0] != '\0') {
-        (void)brk_regex_new(pattern, &request->listing.regex, &request->err);
+        (void)broker_regex_new(pattern, &request->listing.regex, &request->err);
     }
     request->index = request->leader = -1;
     request->done = listing_post;
@@ -129,12 +129,12 @@ static int list(struct broker *broker, struct sti_transaction_call *call)
 
 /* A call that runs as a verification, or as a task of a partition. */
 struct detached_call {
-    struct brk_verification verification;
+    struct broker_verification verification;
     struct broker *broker;
     struct sti_transaction_call *call;
 };
 
-static void detached_end(struct brk_verification *verification)
+static void detached_end(struct broker_verification *verification)
 {
     struct detached_call *detached =
         STI_CONTAINER_OF(verification, struct detached_call, verification);
@@ -147,9 +147,9 @@ static void detached_end(struct brk_verification *verification)
 
 static int abort_producer(struct broker *broker, struct sti_transaction_call *call)
 {
-    int rc = brk_authorize_action(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "",
-                                  "abort transaction", &call->err);
-    if (rc == STI_OK && (!brk_has_transactions(broker) ||
+    int rc = broker_authorize_action(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "",
+                                     "abort transaction", &call->err);
+    if (rc == STI_OK && (!broker_has_transactions(broker) ||
                          !producer_id_is_transactional(call->transaction.producer_id))) {
         rc = sti_err_set(&call->err, STI_E_NO_TRANSACTION, "no such transaction is open");
     }
@@ -158,13 +158,13 @@ static int abort_producer(struct broker *broker, struct sti_transaction_call *ca
         return rc != STI_OK ? rc : no_memory(call);
     }
     *detached =
-        (struct detached_call){.verification = {.kind = BRK_ASK_ABORT,
+        (struct detached_call){.verification = {.kind = BROKER_ASK_ABORT,
                                                 .producer_id = call->transaction.producer_id,
                                                 .epoch = call->transaction.epoch,
                                                 .done = detached_end},
                                .broker = broker,
                                .call = call};
-    brk_transactions_ask(broker, &detached->verification);
+    broker_transactions_ask(broker, &detached->verification);
     return STARTED;
 }
 
@@ -172,35 +172,35 @@ static void producers_run(struct sti_task *task)
 {
     struct detached_call *detached =
         STI_CONTAINER_OF(task, struct detached_call, verification.task);
-    struct brk_partition *part = detached->verification.part;
-    (void)brk_producers_describe(part, detached->call, &detached->verification.err);
-    brk_log_release(part, BRK_HOLD_DESCRIBE);
-    brk_partition_unref(part);
+    struct broker_partition *part = detached->verification.part;
+    (void)broker_producers_describe(part, detached->call, &detached->verification.err);
+    broker_log_release(part, BROKER_HOLD_DESCRIBE);
+    broker_partition_unref(part);
     detached_end(&detached->verification);
 }
 
 static int producers(struct broker *broker, struct sti_transaction_call *call)
 {
     static const uint8_t any[16];
-    struct brk_partition *part = NULL;
+    struct broker_partition *part = NULL;
     int32_t epoch;
     if (call->row_count != 1 || call->rows[0]->topic[0] == '\0') {
         return sti_err_set(&call->err, STI_E_INVALID_ARGUMENT, "name exactly one partition");
     }
     const struct sti_transaction_row *row = call->rows[0];
-    int rc = brk_authorize(broker, call->request, STI_OP_READ, row->topic, &call->err);
-    if (rc == STI_OK &&
-        (rc = brk_lookup(broker, row->topic, any, row->partition, &part, &call->err)) == STI_OK) {
-        struct brk_partition_snapshot now;
-        rc = brk_partition_check_serving(part, -1, &now, &call->err);
+    int rc = broker_authorize(broker, call->request, STI_OP_READ, row->topic, &call->err);
+    if (rc == STI_OK && (rc = broker_lookup(broker, row->topic, any, row->partition, &part,
+                                            &call->err)) == STI_OK) {
+        struct broker_partition_snapshot now;
+        rc = broker_partition_check_serving(part, -1, &now, &call->err);
         /* Kafka's find-hanging asks a node about all its replicas, and ends at any error. */
-        if (rc == STI_E_NOT_LEADER && now.state == BRK_PART_ONLINE) {
+        if (rc == STI_E_NOT_LEADER && now.state == BROKER_PART_ONLINE) {
             rc = STI_OK; /* detached_end replaces the error */
         }
     }
     if (rc == STI_E_NOT_LEADER) {
-        (void)brk_not_leader_error(broker, row->topic, row->partition, &call->leader_hint, &epoch,
-                                   &call->err);
+        (void)broker_not_leader_error(broker, row->topic, row->partition, &call->leader_hint,
+                                      &epoch, &call->err);
     }
     struct detached_call *detached = rc == STI_OK ? malloc(sizeof *detached) : NULL;
     if (detached != NULL) {
@@ -208,14 +208,15 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
             (struct detached_call){.verification = {.part = part, .task.run = producers_run},
                                    .broker = broker,
                                    .call = call};
-        if ((rc = brk_producers_hold(part, &detached->verification.task, &call->err)) == STI_OK) {
+        if ((rc = broker_producers_hold(part, &detached->verification.task, &call->err)) ==
+            STI_OK) {
             return STARTED;
         }
-        call->retry_after_ms = BRK_RETRY_AFTER_MS;
+        call->retry_after_ms = BROKER_RETRY_AFTER_MS;
     }
     free(detached);
     if (part != NULL) {
-        brk_partition_unref(part);
+        broker_partition_unref(part);
     }
     return rc != STI_OK ? rc : no_memory(call);
 }
@@ -223,16 +224,16 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
 /* ---- calls about an id ----------------------------------------------------------------------- */
 
 /* Resolve the rows of an ADD. @return false if one is refused; all then have their statuses */
-static bool resolve_rows(struct broker *broker, const struct cat_image *image,
+static bool resolve_rows(struct broker *broker, const struct catalog_image *image,
                          struct txn_request *request)
 {
     struct sti_transaction_call *call = request->call;
     uint32_t count = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_transaction_row *row = call->rows[i];
-        const struct cat_topic *topic = cat_find(image, row->topic);
-        int rc = brk_authorize_action(broker, call->request, STI_OP_WRITE, STI_RESOURCE_TOPIC,
-                                      row->topic, NULL, NULL);
+        const struct catalog_topic *topic = catalog_find(image, row->topic);
+        int rc = broker_authorize_action(broker, call->request, STI_OP_WRITE, STI_RESOURCE_TOPIC,
+                                         row->topic, NULL, NULL);
         row->status = rc != STI_OK                        ? rc
                       : sti_topic_is_internal(row->topic) ? STI_E_INVALID_ARGUMENT
                       : topic == NULL                     ? STI_E_UNKNOWN_TOPIC
@@ -258,55 +259,56 @@ static bool resolve_rows(struct broker *broker, const struct cat_image *image,
 }
 
 /* Resolve the group of an ADD_GROUP to its partition of the offsets topic. */
-static int resolve_group(struct broker *broker, const struct cat_image *image,
+static int resolve_group(struct broker *broker, const struct catalog_image *image,
                          struct txn_request *request)
 {
     struct sti_transaction_call *call = request->call;
-    const struct cat_topic *topic = cat_find(image, CAT_OFFSETS_TOPIC);
+    const struct catalog_topic *topic = catalog_find(image, CATALOG_OFFSETS_TOPIC);
     int32_t index, leader;
-    int rc = brk_group_name_check(call->group, &call->err);
+    int rc = broker_group_name_check(call->group, &call->err);
     if (rc == STI_OK) {
-        rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
-                                  call->group, NULL, &call->err);
+        rc = broker_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
+                                     call->group, NULL, &call->err);
     }
     if (rc != STI_OK) {
         call->refused = STI_TRANSACTION_PART_GROUP;
         return rc;
     }
-    (void)brk_journal_find(broker->transactions->offsets_topic, call->group, &index, &leader, NULL);
+    (void)broker_journal_find(broker->transactions->offsets_topic, call->group, &index, &leader,
+                              NULL);
     if (topic == NULL) {
         call->leader_hint = broker->host->node->node_id;
         return sti_err_set(&call->err, STI_E_UNAVAILABLE,
-                           "the topic " CAT_OFFSETS_TOPIC " is being created; try again");
+                           "the topic " CATALOG_OFFSETS_TOPIC " is being created; try again");
     }
     request->rows[request->row_count++] = txn_partition_of(topic, index);
     return STI_OK;
 }
 
-static int check_call(struct broker *broker, const struct cat_image *image,
+static int check_call(struct broker *broker, const struct catalog_image *image,
                       struct sti_transaction_call *call)
 {
     const char *id = call->transaction.id;
     int operation = call->operation;
     int64_t max_ms = broker->transactions->conf->timeout_max_ms;
     bool describes = operation == STI_TRANSACTION_FIND || operation == STI_TRANSACTION_DESCRIBE;
-    if (brk_transactional_id_check(id, &call->err) != STI_OK) {
+    if (broker_transactional_id_check(id, &call->err) != STI_OK) {
         return call->err.code;
     }
-    int rc = brk_authorize_action(broker, call->request,
-                                  describes                            ? STI_OP_DESCRIBE
-                                  : operation == STI_TRANSACTION_ABORT ? STI_OP_DELETE
-                                                                       : STI_OP_WRITE,
-                                  STI_RESOURCE_TRANSACTIONAL_ID, id, NULL, &call->err);
+    int rc = broker_authorize_action(broker, call->request,
+                                     describes                            ? STI_OP_DESCRIBE
+                                     : operation == STI_TRANSACTION_ABORT ? STI_OP_DELETE
+                                                                          : STI_OP_WRITE,
+                                     STI_RESOURCE_TRANSACTIONAL_ID, id, NULL, &call->err);
     if (rc != STI_OK) {
         return rc;
     }
-    if (!brk_has_transactions(broker) &&
+    if (!broker_has_transactions(broker) &&
         (operation == STI_TRANSACTION_DESCRIBE || operation == STI_TRANSACTION_ABORT)) {
         return sti_err_set(&call->err, STI_E_NOT_FOUND, "transactional id %.120s does not exist",
                            id);
     }
-    rc = cat_level_require(image, CAT_LEVEL_TRANSACTIONS, "transactions", &call->err);
+    rc = catalog_level_require(image, CATALOG_LEVEL_TRANSACTIONS, "transactions", &call->err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -327,7 +329,7 @@ static int check_call(struct broker *broker, const struct cat_image *image,
     return STI_OK;
 }
 
-static int route(struct broker *broker, const struct cat_image *image,
+static int route(struct broker *broker, const struct catalog_image *image,
                  struct sti_transaction_call *call)
 {
     struct coordinator *coordinator = &broker->transactions->coordinator;
@@ -339,7 +341,7 @@ static int route(struct broker *broker, const struct cat_image *image,
         return rc;
     }
     if (call->operation == STI_TRANSACTION_FIND) {
-        return brk_journal_find(&coordinator->topic, id, &index, &call->leader_hint, &call->err);
+        return broker_journal_find(&coordinator->topic, id, &index, &call->leader_hint, &call->err);
     }
     rc = coordinator_route(coordinator, id, &index, &call->leader_hint, &call->err);
     if (rc != STI_OK) {
@@ -364,14 +366,14 @@ static int route(struct broker *broker, const struct cat_image *image,
 static void call_run(struct broker *broker, struct sti_transaction_call *call)
 {
     int operation = call->operation;
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     int rc = operation == STI_TRANSACTION_LIST             ? list(broker, call)
              : operation == STI_TRANSACTION_ABORT_PRODUCER ? abort_producer(broker, call)
              : operation == STI_TRANSACTION_PRODUCERS      ? producers(broker, call)
              : operation >= STI_TRANSACTION_FIND && operation <= STI_TRANSACTION_ABORT
                  ? route(broker, image, call)
                  : sti_err_set(&call->err, STI_E_UNSUPPORTED, "unknown operation %d", operation);
-    cat_unref(image);
+    catalog_unref(image);
     if (rc != STARTED) {
         call_end(broker, call);
     }
@@ -389,7 +391,7 @@ static void inquiry_run(struct sti_task *task)
     struct sti_transaction_call *call = inquiry->call;
     struct broker *broker = inquiry->broker;
     free(inquiry);
-    int rc = brk_request_check_alive(broker, call->request);
+    int rc = broker_request_check_alive(broker, call->request);
     if (rc == STI_OK) {
         call_run(broker, call);
     } else {
@@ -414,14 +416,14 @@ static void inquiry_enter(struct broker *broker, struct sti_transaction_call *ca
     fair_queue_enter(&broker->transactions->inquiring, &inquiry->turn);
 }
 
-int brk_transaction(void *self, struct sti_transaction_call *call, struct sti_err *err)
+int broker_transaction(void *self, struct sti_transaction_call *call, struct sti_err *err)
 {
     struct broker *broker = self;
     call->refused = STI_TRANSACTION_PART_ID;
     call->producer_id = call->epoch = call->leader_hint = -1;
     sti_err_clear(&call->err);
-    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
-                               &call->retry_after_ms, &call->err);
+    int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
+                                  &call->retry_after_ms, &call->err);
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", call->err.msg);
     }

@@ -16,11 +16,11 @@ static int check_serving(struct txn_shard *shard, bool writes, int32_t *leader, 
     if (rc != STI_OK || !writes) {
         return rc;
     }
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(shard->base.part);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(shard->base.part);
     return (int64_t)snapshot.isr_count_min >= snapshot.min_insync
                ? STI_OK
                : sti_err_set(err, STI_E_UNAVAILABLE,
-                             CAT_TRANSACTIONS_TOPIC
+                             CATALOG_TRANSACTIONS_TOPIC
                              "-%d: %u replicas are in sync, min.insync.replicas is %d",
                              shard->base.index, snapshot.isr_count_min, snapshot.min_insync);
 }
@@ -36,7 +36,7 @@ static void answer(struct txn_request *request)
 static uint64_t fail_old(struct txn_shard *shard, struct list *requests, uint64_t wait_us,
                          const struct sti_err *err)
 {
-    uint64_t due = BRK_NEVER;
+    uint64_t due = BROKER_NEVER;
     LIST_FOR_EACH_SAFE (request, requests, struct txn_request, node) {
         if (request->arrived_us + wait_us <= sti_now_us(shard->broker->host)) {
             request->err = *err;
@@ -53,7 +53,7 @@ static uint64_t fail_old(struct txn_shard *shard, struct list *requests, uint64_
 static void answer_when_stored(struct txn_shard *shard, struct txn_request *request,
                                struct txn *txn)
 {
-    bool replicated = brk_partition_snapshot(shard->base.part).replica_count > 1;
+    bool replicated = broker_partition_snapshot(shard->base.part).replica_count > 1;
     if (txn != NULL && txn->dirty) {
         list_push_back(&shard->waiting, &request->node);
         list_push_back(&txn->answers, &request->by_id);
@@ -74,8 +74,9 @@ static int check_quota(struct txn_shard *shard, struct txn_request *request)
     }
     const struct sti_request *client = txn_client(request);
     uint32_t unused, *retry_ms = request->call != NULL ? &request->call->retry_after_ms : &unused;
-    int rc = brk_backlog_admit(&shard->base.backlog, client, retry_ms, &request->err);
-    return rc != STI_OK ? rc : brk_overdraft_check(shard->broker, client, retry_ms, &request->err);
+    int rc = broker_backlog_admit(&shard->base.backlog, client, retry_ms, &request->err);
+    return rc != STI_OK ? rc
+                        : broker_overdraft_check(shard->broker, client, retry_ms, &request->err);
 }
 
 /* Charge the client for the record that its request has queued, and in advance for its markers.
@@ -83,9 +84,9 @@ static int check_quota(struct txn_shard *shard, struct txn_request *request)
 static void charge_quota(struct txn_shard *shard, struct txn_request *request,
                          const struct txn *queued)
 {
-    if (request->call != NULL || request->verification->kind == BRK_ASK_ADD) {
-        brk_write_quota_charge(shard->broker, txn_client(request),
-                               txn_record_len(queued) + request->marker_bytes);
+    if (request->call != NULL || request->verification->kind == BROKER_ASK_ADD) {
+        broker_write_quota_charge(shard->broker, txn_client(request),
+                                  txn_record_len(queued) + request->marker_bytes);
     }
 }
 
@@ -172,7 +173,7 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
         reload_later(shard, "transactions_not_loaded", err);
         return false;
     }
-    shard->loss_epoch = brk_partition_snapshot(base->part).loss_epoch;
+    shard->loss_epoch = broker_partition_snapshot(base->part).loss_epoch;
     /* An id must not get a number again in this epoch. Records are not stored in the order of
      * their numbers, so a number can be above the count of records. */
     shard->counter = (uint64_t)base->replay.end;
@@ -189,7 +190,7 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
 /* Add the record of a dirty id to the batch, and move the id to a list. */
 static void add_record(struct txn_shard *shard, struct txn *txn, struct list *to)
 {
-    struct brk_journal_writer *writer = &shard->base.writer;
+    struct broker_journal_writer *writer = &shard->base.writer;
     writer->status =
         txn_record_write(writer->builder, txn, sti_now_ms(shard->broker->host), &writer->err);
     txn->dirty = false;
@@ -203,7 +204,7 @@ static void add_record(struct txn_shard *shard, struct txn *txn, struct list *to
 
 static bool has_room(const struct txn_shard *shard)
 {
-    return shard->base.writer.status == STI_OK && brk_journal_has_room(&shard->base.writer);
+    return shard->base.writer.status == STI_OK && broker_journal_has_room(&shard->base.writer);
 }
 
 /* Move changes into the batch, with the answers that wait for no others. Tombstones go first,
@@ -211,20 +212,20 @@ static bool has_room(const struct txn_shard *shard)
 static bool fill_batch(struct coordinator_shard *base)
 {
     struct txn_shard *shard = txn_shard_of(base);
-    struct brk_journal_writer *writer = &base->writer;
+    struct broker_journal_writer *writer = &base->writer;
     struct list gone = {0};
     struct list_node *node;
-    brk_backlog_watch(&base->backlog, base->part);
-    bool changes = brk_backlog_begin(&base->backlog);
+    broker_backlog_watch(&base->backlog, base->part);
+    bool changes = broker_backlog_begin(&base->backlog);
     sti_batch_builder_reset(writer->builder);
     writer->status = STI_OK;
     while (has_room(shard) && (node = list_pop_front(&shard->dropped)) != NULL) {
         add_record(shard, STI_CONTAINER_OF(node, struct txn, unstored), &gone);
     }
-    while (changes && has_room(shard) && (node = brk_backlog_next(&base->backlog)) != NULL) {
+    while (changes && has_room(shard) && (node = broker_backlog_next(&base->backlog)) != NULL) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
         add_record(shard, txn, &shard->writing);
-        brk_backlog_charge(&base->backlog, txn_record_len(txn));
+        broker_backlog_charge(&base->backlog, txn_record_len(txn));
     }
     if (list_is_empty(&shard->dropped)) { /* an answer may be about the absence of an id */
         list_move_all(&shard->sent, &shard->unsent);
@@ -279,7 +280,7 @@ static uint64_t tick_id(struct txn_shard *shard, struct txn *txn, bool writes, u
     } else {
         txn_changed(shard, txn);
     }
-    return BRK_NEVER;
+    return BROKER_NEVER;
 }
 
 static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
@@ -314,7 +315,8 @@ static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
                 "the cluster has not given out a producer id yet; try again");
     (void)fail_old(shard, &shard->awaiting_id, TXN_BLOCKED_US, &err);
     sti_err_set(&err, STI_E_UNAVAILABLE,
-                CAT_TRANSACTIONS_TOPIC "-%d has not stored the change yet; try again", base->index);
+                CATALOG_TRANSACTIONS_TOPIC "-%d has not stored the change yet; try again",
+                base->index);
     err.traits |= STI_TRAIT_INDEFINITE;
     (void)fail_old(shard, &shard->sent, TXN_ANSWER_US, &err);
     (void)fail_old(shard, &shard->unsent, TXN_ANSWER_US, &err);
@@ -324,7 +326,7 @@ static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
     }
     bool has_work =
         shard->ids.count > 0 || base->writer.busy || !list_is_empty(&shard->awaiting_id);
-    return has_work ? due : BRK_NEVER;
+    return has_work ? due : BROKER_NEVER;
 }
 
 /* ---- lifecycle ------------------------------------------------------------------------------- */
@@ -332,7 +334,7 @@ static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
 static void request_run(struct sti_task *task)
 {
     struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, task);
-    brk_journal_measure(&request->shard->calls, txn_client(request));
+    broker_journal_measure(&request->shard->calls, txn_client(request));
     run(txn_shard_of(request->shard), request);
 }
 

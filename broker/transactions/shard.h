@@ -35,7 +35,7 @@ struct txn_producer {
 enum txn_marker { TXN_MARKER_DUE = 0, TXN_MARKER_SENT = 1, TXN_MARKER_WRITTEN = 2 };
 
 struct txn_row {
-    struct brk_participant participant; /* must be first */
+    struct broker_participant participant; /* must be first */
     enum txn_marker marker;
     bool
         replicated; /* it had several replicas when it was added, so its batches may not be synced */
@@ -76,7 +76,7 @@ struct txn {
     uint64_t due_us;
     uint64_t failed_us; /* when a marker of this transaction first failed; 0: none has */
     uint32_t next_row;  /* where its markers continue, while it is in owner->ending */
-    struct brk_caller caller;
+    struct broker_caller caller;
     struct list blocked;        /* requests that wait for the markers */
     struct list answers;        /* requests that wait for its next record */
     struct list_node node;      /* in `active` or `idle` */
@@ -90,13 +90,13 @@ struct txn {
     char id[];
 };
 
-struct brk_regex;
+struct broker_regex;
 
 /* The progress of a LIST, which visits each shard in slices. */
 struct txn_listing {
-    struct brk_regex *regex; /* NULL: every id matches */
-    uint32_t bucket;         /* the next one; 0 at the start and the end of a shard */
-    uint32_t generation;     /* of the shard, at the last slice */
+    struct broker_regex *regex; /* NULL: every id matches */
+    uint32_t bucket;            /* the next one; 0 at the start and the end of a shard */
+    uint32_t generation;        /* of the shard, at the last slice */
     struct sti_task next;
 };
 
@@ -108,7 +108,7 @@ struct txn_request {
     struct coordinator_shard *shard;
     int32_t index;                     /* of the shard */
     struct sti_transaction_call *call; /* one of these two is NULL */
-    struct brk_verification *verification;
+    struct broker_verification *verification;
     struct sti_request client; /* the client of `verification` */
     uint64_t arrived_us;
     struct txn_listing listing;
@@ -119,7 +119,7 @@ struct txn_request {
     struct sti_err err;     /* result */
     void (*done)(struct txn_request *request); /* any thread */
     uint32_t row_count;
-    struct brk_participant rows[]; /* to add; sorted and distinct */
+    struct broker_participant rows[]; /* to add; sorted and distinct */
 };
 
 struct txn_shard {
@@ -219,7 +219,7 @@ struct txn_producer txn_take_id(struct txn_shard *shard);
 
 int txn_partition_compare(const void *a, const void *b);
 /* Describe a partition for a transaction, as the image has it. */
-struct brk_participant txn_partition_of(const struct cat_topic *topic, int32_t partition);
+struct broker_participant txn_partition_of(const struct catalog_topic *topic, int32_t partition);
 /* Apply a request to the state, and fill in its results.
  * @param subject  out: the id that the answer is about, or NULL
  * @return the status of the answer; TXN_BLOCKED: the request is in a list, and runs again later */

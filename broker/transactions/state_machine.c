@@ -59,7 +59,7 @@ static int block(struct list *list, struct txn_request *request)
 
 static void decide(struct txn_shard *shard, struct txn *txn, bool commit)
 {
-    const struct brk_metrics *metrics = &shard->broker->metrics;
+    const struct broker_metrics *metrics = &shard->broker->metrics;
     STI_ASSERT(txn->state == STI_TRANSACTION_OPEN);
     txn->state = commit ? STI_TRANSACTION_COMMITTING : STI_TRANSACTION_ABORTING;
     txn->outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
@@ -107,7 +107,8 @@ void txn_abort(struct txn_shard *shard, struct txn *txn, const char *reason)
 static uint64_t time_left_us(const struct txn_shard *shard, const struct txn *txn)
 {
     int64_t timeout_ms = txn->timeout_ms, now_ms;
-    int64_t age_ms = brk_clock_read(shard->broker, &now_ms) ? MAX(now_ms - txn->started_ms, 0) : 0;
+    int64_t age_ms =
+        broker_clock_read(shard->broker, &now_ms) ? MAX(now_ms - txn->started_ms, 0) : 0;
     int64_t left_ms = MAX(timeout_ms - age_ms, (int64_t)LOAD_GRACE_MS);
     return (uint64_t)MIN(left_ms, timeout_ms) * 1000;
 }
@@ -124,7 +125,7 @@ void txn_adopt(struct txn_shard *shard, struct txn *txn)
     /* A single replica is synced, so its decisions survive a power failure. Store the epoch of the
      * loss, or it would count once the partition has more replicas. An open transaction can always
      * be aborted, and a restored copy may lack some of its partitions. */
-    bool single = brk_partition_snapshot(shard->base.part).replica_count == 1;
+    bool single = broker_partition_snapshot(shard->base.part).replica_count == 1;
     if (single && txn->state != STI_TRANSACTION_OPEN) {
         txn_changed(shard, txn);
         return;
@@ -153,22 +154,23 @@ void txn_adopt(struct txn_shard *shard, struct txn *txn)
 
 int txn_partition_compare(const void *a, const void *b)
 {
-    const struct brk_participant *one = a, *other = b;
+    const struct broker_participant *one = a, *other = b;
     int order = memcmp(one->topic_id, other->topic_id, sizeof one->topic_id);
     return order != 0 ? order
                       : (one->partition > other->partition) - (one->partition < other->partition);
 }
 
-struct brk_participant txn_partition_of(const struct cat_topic *topic, int32_t partition)
+struct broker_participant txn_partition_of(const struct catalog_topic *topic, int32_t partition)
 {
-    struct brk_participant participant = {.partition = partition,
-                                          .leader_epoch = topic->partitions[partition].leader_epoch,
-                                          .added = topic->partitions[partition].added};
+    struct broker_participant participant = {.partition = partition,
+                                             .leader_epoch =
+                                                 topic->partitions[partition].leader_epoch,
+                                             .added = topic->partitions[partition].added};
     memcpy(participant.topic_id, topic->id, sizeof participant.topic_id);
     return participant;
 }
 
-static struct txn_row *row_find(const struct txn *txn, const struct brk_participant *participant)
+static struct txn_row *row_find(const struct txn *txn, const struct broker_participant *participant)
 {
     return txn->row_count == 0 ? NULL
                                : bsearch(participant, txn->rows, txn->row_count, sizeof *txn->rows,
@@ -176,41 +178,41 @@ static struct txn_row *row_find(const struct txn *txn, const struct brk_particip
 }
 
 /* Return a partition as the image has it, or NULL. */
-static const struct cat_partition *partition_in(const struct cat_image *image,
-                                                const struct brk_participant *participant)
+static const struct catalog_partition *partition_in(const struct catalog_image *image,
+                                                    const struct broker_participant *participant)
 {
-    const struct cat_topic *topic = cat_find_id(image, participant->topic_id);
+    const struct catalog_topic *topic = catalog_find_id(image, participant->topic_id);
     return topic != NULL && participant->partition < topic->partition_count
                ? &topic->partitions[participant->partition]
                : NULL;
 }
 
-static struct txn_row row_of(const struct cat_image *image,
-                             const struct brk_participant *participant)
+static struct txn_row row_of(const struct catalog_image *image,
+                             const struct broker_participant *participant)
 {
-    const struct cat_partition *p = partition_in(image, participant);
+    const struct catalog_partition *p = partition_in(image, participant);
     return (struct txn_row){.participant = *participant,
                             .replicated = p != NULL && p->replica_count > 1};
 }
 
 /* Merge sorted and distinct partitions into the rows, which have room for the resulting `total`. */
-static void merge_rows(struct txn_shard *shard, struct txn *txn, const struct brk_participant *rows,
-                       uint32_t count, uint32_t total)
+static void merge_rows(struct txn_shard *shard, struct txn *txn,
+                       const struct broker_participant *rows, uint32_t count, uint32_t total)
 {
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     for (uint32_t old = txn->row_count, at = total; at > old;) {
         int order = old == 0 ? -1 : txn_partition_compare(&txn->rows[old - 1], &rows[count - 1]);
         txn->rows[--at] = order >= 0 ? txn->rows[--old] : row_of(image, &rows[count - 1]);
         count -= order <= 0;
     }
     txn->row_count = total;
-    cat_unref(image);
+    catalog_unref(image);
 }
 
 /* Add sorted and distinct partitions to the transaction. A new one begins only after all markers of
  * the last. */
 static int add(struct txn_shard *shard, struct txn_request *request, struct txn *txn,
-               const struct brk_participant *rows, uint32_t count)
+               const struct broker_participant *rows, uint32_t count)
 {
     uint32_t total = txn->row_count;
     if (txn_is_ending(txn)) {
@@ -223,7 +225,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
         return STI_OK;
     }
     if (txn->state == STI_TRANSACTION_IDLE &&
-        brk_disk_reserve_is_low(brk_partition_disk(shard->base.part))) {
+        broker_disk_reserve_is_low(broker_partition_disk(shard->base.part))) {
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
                            "no transaction can begin: the disk of its coordinator is full");
     }
@@ -252,10 +254,10 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
 
 /* True if a partition may have lost records since it was added. A single replica is no exception:
  * its syncs do not help against a replaced disk or a restored copy. */
-static bool participant_has_loss(const struct cat_image *image,
-                                 const struct brk_participant *participant)
+static bool participant_has_loss(const struct catalog_image *image,
+                                 const struct broker_participant *participant)
 {
-    const struct cat_partition *p = partition_in(image, participant);
+    const struct catalog_partition *p = partition_in(image, participant);
     if (p == NULL) {
         return false;
     }
@@ -268,14 +270,14 @@ static bool participant_has_loss(const struct cat_image *image,
 
 static bool has_loss(struct txn_shard *shard, const struct txn *txn)
 {
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     bool loss = false;
 
     for (uint32_t i = 0; i < txn->row_count && !loss; i++) {
         loss = participant_has_loss(image, &txn->rows[i].participant);
     }
 
-    cat_unref(image);
+    catalog_unref(image);
     return loss;
 }
 
@@ -331,7 +333,7 @@ static int init(struct txn_shard *shard, struct txn_request *request, struct txn
     }
     txn->timeout_ms = call->timeout_ms;
     txn_changed(shard, txn);
-    brk_caller_set(&txn->caller, call->request);
+    broker_caller_set(&txn->caller, call->request);
     (void)give_current(call, txn);
     request->applied = true;
     return txn_is_ending(txn) ? block(&txn->blocked, request) : STI_OK;
@@ -412,7 +414,7 @@ static int end(struct txn_shard *shard, struct txn_request *request, struct txn 
         return end_without_transaction(request, txn);
     }
     if (keeps_epoch(call) &&
-        !brk_caller_admit(&txn->caller, call->request, sti_now_us(shard->broker->host))) {
+        !broker_caller_admit(&txn->caller, call->request, sti_now_us(shard->broker->host))) {
         request->leader = shard->broker->host->node->node_id;
         return sti_err_set(
             &request->err, STI_E_UNAVAILABLE,
@@ -441,12 +443,12 @@ static int abort_open(struct txn_shard *shard, struct txn *txn, int kind, struct
         return sti_err_set(err, STI_E_NO_TRANSACTION, "no such transaction is open");
     }
     /* In the old protocol, a delayed verification can meet the next transaction of its producer. */
-    if (kind == BRK_ASK_EVICT &&
-        sti_now_ms(shard->broker->host) < txn->started_ms + BRK_EVICT_US / 1000) {
+    if (kind == BROKER_ASK_EVICT &&
+        sti_now_ms(shard->broker->host) < txn->started_ms + BROKER_EVICT_US / 1000) {
         return sti_err_set(err, STI_E_NO_TRANSACTION, "the transaction is too young");
     }
     txn_abort(shard, txn,
-              kind == BRK_ASK_ABORT
+              kind == BROKER_ASK_ABORT
                   ? "a client has asked to abort the transaction"
                   : "the transaction has committed offsets, and has blocked their compaction for "
                     "too long (broker.coordinator_log_bytes_max)");
@@ -459,7 +461,7 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
 {
     struct broker *broker = shard->broker;
     bool idle = txn->state == STI_TRANSACTION_IDLE;
-    struct sti_transaction_row **rows = cat_alloc_rows(txn->row_count, sizeof **rows);
+    struct sti_transaction_row **rows = catalog_alloc_rows(txn->row_count, sizeof **rows);
     struct sti_transaction_info info = {
         .struct_size = sizeof info,
         .state = (int32_t)txn->state,
@@ -474,15 +476,15 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
     if (rows == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = NULL;
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *topic = NULL;
     bool allowed = false;
     for (uint32_t i = 0; i < txn->row_count; i++) {
         const uint8_t *topic_id = txn->rows[i].participant.topic_id;
         if (topic == NULL || memcmp(topic->id, topic_id, sizeof topic->id) != 0) {
-            topic = cat_find_id(image, topic_id);
-            allowed = topic != NULL && brk_is_authorized(broker, call->request, STI_OP_DESCRIBE,
-                                                         STI_RESOURCE_TOPIC, topic->name);
+            topic = catalog_find_id(image, topic_id);
+            allowed = topic != NULL && broker_is_authorized(broker, call->request, STI_OP_DESCRIBE,
+                                                            STI_RESOURCE_TOPIC, topic->name);
         }
         if (allowed) {
             *rows[info.row_count++] =
@@ -494,7 +496,7 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
     if (call->operation != STI_TRANSACTION_LIST || info.age_ms >= call->age_min_ms) {
         call->visit(call, &info);
     }
-    cat_unref(image);
+    catalog_unref(image);
     free((void *)rows);
     return STI_OK;
 }
@@ -515,7 +517,7 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
 {
     struct sti_transaction_call *call = request->call;
     struct txn_listing *listing = &request->listing;
-    uint64_t steps = 0, before = brk_regex_steps(listing->regex);
+    uint64_t steps = 0, before = broker_regex_steps(listing->regex);
     int rc = STI_OK;
     if (listing->bucket != 0 && listing->generation != shard->base.generation) {
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
@@ -528,11 +530,11 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
                 break;
             }
             bool shown = (call->age_min_ms < 0 || txn->state != STI_TRANSACTION_IDLE) &&
-                         brk_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
-                                           STI_RESOURCE_TRANSACTIONAL_ID, txn->id);
+                         broker_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
+                                              STI_RESOURCE_TRANSACTIONAL_ID, txn->id);
             steps += ID_STEPS;
             if (shown && listing->regex != NULL) {
-                rc = brk_regex_match(listing->regex, txn->id, &shown, &request->err);
+                rc = broker_regex_match(listing->regex, txn->id, &shown, &request->err);
             }
             if (shown) {
                 steps += SHOW_STEPS + (uint64_t)txn->row_count * ROW_STEPS;
@@ -541,7 +543,7 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
         }
         steps += BUCKET_STEPS;
         listing->bucket = bucket_after(shard, listing->bucket);
-        uint64_t work = steps + brk_regex_steps(listing->regex) - before;
+        uint64_t work = steps + broker_regex_steps(listing->regex) - before;
         more = rc == STI_OK && listing->bucket != 0 && work < SLICE_STEPS;
     }
     return rc;
@@ -564,14 +566,14 @@ static int apply_call(struct txn_shard *shard, struct txn_request *request, stru
         if (!is_current(txn, producer_of(call))) {
             return refuse(txn, producer_of(call), &request->err);
         }
-        brk_caller_set(&txn->caller, call->request);
+        broker_caller_set(&txn->caller, call->request);
         return add(shard, request, txn, request->rows, request->row_count);
     default:
         return txn == NULL
                    ? sti_err_set(&request->err, STI_E_NOT_FOUND,
                                  "transactional id %.120s does not exist", call->transaction.id)
                : call->operation == STI_TRANSACTION_ABORT
-                   ? abort_open(shard, txn, BRK_ASK_ABORT, &request->err)
+                   ? abort_open(shard, txn, BROKER_ASK_ABORT, &request->err)
                    : show(shard, call, txn, &request->err);
     }
 }
@@ -580,7 +582,7 @@ static int apply_call(struct txn_shard *shard, struct txn_request *request, stru
 
 static int verify_partition(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
 {
-    const struct brk_verification *v = request->verification;
+    const struct broker_verification *v = request->verification;
     const struct txn_producer producer = {.id = v->producer_id, .epoch = v->epoch};
     if (!is_current(txn, producer)) {
         return refuse(txn, producer, &request->err);
@@ -606,10 +608,10 @@ static int verify_partition(struct txn_shard *shard, struct txn_request *request
 static void set_volatile(struct txn_shard *shard, struct txn *txn, struct txn_row *row,
                          int32_t leader_epoch)
 {
-    const struct cat_image *image = cat_get(shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
     bool survived_earlier_epochs =
         !row->replicated && !participant_has_loss(image, &row->participant);
-    cat_unref(image);
+    catalog_unref(image);
 
     row->participant.is_volatile = true;
     if (survived_earlier_epochs) {
@@ -632,14 +634,14 @@ static struct txn *find_writer(struct txn_shard *shard, struct txn_producer prod
 static int apply_verification(struct txn_shard *shard, struct txn_request *request,
                               struct txn **subject)
 {
-    struct brk_verification *v = request->verification;
+    struct broker_verification *v = request->verification;
     uint64_t now = sti_now_us(shard->broker->host);
     struct txn *txn = *subject =
-        v->kind == BRK_ASK_ADD
+        v->kind == BROKER_ASK_ADD
             ? txn_find(shard, v->id)
             : find_writer(shard, (struct txn_producer){v->producer_id, v->epoch});
-    int rc = v->kind == BRK_ASK_ADD ? verify_partition(shard, request, txn)
-             : v->kind == BRK_ASK_ABORT || v->kind == BRK_ASK_EVICT
+    int rc = v->kind == BROKER_ASK_ADD ? verify_partition(shard, request, txn)
+             : v->kind == BROKER_ASK_ABORT || v->kind == BROKER_ASK_EVICT
                  ? abort_open(shard, txn, v->kind, &request->err)
                  : STI_OK;
     struct txn_row *row = rc == STI_OK && txn != NULL ? row_find(txn, &v->participant) : NULL;
@@ -660,7 +662,7 @@ bool txn_is_exempt(const struct txn_shard *shard, const struct txn_request *requ
 {
     const struct sti_transaction_call *call = request->call;
     if (call == NULL) {
-        return request->verification->kind != BRK_ASK_ADD;
+        return request->verification->kind != BROKER_ASK_ADD;
     }
     const struct txn *txn =
         call->operation == STI_TRANSACTION_END ? txn_find(shard, call->transaction.id) : NULL;

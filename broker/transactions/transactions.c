@@ -5,10 +5,10 @@
 
 enum { INQUIRIES_MAX = 8 };
 
-bool brk_transactions_init(struct broker *broker, const void *options)
+bool broker_transactions_init(struct broker *broker, const void *options)
 {
-    const struct brk_transactions_conf *conf = options;
-    struct brk_transactions *all = broker->transactions;
+    const struct broker_transactions_conf *conf = options;
+    struct broker_transactions *all = broker->transactions;
     all->conf = conf;
     all->broker = broker;
     pool_init_shared(&all->state, broker->host,
@@ -24,14 +24,14 @@ bool brk_transactions_init(struct broker *broker, const void *options)
     limits.what = "bytes of partitions that wait to join transactions";
     pool_init(&all->verifications, &limits);
     fair_queue_init(&all->inquiring, broker->host, INQUIRIES_MAX, 1);
-    brk_journal_topic_init(&all->coordinator.topic, broker, CAT_TRANSACTIONS_TOPIC,
-                           PRODUCER_ID_COORDINATORS, "transactions_in_memory");
+    broker_journal_topic_init(&all->coordinator.topic, broker, CATALOG_TRANSACTIONS_TOPIC,
+                              PRODUCER_ID_COORDINATORS, "transactions_in_memory");
     return coordinator_init(&all->coordinator, broker, &txn_coordinator_ops);
 }
 
-void brk_transactions_fini(struct broker *broker)
+void broker_transactions_fini(struct broker *broker)
 {
-    struct brk_transactions *all = broker->transactions;
+    struct broker_transactions *all = broker->transactions;
     coordinator_fini(&all->coordinator);
     pool_fini(&all->state);
     pool_fini(&all->verifications);
@@ -42,7 +42,8 @@ void brk_transactions_fini(struct broker *broker)
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
-    struct brk_transactions *all = STI_CONTAINER_OF(collector, struct brk_transactions, collector);
+    struct broker_transactions *all =
+        STI_CONTAINER_OF(collector, struct broker_transactions, collector);
     int64_t now_ms = sti_now_ms(all->broker->host), age_ms = 0, count = 0;
     if (visitor->value == NULL) {
         return;
@@ -66,25 +67,25 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                    (double)age_ms / 1000);
 }
 
-void brk_transactions_start(struct broker *broker)
+void broker_transactions_start(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
-    struct brk_transactions *all = broker->transactions;
+    struct broker_transactions *all = broker->transactions;
     pool_publish(&all->state, host);
     pool_publish(&all->verifications, host);
     all->collector.collect = collect;
     host->collector_add(host->ctx, &all->collector);
-    brk_journal_topic_start(&all->coordinator.topic);
+    broker_journal_topic_start(&all->coordinator.topic);
 }
 
-void brk_transactions_drain(struct broker *broker)
+void broker_transactions_drain(struct broker *broker)
 {
     coordinator_drain(&broker->transactions->coordinator);
 }
 
-void brk_transactions_stop(struct broker *broker)
+void broker_transactions_stop(struct broker *broker)
 {
-    struct brk_transactions *all = broker->transactions;
+    struct broker_transactions *all = broker->transactions;
     const struct sti_host *host = broker->host;
     pool_unpublish(&all->state);
     pool_unpublish(&all->verifications);
@@ -92,15 +93,15 @@ void brk_transactions_stop(struct broker *broker)
     coordinator_stop(&all->coordinator);
 }
 
-bool brk_transactions_stopped(struct broker *broker, uint32_t deadline_ms)
+bool broker_transactions_stopped(struct broker *broker, uint32_t deadline_ms)
 {
     return sti_work_wait(broker->transactions->coordinator.pending, deadline_ms, NULL) == STI_OK;
 }
 
-void brk_transactions_on_role(struct brk_partition *part)
+void broker_transactions_on_role(struct broker_partition *part)
 {
-    struct brk_transactions *all = part->broker->transactions;
-    if (strcmp(part->topic, CAT_TRANSACTIONS_TOPIC) != 0) {
+    struct broker_transactions *all = part->broker->transactions;
+    if (strcmp(part->topic, CATALOG_TRANSACTIONS_TOPIC) != 0) {
         return;
     }
     pthread_mutex_lock(&all->coordinator.mu);

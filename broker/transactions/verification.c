@@ -13,7 +13,7 @@ enum {
 };
 
 /* Complete a verification. To a producer, any failure to reach the coordinator is UNAVAILABLE. */
-static void complete(struct brk_verification *v, int status, const struct sti_err *err)
+static void complete(struct broker_verification *v, int status, const struct sti_err *err)
 {
     bool verdict = status == STI_OK || status == STI_E_FENCED || status == STI_E_UNKNOWN_PRODUCER ||
                    status == STI_E_NO_TRANSACTION || status == STI_E_CONCURRENT_TRANSACTIONS ||
@@ -38,7 +38,7 @@ static void answered_here(struct txn_request *request)
     free(request);
 }
 
-static void ask_here(struct broker *broker, struct brk_verification *v)
+static void ask_here(struct broker *broker, struct broker_verification *v)
 {
     struct txn_request *request = calloc(1, sizeof *request);
     if (request == NULL) {
@@ -47,18 +47,18 @@ static void ask_here(struct broker *broker, struct brk_verification *v)
     }
     *request = (struct txn_request){.broker = broker,
                                     .verification = v,
-                                    .client = brk_verification_request(v),
+                                    .client = broker_verification_request(v),
                                     .done = answered_here};
     txn_submit(request, (int32_t)(v->producer_id % PRODUCER_ID_COORDINATORS));
 }
 
 static void answered_there(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct brk_verification *v = call->user;
+    struct broker_verification *v = call->user;
     Streamit__Internal__QuestionAnswer *m =
         status != STI_OK ? NULL
-                         : brk_peer_unpack(&streamit__internal__question_answer__descriptor,
-                                           call->response, call->response_count);
+                         : broker_peer_unpack(&streamit__internal__question_answer__descriptor,
+                                              call->response, call->response_count);
     if (m != NULL) {
         v->number = m->number;
         v->outcome = m->outcome;
@@ -70,11 +70,11 @@ static void answered_there(struct sti_peer_call *call, int status, const struct 
     free(call);
 }
 
-static void ask_there(struct broker *broker, struct brk_verification *v, int32_t node)
+static void ask_there(struct broker *broker, struct broker_verification *v, int32_t node)
 {
     Streamit__Internal__Question m = STREAMIT__INTERNAL__QUESTION__INIT;
     struct sti_peer_call *call = malloc(sizeof *call);
-    const struct sti_request client = brk_verification_request(v);
+    const struct sti_request client = broker_verification_request(v);
     m.principal = v->principal;
     m.client_id = v->client_id;
     m.peer = v->peer;
@@ -101,9 +101,9 @@ static void ask_there(struct broker *broker, struct brk_verification *v, int32_t
 }
 
 /* Charge a verification to its client: it outlives a batch that times out. */
-static int admit(struct broker *broker, struct brk_verification *v, struct sti_err *err)
+static int admit(struct broker *broker, struct broker_verification *v, struct sti_err *err)
 {
-    const struct sti_request client = brk_verification_request(v);
+    const struct sti_request client = broker_verification_request(v);
     char owner[CLIENT_NAME_SIZE];
     client_name_of(&client, owner);
     struct pool_account *account = pool_open(&broker->transactions->verifications, owner);
@@ -121,26 +121,26 @@ static int admit(struct broker *broker, struct brk_verification *v, struct sti_e
     return STI_OK;
 }
 
-void brk_transactions_ask(struct broker *broker, struct brk_verification *v)
+void broker_transactions_ask(struct broker *broker, struct broker_verification *v)
 {
     struct sti_err err;
-    if (v->kind == BRK_ASK_ADD && admit(broker, v, &err) != STI_OK) {
+    if (v->kind == BROKER_ASK_ADD && admit(broker, v, &err) != STI_OK) {
         complete(v, err.code, &err);
         return;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *journal = cat_find(image, CAT_TRANSACTIONS_TOPIC);
-    const struct cat_topic *topic = cat_find_id(image, v->participant.topic_id);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *journal = catalog_find(image, CATALOG_TRANSACTIONS_TOPIC);
+    const struct catalog_topic *topic = catalog_find_id(image, v->participant.topic_id);
     int32_t index = (int32_t)(v->producer_id % PRODUCER_ID_COORDINATORS);
     int32_t node = journal != NULL && index < journal->partition_count
                        ? journal->partitions[index].leader
                        : -1;
     if (topic != NULL && v->participant.partition < topic->partition_count) {
         v->participant.added = topic->partitions[v->participant.partition].added;
-    } else if (v->kind == BRK_ASK_ADD) {
+    } else if (v->kind == BROKER_ASK_ADD) {
         node = -1; /* the partition is opened before its image is published */
     }
-    cat_unref(image);
+    catalog_unref(image);
     if (node < 0) {
         complete(v, STI_E_UNAVAILABLE, NULL);
     } else if (node == broker->host->node->node_id) {
@@ -152,12 +152,12 @@ void brk_transactions_ask(struct broker *broker, struct brk_verification *v)
 
 /* The verification of another node. */
 struct incoming {
-    struct brk_verification verification;
+    struct broker_verification verification;
     struct broker *broker;
     struct sti_peer_incoming *call;
 };
 
-static void served(struct brk_verification *v)
+static void served(struct broker_verification *v)
 {
     struct incoming *in = STI_CONTAINER_OF(v, struct incoming, verification);
     Streamit__Internal__QuestionAnswer m = STREAMIT__INTERNAL__QUESTION_ANSWER__INIT;
@@ -166,17 +166,18 @@ static void served(struct brk_verification *v)
     m.left_ms = v->left_ms;
     m.owner = v->owner;
     if (v->status == STI_OK) {
-        brk_peer_reply(in->broker, in->call, &m.base);
+        broker_peer_reply(in->broker, in->call, &m.base);
     } else {
         sti_peer_of(&in->broker->cluster->peer)->respond(in->call, v->status, &v->err, NULL, 0);
     }
     free(in);
 }
 
-void brk_transactions_serve_verification(struct broker *broker, struct sti_peer_incoming *incoming)
+void broker_transactions_serve_verification(struct broker *broker,
+                                            struct sti_peer_incoming *incoming)
 {
-    Streamit__Internal__Question *m = brk_peer_unpack(&streamit__internal__question__descriptor,
-                                                      incoming->request, incoming->request_count);
+    Streamit__Internal__Question *m = broker_peer_unpack(
+        &streamit__internal__question__descriptor, incoming->request, incoming->request_count);
     bool valid = m != NULL && m->topic_id.len == 16 && m->partition >= 0 &&
                  producer_id_is_transactional(m->producer_id);
     struct incoming *in = valid ? malloc(sizeof *in) : NULL;

@@ -36,7 +36,7 @@ static bool matches(const struct sti_acl_filter *filter, const struct sti_acl *a
 }
 
 /* Keep a copy of a rule, in one block with its strings. */
-static void found_add(struct brk_found *found, const struct sti_acl *acl)
+static void found_add(struct broker_found *found, const struct sti_acl *acl)
 {
     if (found->count == found->capacity) {
         uint32_t capacity = found->capacity * 2 + 16;
@@ -62,7 +62,7 @@ static void found_add(struct brk_found *found, const struct sti_acl *acl)
 
 static void on_acl(void *arg, const struct sti_acl *acl)
 {
-    struct brk_users *users = arg;
+    struct broker_users *users = arg;
     for (uint32_t i = 0; i < users->command.filter_count; i++) {
         if (matches(users->command.filters[i], acl)) {
             found_add(&users->found, acl);
@@ -71,11 +71,11 @@ static void on_acl(void *arg, const struct sti_acl *acl)
     }
 }
 
-int brk_filters_run(struct broker *broker, struct sti_auth_change *change, struct sti_err *err)
+int broker_filters_run(struct broker *broker, struct sti_auth_change *change, struct sti_err *err)
 {
-    struct brk_users *users = broker->users;
-    const struct sti_auth *auth = brk_managed_auth(broker);
-    const struct brk_found *found = &users->found;
+    struct broker_users *users = broker->users;
+    const struct sti_auth *auth = broker_managed_auth(broker);
+    const struct broker_found *found = &users->found;
     struct sti_access_command step = {.struct_size = sizeof step,
                                       .operation = STI_ACCESS_LIST_ACLS,
                                       .user = "",
@@ -98,10 +98,10 @@ int brk_filters_run(struct broker *broker, struct sti_auth_change *change, struc
     return rc;
 }
 
-void brk_filters_end(struct brk_users *users, bool visit)
+void broker_filters_end(struct broker_users *users, bool visit)
 {
     const struct sti_access_command *command = &users->command;
-    struct brk_found *found = &users->found;
+    struct broker_found *found = &users->found;
     for (uint32_t f = 0; visit && found->count > 0 && f < command->filter_count; f++) {
         for (uint32_t i = 0; i < found->count; i++) {
             if (matches(command->filters[f], found->acls[i])) {
@@ -113,5 +113,5 @@ void brk_filters_end(struct brk_users *users, bool visit)
         free(found->acls[--found->count]);
     }
     free((void *)found->acls);
-    *found = (struct brk_found){0};
+    *found = (struct broker_found){0};
 }

@@ -39,11 +39,11 @@ enum early { EARLY_UNTRIED, EARLY_MISSED, EARLY_REFUSED /* by the plugin; see ca
 
 /* What the broker keeps in the `state` of a login, so that a login needs no allocation. */
 struct login_state {
-    struct sti_login *next;            /* in the queue */
-    uint64_t user;                     /* a hash of the name */
-    uint32_t address;                  /* of its origin */
-    uint16_t counters[BRK_LOGIN_KEYS]; /* indexes in logins->counters */
-    uint8_t early;                     /* enum early */
+    struct sti_login *next;               /* in the queue */
+    uint64_t user;                        /* a hash of the name */
+    uint32_t address;                     /* of its origin */
+    uint16_t counters[BROKER_LOGIN_KEYS]; /* indexes in logins->counters */
+    uint8_t early;                        /* enum early */
 };
 
 static struct login_state *state_of(struct sti_login *call)
@@ -69,43 +69,43 @@ static void identify(struct sti_login *call)
     const char *peer = call->request->peer;
     const struct origin origin = origin_of(peer);
     uint64_t user = trusted_user_of(name_of(call));
-    const uint64_t keys[BRK_LOGIN_KEYS] = {origin.address, user, origin.subnet, origin.network,
-                                           siphash_slot(0, peer, strlen(peer))};
+    const uint64_t keys[BROKER_LOGIN_KEYS] = {origin.address, user, origin.subnet, origin.network,
+                                              siphash_slot(0, peer, strlen(peer))};
     *state_of(call) = (struct login_state){.user = user, .address = origin.address};
-    for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
-        state_of(call)->counters[key] = (uint16_t)(keys[key] % BRK_LOGIN_COUNTERS);
+    for (int key = 0; key < BROKER_LOGIN_KEYS; key++) {
+        state_of(call)->counters[key] = (uint16_t)(keys[key] % BROKER_LOGIN_COUNTERS);
     }
 }
 
 /* ---- the queue. @locks logins->mu held ------------------------------------------------------- */
 
-static struct brk_login_counter *counter_of(struct brk_logins *logins, struct sti_login *call,
-                                            int key)
+static struct broker_login_counter *counter_of(struct broker_logins *logins, struct sti_login *call,
+                                               int key)
 {
     return &logins->counters[key][state_of(call)->counters[key]];
 }
 
-static uint32_t count_of(struct brk_logins *logins, struct sti_login *call, int key)
+static uint32_t count_of(struct broker_logins *logins, struct sti_login *call, int key)
 {
-    const struct brk_login_counter *counter = counter_of(logins, call, key);
+    const struct broker_login_counter *counter = counter_of(logins, call, key);
     return counter->waiting + counter->failed;
 }
 
 /* All counts of a login in one number. In a sum, one high count would hide the others. */
-static double weight_of(struct brk_logins *logins, struct sti_login *call)
+static double weight_of(struct broker_logins *logins, struct sti_login *call)
 {
     double weight = 1;
-    for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
+    for (int key = 0; key < BROKER_LOGIN_KEYS; key++) {
         weight *= count_of(logins, call, key);
     }
     return weight;
 }
 
-static void decay(struct brk_logins *logins, uint64_t now_us)
+static void decay(struct broker_logins *logins, uint64_t now_us)
 {
     uint64_t halves = (now_us - logins->halved_us) / HALF_LIFE_US;
-    for (int key = 0; halves > 0 && key < BRK_LOGIN_KEYS; key++) {
-        for (size_t i = 0; i < BRK_LOGIN_COUNTERS; i++) {
+    for (int key = 0; halves > 0 && key < BROKER_LOGIN_KEYS; key++) {
+        for (size_t i = 0; i < BROKER_LOGIN_COUNTERS; i++) {
             uint32_t *failed = &logins->counters[key][i].failed;
             if (*failed > 0) { /* the pages of unused counters stay untouched */
                 *failed = halves < 32 ? *failed >> halves : 0;
@@ -116,7 +116,7 @@ static void decay(struct brk_logins *logins, uint64_t now_us)
 }
 
 /* Remove the login that `link` points to. @return that login, or NULL if `link` is NULL */
-static struct sti_login *dequeue(struct brk_logins *logins, struct sti_login **link)
+static struct sti_login *dequeue(struct broker_logins *logins, struct sti_login **link)
 {
     STI_ASSERT_LOCKED(&logins->mu);
     if (link == NULL) {
@@ -125,22 +125,22 @@ static struct sti_login *dequeue(struct brk_logins *logins, struct sti_login **l
     struct sti_login *call = *link;
     *link = state_of(call)->next;
     logins->count--;
-    for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
+    for (int key = 0; key < BROKER_LOGIN_KEYS; key++) {
         counter_of(logins, call, key)->waiting--;
     }
     return call;
 }
 
-static uint64_t early_due_us(struct brk_logins *logins, struct sti_login *call);
+static uint64_t early_due_us(struct broker_logins *logins, struct sti_login *call);
 
 /* Find the login whose turn it is, and advance `turn`. After all keys, one turn goes to the oldest.
- * @param early_us  only logins whose early check is due at this time; BRK_NEVER: all */
-static struct sti_login **find_next(struct brk_logins *logins, int *turn, uint64_t early_us)
+ * @param early_us  only logins whose early check is due at this time; BROKER_NEVER: all */
+static struct sti_login **find_next(struct broker_logins *logins, int *turn, uint64_t early_us)
 {
     struct sti_login **found = NULL;
     uint32_t lowest = UINT32_MAX;
     double lightest = 0;
-    bool by_age = *turn == BRK_LOGIN_KEYS;
+    bool by_age = *turn == BROKER_LOGIN_KEYS;
     for (struct sti_login **at = &logins->waiting; *at != NULL; at = &state_of(*at)->next) {
         uint32_t count = by_age ? 0 : count_of(logins, *at, *turn);
         if (count > lowest) {
@@ -148,18 +148,18 @@ static struct sti_login **find_next(struct brk_logins *logins, int *turn, uint64
         }
         double weight = by_age ? 0 : weight_of(logins, *at);
         if ((count < lowest || weight <= lightest) &&
-            (early_us == BRK_NEVER || early_due_us(logins, *at) <= early_us)) {
+            (early_us == BROKER_NEVER || early_due_us(logins, *at) <= early_us)) {
             found = at;
             lowest = count;
             lightest = weight;
         }
     }
-    *turn = (*turn + (found != NULL)) % (BRK_LOGIN_KEYS + 1);
+    *turn = (*turn + (found != NULL)) % (BROKER_LOGIN_KEYS + 1);
     return found;
 }
 
 /* Find the login that a full queue rejects: the oldest of those with the highest counts. */
-static struct sti_login **find_worst(struct brk_logins *logins)
+static struct sti_login **find_worst(struct broker_logins *logins)
 {
     struct sti_login **found = NULL;
     double heaviest = 0;
@@ -204,7 +204,7 @@ static void complete(struct broker *broker, struct sti_login *call, int status)
                                     .resource = "user",
                                     .name = name,
                                     .reason = ok ? NULL : reason};
-    int rc = brk_audit(broker, event, &call->err);
+    int rc = broker_audit(broker, event, &call->err);
     sti_metric_add(broker->metrics.unauthenticated, concealed || status == STI_E_UNAUTHENTICATED);
     call->status = ok ? rc : status;
     call->done(call);
@@ -212,7 +212,7 @@ static void complete(struct broker *broker, struct sti_login *call, int status)
 
 static int check(struct broker *broker, struct sti_login *call)
 {
-    const struct sti_auth *auth = brk_managed_auth(broker);
+    const struct sti_auth *auth = broker_managed_auth(broker);
     void *self = broker->limits->auth.self;
     if (state_of(call)->early == EARLY_REFUSED) {
         return STI_E_UNAUTHENTICATED;
@@ -222,7 +222,7 @@ static int check(struct broker *broker, struct sti_login *call)
                : auth->exchange(self, call->credentials, call->exchange, &call->token, &call->err);
 }
 
-static void digest_of(const struct brk_logins *logins, struct sti_login *call, uint64_t out[2])
+static void digest_of(const struct broker_logins *logins, struct sti_login *call, uint64_t out[2])
 {
     const struct sti_credentials *from = call->credentials;
     const uint64_t secret[2] = {logins->secret[0], logins->secret[1] ^ state_of(call)->user};
@@ -230,7 +230,7 @@ static void digest_of(const struct brk_logins *logins, struct sti_login *call, u
 }
 
 /* Note the user, the address and the password of a login whose check has succeeded. */
-static void remember(struct brk_logins *logins, struct sti_login *call)
+static void remember(struct broker_logins *logins, struct sti_login *call)
 {
     if (call->exchange != NULL && !call->exchange->complete) {
         return;
@@ -246,13 +246,13 @@ static void remember(struct brk_logins *logins, struct sti_login *call)
 /* Check the next login in its turn. */
 static void run_turn(struct broker *broker)
 {
-    struct brk_logins *logins = &broker->users->logins;
+    struct broker_logins *logins = &broker->users->logins;
     uint64_t began_us = sti_now_us(broker->host);
     pthread_mutex_lock(&logins->mu);
     decay(logins, began_us);
     struct sti_login *call = began_us < logins->resume_us
                                  ? NULL
-                                 : dequeue(logins, find_next(logins, &logins->turn, BRK_NEVER));
+                                 : dequeue(logins, find_next(logins, &logins->turn, BROKER_NEVER));
     pthread_mutex_unlock(&logins->mu);
     if (call == NULL) {
         return;
@@ -264,7 +264,7 @@ static void run_turn(struct broker *broker)
         uint64_t now_us = sti_now_us(broker->host), pause_us = (now_us - began_us) * PAUSE_FACTOR;
         pause_us = MAX(pause_us, call->exchange != NULL ? EXCHANGE_PAUSE_US : 0);
         pthread_mutex_lock(&logins->mu);
-        for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
+        for (int key = 0; key < BROKER_LOGIN_KEYS; key++) {
             counter_of(logins, call, key)->failed++;
         }
         logins->resume_us = MAX(logins->resume_us, now_us + MIN(pause_us, PAUSE_MAX_US));
@@ -278,7 +278,7 @@ static void run_turn(struct broker *broker)
 /* The end of the pause that applies to a login, or NULL if its user is not known.
  * @param pause_us  out: the length of such a pause
  * @locks logins->mu held */
-static uint64_t *pause_of(struct brk_logins *logins, struct sti_login *call, uint64_t *pause_us)
+static uint64_t *pause_of(struct broker_logins *logins, struct sti_login *call, uint64_t *pause_us)
 {
     int index = trusted_find_user(&logins->known, state_of(call)->user);
     if (index == TRUSTED_NONE) {
@@ -289,22 +289,22 @@ static uint64_t *pause_of(struct brk_logins *logins, struct sti_login *call, uin
     return &logins->users[index].resume_us[address == TRUSTED_NONE ? TRUSTED_ADDRESSES : address];
 }
 
-/* The time from which a login can be checked early, or BRK_NEVER. @locks logins->mu held */
-static uint64_t early_due_us(struct brk_logins *logins, struct sti_login *call)
+/* The time from which a login can be checked early, or BROKER_NEVER. @locks logins->mu held */
+static uint64_t early_due_us(struct broker_logins *logins, struct sti_login *call)
 {
     uint64_t pause_us;
-    if (state_of(call)->early != EARLY_UNTRIED || logins->resume_us == BRK_NEVER) {
-        return BRK_NEVER;
+    if (state_of(call)->early != EARLY_UNTRIED || logins->resume_us == BROKER_NEVER) {
+        return BROKER_NEVER;
     }
     const uint64_t *resume_us = pause_of(logins, call, &pause_us);
-    return is_first_step(call) ? 0 : resume_us == NULL ? BRK_NEVER : *resume_us;
+    return is_first_step(call) ? 0 : resume_us == NULL ? BROKER_NEVER : *resume_us;
 }
 
 /* Only the ticker changes the known users, so it reads them without the lock.
  * @return the status of the plugin, or STI_E_NOT_FOUND if the password is not the known one */
 static int check_early(struct broker *broker, struct sti_login *call)
 {
-    struct brk_logins *logins = &broker->users->logins;
+    struct broker_logins *logins = &broker->users->logins;
     if (call->exchange != NULL) {
         return check(broker, call);
     }
@@ -324,7 +324,7 @@ static int check_early(struct broker *broker, struct sti_login *call)
 /* Check the next login whose early check is due. It stays in the queue meanwhile. */
 static void run_early(struct broker *broker, uint64_t now_us)
 {
-    struct brk_logins *logins = &broker->users->logins;
+    struct broker_logins *logins = &broker->users->logins;
     pthread_mutex_lock(&logins->mu);
     struct sti_login **next = find_next(logins, &logins->early_turn, now_us);
     struct sti_login *call = next == NULL ? NULL : *next;
@@ -362,12 +362,12 @@ static void run_early(struct broker *broker, uint64_t now_us)
 /* End the logins whose clients no longer wait. */
 static void end_abandoned(struct broker *broker, uint64_t now_us)
 {
-    struct brk_logins *logins = &broker->users->logins;
+    struct broker_logins *logins = &broker->users->logins;
     struct sti_login *next = NULL;
     pthread_mutex_lock(&logins->mu);
     for (struct sti_login **at = &logins->waiting; *at != NULL;) {
         struct sti_login *call = *at;
-        call->status = brk_request_status_at(call->request, now_us);
+        call->status = broker_request_status_at(call->request, now_us);
         if (call->status != STI_OK) {
             state_of(dequeue(logins, at))->next = next;
             next = call;
@@ -382,11 +382,11 @@ static void end_abandoned(struct broker *broker, uint64_t now_us)
     }
 }
 
-uint64_t brk_logins_run(void *ctx)
+uint64_t broker_logins_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_logins *logins = &broker->users->logins;
-    uint64_t now_us = sti_now_us(broker->host), next_us = BRK_NEVER;
+    struct broker_logins *logins = &broker->users->logins;
+    uint64_t now_us = sti_now_us(broker->host), next_us = BROKER_NEVER;
     end_abandoned(broker, now_us);
     run_early(broker, now_us);
     run_turn(broker);
@@ -404,9 +404,9 @@ uint64_t brk_logins_run(void *ctx)
  * @locks logins->mu held */
 static struct sti_login *enqueue(struct broker *broker, struct sti_login *call)
 {
-    struct brk_logins *logins = &broker->users->logins;
+    struct broker_logins *logins = &broker->users->logins;
     STI_ASSERT_LOCKED(&logins->mu);
-    for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
+    for (int key = 0; key < BROKER_LOGIN_KEYS; key++) {
         counter_of(logins, call, key)->waiting++;
     }
     state_of(call)->next = logins->waiting;
@@ -415,16 +415,16 @@ static struct sti_login *enqueue(struct broker *broker, struct sti_login *call)
     return full ? dequeue(logins, find_worst(logins)) : NULL;
 }
 
-int brk_login(void *self, struct sti_login *call, struct sti_err *err)
+int broker_login(void *self, struct sti_login *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    struct brk_logins *logins = &broker->users->logins;
+    struct broker_logins *logins = &broker->users->logins;
     uint64_t now_us = sti_now_us(broker->host);
     sti_err_clear(&call->err);
-    if (brk_check_auth_plugin(broker, err) != STI_OK) {
+    if (broker_check_auth_plugin(broker, err) != STI_OK) {
         return STI_E_UNAVAILABLE;
     }
-    if (call->exchange != NULL && !brk_has_scram(broker)) {
+    if (call->exchange != NULL && !broker_has_scram(broker)) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "this node has no auth plugin with SCRAM");
     }
     if (call->exchange != NULL && (broker->limits->auth.vtable->caps & STI_AUTH_OAUTH) == 0 &&
@@ -438,7 +438,7 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
         call->done(call);
         return STI_OK;
     }
-    if (brk_managed_auth(broker) == NULL) {
+    if (broker_managed_auth(broker) == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s does not support logins: use a token",
                            broker->limits->auth.name);
     }
@@ -446,11 +446,11 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
     pthread_mutex_lock(&logins->mu);
     uint64_t due_us = early_due_us(logins, call);
     due_us = MIN(due_us, MIN(logins->resume_us, now_us + CLEANUP_US));
-    /* Check under the lock, so that brk_logins_stop finds every queued login. */
-    int rc = brk_node_check_serving(broker, err);
+    /* Check under the lock, so that broker_logins_stop finds every queued login. */
+    int rc = broker_node_check_serving(broker, err);
     struct sti_login *refused = rc == STI_OK ? enqueue(broker, call) : NULL;
     pthread_mutex_unlock(&logins->mu);
-    brk_ticker_schedule(&logins->ticker, MAX(due_us, now_us));
+    broker_ticker_schedule(&logins->ticker, MAX(due_us, now_us));
     if (refused != NULL) {
         sti_metric_add(broker->metrics.logins_throttled, 1);
         complete(broker, refused,
@@ -460,25 +460,25 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
     return rc;
 }
 
-void brk_logins_pause(struct broker *broker, uint64_t resume_us)
+void broker_logins_pause(struct broker *broker, uint64_t resume_us)
 {
-    struct brk_logins *logins = &broker->users->logins;
+    struct broker_logins *logins = &broker->users->logins;
     pthread_mutex_lock(&logins->mu);
     logins->resume_us = resume_us;
     pthread_mutex_unlock(&logins->mu);
-    brk_ticker_schedule(&logins->ticker, resume_us);
+    broker_ticker_schedule(&logins->ticker, resume_us);
 }
 
-void brk_logins_stop(struct broker *broker)
+void broker_logins_stop(struct broker *broker)
 {
-    struct brk_logins *logins = &broker->users->logins;
-    brk_ticker_stop(&logins->ticker);
+    struct broker_logins *logins = &broker->users->logins;
+    broker_ticker_stop(&logins->ticker);
     pthread_mutex_lock(&logins->mu);
     struct sti_login *next = logins->waiting;
     logins->waiting = NULL;
     pthread_mutex_unlock(&logins->mu);
     for (struct sti_login *call = next; call != NULL; call = next) {
         next = state_of(call)->next;
-        complete(broker, call, brk_node_check_serving(broker, &call->err));
+        complete(broker, call, broker_node_check_serving(broker, &call->err));
     }
 }

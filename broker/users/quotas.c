@@ -6,7 +6,7 @@
  *
  *     \1quota  client_id|principal  NAME  PRODUCE_BYTES_PER_S  FETCH_BYTES_PER_S  [PERCENT  MUTATIONS]
  *
- * The last two may have fractions. They are written only if one is set: see CAT_LEVEL_FOUR_QUOTAS.
+ * The last two may have fractions. They are written only if one is set: see CATALOG_LEVEL_FOUR_QUOTAS.
  * A name has no control characters. So the entries are sorted by kind and name.
  */
 #include <inttypes.h>
@@ -23,7 +23,7 @@
 
 enum { HEAD_LEN = sizeof OF_CLIENT_ID - 1, ENTRY_SIZE = 384, QUOTAS_MAX = 10000 };
 
-uint32_t brk_quotas_count(const struct cat_entries *access)
+uint32_t broker_quotas_count(const struct catalog_entries *access)
 {
     uint32_t count = 0;
     while (access != NULL && count < access->count && access->entries[count][0] == '\1') {
@@ -54,7 +54,7 @@ static bool entry_parse(const char *entry, char name[QUOTA_NAME_MAX + 1], struct
     return *end == '\0';
 }
 
-void brk_quotas_advise(struct broker *broker)
+void broker_quotas_advise(struct broker *broker)
 {
     uint32_t active = 0;
     for (int k = 0; k < QUOTA_KINDS; k++) {
@@ -68,9 +68,10 @@ void brk_quotas_advise(struct broker *broker)
     }
 }
 
-int brk_quotas_load(struct broker *broker, const struct cat_entries *access, struct sti_err *err)
+int broker_quotas_load(struct broker *broker, const struct catalog_entries *access,
+                       struct sti_err *err)
 {
-    uint32_t count = brk_quotas_count(access);
+    uint32_t count = broker_quotas_count(access);
     struct quota_stored *rows = count == 0 ? NULL : calloc(count, sizeof *rows);
     if (count > 0 && rows == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %u stored quotas", count);
@@ -114,10 +115,10 @@ static int quota_validate(const struct sti_quota *quota, struct sti_err *err)
     return STI_OK;
 }
 
-static int quota_change(const struct cat_image *image, const struct sti_access_command *command,
+static int quota_change(const struct catalog_image *image, const struct sti_access_command *command,
                         struct sti_auth_change *change, struct sti_err *err)
 {
-    const struct cat_entries *access = image->access;
+    const struct catalog_entries *access = image->access;
     /* An older transport passes a shorter struct. */
     struct sti_quota whole = {.request_percentage = STI_QUOTA_KEEP,
                               .controller_mutation_rate = STI_QUOTA_KEEP};
@@ -125,13 +126,14 @@ static int quota_change(const struct cat_image *image, const struct sti_access_c
         memcpy(&whole, command->quota, MIN(command->quota->struct_size, sizeof whole));
     char entry[ENTRY_SIZE], name[QUOTA_NAME_MAX + 1];
     struct sti_quota old = {0};
-    uint32_t count = brk_quotas_count(access);
+    uint32_t count = broker_quotas_count(access);
     int rc = quota_validate(given, err);
     if (rc != STI_OK) {
         return rc;
     }
     bool is_new = given->request_percentage > 0 || given->controller_mutation_rate > 0;
-    if (!cat_level_finalized(image, is_new ? CAT_LEVEL_FOUR_QUOTAS : CAT_LEVEL_KAFKA_ACCESS)) {
+    if (!catalog_level_finalized(image,
+                                 is_new ? CATALOG_LEVEL_FOUR_QUOTAS : CATALOG_LEVEL_KAFKA_ACCESS)) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "older versions cannot read this quota: upgrade all nodes, then run "
                            "`streamit cluster finalize-upgrade`");
@@ -168,15 +170,15 @@ static int quota_change(const struct cat_image *image, const struct sti_access_c
     return STI_OK;
 }
 
-int brk_quotas_run(const struct cat_image *image, const struct sti_access_command *command,
-                   struct sti_auth_change *change, struct sti_err *err)
+int broker_quotas_run(const struct catalog_image *image, const struct sti_access_command *command,
+                      struct sti_auth_change *change, struct sti_err *err)
 {
-    const struct cat_entries *access = image->access;
+    const struct catalog_entries *access = image->access;
     change->version = access == NULL ? 0 : access->version;
     if (command->operation == STI_ACCESS_SET_QUOTA) {
         return quota_change(image, command, change, err);
     }
-    for (uint32_t i = 0, count = brk_quotas_count(access); i < count; i++) {
+    for (uint32_t i = 0, count = broker_quotas_count(access); i < count; i++) {
         char name[QUOTA_NAME_MAX + 1];
         struct sti_quota quota;
         if (entry_parse(access->entries[i], name, &quota)) {

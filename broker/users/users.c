@@ -36,11 +36,11 @@ static struct access_state *state_of(struct sti_access *call)
 /* The entries that the plugin wants to remove and add for a command. */
 struct change {
     struct sti_auth_change out;
-    struct cat_strings remove, add;
+    struct catalog_strings remove, add;
     bool no_memory;
 };
 
-static void strings_add(struct change *change, struct cat_strings *list, const char *text)
+static void strings_add(struct change *change, struct catalog_strings *list, const char *text)
 {
     char **items = realloc((void *)list->items, (list->count + 1) * sizeof *items);
     if (items != NULL) {
@@ -53,7 +53,7 @@ static void strings_add(struct change *change, struct cat_strings *list, const c
     }
 }
 
-static void strings_free(struct cat_strings *list)
+static void strings_free(struct catalog_strings *list)
 {
     while (list->count > 0) {
         free(list->items[--list->count]);
@@ -139,10 +139,10 @@ static int authorize_or_audit(struct broker *broker, const struct sti_access *ca
             name = command->user;
         }
         if (done) {
-            brk_audit_done(broker, call->request, need->operation, need->resource, name);
+            broker_audit_done(broker, call->request, need->operation, need->resource, name);
         } else {
-            rc = brk_authorize_resource(broker, call->request, need->operation, need->resource,
-                                        name, err);
+            rc = broker_authorize_resource(broker, call->request, need->operation, need->resource,
+                                           name, err);
         }
     }
     return rc;
@@ -156,7 +156,7 @@ static int stopping(struct sti_err *err)
 }
 
 /* @locks users->mu held */
-static void queue_append(struct brk_users *users, struct sti_access *call)
+static void queue_append(struct broker_users *users, struct sti_access *call)
 {
     state_of(call)->next = NULL;
     *(users->head == NULL ? &users->head : &state_of(users->tail)->next) = call;
@@ -164,7 +164,7 @@ static void queue_append(struct brk_users *users, struct sti_access *call)
 }
 
 /* Take the first call, and move the other calls of its owner to the back. @locks users->mu held */
-static struct sti_access *queue_take(struct brk_users *users)
+static struct sti_access *queue_take(struct broker_users *users)
 {
     struct sti_access *first = users->head, *own = NULL, **own_end = &own, *next;
     users->head = NULL;
@@ -190,7 +190,7 @@ static struct sti_access *queue_take(struct brk_users *users)
 static int enqueue(struct broker *broker, struct sti_access *call, uint64_t delay_us,
                    struct sti_err *err)
 {
-    struct brk_users *users = broker->users;
+    struct broker_users *users = broker->users;
     state_of(call)->owner = client_key_of(call->request);
     pthread_mutex_lock(&users->mu);
     bool stopped = users->stopped;
@@ -198,22 +198,22 @@ static int enqueue(struct broker *broker, struct sti_access *call, uint64_t dela
         queue_append(users, call);
     }
     pthread_mutex_unlock(&users->mu);
-    brk_ticker_schedule(&users->ticker, sti_now_us(broker->host) + delay_us);
+    broker_ticker_schedule(&users->ticker, sti_now_us(broker->host) + delay_us);
     return stopped ? stopping(err) : STI_OK;
 }
 
 /* Complete the current call with its status or, with `retry`, queue it again. */
 static void current_end(struct broker *broker, bool retry)
 {
-    struct brk_users *users = broker->users;
+    struct broker_users *users = broker->users;
     struct sti_access *call = users->current;
-    brk_filters_end(users, !retry && call->status == STI_OK);
+    broker_filters_end(users, !retry && call->status == STI_OK);
     pthread_mutex_lock(&users->mu);
     bool more = users->head != NULL;
     users->current = NULL;
     pthread_mutex_unlock(&users->mu);
     if (more) {
-        brk_ticker_schedule(&users->ticker, sti_now_us(broker->host));
+        broker_ticker_schedule(&users->ticker, sti_now_us(broker->host));
     }
     if (!retry || enqueue(broker, call, 0, &call->err) != STI_OK) {
         if (retry) {
@@ -229,9 +229,9 @@ static void on_applied_everywhere(void *broker, bool confirmed)
     current_end(broker, false);
 }
 
-static void on_committed(struct brk_proposal *commit, int status, const struct sti_err *err)
+static void on_committed(struct broker_proposal *commit, int status, const struct sti_err *err)
 {
-    struct brk_users *users = commit->broker->users;
+    struct broker_users *users = commit->broker->users;
     struct sti_access *call = users->current;
     bool bootstrap = call->command->operation == STI_ACCESS_BOOTSTRAP;
     if (status != STI_OK) {
@@ -242,7 +242,7 @@ static void on_committed(struct brk_proposal *commit, int status, const struct s
     }
 
     if (status == STI_OK && !bootstrap) {
-        brk_barrier(commit->broker, on_applied_everywhere, commit->broker);
+        broker_barrier(commit->broker, on_applied_everywhere, commit->broker);
         return;
     }
     current_end(commit->broker,
@@ -254,28 +254,28 @@ static int current_check(struct broker *broker, struct sti_access *call,
                          struct sti_auth_change *change)
 {
     struct sti_access_command *command = &broker->users->command;
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     *command = (struct sti_access_command){0}; /* an older transport passes a shorter struct */
     memcpy(command, call->command, MIN(call->command->struct_size, sizeof *command));
     command->struct_size = sizeof *command;
     command->flags &= ~(STI_ACCESS_NEW_ENTRIES | STI_ACCESS_KAFKA_RULES);
-    if (cat_level_finalized(image, CAT_LEVEL_KAFKA_ACCESS)) {
+    if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
         command->flags |= STI_ACCESS_NEW_ENTRIES;
     }
-    if (cat_level_finalized(image, CAT_LEVEL_KAFKA_RULES)) {
+    if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_RULES)) {
         command->flags |= STI_ACCESS_KAFKA_RULES;
     }
     int rc = is_about_quotas(command->operation)
-                 ? brk_quotas_run(image, command, change, &call->err)
+                 ? broker_quotas_run(image, command, change, &call->err)
              : has_filters(command->operation)
-                 ? brk_filters_run(broker, change, &call->err)
-                 : brk_managed_auth(broker)->manage(broker->limits->auth.self, command, change,
-                                                    &call->err);
-    if (rc == STI_E_UNSUPPORTED && cat_level_is_pending(image, CAT_LEVEL_KAFKA_ACCESS)) {
-        rc = cat_level_require(image, CAT_LEVEL_KAFKA_ACCESS,
-                               "stored quotas and Kafka's credentials and rules", &call->err);
+                 ? broker_filters_run(broker, change, &call->err)
+                 : broker_managed_auth(broker)->manage(broker->limits->auth.self, command, change,
+                                                       &call->err);
+    if (rc == STI_E_UNSUPPORTED && catalog_level_is_pending(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
+        rc = catalog_level_require(image, CATALOG_LEVEL_KAFKA_ACCESS,
+                                   "stored quotas and Kafka's credentials and rules", &call->err);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return rc;
 }
 
@@ -284,7 +284,7 @@ static void current_run(struct broker *broker, struct sti_access *call)
     struct change change = {.out = {.add = on_add, .remove = on_remove}};
     size_t len = 0;
     sti_err_clear(&call->err);
-    int rc = brk_request_check_alive(broker, call->request);
+    int rc = broker_request_check_alive(broker, call->request);
     if (rc == STI_OK) {
         rc = current_check(broker, call, &change.out);
     }
@@ -296,12 +296,13 @@ static void current_run(struct broker *broker, struct sti_access *call)
     if (change.add.count + change.remove.count > 0 || change.no_memory || rc == STI_E_NOT_FOUND ||
         rc == STI_E_ALREADY_EXISTS ||
         (rc == STI_OK && call->command->operation == STI_ACCESS_REMOVE_FOUND_ACLS)) {
-        uint8_t *command = change.no_memory ? NULL
-                                            : cat_encode_access(change.out.version, &change.remove,
-                                                                &change.add, &len);
+        uint8_t *command =
+            change.no_memory
+                ? NULL
+                : catalog_encode_access(change.out.version, &change.remove, &change.add, &len);
         /* Revoking permissions must also work on a full disk. */
-        brk_propose(broker, &broker->users->proposal,
-                    change.remove.count > 0 ? STI_PROPOSAL_FREES_SPACE : 0, command, len);
+        broker_propose(broker, &broker->users->proposal,
+                       change.remove.count > 0 ? STI_PROPOSAL_FREES_SPACE : 0, command, len);
     } else {
         current_end(broker, false);
     }
@@ -312,7 +313,7 @@ static void current_run(struct broker *broker, struct sti_access *call)
 static uint64_t queue_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_users *users = broker->users;
+    struct broker_users *users = broker->users;
     pthread_mutex_lock(&users->mu);
     struct sti_access *call = NULL;
     if (users->current == NULL && users->head != NULL) {
@@ -322,7 +323,7 @@ static uint64_t queue_run(void *ctx)
     if (call != NULL) {
         current_run(broker, call);
     }
-    return BRK_NEVER;
+    return BROKER_NEVER;
 }
 
 /* ---- calls --------------------------------------------------------------------------------- */
@@ -333,7 +334,7 @@ static int command_check(struct broker *broker, const struct sti_access_command 
                          struct sti_err *err)
 {
     int operation = command->operation;
-    if (brk_managed_auth(broker) == NULL && !is_about_quotas(operation)) {
+    if (broker_managed_auth(broker) == NULL && !is_about_quotas(operation)) {
         return sti_err_set(
             err, STI_E_UNSUPPORTED,
             "this node has no users and rules: add the plugin auth_acl and set broker.auth");
@@ -342,7 +343,7 @@ static int command_check(struct broker *broker, const struct sti_access_command 
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", operation);
     }
     if (operation >= STI_ACCESS_SET_VERIFIER && operation <= STI_ACCESS_LIST_VERIFIERS &&
-        !brk_has_scram(broker)) {
+        !broker_has_scram(broker)) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s does not support SCRAM",
                            broker->limits->auth.name);
     }
@@ -355,14 +356,14 @@ static int command_check(struct broker *broker, const struct sti_access_command 
                              "a request must have 1 to %u rules, not %u", STI_ACLS_MAX, count);
 }
 
-int brk_access(void *self, struct sti_access *call, struct sti_err *err)
+int broker_access(void *self, struct sti_access *call, struct sti_err *err)
 {
     struct broker *broker = self;
     uint32_t retry_after_ms;
     int rc = command_check(broker, call->command, err);
     if (rc == STI_OK) {
-        rc = brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms,
-                               err);
+        rc = broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms,
+                                  err);
     }
     if (rc == STI_OK) {
         rc = authorize_or_audit(broker, call, false, err);
@@ -370,11 +371,11 @@ int brk_access(void *self, struct sti_access *call, struct sti_err *err)
     return rc == STI_OK ? enqueue(broker, call, 0, err) : rc;
 }
 
-int brk_offer(void *self, uint32_t offers, struct sti_err *err)
+int broker_offer(void *self, uint32_t offers, struct sti_err *err)
 {
     struct broker *broker = self;
-    const struct sti_auth *auth = brk_managed_auth(broker);
-    if (brk_is_reloading(broker)) {
+    const struct sti_auth *auth = broker_managed_auth(broker);
+    if (broker_is_reloading(broker)) {
         return STI_OK; /* in a reload, the kernel checks all listeners together */
     }
     broker->users->offers |= offers;
@@ -385,21 +386,21 @@ int brk_offer(void *self, uint32_t offers, struct sti_err *err)
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
-void brk_users_upgrade_if_due(struct broker *broker)
+void broker_users_upgrade_if_due(struct broker *broker)
 {
-    if (cat_level_finalized(broker->catalog->image, CAT_LEVEL_KAFKA_ACCESS) &&
+    if (catalog_level_finalized(broker->catalog->image, CATALOG_LEVEL_KAFKA_ACCESS) &&
         atomic_exchange(&broker->users->upgrade_due, false)) {
         (void)enqueue(broker, &broker->users->upgrade, 0, NULL);
     }
 }
 
-int brk_users_load(struct broker *broker, const struct cat_entries *now, struct sti_err *err)
+int broker_users_load(struct broker *broker, const struct catalog_entries *now, struct sti_err *err)
 {
-    const struct sti_auth *auth = brk_managed_auth(broker);
+    const struct sti_auth *auth = broker_managed_auth(broker);
     if (now == NULL || now->version == atomic_load(&broker->users->loaded)) {
         return STI_OK;
     }
-    uint32_t own = brk_quotas_count(now);
+    uint32_t own = broker_quotas_count(now);
     if (!broker->limits->has_auth && now->count > own && !broker->users->warned) {
         broker->users->warned = true;
         /* This also happens while authentication is being enabled node by node. */
@@ -409,8 +410,8 @@ int brk_users_load(struct broker *broker, const struct cat_entries *now, struct 
         sti_log(broker->host, STI_LOG_WARN, "users_ignored", open);
     }
     sti_err_clear(err);
-    int rc = brk_quotas_load(broker, now, err);
-    brk_quotas_advise(broker);
+    int rc = broker_quotas_load(broker, now, err);
+    broker_quotas_advise(broker);
     if (rc == STI_OK && auth != NULL) {
         rc = auth->load(broker->limits->auth.self, now->version, now->entries + own,
                         now->count - own, err);
@@ -424,7 +425,7 @@ static void on_bootstrapped(struct sti_access *call)
     struct broker *broker = call->user;
     const struct sti_host *host = broker->host;
     const struct sti_err reason = call->err; /* the call may run again before this returns */
-    brk_logins_pause(broker, sti_now_us(host));
+    broker_logins_pause(broker, sti_now_us(host));
     host->health(host->ctx, "no_superuser",
                  call->status == STI_OK ? STI_HEALTH_OK : STI_HEALTH_DEGRADED, call->err.msg);
     if (call->status != STI_OK && enqueue(broker, call, RETRY_US, NULL) == STI_OK) {
@@ -439,34 +440,34 @@ static void on_upgraded(struct sti_access *call)
     }
 }
 
-void brk_users_start(struct broker *broker)
+void broker_users_start(struct broker *broker)
 {
     static const struct sti_access_command command = {.struct_size = sizeof command,
                                                       .operation = STI_ACCESS_BOOTSTRAP,
                                                       .user = "",
                                                       .password = ""};
-    brk_quotas_advise(broker);
-    if (brk_managed_auth(broker) != NULL) {
+    broker_quotas_advise(broker);
+    if (broker_managed_auth(broker) != NULL) {
         broker->users->bootstrap =
             (struct sti_access){.command = &command, .done = on_bootstrapped, .user = broker};
         broker->users->upgrade =
             (struct sti_access){.command = &command, .done = on_upgraded, .user = broker};
         atomic_store(&broker->users->upgrade_due, true);
-        const struct cat_image *image = cat_get(broker->catalog);
-        if (cat_level_finalized(image, CAT_LEVEL_KAFKA_ACCESS)) {
+        const struct catalog_image *image = catalog_get(broker->catalog);
+        if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
             atomic_store(&broker->users->upgrade_due, false);
         }
-        cat_unref(image);
-        brk_logins_pause(broker, BRK_NEVER); /* logins wait until the superuser exists */
+        catalog_unref(image);
+        broker_logins_pause(broker, BROKER_NEVER); /* logins wait until the superuser exists */
         (void)enqueue(broker, &broker->users->bootstrap, 0, NULL);
     }
 }
 
-void brk_users_stop(struct broker *broker)
+void broker_users_stop(struct broker *broker)
 {
-    struct brk_users *users = broker->users;
-    brk_logins_stop(broker);
-    brk_ticker_stop(&users->ticker);
+    struct broker_users *users = broker->users;
+    broker_logins_stop(broker);
+    broker_ticker_stop(&users->ticker);
     pthread_mutex_lock(&users->mu);
     struct sti_access *next = users->head;
     users->head = NULL;
@@ -485,24 +486,24 @@ static void count_one(void *arg, const struct sti_binding *binding)
     ++*(uint32_t *)arg;
 }
 
-bool brk_users_init(struct broker *broker, const void *conf)
+bool broker_users_init(struct broker *broker, const void *conf)
 {
     (void)conf;
-    struct brk_users *users = broker->users;
+    struct broker_users *users = broker->users;
     users->proposal.done = on_committed;
     broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, count_one, &users->transports);
     pthread_mutex_init(&users->mu, NULL);
     pthread_mutex_init(&users->logins.mu, NULL);
     broker->host->random(broker->host->ctx, users->logins.secret, sizeof users->logins.secret);
-    brk_ticker_init(&users->ticker, broker->host, queue_run, broker);
-    brk_ticker_init(&users->logins.ticker, broker->host, brk_logins_run, broker);
+    broker_ticker_init(&users->ticker, broker->host, queue_run, broker);
+    broker_ticker_init(&users->logins.ticker, broker->host, broker_logins_run, broker);
     return true;
 }
 
-void brk_users_fini(struct broker *broker)
+void broker_users_fini(struct broker *broker)
 {
-    brk_ticker_fini(&broker->users->logins.ticker);
-    brk_ticker_fini(&broker->users->ticker);
+    broker_ticker_fini(&broker->users->logins.ticker);
+    broker_ticker_fini(&broker->users->ticker);
     pthread_mutex_destroy(&broker->users->logins.mu);
     pthread_mutex_destroy(&broker->users->mu);
 }

@@ -7,29 +7,29 @@
 #include "broker/partition/partition.h"
 #include "lib/limits/trusted_addresses.h"
 
-struct cat_entries;
-struct cat_image;
+struct catalog_entries;
+struct catalog_image;
 
 enum {
-    BRK_LOGIN_KEYS = 5, /* address, user name, subnet, network and connection */
-    BRK_LOGIN_COUNTERS = 4096
+    BROKER_LOGIN_KEYS = 5, /* address, user name, subnet, network and connection */
+    BROKER_LOGIN_COUNTERS = 4096
 };
 
 /* The logins whose keys have one hash. */
-struct brk_login_counter {
+struct broker_login_counter {
     uint32_t waiting, failed;
 };
 
 /* A user that has logged in. */
-struct brk_login_user {
+struct broker_login_user {
     uint64_t digest[2]; /* of its last right password. @thread ticker */
     /* No early check runs before this time: for each known address, and last for all others. */
     uint64_t resume_us[TRUSTED_ADDRESSES + 1];
 };
 
 /* The queue of logins. */
-struct brk_logins {
-    struct brk_ticker ticker;
+struct broker_logins {
+    struct broker_ticker ticker;
     uint64_t secret[2];        /* random; the key of the digests */
     pthread_mutex_t mu;        /* a leaf; protects the fields below */
     struct sti_login *waiting; /* the queue, the newest login first */
@@ -39,29 +39,29 @@ struct brk_logins {
     int early_turn;     /* the same for early checks */
     uint64_t resume_us; /* no login has its turn before this time */
     uint64_t halved_us; /* when the failures were last halved */
-    struct brk_login_counter counters[BRK_LOGIN_KEYS][BRK_LOGIN_COUNTERS];
+    struct broker_login_counter counters[BROKER_LOGIN_KEYS][BROKER_LOGIN_COUNTERS];
     struct trusted_addresses known;
-    struct brk_login_user users[TRUSTED_USERS]; /* by their index in `known` */
+    struct broker_login_user users[TRUSTED_USERS]; /* by their index in `known` */
 };
 
 /* Copies of the rules that the filters of the current command select. */
-struct brk_found {
+struct broker_found {
     struct sti_acl **acls;
     uint32_t count, capacity;
     bool no_memory;
 };
 
-struct brk_users {
-    struct brk_logins logins;
+struct broker_users {
+    struct broker_logins logins;
     /* The version of the entries in the plugin. It loads them after their image is published. */
     _Atomic uint64_t loaded;
     bool warned;         /* that users and rules are ignored. @thread state machine */
     uint32_t transports; /* transports that have not called `offer` yet. @thread main */
     uint32_t offers;     /* STI_OFFERS_* of the transports so far. @thread main */
-    struct brk_ticker ticker;
-    struct brk_proposal proposal;      /* the proposal of the current call */
+    struct broker_ticker ticker;
+    struct broker_proposal proposal;   /* the proposal of the current call */
     struct sti_access_command command; /* the command of the current call, with all fields */
-    struct brk_found found;
+    struct broker_found found;
     struct sti_access bootstrap;
     struct sti_access upgrade; /* the same command, once more when new entries become possible */
     _Atomic bool upgrade_due;
@@ -72,65 +72,67 @@ struct brk_users {
 };
 
 /* Return the auth plugin if it manages users and rules, else NULL. */
-static inline const struct sti_auth *brk_managed_auth(const struct broker *broker)
+static inline const struct sti_auth *broker_managed_auth(const struct broker *broker)
 {
     const struct sti_auth *auth = sti_auth_of(&broker->limits->auth);
     return broker->limits->has_auth && (auth->iface.caps & STI_AUTH_MANAGED) != 0 ? auth : NULL;
 }
 
 /* True if the auth plugin has STI_AUTH_SCRAM. */
-static inline bool brk_has_scram(const struct broker *broker)
+static inline bool broker_has_scram(const struct broker *broker)
 {
-    const struct sti_auth *auth = brk_managed_auth(broker);
+    const struct sti_auth *auth = broker_managed_auth(broker);
     return auth != NULL && (auth->iface.caps & STI_AUTH_SCRAM) != 0;
 }
 
 /* ---- users.c ---- */
 
-/* The lifecycle of this folder: see struct brk_module in plugin.c. */
-bool brk_users_init(struct broker *broker, const void *conf);
-void brk_users_fini(struct broker *broker);
+/* The lifecycle of this folder: see struct broker_module in plugin.c. */
+bool broker_users_init(struct broker *broker, const void *conf);
+void broker_users_fini(struct broker *broker);
 /* Load the users, rules and quotas of an image, if they have changed. `now` may be NULL.
  * @return STI_OK, or the error of the plugin's `load`  @thread state machine */
-int brk_users_load(struct broker *broker, const struct cat_entries *now, struct sti_err *err);
+int broker_users_load(struct broker *broker, const struct catalog_entries *now,
+                      struct sti_err *err);
 /* Upgrade the stored users once the published image has the feature level. @thread state machine */
-void brk_users_upgrade_if_due(struct broker *broker);
+void broker_users_upgrade_if_due(struct broker *broker);
 /* Let the plugin create its first superuser. Call it once the cluster metadata is loaded. */
-void brk_users_start(struct broker *broker);
+void broker_users_start(struct broker *broker);
 /* Fail the queued logins and commands. A proposed command ends when the metadata plugin closes. */
-void brk_users_stop(struct broker *broker);
+void broker_users_stop(struct broker *broker);
 /* struct sti_broker documents `access` and `offer`, and their errors. */
-int brk_access(void *self, struct sti_access *call, struct sti_err *err);
-int brk_offer(void *self, uint32_t offers, struct sti_err *err);
+int broker_access(void *self, struct sti_access *call, struct sti_err *err);
+int broker_offer(void *self, uint32_t offers, struct sti_err *err);
 
 /* ---- filters.c ---- */
 
 /* Run the current command, which has filters, like sti_auth.manage. */
-int brk_filters_run(struct broker *broker, struct sti_auth_change *change, struct sti_err *err);
+int broker_filters_run(struct broker *broker, struct sti_auth_change *change, struct sti_err *err);
 /* Free the rules that were found. With `visit`, first show them to the caller of the command. */
-void brk_filters_end(struct brk_users *users, bool visit);
+void broker_filters_end(struct broker_users *users, bool visit);
 
 /* ---- quotas.c: `access` may be NULL ---- */
 
 /* The number of quotas, which are the first entries. */
-uint32_t brk_quotas_count(const struct cat_entries *access);
+uint32_t broker_quotas_count(const struct catalog_entries *access);
 /* Tell `streamit doctor` whether users lack quotas. Call it after the quotas have changed. */
-void brk_quotas_advise(struct broker *broker);
+void broker_quotas_advise(struct broker *broker);
 /* Put the stored quotas into effect. @return STI_OK, STI_E_NO_MEMORY, STI_E_DATA_LOSS */
-int brk_quotas_load(struct broker *broker, const struct cat_entries *access, struct sti_err *err);
+int broker_quotas_load(struct broker *broker, const struct catalog_entries *access,
+                       struct sti_err *err);
 /* Run a command about quotas, like sti_auth.manage. */
-int brk_quotas_run(const struct cat_image *image, const struct sti_access_command *command,
-                   struct sti_auth_change *change, struct sti_err *err);
+int broker_quotas_run(const struct catalog_image *image, const struct sti_access_command *command,
+                      struct sti_auth_change *change, struct sti_err *err);
 
 /* ---- logins.c ---- */
 
 /* The ticker that checks logins. @return the time of its next run */
-uint64_t brk_logins_run(void *ctx);
-/* Check no login before `resume_us`. With BRK_NEVER, logins wait until the next call. */
-void brk_logins_pause(struct broker *broker, uint64_t resume_us);
+uint64_t broker_logins_run(void *ctx);
+/* Check no login before `resume_us`. With BROKER_NEVER, logins wait until the next call. */
+void broker_logins_pause(struct broker *broker, uint64_t resume_us);
 /* Stop the ticker, and fail the queued logins. */
-void brk_logins_stop(struct broker *broker);
+void broker_logins_stop(struct broker *broker);
 /* struct sti_broker documents `login` and its errors. */
-int brk_login(void *self, struct sti_login *call, struct sti_err *err);
+int broker_login(void *self, struct sti_login *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_USERS_USERS_H */

@@ -14,11 +14,11 @@
 
 static char text[512];
 
-static const char *told(const struct cl_assignment *assignment)
+static const char *told(const struct client_assignment *assignment)
 {
     text[0] = '\0';
     for (size_t i = 0; i < assignment->count; i++) {
-        const struct cl_assignment_entry *s = &assignment->rows[i];
+        const struct client_assignment_entry *s = &assignment->rows[i];
         size_t len = strlen(text);
         snprintf(text + len, sizeof text - len, "%s%s-%d%c", i == 0 ? "" : " ", s->topic,
                  (int)s->partition, "grt"[s->state]);
@@ -26,17 +26,17 @@ static const char *told(const struct cl_assignment *assignment)
     return text;
 }
 
-static struct cl_assignment_entry entry(const char *topic, int32_t partition, uint8_t id,
-                                        int64_t offset)
+static struct client_assignment_entry entry(const char *topic, int32_t partition, uint8_t id,
+                                            int64_t offset)
 {
-    return (struct cl_assignment_entry){
+    return (struct client_assignment_entry){
         .topic = topic, .partition = partition, .topic_id = {id}, .offset = offset};
 }
 
 /* Do what the application would: start the assigned partitions and release the revoked ones. */
-static void apply(struct cl_assignment *assignment)
+static void apply(struct client_assignment *assignment)
 {
-    cl_assignment_remove(assignment, ENTRY_REVOKED);
+    client_assignment_remove(assignment, ENTRY_REVOKED);
     for (size_t i = 0; i < assignment->count; i++) {
         assignment->rows[i].state = ENTRY_READING;
     }
@@ -44,38 +44,38 @@ static void apply(struct cl_assignment *assignment)
 
 static void test_answers(void **state)
 {
-    struct cl_assignment assignment = {.count = 0};
+    struct client_assignment assignment = {.count = 0};
     (void)state;
-    struct cl_assignment_entry first[] = {entry("b", 0, 1, 5), entry("a", 1, 1, 7),
-                                          entry("a", 0, 1, 6)};
-    assert_true(cl_assignment_update(&assignment, first, 3));
+    struct client_assignment_entry first[] = {entry("b", 0, 1, 5), entry("a", 1, 1, 7),
+                                              entry("a", 0, 1, 6)};
+    assert_true(client_assignment_update(&assignment, first, 3));
     assert_string_equal(told(&assignment), "a-0g a-1g b-0g");
     /* A partition that was never started is removed at once, or gets the newest offset. */
-    struct cl_assignment_entry second[] = {entry("a", 1, 1, 8), entry("c", 0, 1, 9)};
-    assert_true(cl_assignment_update(&assignment, second, 2));
+    struct client_assignment_entry second[] = {entry("a", 1, 1, 8), entry("c", 0, 1, 9)};
+    assert_true(client_assignment_update(&assignment, second, 2));
     assert_string_equal(told(&assignment), "a-1g c-0g");
     assert_int_equal(assignment.rows[0].offset, 8);
     apply(&assignment);
     /* A started partition is revoked, and can be assigned again before it is released. */
-    struct cl_assignment_entry third[] = {entry("c", 0, 1, 100), entry("d", 0, 1, 0)};
-    assert_true(cl_assignment_update(&assignment, third, 2));
+    struct client_assignment_entry third[] = {entry("c", 0, 1, 100), entry("d", 0, 1, 0)};
+    assert_true(client_assignment_update(&assignment, third, 2));
     assert_string_equal(told(&assignment), "a-1t c-0r d-0g");
     assert_int_equal(assignment.rows[1].offset, 9);
-    assert_int_equal(cl_assignment_count(&assignment, ENTRY_REVOKED), 1);
-    struct cl_assignment_entry fourth[] = {entry("a", 1, 1, 100)};
-    assert_true(cl_assignment_update(&assignment, fourth, 1));
+    assert_int_equal(client_assignment_count(&assignment, ENTRY_REVOKED), 1);
+    struct client_assignment_entry fourth[] = {entry("a", 1, 1, 100)};
+    assert_true(client_assignment_update(&assignment, fourth, 1));
     assert_string_equal(told(&assignment), "a-1r c-0t");
     apply(&assignment);
     assert_string_equal(told(&assignment), "a-1r");
     /* A topic that was created again: the old partition goes, the new one comes. */
-    struct cl_assignment_entry fifth[] = {entry("a", 1, 2, 0)};
-    assert_true(cl_assignment_update(&assignment, fifth, 1));
+    struct client_assignment_entry fifth[] = {entry("a", 1, 2, 0)};
+    assert_true(client_assignment_update(&assignment, fifth, 1));
     assert_string_equal(told(&assignment), "a-1t a-1g");
-    assert_true(cl_assignment_update(&assignment, NULL, 0));
+    assert_true(client_assignment_update(&assignment, NULL, 0));
     assert_string_equal(told(&assignment), "a-1t");
     apply(&assignment);
     assert_string_equal(told(&assignment), "");
-    cl_assignment_free(&assignment);
+    client_assignment_free(&assignment);
 }
 
 enum { PARTITIONS = 40 };
@@ -89,14 +89,14 @@ static unsigned some(unsigned below)
 
 static void test_random_answers(void **state)
 {
-    struct cl_assignment assignment = {.count = 0};
+    struct client_assignment assignment = {.count = 0};
     int expected[PARTITIONS]; /* -1: not there */
     (void)state;
     for (int i = 0; i < PARTITIONS; i++) {
         expected[i] = -1;
     }
     for (int round = 0; round < 2000; round++) {
-        struct cl_assignment_entry answer[PARTITIONS];
+        struct client_assignment_entry answer[PARTITIONS];
         size_t count = 0;
         for (int i = 0; i < PARTITIONS; i++) {
             bool named = some(3) > 0;
@@ -108,11 +108,11 @@ static void test_random_answers(void **state)
         }
         for (size_t i = count; i > 1; i--) { /* in any order */
             size_t other = some((unsigned)i);
-            struct cl_assignment_entry moved = answer[other];
+            struct client_assignment_entry moved = answer[other];
             answer[other] = answer[i - 1];
             answer[i - 1] = moved;
         }
-        assert_true(cl_assignment_update(&assignment, answer, count));
+        assert_true(client_assignment_update(&assignment, answer, count));
         size_t there = 0;
         for (int i = 0; i < PARTITIONS; i++) {
             there += expected[i] >= 0;
@@ -128,7 +128,7 @@ static void test_random_answers(void **state)
             }
         }
     }
-    cl_assignment_free(&assignment);
+    client_assignment_free(&assignment);
 }
 
 int main(void)

@@ -1,6 +1,6 @@
 /* test_routing.c -- tests that calls and partitions find their way to a server after a failure.
  *
- * The linker replaces cl_connect_start, so a test decides when an attempt ends, and what another
+ * The linker replaces client_connect_start, so a test decides when an attempt ends, and what another
  * thread does while the producer's lock is released for it.
  */
 #include <semaphore.h>
@@ -25,8 +25,10 @@ static void kick(struct partition *part)
     pthread_mutex_unlock(&part->topic->producer->mu);
 }
 
-void __wrap_cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t due_us);
-void __wrap_cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t due_us)
+void __wrap_client_connect_start(struct client_connect *connect, struct client_conn *conn,
+                                 uint64_t due_us);
+void __wrap_client_connect_start(struct client_connect *connect, struct client_conn *conn,
+                                 uint64_t due_us)
 {
     connect->conn = conn;
     connect->due_us = due_us;
@@ -38,9 +40,9 @@ void __wrap_cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, u
 
 static void test_a_send_during_a_reconnect_loses_no_partition(void **state)
 {
-    struct cl_conn conn = {.next = NULL};
+    struct client_conn conn = {.next = NULL};
     struct sti_client client = {.mu = PTHREAD_MUTEX_INITIALIZER, .conns = &conn};
-    struct cl_topic cached = {.mu = PTHREAD_MUTEX_INITIALIZER, .client = &client};
+    struct client_topic cached = {.mu = PTHREAD_MUTEX_INITIALIZER, .client = &client};
     struct sti_producer producer = {.mu = PTHREAD_MUTEX_INITIALIZER, .client = &client};
     struct sti_producer_topic topic = {.producer = &producer, .topic = &cached};
     struct batch batch = {.state = BATCH_READY};
@@ -56,7 +58,7 @@ static void test_a_send_during_a_reconnect_loses_no_partition(void **state)
 
     struct pstream *stream = producer.streams;
     sends_meanwhile = &parts[1];
-    stream->connect.done(&stream->connect, &(struct cl_failure){.at_once = true});
+    stream->connect.done(&stream->connect, &(struct client_failure){.at_once = true});
     sends_meanwhile = NULL;
 
     int waiting = 0;
@@ -66,47 +68,48 @@ static void test_a_send_during_a_reconnect_loses_no_partition(void **state)
     assert_int_equal(waiting, PARTITIONS);
 
     /* An attempt that hangs must end early enough to look for another leader. */
-    assert_true(stream->connect.due_us < cl_due_us(10000));
+    assert_true(stream->connect.due_us < client_due_us(10000));
     producer_streams_free(&producer);
 }
 
 static void test_a_silent_server_is_left_for_a_leader_that_once_failed(void **state)
 {
-    struct cl_conn former = {.failing = false}, elected = {.failing = true};
-    struct cl_leader leader = {.conn = &elected, .epoch = 2};
-    struct cl_topic topic = {.mu = PTHREAD_MUTEX_INITIALIZER, .count = 1, .leaders = &leader};
+    struct client_conn former = {.failing = false}, elected = {.failing = true};
+    struct client_leader leader = {.conn = &elected, .epoch = 2};
+    struct client_topic topic = {.mu = PTHREAD_MUTEX_INITIALIZER, .count = 1, .leaders = &leader};
     (void)state;
 
-    assert_false(cl_topic_leader_moved(&topic, 0, &former, NULL));
+    assert_false(client_topic_leader_moved(&topic, 0, &former, NULL));
 
-    cl_conn_record_status(&former, STI_E_TIMED_OUT);
-    assert_true(cl_topic_leader_moved(&topic, 0, &former, NULL));
+    client_conn_record_status(&former, STI_E_TIMED_OUT);
+    assert_true(client_topic_leader_moved(&topic, 0, &former, NULL));
 
     leader.conn = NULL;
-    assert_false(cl_topic_leader_moved(&topic, 0, &former, NULL));
+    assert_false(client_topic_leader_moved(&topic, 0, &former, NULL));
 }
 
 struct attempt {
-    struct cl_connect connect;
+    struct client_connect connect;
     sem_t ended;
     bool connected;
 };
 
-static void attempt_done(struct cl_connect *connect, const struct cl_failure *failure)
+static void attempt_done(struct client_connect *connect, const struct client_failure *failure)
 {
     struct attempt *attempt = STI_CONTAINER_OF(connect, struct attempt, connect);
     attempt->connected = failure == NULL;
     sem_post(&attempt->ended);
 }
 
-void __real_cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t due_us);
+void __real_client_connect_start(struct client_connect *connect, struct client_conn *conn,
+                                 uint64_t due_us);
 
-static bool connects(struct cl_conn *conn, uint64_t due_us)
+static bool connects(struct client_conn *conn, uint64_t due_us)
 {
     struct attempt attempt = {.connect.done = attempt_done};
     sem_init(&attempt.ended, 0, 0);
 
-    __real_cl_connect_start(&attempt.connect, conn, due_us);
+    __real_client_connect_start(&attempt.connect, conn, due_us);
     assert_int_equal(sem_wait(&attempt.ended), 0);
 
     sem_destroy(&attempt.ended);
@@ -131,23 +134,23 @@ static void test_a_channel_that_has_given_up_is_replaced(void **state)
     grpc_server_start(server);
 
     /* Only a race makes gRPC give up. A channel to a closed port looks the same. */
-    struct cl_conn *conn = cl_conn_get(client, "127.0.0.1:1");
+    struct client_conn *conn = client_conn_get(client, "127.0.0.1:1");
     free(conn->address);
     assert_true(asprintf(&conn->address, "127.0.0.1:%d", port) > 0);
 
-    uint64_t due_us = cl_due_us(HANG_MS);
+    uint64_t due_us = client_due_us(HANG_MS);
     assert_false(connects(conn, due_us));
     assert_int_not_equal(conn->waiting_since_us, 0);
     conn->waiting_since_us = 1; /* long ago */
     while (!connects(conn, due_us)) {
-        assert_true(cl_now_us() < due_us);
+        assert_true(client_now_us() < due_us);
     }
     assert_null(conn->spare);
 
     grpc_completion_queue *queue = grpc_completion_queue_create_for_pluck(NULL);
     grpc_server_shutdown_and_notify(server, queue, server);
     grpc_server_cancel_all_calls(server);
-    (void)grpc_completion_queue_pluck(queue, server, cl_deadline(UINT64_MAX), NULL);
+    (void)grpc_completion_queue_pluck(queue, server, client_deadline(UINT64_MAX), NULL);
     grpc_server_destroy(server);
     grpc_completion_queue_destroy(queue);
     sti_client_free(client);

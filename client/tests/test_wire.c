@@ -38,13 +38,13 @@ static void test_murmur2_is_kafkas(void **state)
     }
 }
 
-static void check_request(const struct cl_produce_head *head, const char *topic, int32_t partition,
-                          size_t len)
+static void check_request(const struct client_produce_head *head, const char *topic,
+                          int32_t partition, size_t len)
 {
     Streamit__V1__ProduceStreamRequest request = STREAMIT__V1__PRODUCE_STREAM_REQUEST__INIT;
     Streamit__V1__ProducePartition row = STREAMIT__V1__PRODUCE_PARTITION__INIT;
     Streamit__V1__ProducePartition *rows[] = {&row};
-    uint8_t text[CL_PRODUCE_HEAD_MAX + CL_PRODUCE_ROW_MAX];
+    uint8_t text[CLIENT_PRODUCE_HEAD_MAX + CLIENT_PRODUCE_ROW_MAX];
     uint8_t *batch = malloc(len + 1);
     memset(batch, 0x5a, len);
     request.id = head->id;
@@ -65,9 +65,9 @@ static void check_request(const struct cl_produce_head *head, const char *topic,
     size_t packed_len = streamit__v1__produce_stream_request__get_packed_size(&request);
     uint8_t *packed = malloc(packed_len);
     streamit__v1__produce_stream_request__pack(&request, packed);
-    size_t head_len = cl_encode_produce_head(text, head);
-    assert_true(head_len <= CL_PRODUCE_HEAD_MAX);
-    head_len += cl_encode_produce_row(text + head_len, topic, partition, id, len);
+    size_t head_len = client_encode_produce_head(text, head);
+    assert_true(head_len <= CLIENT_PRODUCE_HEAD_MAX);
+    head_len += client_encode_produce_row(text + head_len, topic, partition, id, len);
     assert_int_equal(head_len + len, packed_len);
     assert_memory_equal(text, packed, head_len);
     free(packed);
@@ -77,19 +77,19 @@ static void check_request(const struct cl_produce_head *head, const char *topic,
 static void test_produce_request_is_protobuf(void **state)
 {
     char longest[250];
-    struct cl_produce_head head = {.id = 1};
+    struct client_produce_head head = {.id = 1};
     (void)state;
     memset(longest, 't', 249);
     longest[249] = '\0';
     check_request(&head, "t", 0, 100);
-    head = (struct cl_produce_head){.id = 300, .answered = 127, .acks = 1, .timeout_ms = 30000};
+    head = (struct client_produce_head){.id = 300, .answered = 127, .acks = 1, .timeout_ms = 30000};
     check_request(&head, "orders", 3, 61);
-    head = (struct cl_produce_head){.id = UINT64_MAX,
-                                    .answered = UINT64_MAX - 1,
-                                    .acks = 2,
-                                    .timeout_ms = UINT32_MAX,
-                                    .replicas_min = INT32_MAX,
-                                    .replicas_synced_min = INT32_MIN};
+    head = (struct client_produce_head){.id = UINT64_MAX,
+                                        .answered = UINT64_MAX - 1,
+                                        .acks = 2,
+                                        .timeout_ms = UINT32_MAX,
+                                        .replicas_min = INT32_MAX,
+                                        .replicas_synced_min = INT32_MIN};
     check_request(&head, longest, INT32_MAX, 1 << 20);
     check_request(&head, longest, 1, 127);
     check_request(&head, "t", 128, 128);
@@ -159,7 +159,7 @@ struct seen {
     size_t bytes;
 };
 
-static void row_check(void *arg, struct cl_fetch_row *row)
+static void row_check(void *arg, struct client_fetch_row *row)
 {
     struct seen *seen = arg;
     char batches[8];
@@ -172,21 +172,21 @@ static void row_check(void *arg, struct cl_fetch_row *row)
         assert_int_equal(row->batches.left, 8);
         struct sti_aborted aborted[2];
         assert_int_equal(row->aborted_count, 2);
-        cl_decode_aborted(row, aborted);
+        client_decode_aborted(row, aborted);
         assert_memory_equal(&aborted[1], (&(struct sti_aborted){300, 0, 9}), sizeof *aborted);
         struct sti_slice pieces[8];
-        struct cl_cursor behind = row->batches;
-        size_t at = 0, count = cl_cursor_take(&behind, 8, pieces);
+        struct client_cursor behind = row->batches;
+        size_t at = 0, count = client_cursor_take(&behind, 8, pieces);
         for (size_t i = 0; i < count; i++) {
             assert_memory_equal(pieces[i].data, &"batches"[at], pieces[i].len);
             at += pieces[i].len;
         }
         assert_int_equal(at, 8);
         assert_int_equal(behind.left, 0);
-        assert_int_equal(cl_cursor_take(&behind, 1, pieces), 0);
-        assert_true(cl_cursor_copy(&row->batches, batches, 8));
+        assert_int_equal(client_cursor_take(&behind, 1, pieces), 0);
+        assert_true(client_cursor_copy(&row->batches, batches, 8));
         assert_string_equal(batches, "batches");
-        assert_false(cl_cursor_skip(&row->batches, 1));
+        assert_false(client_cursor_skip(&row->batches, 1));
     } else {
         assert_true(row->has_error);
         assert_int_equal(row->failure.err.code, STI_E_OFFSET_OUT_OF_RANGE);
@@ -204,7 +204,7 @@ static void test_fetch_response_is_read(void **state)
     for (size_t piece = 1; piece <= len; piece++) {
         struct seen seen = {0};
         size_t count = scatter(data, len, piece, slices);
-        assert_true(cl_decode_fetch(cl_cursor_make(slices, count), row_check, &seen));
+        assert_true(client_decode_fetch(client_cursor_make(slices, count), row_check, &seen));
         assert_int_equal(seen.rows, 2);
         unref(slices, count);
     }
@@ -212,14 +212,14 @@ static void test_fetch_response_is_read(void **state)
     free(data);
 }
 
-static void row_touch(void *arg, struct cl_fetch_row *row)
+static void row_touch(void *arg, struct client_fetch_row *row)
 {
     struct seen *seen = arg;
     seen->rows++;
     seen->bytes += row->batches.left;
     while (row->batches.left > 0) {
         uint8_t byte;
-        assert_true(cl_cursor_copy(&row->batches, &byte, 1));
+        assert_true(client_cursor_copy(&row->batches, &byte, 1));
     }
 }
 
@@ -234,7 +234,7 @@ static void test_fetch_response_survives_damage(void **state)
     for (size_t cut = 1; cut < len; cut++) {
         struct seen seen = {0};
         size_t count = scatter(data, cut, 7, slices);
-        refused += cl_decode_fetch(cl_cursor_make(slices, count), row_touch, &seen) ? 0 : 1;
+        refused += client_decode_fetch(client_cursor_make(slices, count), row_touch, &seen) ? 0 : 1;
         whole += seen.rows == 2 ? 1 : 0;
         unref(slices, count);
     }
@@ -247,7 +247,7 @@ static void test_fetch_response_survives_damage(void **state)
         copy[i / 256] = (uint8_t)i;
         size_t count = scatter(copy, len, 5 + i % 9, slices);
         free(copy);
-        (void)cl_decode_fetch(cl_cursor_make(slices, count), row_touch, &seen);
+        (void)client_decode_fetch(client_cursor_make(slices, count), row_touch, &seen);
         assert_true(seen.bytes <= len);
         unref(slices, count);
     }
@@ -257,52 +257,53 @@ static void test_fetch_response_survives_damage(void **state)
 static void test_only_known_failures_are_repeated(void **state)
 {
     (void)state;
-    assert_true(cl_may_retry(sti_status_traits(STI_E_THROTTLED), false));
-    assert_true(cl_may_retry(sti_status_traits(STI_E_UNAVAILABLE), false));
-    assert_true(cl_may_retry(sti_status_traits(STI_E_NOT_LEADER), false));
-    assert_false(cl_may_retry(sti_status_traits(STI_E_CONNECTION_LOST), false));
-    assert_true(cl_may_retry(sti_status_traits(STI_E_CONNECTION_LOST), true));
-    assert_false(cl_may_retry(sti_status_traits(STI_E_TIMED_OUT), false));
-    assert_false(cl_may_retry(sti_status_traits(STI_E_DISK_FULL), true));
-    assert_false(cl_may_retry(sti_status_traits(STI_E_UNKNOWN_TOPIC), true));
+    assert_true(client_may_retry(sti_status_traits(STI_E_THROTTLED), false));
+    assert_true(client_may_retry(sti_status_traits(STI_E_UNAVAILABLE), false));
+    assert_true(client_may_retry(sti_status_traits(STI_E_NOT_LEADER), false));
+    assert_false(client_may_retry(sti_status_traits(STI_E_CONNECTION_LOST), false));
+    assert_true(client_may_retry(sti_status_traits(STI_E_CONNECTION_LOST), true));
+    assert_false(client_may_retry(sti_status_traits(STI_E_TIMED_OUT), false));
+    assert_false(client_may_retry(sti_status_traits(STI_E_DISK_FULL), true));
+    assert_false(client_may_retry(sti_status_traits(STI_E_UNKNOWN_TOPIC), true));
 }
 
 static void test_statuses_become_codes(void **state)
 {
-    struct cl_failure failure;
+    struct client_failure failure;
     uint8_t trailer[64];
     Streamit__V1__Error error = STREAMIT__V1__ERROR__INIT;
     static char message[] = "slow down";
     (void)state;
-    cl_failure_from_status(&failure, "h:1", GRPC_STATUS_UNAVAILABLE, "Socket closed", 13, NULL, 0);
+    client_failure_from_status(&failure, "h:1", GRPC_STATUS_UNAVAILABLE, "Socket closed", 13, NULL,
+                               0);
     assert_int_equal(failure.err.code, STI_E_CONNECTION_LOST);
     assert_string_equal(failure.err.msg, "h:1: Socket closed");
-    cl_failure_from_status(&failure, "h:1", GRPC_STATUS_DEADLINE_EXCEEDED, "", 0, NULL, 0);
+    client_failure_from_status(&failure, "h:1", GRPC_STATUS_DEADLINE_EXCEEDED, "", 0, NULL, 0);
     assert_int_equal(failure.err.code, STI_E_TIMED_OUT);
     error.code = STREAMIT__V1__ERROR_CODE__THROTTLED;
     error.message = message;
     error.retriable = 1;
     error.retry_after_ms = 40;
     size_t len = streamit__v1__error__pack(&error, trailer);
-    cl_failure_from_status(&failure, "h:1", GRPC_STATUS_UNAVAILABLE, "x", 1, trailer, len);
+    client_failure_from_status(&failure, "h:1", GRPC_STATUS_UNAVAILABLE, "x", 1, trailer, len);
     assert_int_equal(failure.err.code, STI_E_THROTTLED);
     assert_int_equal(failure.retry_after_ms, 40);
-    assert_true(cl_may_retry(failure.err.traits, false));
-    cl_failure_from_status(&failure, "h:1", GRPC_STATUS_INTERNAL, "x", 1, trailer, 3);
+    assert_true(client_may_retry(failure.err.traits, false));
+    client_failure_from_status(&failure, "h:1", GRPC_STATUS_INTERNAL, "x", 1, trailer, 3);
     assert_int_equal(failure.err.code, STI_E_INTERNAL);
 }
 
 /* ---- timers ---- */
 
 struct test_timer {
-    struct cl_timer timer;
+    struct client_timer timer;
     _Atomic bool cancelled;
     _Atomic int fired;
 };
 
 static uint64_t fired_latest;
 
-static void timer_fire(struct cl_timer *timer, bool cancelled)
+static void timer_fire(struct client_timer *timer, bool cancelled)
 {
     struct test_timer *t = STI_CONTAINER_OF(timer, struct test_timer, timer);
     if (!cancelled) {
@@ -321,7 +322,7 @@ static void test_timers_fire_in_order(void **state)
     struct sti_client_config config;
     struct sti_client *client;
     struct test_timer *timers = calloc(COUNT, sizeof *timers);
-    uint64_t seed = 88172645463325252u, now = cl_now_us();
+    uint64_t seed = 88172645463325252u, now = client_now_us();
     (void)state;
     sti_client_config_init(&config);
     config.metadata_refresh_ms = 0;
@@ -332,10 +333,10 @@ static void test_timers_fire_in_order(void **state)
             seed = seed * 6364136223846793005u + 1442695040888963407u;
             timers[i] = (struct test_timer){.timer.fire = timer_fire};
             /* An hour away, so that the poll thread leaves them alone. */
-            cl_timer_start(client, &timers[i].timer, now + 3600000000u + (seed >> 40));
+            client_timer_start(client, &timers[i].timer, now + 3600000000u + (seed >> 40));
         }
         for (int i = 0; i < COUNT; i += 3) {
-            cl_timer_cancel(client, &timers[i].timer);
+            client_timer_cancel(client, &timers[i].timer);
         }
         for (int i = 0; i < COUNT; i += 3) {
             while (timers[i].fired == 0) {
@@ -351,7 +352,7 @@ static void test_timers_fire_in_order(void **state)
             assert_int_equal(timers[i].fired, i % 3 == 0 ? 1 : 0);
             assert_int_equal(timers[i].cancelled, i % 3 == 0);
         }
-        (void)cl_timers_fire(client, due);
+        (void)client_timers_fire(client, due);
         for (int i = 0; i < COUNT; i++) {
             assert_int_equal(timers[i].fired, 1);
         }
@@ -367,9 +368,9 @@ static void test_backoff_grows_and_stays_in_bounds(void **state)
     for (uint32_t failures = 0; failures < 40; failures++) {
         uint64_t whole = failures < 6 ? 20000u << failures : 1000000u;
         for (int i = 0; i < 100; i++) {
-            uint64_t wait = cl_backoff_us(&client, failures, 0);
+            uint64_t wait = client_backoff_us(&client, failures, 0);
             assert_in_range(wait, whole / 2, whole);
-            wait = cl_backoff_us(&client, failures, 5000);
+            wait = client_backoff_us(&client, failures, 5000);
             assert_in_range(wait, 5000000, 5000000 + 5000000 / 8);
         }
     }
@@ -448,7 +449,7 @@ static void test_a_backlog_waits_only_for_a_server_that_stores(void **state)
  * backlog. The server counts as active for an hour, so no wait ends by itself. */
 struct backlog {
     struct sti_client client;
-    struct cl_topic cached;
+    struct client_topic cached;
     struct sti_producer producer;
     struct sti_producer_topic topic;
     struct partition part, *parts;
@@ -470,7 +471,7 @@ static int backlog_setup(void **state)
     b->producer.config.batch_bytes = 1;
     b->producer.config.window_bytes = 12 * (uint64_t)RECORD_BYTES;
     pthread_mutex_init(&b->producer.mu, NULL);
-    cl_cond_init(&b->producer.changed);
+    client_cond_init(&b->producer.changed);
     b->parts = &b->part;
     b->topic.producer = &b->producer;
     b->topic.topic = &b->cached;
@@ -479,7 +480,7 @@ static int backlog_setup(void **state)
     b->topic.sticky = -1;
     b->topic.message_bytes_max = 1 << 20;
     b->part = (struct partition){.topic = &b->topic, .stream = &b->stream, .backing_off = true};
-    b->stream.progress_us = cl_due_us(HOUR_MS);
+    b->stream.progress_us = client_due_us(HOUR_MS);
     return 0;
 }
 
@@ -610,7 +611,8 @@ static void test_a_partition_that_stalls_alone_delays_one_send(void **state)
     assert_false(send_waits(b, 0));
     b->part.queue.head->first_us = b->stream.progress_us = 0; /* this wait has already ended */
     assert_false(send_waits(b, 0));
-    b->stream.progress_us = cl_due_us(HOUR_MS); /* the server stores batches of other partitions */
+    b->stream.progress_us =
+        client_due_us(HOUR_MS); /* the server stores batches of other partitions */
     assert_false(send_waits(b, 0));
 
     report_oldest(b); /* the stall is over */
@@ -623,7 +625,7 @@ static void test_a_partition_that_stalls_alone_delays_one_send(void **state)
 
 static void check_address(const char *in, const char *out)
 {
-    char *got = cl_address_normalise(in, strlen(in));
+    char *got = client_address_normalise(in, strlen(in));
     if (out == NULL) {
         assert_null(got);
     } else {

@@ -33,13 +33,13 @@ struct providers {
     bool has_wanted;
 };
 
-static struct providers providers_of(const struct krn_registry *registry, apr_pool_t *pool,
+static struct providers providers_of(const struct kernel_registry *registry, apr_pool_t *pool,
                                      const char *iface, const char *wanted)
 {
     struct providers found = {.names = "none"};
     for (size_t i = 0; i < registry->count; i++) {
-        const struct krn_instance *item = registry->items[i];
-        if (krn_registry_provides(item, iface) != NULL) {
+        const struct kernel_instance *item = registry->items[i];
+        if (kernel_registry_provides(item, iface) != NULL) {
             found.first = found.count == 0 ? item->name : found.first;
             found.names = found.count++ == 0
                               ? item->name
@@ -52,12 +52,12 @@ static struct providers providers_of(const struct krn_registry *registry, apr_po
 
 /* Check an option that names an instance. A default that the node lacks gives way to the only
  * provider, so that a node with storage_memory alone works. */
-static int check_named(const struct krn_registry *registry, struct krn_config *config,
-                       apr_pool_t *pool, const struct krn_instance *item,
+static int check_named(const struct kernel_registry *registry, struct kernel_config *config,
+                       apr_pool_t *pool, const struct kernel_instance *item,
                        const struct sti_option *opt, void *conf, struct sti_err *err)
 {
     const char **name = string_of(opt, conf);
-    const char *where = krn_config_where(config, pool, item->section, opt->key);
+    const char *where = kernel_config_where(config, pool, item->section, opt->key);
     struct providers found = providers_of(registry, pool, opt->iface, *name);
     if (*name == NULL || found.has_wanted || (where == NULL && found.count == 0)) {
         return STI_OK;
@@ -76,23 +76,23 @@ static int check_named(const struct krn_registry *registry, struct krn_config *c
 }
 
 /* Check that an instance can tell which provider of a needed interface it must bind. */
-static int check_choice(const struct krn_registry *registry, apr_pool_t *pool,
-                        const struct krn_instance *item, const char *iface, void *conf,
+static int check_choice(const struct kernel_registry *registry, apr_pool_t *pool,
+                        const struct kernel_instance *item, const char *iface, void *conf,
                         struct sti_err *err)
 {
-    const struct krn_interface *known = krn_interface_find(iface);
-    const struct sti_option *opt = krn_registry_chooser(item, iface);
+    const struct kernel_interface *known = kernel_interface_find(iface);
+    const struct sti_option *opt = kernel_registry_chooser(item, iface);
     if (known == NULL || !known->single || (opt != NULL && *string_of(opt, conf) != NULL) ||
         providers_of(registry, pool, iface, NULL).count < 2 ||
-        krn_registry_provides(item, iface) != NULL) { /* a wrapper chooses by itself */
+        kernel_registry_provides(item, iface) != NULL) { /* a wrapper chooses by itself */
         return STI_OK;
     }
-    return krn_registry_refuse_several(registry, item, iface, STI_E_CONFIG, err);
+    return kernel_registry_refuse_several(registry, item, iface, STI_E_CONFIG, err);
 }
 
-int krn_check_providers(const struct krn_registry *registry, struct krn_config *config,
-                        apr_pool_t *pool, const struct krn_instance *item, void *conf,
-                        struct sti_err *err)
+int kernel_check_providers(const struct kernel_registry *registry, struct kernel_config *config,
+                           apr_pool_t *pool, const struct kernel_instance *item, void *conf,
+                           struct sti_err *err)
 {
     const struct sti_plugin *desc = item->plugin.desc;
     int status = STI_OK;
@@ -111,24 +111,24 @@ int krn_check_providers(const struct krn_registry *registry, struct krn_config *
 
 /* ---- listeners ----------------------------------------------------------------------------- */
 
-int krn_check_logins(const struct krn_registry *registry, struct sti_err *err)
+int kernel_check_logins(const struct kernel_registry *registry, struct sti_err *err)
 {
-    const struct krn_instance *owner = NULL;
+    const struct kernel_instance *owner = NULL;
     const struct sti_auth *auth = NULL;
     uint32_t offers = 0, transports = 0, auths = 0;
     for (size_t i = 0; i < registry->count; i++) {
-        const struct krn_instance *item = registry->items[i];
-        if (item->state != KRN_CREATED && item->state != KRN_STARTED) {
+        const struct kernel_instance *item = registry->items[i];
+        if (item->state != KERNEL_CREATED && item->state != KERNEL_STARTED) {
             continue;
         }
         const struct sti_transport *transport =
-            (const void *)krn_registry_provides(item, STI_TRANSPORT_ID);
+            (const void *)kernel_registry_provides(item, STI_TRANSPORT_ID);
         if (transport != NULL) {
             offers |= transport->offers(item->self);
             transports++;
         }
-        const struct sti_auth *found = (const void *)krn_registry_provides(item, STI_AUTH_ID);
-        if (found != NULL && krn_registry_chooser(item, STI_AUTH_ID) == NULL) { /* no wrapper */
+        const struct sti_auth *found = (const void *)kernel_registry_provides(item, STI_AUTH_ID);
+        if (found != NULL && kernel_registry_chooser(item, STI_AUTH_ID) == NULL) { /* no wrapper */
             auth = found;
             owner = item;
             auths++;
@@ -148,14 +148,14 @@ struct place {
     int64_t port;
 };
 
-static struct place place_of(const struct krn_instance *item)
+static struct place place_of(const struct kernel_instance *item)
 {
     struct place place = {.host = NULL};
     const struct sti_option *const *opt = item->plugin.desc->options;
     bool listens =
-        !item->plugin.optional && (krn_registry_provides(item, STI_TRANSPORT_ID) != NULL ||
-                                   krn_registry_provides(item, STI_PEER_ID) != NULL ||
-                                   krn_registry_provides(item, STI_METRICS_ID) != NULL);
+        !item->plugin.optional && (kernel_registry_provides(item, STI_TRANSPORT_ID) != NULL ||
+                                   kernel_registry_provides(item, STI_PEER_ID) != NULL ||
+                                   kernel_registry_provides(item, STI_METRICS_ID) != NULL);
     for (; listens && opt != NULL && *opt != NULL; opt++) {
         const char *key = (*opt)->key;
         if ((*opt)->type == STI_OPT_INT && strcmp(key, "port") == 0) {
@@ -174,7 +174,7 @@ static bool covers(const char *host, const char *other)
            (strcmp(host, "0.0.0.0") == 0 && strchr(other, ':') == NULL);
 }
 
-int krn_check_ports(const struct krn_registry *registry, struct sti_err *err)
+int kernel_check_ports(const struct kernel_registry *registry, struct sti_err *err)
 {
     for (size_t i = 0; i < registry->count; i++) {
         struct place one = place_of(registry->items[i]);
@@ -193,12 +193,12 @@ int krn_check_ports(const struct krn_registry *registry, struct sti_err *err)
 
 /* ---- the data folder ----------------------------------------------------------------------- */
 
-const struct plugin_marker **krn_markers_of(const struct krn_node *node, apr_pool_t *pool)
+const struct plugin_marker **kernel_markers_of(const struct kernel_node *node, apr_pool_t *pool)
 {
     size_t count = node->registry->count;
     const struct plugin_marker **engines = apr_pcalloc(pool, (count + 1) * sizeof *engines);
     for (size_t i = 0; i < count; i++) {
-        const struct krn_instance *item = node->registry->items[i];
+        const struct kernel_instance *item = node->registry->items[i];
         struct plugin_marker *engine = apr_pcalloc(pool, sizeof *engine);
         *engine = (struct plugin_marker){.instance = item->name, .engine = item->plugin.desc->name};
         engines[i] = engine;
@@ -206,20 +206,20 @@ const struct plugin_marker **krn_markers_of(const struct krn_node *node, apr_poo
     return engines;
 }
 
-int krn_check_engines(const struct krn_node *node, struct sti_err *err)
+int kernel_check_engines(const struct kernel_node *node, struct sti_err *err)
 {
-    return plugin_marker_check(node->data_dir, krn_markers_of(node, node->pool),
+    return plugin_marker_check(node->data_dir, kernel_markers_of(node, node->pool),
                                node->registry->count, err);
 }
 
-static int check_data_dir(const struct krn_node *node, struct sti_err *err)
+static int check_data_dir(const struct kernel_node *node, struct sti_err *err)
 {
     if (access(apr_pstrcat(node->pool, node->data_dir, "/.", NULL), R_OK) != 0) {
         if (errno == EACCES) {
-            krn_log_event(node->args.log, STI_LOG_WARN, "data_dir_not_checked",
-                          "this user may not read the data folder, so it was not compared with "
-                          "the configuration",
-                          STI_F_STR("data_dir", node->data_dir));
+            kernel_log_event(node->args.log, STI_LOG_WARN, "data_dir_not_checked",
+                             "this user may not read the data folder, so it was not compared with "
+                             "the configuration",
+                             STI_F_STR("data_dir", node->data_dir));
             return STI_OK;
         }
         return errno == ENOENT ? STI_OK
@@ -227,11 +227,11 @@ static int check_data_dir(const struct krn_node *node, struct sti_err *err)
                                              strerror(errno));
     }
     int status = datadir_identity_check(node->data_dir, (int32_t)node->conf.node_id, err);
-    return status == STI_OK ? krn_check_engines(node, err) : status;
+    return status == STI_OK ? kernel_check_engines(node, err) : status;
 }
 
 /* A node with an auth plugin does not start without its audit log. */
-static int check_audit_folder(const struct krn_node *node, struct sti_err *err)
+static int check_audit_folder(const struct kernel_node *node, struct sti_err *err)
 {
     const char *path = node->conf.audit.path;
     path = path[0] == '/' ? path : apr_pstrcat(node->pool, node->data_dir, "/", path, NULL);
@@ -244,11 +244,11 @@ static int check_audit_folder(const struct krn_node *node, struct sti_err *err)
                    : STI_OK;
 }
 
-int krn_check_start(const struct krn_node *node, struct sti_err *err)
+int kernel_check_start(const struct kernel_node *node, struct sti_err *err)
 {
     int status = check_data_dir(node, err);
     if (status == STI_OK) {
         status = check_audit_folder(node, err);
     }
-    return status == STI_OK ? krn_check_logins(node->registry, err) : status;
+    return status == STI_OK ? kernel_check_logins(node->registry, err) : status;
 }

@@ -13,7 +13,7 @@
 #include "kernel/config/option.h"
 #include "kernel/config/retired.h"
 
-/* One --set, or one call of krn_config_override. */
+/* One --set, or one call of kernel_config_override. */
 struct set {
     const char *path;  /* left of the '=' */
     const char *value; /* right of it */
@@ -21,14 +21,14 @@ struct set {
     bool used;
 };
 
-struct krn_config {
+struct kernel_config {
     apr_pool_t *pool;
     config_t cfg;
-    struct krn_config_text text;
+    struct kernel_config_text text;
     const char *path;
     struct set *sets;
     size_t set_count;
-    size_t override_count; /* the first of `sets` are from krn_config_override */
+    size_t override_count; /* the first of `sets` are from kernel_config_override */
     const char *const *builtins, *const *roots;
     config_setting_t *plugins;    /* NULL: none */
     const char *reader;           /* the plugin whose section is being read */
@@ -41,10 +41,10 @@ static const char path_letters[] =
 
 /* ---- places and types ---------------------------------------------------------------------- */
 
-static const char *place(struct krn_config *config, apr_pool_t *pool, const config_setting_t *at,
+static const char *place(struct kernel_config *config, apr_pool_t *pool, const config_setting_t *at,
                          const char *path)
 {
-    struct krn_config_line origin = krn_config_text_origin(&config->text, at->line);
+    struct kernel_config_line origin = kernel_config_text_origin(&config->text, at->line);
     return apr_psprintf(pool, "%s:%u: %s", origin.file, origin.line, path);
 }
 
@@ -75,7 +75,7 @@ static const char *found_text(apr_pool_t *pool, const struct sti_option *opt,
 static int wrong_type(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                       const config_setting_t *at, struct sti_err *err)
 {
-    const char *expected = krn_option_type_text(opt->type);
+    const char *expected = kernel_option_type_text(opt->type);
     for (size_t i = 0; opt->type == STI_OPT_ENUM && opt->choices[i] != NULL; i++) {
         expected = i == 0 ? apr_psprintf(pool, "one of \"%s\"", opt->choices[i])
                           : apr_psprintf(pool, "%s, \"%s\"", expected, opt->choices[i]);
@@ -93,12 +93,13 @@ static int unknown_key(const char *where, const char *what, const char *meant, s
 
 /* ---- one group by its table ---------------------------------------------------------------- */
 
-static int fill_group(struct krn_config *config, apr_pool_t *pool, const char *path,
+static int fill_group(struct kernel_config *config, apr_pool_t *pool, const char *path,
                       config_setting_t *group, const struct sti_option *const *table, bool has_file,
                       void *conf, struct sti_err *err);
 
-static int fill_strings(struct krn_config *config, apr_pool_t *pool, const struct sti_option *opt,
-                        const char *path, config_setting_t *at, void *conf, struct sti_err *err)
+static int fill_strings(struct kernel_config *config, apr_pool_t *pool,
+                        const struct sti_option *opt, const char *path, config_setting_t *at,
+                        void *conf, struct sti_err *err)
 {
     const char *where = place(config, pool, at, path);
     if (!config_setting_is_list(at) && !config_setting_is_array(at)) {
@@ -114,7 +115,7 @@ static int fill_strings(struct krn_config *config, apr_pool_t *pool, const struc
         items[i] = item->value.sval;
     }
     struct sti_option_strings strings = {.count = count, .items = items};
-    return krn_option_store_strings(pool, opt, where, strings, conf, err);
+    return kernel_option_store_strings(pool, opt, where, strings, conf, err);
 }
 
 /* Fill the STI_OPT_PLACE options of one group of a list. */
@@ -127,7 +128,7 @@ static void fill_places(const struct sti_option *const *table, const char *where
     }
 }
 
-static int fill_rows(struct krn_config *config, apr_pool_t *pool, const struct sti_option *opt,
+static int fill_rows(struct kernel_config *config, apr_pool_t *pool, const struct sti_option *opt,
                      const char *path, config_setting_t *at, void *conf, struct sti_err *err)
 {
     const char *where = place(config, pool, at, path);
@@ -159,26 +160,26 @@ static int fill_rows(struct krn_config *config, apr_pool_t *pool, const struct s
     return STI_OK;
 }
 
-static int fill_int(struct krn_config *config, apr_pool_t *pool, const struct sti_option *opt,
+static int fill_int(struct kernel_config *config, apr_pool_t *pool, const struct sti_option *opt,
                     const char *path, config_setting_t *at, void *conf, struct sti_err *err)
 {
     const char *where = place(config, pool, at, path);
     if (at->type == CONFIG_TYPE_STRING && opt->unit != NULL) {
-        return krn_option_store_number(opt, where, at->value.sval, conf, err);
+        return kernel_option_store_number(opt, where, at->value.sval, conf, err);
     }
     if (at->type != CONFIG_TYPE_INT && at->type != CONFIG_TYPE_INT64) {
         return wrong_type(pool, opt, where, at, err);
     }
-    return krn_option_store_int(
+    return kernel_option_store_int(
         opt, where, at->type == CONFIG_TYPE_INT ? at->value.ival : at->value.llval, conf, err);
 }
 
-static int fill_value(struct krn_config *config, apr_pool_t *pool, const struct sti_option *opt,
+static int fill_value(struct kernel_config *config, apr_pool_t *pool, const struct sti_option *opt,
                       const char *path, config_setting_t *at, void *conf, struct sti_err *err)
 {
     const char *where = place(config, pool, at, path);
-    if (at->type == CONFIG_TYPE_STRING && krn_option_is_scalar_reference(opt, at->value.sval)) {
-        return krn_option_store_text(pool, opt, where, at->value.sval, conf, err);
+    if (at->type == CONFIG_TYPE_STRING && kernel_option_is_scalar_reference(opt, at->value.sval)) {
+        return kernel_option_store_text(pool, opt, where, at->value.sval, conf, err);
     }
     switch (opt->type) {
     case STI_OPT_INT:
@@ -187,18 +188,18 @@ static int fill_value(struct krn_config *config, apr_pool_t *pool, const struct 
         if (at->type != CONFIG_TYPE_BOOL) {
             return wrong_type(pool, opt, where, at, err);
         }
-        krn_option_store_bool(opt, at->value.ival != 0, conf);
+        kernel_option_store_bool(opt, at->value.ival != 0, conf);
         return STI_OK;
     case STI_OPT_STRING:
         if (at->type != CONFIG_TYPE_STRING) {
             return wrong_type(pool, opt, where, at, err);
         }
-        return krn_option_store_string(pool, opt, where, at->value.sval, conf, err);
+        return kernel_option_store_string(pool, opt, where, at->value.sval, conf, err);
     case STI_OPT_ENUM:
         if (at->type != CONFIG_TYPE_STRING) {
             return wrong_type(pool, opt, where, at, err);
         }
-        return krn_option_store_enum(opt, where, at->value.sval, conf, err);
+        return kernel_option_store_enum(opt, where, at->value.sval, conf, err);
     case STI_OPT_STRINGS:
         return fill_strings(config, pool, opt, path, at, conf, err);
     default:
@@ -218,12 +219,13 @@ static const struct sti_option *find_option(const struct sti_option *const *tabl
 
 /* Find the option that a key sets, also by its former name, which adds a warning.
  * @param removed  set to true if the key is accepted but has no effect; the result is then NULL */
-static const struct sti_option *resolve_key(struct krn_config *config,
+static const struct sti_option *resolve_key(struct kernel_config *config,
                                             const struct sti_option *const *table, const char *key,
                                             const char *where, bool *removed)
 {
     const struct sti_option *opt = find_option(table, key);
-    const struct krn_retired *old = opt == NULL ? krn_retired_find(config->reader, key) : NULL;
+    const struct kernel_retired *old =
+        opt == NULL ? kernel_retired_find(config->reader, key) : NULL;
     *removed = old != NULL && old->successor == NULL;
     if (old == NULL) {
         return opt;
@@ -238,13 +240,13 @@ static const struct sti_option *resolve_key(struct krn_config *config,
 static const char *suggest_option(const char *key, const struct sti_option *const *table,
                                   bool has_file)
 {
-    const char *meant = krn_option_suggest_key(key, table);
+    const char *meant = kernel_option_suggest_key(key, table);
     static const char *const file_words[] = {file_key, NULL};
-    return meant == NULL && has_file ? krn_option_suggest(key, file_words) : meant;
+    return meant == NULL && has_file ? kernel_option_suggest(key, file_words) : meant;
 }
 
 /* Apply the overrides of one section. @return STI_OK, STI_E_CONFIG */
-static int apply_sets(struct krn_config *config, apr_pool_t *pool, const char *path,
+static int apply_sets(struct kernel_config *config, apr_pool_t *pool, const char *path,
                       const struct sti_option *const *table, bool has_file, void *conf,
                       struct sti_err *err)
 {
@@ -266,7 +268,7 @@ static int apply_sets(struct krn_config *config, apr_pool_t *pool, const char *p
             const char *what = apr_psprintf(pool, "option '%s'", key);
             return unknown_key(where, what, suggest_option(key, table, has_file), err);
         }
-        int status = krn_option_store_text(pool, opt, where, set->value, conf, err);
+        int status = kernel_option_store_text(pool, opt, where, set->value, conf, err);
         if (status != STI_OK) {
             return status;
         }
@@ -274,7 +276,7 @@ static int apply_sets(struct krn_config *config, apr_pool_t *pool, const char *p
     return STI_OK;
 }
 
-static bool has_set(const struct krn_config *config, const char *path, const char *key)
+static bool has_set(const struct kernel_config *config, const char *path, const char *key)
 {
     size_t len = strlen(path);
     for (size_t i = 0; i < config->set_count; i++) {
@@ -287,11 +289,11 @@ static bool has_set(const struct krn_config *config, const char *path, const cha
 }
 
 /* Read one group: apply the defaults and the file's values, and refuse unknown and missing keys. */
-static int fill_group(struct krn_config *config, apr_pool_t *pool, const char *path,
+static int fill_group(struct kernel_config *config, apr_pool_t *pool, const char *path,
                       config_setting_t *group, const struct sti_option *const *table, bool has_file,
                       void *conf, struct sti_err *err)
 {
-    int status = krn_option_defaults(pool, table, path, conf, err);
+    int status = kernel_option_defaults(pool, table, path, conf, err);
     int count = group == NULL ? 0 : config_setting_length(group);
     for (int i = 0; i < count && status == STI_OK; i++) {
         config_setting_t *at = config_setting_get_elem(group, (unsigned)i);
@@ -322,13 +324,13 @@ static int fill_group(struct krn_config *config, apr_pool_t *pool, const char *p
         const char *where = group == NULL ? apr_psprintf(pool, "%s: %s", config->path, path)
                                           : place(config, pool, group, path);
         return sti_err_set(err, STI_E_CONFIG, "%s: missing option '%s': expected %s, found nothing",
-                           where, opt->key, krn_option_type_text(opt->type));
+                           where, opt->key, kernel_option_type_text(opt->type));
     }
     return status;
 }
 
 /* Read the top-level options of a built-in plugin. */
-static int fill_roots(struct krn_config *config, apr_pool_t *pool,
+static int fill_roots(struct kernel_config *config, apr_pool_t *pool,
                       const struct sti_option *const *table, void *conf, struct sti_err *err)
 {
     int status = STI_OK;
@@ -347,7 +349,7 @@ static int fill_roots(struct krn_config *config, apr_pool_t *pool,
 
 /* ---- the whole file ------------------------------------------------------------------------ */
 
-static int parse_sets(struct krn_config *config, const char *const *sets, size_t count,
+static int parse_sets(struct kernel_config *config, const char *const *sets, size_t count,
                       struct sti_err *err)
 {
     config->sets = apr_pcalloc(config->pool, (count + 1) * sizeof *config->sets);
@@ -377,7 +379,7 @@ static size_t word_count(const char *const *words)
     return count;
 }
 
-static const char **top_words(const struct krn_config *config)
+static const char **top_words(const struct kernel_config *config)
 {
     size_t count = word_count(config->builtins), root_count = word_count(config->roots);
     const char **words = apr_pcalloc(config->pool, (count + root_count + 3) * sizeof *words);
@@ -402,7 +404,7 @@ static bool is_word(const char *word, const char *const *words)
     return false;
 }
 
-static int check_top(struct krn_config *config, struct sti_err *err)
+static int check_top(struct kernel_config *config, struct sti_err *err)
 {
     config_setting_t *root = config_root_setting(&config->cfg);
     const char **words = top_words(config);
@@ -411,7 +413,7 @@ static int check_top(struct krn_config *config, struct sti_err *err)
         const char *where = place(config, config->pool, at, at->name);
         if (!is_word(at->name, words)) {
             const char *what = apr_psprintf(config->pool, "group '%s'", at->name);
-            return unknown_key(where, what, krn_option_suggest(at->name, words), err);
+            return unknown_key(where, what, kernel_option_suggest(at->name, words), err);
         }
         bool is_root = config->roots != NULL && is_word(at->name, config->roots);
         if (!is_root && !config_setting_is_group(at)) {
@@ -420,7 +422,7 @@ static int check_top(struct krn_config *config, struct sti_err *err)
         }
     }
     config->plugins = config_setting_get_member(root, "plugins");
-    for (size_t i = 0; i < krn_config_instance_count(config); i++) {
+    for (size_t i = 0; i < kernel_config_instance_count(config); i++) {
         config_setting_t *at = config_setting_get_elem(config->plugins, (unsigned)i);
         const char *path = apr_pstrcat(config->pool, "plugins.", at->name, NULL);
         const char *where = place(config, config->pool, at, path);
@@ -442,26 +444,26 @@ static apr_status_t destroy_cfg(void *arg)
     return APR_SUCCESS;
 }
 
-int krn_config_read(apr_pool_t *pool, const char *path, const char *const *sets, size_t set_count,
-                    const char *const *builtins, const char *const *roots, struct krn_config **out,
-                    struct sti_err *err)
+int kernel_config_read(apr_pool_t *pool, const char *path, const char *const *sets,
+                       size_t set_count, const char *const *builtins, const char *const *roots,
+                       struct kernel_config **out, struct sti_err *err)
 {
     *out = NULL;
-    struct krn_config *config = apr_pcalloc(pool, sizeof *config);
+    struct kernel_config *config = apr_pcalloc(pool, sizeof *config);
     config->pool = pool;
     config->path = apr_pstrdup(pool, path);
     config->builtins = builtins;
     config->roots = roots;
     config->warnings = apr_array_make(pool, 0, sizeof(const char *));
-    int status = krn_config_text_read(pool, path, &config->text, err);
+    int status = kernel_config_text_read(pool, path, &config->text, err);
     if (status != STI_OK) {
         return status;
     }
     config_init(&config->cfg);
     apr_pool_cleanup_register(pool, &config->cfg, destroy_cfg, apr_pool_cleanup_null);
     if (config_read_string(&config->cfg, config->text.text) != CONFIG_TRUE) {
-        struct krn_config_line origin =
-            krn_config_text_origin(&config->text, (unsigned)config_error_line(&config->cfg));
+        struct kernel_config_line origin =
+            kernel_config_text_origin(&config->text, (unsigned)config_error_line(&config->cfg));
         return sti_err_set(err, STI_E_CONFIG, "%s:%u: %s", origin.file, origin.line,
                            config_error_text(&config->cfg));
     }
@@ -475,18 +477,19 @@ int krn_config_read(apr_pool_t *pool, const char *path, const char *const *sets,
     return status;
 }
 
-size_t krn_config_instance_count(const struct krn_config *config)
+size_t kernel_config_instance_count(const struct kernel_config *config)
 {
     return config->plugins == NULL ? 0 : (size_t)config_setting_length(config->plugins);
 }
 
-const char *krn_config_instance(const struct krn_config *config, size_t i)
+const char *kernel_config_instance(const struct kernel_config *config, size_t i)
 {
     return config_setting_get_elem(config->plugins, (unsigned)i)->name;
 }
 
-int krn_config_instance_file(struct krn_config *config, apr_pool_t *pool, const char *instance,
-                             const char **file, const char **where, struct sti_err *err)
+int kernel_config_instance_file(struct kernel_config *config, apr_pool_t *pool,
+                                const char *instance, const char **file, const char **where,
+                                struct sti_err *err)
 {
     config_setting_t *group = config_setting_get_member(config->plugins, instance);
     config_setting_t *at = config_setting_get_member(group, file_key);
@@ -510,13 +513,13 @@ int krn_config_instance_file(struct krn_config *config, apr_pool_t *pool, const 
     return STI_OK;
 }
 
-apr_pool_t *krn_config_pool(const struct krn_config *config)
+apr_pool_t *kernel_config_pool(const struct kernel_config *config)
 {
     return config->pool;
 }
 
-void krn_config_override(struct krn_config *config, const char *path, const char *value,
-                         const char *origin)
+void kernel_config_override(struct kernel_config *config, const char *path, const char *value,
+                            const char *origin)
 {
     struct set *sets = apr_pcalloc(config->pool, (config->set_count + 1) * sizeof *sets);
     size_t at = config->override_count++;
@@ -528,7 +531,8 @@ void krn_config_override(struct krn_config *config, const char *path, const char
     config->set_count++;
 }
 
-void krn_config_instance_add(struct krn_config *config, const char *instance, const char *file)
+void kernel_config_instance_add(struct kernel_config *config, const char *instance,
+                                const char *file)
 {
     config_setting_t *group = config_setting_add(config->plugins, instance, CONFIG_TYPE_GROUP);
     if (group != NULL) {
@@ -537,14 +541,14 @@ void krn_config_instance_add(struct krn_config *config, const char *instance, co
     }
 }
 
-void krn_config_instance_remove(struct krn_config *config, size_t i)
+void kernel_config_instance_remove(struct kernel_config *config, size_t i)
 {
     (void)config_setting_remove_elem(config->plugins, (unsigned)i);
 }
 
-int krn_config_section(struct krn_config *config, apr_pool_t *pool, const char *section,
-                       const char *plugin, const struct sti_option *const *table,
-                       uint64_t conf_size, void **conf, struct sti_err *err)
+int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const char *section,
+                          const char *plugin, const struct sti_option *const *table,
+                          uint64_t conf_size, void **conf, struct sti_err *err)
 {
     static const char prefix[] = "plugins.";
     config_setting_t *group = config_setting_get_member(config_root_setting(&config->cfg), section);
@@ -565,8 +569,8 @@ int krn_config_section(struct krn_config *config, apr_pool_t *pool, const char *
     return status;
 }
 
-const char *krn_config_where(struct krn_config *config, apr_pool_t *pool, const char *section,
-                             const char *key)
+const char *kernel_config_where(struct kernel_config *config, apr_pool_t *pool, const char *section,
+                                const char *key)
 {
     const char *path = apr_pstrcat(pool, section, ".", key, NULL);
     config_setting_t *at = config_lookup(&config->cfg, path);
@@ -576,12 +580,12 @@ const char *krn_config_where(struct krn_config *config, apr_pool_t *pool, const 
     return at == NULL ? NULL : place(config, pool, at, path);
 }
 
-const char *krn_config_warning(const struct krn_config *config, int i)
+const char *kernel_config_warning(const struct kernel_config *config, int i)
 {
     return i < config->warnings->nelts ? APR_ARRAY_IDX(config->warnings, i, const char *) : NULL;
 }
 
-void krn_config_skip(struct krn_config *config, const char *section)
+void kernel_config_skip(struct kernel_config *config, const char *section)
 {
     size_t len = strlen(section);
     for (size_t i = 0; i < config->set_count; i++) {
@@ -591,7 +595,7 @@ void krn_config_skip(struct krn_config *config, const char *section)
     }
 }
 
-int krn_config_finish(struct krn_config *config, struct sti_err *err)
+int kernel_config_finish(struct kernel_config *config, struct sti_err *err)
 {
     for (size_t i = 0; i < config->set_count; i++) {
         const struct set *set = &config->sets[i];
@@ -609,16 +613,16 @@ int krn_config_finish(struct krn_config *config, struct sti_err *err)
         }
         if (strcmp(head, "plugins") != 0) {
             const char *what = apr_psprintf(config->pool, "group '%s'", head);
-            return unknown_key(where, what, krn_option_suggest(head, top_words(config)), err);
+            return unknown_key(where, what, kernel_option_suggest(head, top_words(config)), err);
         }
         char *end = strchr(dot + 1, '.');
         if (end != NULL) {
             *end = '\0';
         }
-        size_t count = krn_config_instance_count(config);
+        size_t count = kernel_config_instance_count(config);
         const char **names = apr_pcalloc(config->pool, (count + 1) * sizeof *names);
         for (size_t k = 0; k < count; k++) {
-            names[k] = krn_config_instance(config, k);
+            names[k] = kernel_config_instance(config, k);
             if (end == NULL && strcmp(names[k], dot + 1) == 0) {
                 return sti_err_set(err, STI_E_CONFIG,
                                    "%s: this is the name of an instance: expected %s.OPTION=VALUE",
@@ -627,7 +631,7 @@ int krn_config_finish(struct krn_config *config, struct sti_err *err)
         }
         const char *what =
             apr_psprintf(config->pool, "instance '%s' (not in %s)", dot + 1, config->path);
-        return unknown_key(where, what, krn_option_suggest(dot + 1, names), err);
+        return unknown_key(where, what, kernel_option_suggest(dot + 1, names), err);
     }
     return STI_OK;
 }

@@ -1,9 +1,9 @@
 /* config.h -- the configuration file and the overrides of the command line.
  *
- * krn_config_read parses the whole file, with its includes (config_text.c), and checks the top
+ * kernel_config_read parses the whole file, with its includes (config_text.c), and checks the top
  * level: `node`, one group for each built-in plugin, and `plugins` with one group for each
  * instance. Each owner then reads its section into a struct: first the defaults, then the file,
- * then --set. At the end krn_config_finish refuses overrides that no section has used. Only
+ * then --set. At the end kernel_config_finish refuses overrides that no section has used. Only
  * config.c uses libconfig.
  *
  * Every function that returns a status fails with STI_E_CONFIG. The message has the form
@@ -18,51 +18,53 @@
 #include "streamit/option.h"
 #include "streamit/status.h"
 
-struct krn_config;
+struct kernel_config;
 
 /* Read and parse a configuration file.
  * @param sets      `PATH=VALUE` texts; later ones win. Borrowed while the pool lives.
  * @param builtins  NULL-terminated names of further top-level groups ("broker")
  * @param roots     NULL-terminated keys of top-level options ("topics"), or NULL */
-int krn_config_read(apr_pool_t *pool, const char *path, const char *const *sets, size_t set_count,
-                    const char *const *builtins, const char *const *roots, struct krn_config **out,
-                    struct sti_err *err);
+int kernel_config_read(apr_pool_t *pool, const char *path, const char *const *sets,
+                       size_t set_count, const char *const *builtins, const char *const *roots,
+                       struct kernel_config **out, struct sti_err *err);
 
 /* The number of instances under `plugins`, and the name of the i-th one in the order of the file.
  */
-size_t krn_config_instance_count(const struct krn_config *config);
-const char *krn_config_instance(const struct krn_config *config, size_t i);
+size_t kernel_config_instance_count(const struct kernel_config *config);
+const char *kernel_config_instance(const struct kernel_config *config, size_t i);
 /* Get the file that an instance is loaded from: an override, its option `file`, or `<instance>.so`.
  * `where` is the place of that setting, for messages. */
-int krn_config_instance_file(struct krn_config *config, apr_pool_t *pool, const char *instance,
-                             const char **file, const char **where, struct sti_err *err);
+int kernel_config_instance_file(struct kernel_config *config, apr_pool_t *pool,
+                                const char *instance, const char **file, const char **where,
+                                struct sti_err *err);
 
-/* The pool that was given to krn_config_read. */
-apr_pool_t *krn_config_pool(const struct krn_config *config);
+/* The pool that was given to kernel_config_read. */
+apr_pool_t *kernel_config_pool(const struct kernel_config *config);
 /* Set an option of a section that has not been read yet. This overrides the file and earlier calls,
  * but not --set. Errors in the value name `origin`. The texts are borrowed while the pool lives. */
-void krn_config_override(struct krn_config *config, const char *path, const char *value,
-                         const char *origin);
+void kernel_config_override(struct kernel_config *config, const char *path, const char *value,
+                            const char *origin);
 /* Append an instance with a valid name, unless it exists or the file has no group `plugins`. */
-void krn_config_instance_add(struct krn_config *config, const char *instance, const char *file);
+void kernel_config_instance_add(struct kernel_config *config, const char *instance,
+                                const char *file);
 /* Remove the i-th instance. */
-void krn_config_instance_remove(struct krn_config *config, size_t i);
+void kernel_config_instance_remove(struct kernel_config *config, size_t i);
 
 /* Fill a struct of `conf_size` bytes from a section ("node", "plugins.storage_mmap"). A missing
  * section gives the defaults. *conf is NULL if `table` is NULL.
  * @param plugin  the name of the plugin that has this table, or "node"; see retired.h */
-int krn_config_section(struct krn_config *config, apr_pool_t *pool, const char *section,
-                       const char *plugin, const struct sti_option *const *table,
-                       uint64_t conf_size, void **conf, struct sti_err *err);
+int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const char *section,
+                          const char *plugin, const struct sti_option *const *table,
+                          uint64_t conf_size, void **conf, struct sti_err *err);
 /* Accept a section without reading it. It belongs to an optional plugin that could not be loaded.
  */
-void krn_config_skip(struct krn_config *config, const char *section);
+void kernel_config_skip(struct kernel_config *config, const char *section);
 /* The place where an option was set, as a prefix for messages. NULL: it has its default. */
-const char *krn_config_where(struct krn_config *config, apr_pool_t *pool, const char *section,
-                             const char *key);
+const char *kernel_config_where(struct kernel_config *config, apr_pool_t *pool, const char *section,
+                                const char *key);
 /* The i-th warning about a retired option in the sections read so far; NULL after the last one. */
-const char *krn_config_warning(const struct krn_config *config, int i);
+const char *kernel_config_warning(const struct kernel_config *config, int i);
 /* Fail if an override was not used by any section. */
-int krn_config_finish(struct krn_config *config, struct sti_err *err);
+int kernel_config_finish(struct kernel_config *config, struct sti_err *err);
 
 #endif /* STREAMIT_KERNEL_CONFIG_CONFIG_H */

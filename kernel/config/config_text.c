@@ -18,7 +18,7 @@ struct builder {
     apr_pool_t *pool;
     char *text;
     size_t len, capacity;
-    struct krn_config_line *origin;
+    struct kernel_config_line *origin;
     size_t line_count, line_capacity;
     unsigned file_count;
     struct sti_err *err;
@@ -74,7 +74,7 @@ static int mark_line(struct builder *b, const struct reader *r)
         return sti_err_set(b->err, STI_E_NO_MEMORY, "configuration: out of memory");
     }
     b->origin = origin;
-    b->origin[b->line_count++] = (struct krn_config_line){.file = r->file, .line = r->line};
+    b->origin[b->line_count++] = (struct kernel_config_line){.file = r->file, .line = r->line};
     return STI_OK;
 }
 
@@ -292,10 +292,10 @@ static int read_file(struct builder *b, const char *path, const struct reader *f
     return status;
 }
 
-int krn_config_text_read(apr_pool_t *pool, const char *path, struct krn_config_text *out,
-                         struct sti_err *err)
+int kernel_config_text_read(apr_pool_t *pool, const char *path, struct kernel_config_text *out,
+                            struct sti_err *err)
 {
-    *out = (struct krn_config_text){0};
+    *out = (struct kernel_config_text){0};
     struct builder b = {.pool = pool, .err = err};
     int status = read_file(&b, path, NULL, 0);
     if (status == STI_OK) {
@@ -312,11 +312,12 @@ int krn_config_text_read(apr_pool_t *pool, const char *path, struct krn_config_t
     return status;
 }
 
-struct krn_config_line krn_config_text_origin(const struct krn_config_text *text, unsigned line)
+struct kernel_config_line kernel_config_text_origin(const struct kernel_config_text *text,
+                                                    unsigned line)
 {
     size_t index = line == 0 ? 0 : line - 1u;
     if (text->line_count == 0) {
-        return (struct krn_config_line){.file = "", .line = 0};
+        return (struct kernel_config_line){.file = "", .line = 0};
     }
     return text->origin[index < text->line_count ? index : text->line_count - 1];
 }

@@ -15,21 +15,22 @@
 
 #include "streamit/status.h"
 
-struct krn_config_line {
+struct kernel_config_line {
     const char *file;
     unsigned line; /* from 1 */
 };
 
-struct krn_config_text {
+struct kernel_config_text {
     char *text; /* NUL-terminated */
     size_t len;
-    const struct krn_config_line *origin; /* one entry for each line of `text` */
+    const struct kernel_config_line *origin; /* one entry for each line of `text` */
     size_t line_count;
 };
 
-int krn_config_text_read(apr_pool_t *pool, const char *path, struct krn_config_text *out,
-                         struct sti_err *err);
+int kernel_config_text_read(apr_pool_t *pool, const char *path, struct kernel_config_text *out,
+                            struct sti_err *err);
 /* The origin of a line of the text, counted from 1. Lines after the end count as the last line. */
-struct krn_config_line krn_config_text_origin(const struct krn_config_text *text, unsigned line);
+struct kernel_config_line kernel_config_text_origin(const struct kernel_config_text *text,
+                                                    unsigned line);
 
 #endif /* STREAMIT_KERNEL_CONFIG_CONFIG_TEXT_H */

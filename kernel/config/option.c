@@ -18,7 +18,7 @@ enum { KEY_MAX = 64, CONF_BYTES_MAX = 1 << 20 };
 
 /* ---- words --------------------------------------------------------------------------------- */
 
-const char *krn_option_suggest(const char *word, const char *const *words)
+const char *kernel_option_suggest(const char *word, const char *const *words)
 {
     struct suggestion near = {.word = word};
     for (; words != NULL && *words != NULL; words++) {
@@ -27,7 +27,7 @@ const char *krn_option_suggest(const char *word, const char *const *words)
     return near.nearest;
 }
 
-const char *krn_option_suggest_key(const char *word, const struct sti_option *const *table)
+const char *kernel_option_suggest_key(const char *word, const struct sti_option *const *table)
 {
     struct suggestion near = {.word = word};
     for (; table != NULL && *table != NULL; table++) {
@@ -36,7 +36,7 @@ const char *krn_option_suggest_key(const char *word, const struct sti_option *co
     return near.nearest;
 }
 
-const char *krn_option_type_text(uint32_t type)
+const char *kernel_option_type_text(uint32_t type)
 {
     switch (type) {
     case STI_OPT_INT:
@@ -76,8 +76,8 @@ static const char *shown(const struct sti_option *opt, const char *text)
     return (opt->flags & STI_OPT_SECRET) != 0 ? "(secret)" : text;
 }
 
-int krn_option_store_int(const struct sti_option *opt, const char *where, int64_t value, void *conf,
-                         struct sti_err *err)
+int kernel_option_store_int(const struct sti_option *opt, const char *where, int64_t value,
+                            void *conf, struct sti_err *err)
 {
     bool bounded = opt->min != 0 || opt->max != 0;
     if (bounded && (value < opt->min || value > opt->max)) {
@@ -95,26 +95,26 @@ int krn_option_store_int(const struct sti_option *opt, const char *where, int64_
     return STI_OK;
 }
 
-int krn_option_store_number(const struct sti_option *opt, const char *where, const char *text,
-                            void *conf, struct sti_err *err)
+int kernel_option_store_number(const struct sti_option *opt, const char *where, const char *text,
+                               void *conf, struct sti_err *err)
 {
     char expected[UNITS_EXPECTED_MAX];
     int64_t value;
     if (units_parse(opt->unit, text, &value)) {
-        return krn_option_store_int(opt, where, value, conf, err);
+        return kernel_option_store_int(opt, where, value, conf, err);
     }
     units_expected(opt->unit, opt->min, opt->max, expected);
     return sti_err_set(err, STI_E_CONFIG, "%s: expected %s, found '%.40s'", where, expected,
                        shown(opt, text));
 }
 
-void krn_option_store_bool(const struct sti_option *opt, bool value, void *conf)
+void kernel_option_store_bool(const struct sti_option *opt, bool value, void *conf)
 {
     memcpy(slot_of(opt, conf), &value, sizeof value);
 }
 
-int krn_option_store_string(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                            const char *text, void *conf, struct sti_err *err)
+int kernel_option_store_string(apr_pool_t *pool, const struct sti_option *opt, const char *where,
+                               const char *text, void *conf, struct sti_err *err)
 {
     const char *value;
     int status = secret_resolve(pool, opt, where, text, &value, err);
@@ -132,8 +132,8 @@ int krn_option_store_string(apr_pool_t *pool, const struct sti_option *opt, cons
     return STI_OK;
 }
 
-int krn_option_store_enum(const struct sti_option *opt, const char *where, const char *word,
-                          void *conf, struct sti_err *err)
+int kernel_option_store_enum(const struct sti_option *opt, const char *where, const char *word,
+                             void *conf, struct sti_err *err)
 {
     char list[160] = "";
     size_t used = 0;
@@ -146,14 +146,14 @@ int krn_option_store_enum(const struct sti_option *opt, const char *where, const
             snprintf(list + used, sizeof list - used, "%s%s", i == 0 ? "" : ", ", opt->choices[i]);
         used += n > 0 && (size_t)n < sizeof list - used ? (size_t)n : 0;
     }
-    const char *meant = krn_option_suggest(word, opt->choices);
+    const char *meant = kernel_option_suggest(word, opt->choices);
     return sti_err_set(err, STI_E_CONFIG, "%s: expected one of %s, found '%s'%s%s%s", where, list,
                        shown(opt, word), meant == NULL ? "" : "; did you mean '",
                        meant == NULL ? "" : meant, meant == NULL ? "" : "'?");
 }
 
-int krn_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                             struct sti_option_strings strings, void *conf, struct sti_err *err)
+int kernel_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, const char *where,
+                                struct sti_option_strings strings, void *conf, struct sti_err *err)
 {
     int64_t count = (int64_t)strings.count;
     if (opt->max > 0 && (count < opt->min || count > opt->max)) {
@@ -210,20 +210,20 @@ static struct sti_option_strings split(apr_pool_t *pool, const char *text)
     return out;
 }
 
-bool krn_option_is_scalar_reference(const struct sti_option *opt, const char *text)
+bool kernel_option_is_scalar_reference(const struct sti_option *opt, const char *text)
 {
     return (opt->type == STI_OPT_INT || opt->type == STI_OPT_BOOL || opt->type == STI_OPT_ENUM) &&
            secret_is_reference(text);
 }
 
-int krn_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                          const char *text, void *conf, struct sti_err *err)
+int kernel_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const char *where,
+                             const char *text, void *conf, struct sti_err *err)
 {
     /* A mistaken reference may lead to a password, so only a number is quoted. Such values are not
      * masked like strings: that would replace every "1" or "true" in the log. */
     struct sti_option hidden = *opt;
     hidden.flags |= STI_OPT_SECRET;
-    if (krn_option_is_scalar_reference(opt, text)) {
+    if (kernel_option_is_scalar_reference(opt, text)) {
         const char *reference = text;
         int64_t number;
         int status = secret_resolve(pool, &hidden, where, reference, &text, err);
@@ -235,20 +235,20 @@ int krn_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const 
     }
     switch (opt->type) {
     case STI_OPT_INT:
-        return krn_option_store_number(opt, where, text, conf, err);
+        return kernel_option_store_number(opt, where, text, conf, err);
     case STI_OPT_BOOL:
         if (strcmp(text, "true") != 0 && strcmp(text, "false") != 0) {
             return sti_err_set(err, STI_E_CONFIG, "%s: expected true or false, found '%s'", where,
                                shown(opt, text));
         }
-        krn_option_store_bool(opt, text[0] == 't', conf);
+        kernel_option_store_bool(opt, text[0] == 't', conf);
         return STI_OK;
     case STI_OPT_STRING:
-        return krn_option_store_string(pool, opt, where, text, conf, err);
+        return kernel_option_store_string(pool, opt, where, text, conf, err);
     case STI_OPT_ENUM:
-        return krn_option_store_enum(opt, where, text, conf, err);
+        return kernel_option_store_enum(opt, where, text, conf, err);
     case STI_OPT_STRINGS:
-        return krn_option_store_strings(pool, opt, where, split(pool, text), conf, err);
+        return kernel_option_store_strings(pool, opt, where, split(pool, text), conf, err);
     default:
         return sti_err_set(err, STI_E_CONFIG,
                            "%s: a list of groups can only be given in the configuration file",
@@ -256,8 +256,8 @@ int krn_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const 
     }
 }
 
-int krn_option_defaults(apr_pool_t *pool, const struct sti_option *const *table, const char *where,
-                        void *conf, struct sti_err *err)
+int kernel_option_defaults(apr_pool_t *pool, const struct sti_option *const *table,
+                           const char *where, void *conf, struct sti_err *err)
 {
     for (; table != NULL && *table != NULL; table++) {
         const struct sti_option *opt = *table;
@@ -268,7 +268,7 @@ int krn_option_defaults(apr_pool_t *pool, const struct sti_option *const *table,
         if (opt->type == STI_OPT_STRING || opt->type == STI_OPT_ENUM) {
             text = trimmed(pool, text, text + strlen(text));
         }
-        int status = krn_option_store_text(pool, opt, where, text, conf, err);
+        int status = kernel_option_store_text(pool, opt, where, text, conf, err);
         if (status != STI_OK) {
             return status;
         }
@@ -318,7 +318,7 @@ static bool same_rows(const struct sti_option *opt, const void *slot_a, const vo
     }
     for (size_t i = 0; i < a.count; i++) {
         for (const struct sti_option *const *row = opt->nested; *row != NULL; row++) {
-            if (!krn_option_equal(*row, a.rows[i], b.rows[i])) {
+            if (!kernel_option_equal(*row, a.rows[i], b.rows[i])) {
                 return false;
             }
         }
@@ -326,7 +326,7 @@ static bool same_rows(const struct sti_option *opt, const void *slot_a, const vo
     return true;
 }
 
-bool krn_option_equal(const struct sti_option *opt, const void *conf_a, const void *conf_b)
+bool kernel_option_equal(const struct sti_option *opt, const void *conf_a, const void *conf_b)
 {
     const void *slot_a = slot_of_const(opt, conf_a), *slot_b = slot_of_const(opt, conf_b);
     if (opt->type == STI_OPT_STRING) {
@@ -354,7 +354,7 @@ bool krn_option_equal(const struct sti_option *opt, const void *conf_a, const vo
     return memcmp(slot_a, slot_b, value_size(opt)) == 0;
 }
 
-void krn_option_copy(const struct sti_option *opt, void *to, const void *from)
+void kernel_option_copy(const struct sti_option *opt, void *to, const void *from)
 {
     memcpy(slot_of(opt, to), slot_of_const(opt, from), value_size(opt));
 }
@@ -455,10 +455,10 @@ static int check_body(const struct sti_option *opt, uint64_t conf_size, struct s
 static int check_level(apr_pool_t *scratch, const struct sti_option *const *table,
                        uint64_t conf_size, int depth, struct sti_err *err)
 {
-    if (depth > KRN_OPTION_DEPTH_MAX) {
+    if (depth > KERNEL_OPTION_DEPTH_MAX) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "options: nested %d deep, expected at most %d", depth,
-                           KRN_OPTION_DEPTH_MAX);
+                           KERNEL_OPTION_DEPTH_MAX);
     }
     if (table == NULL || table[0] == NULL) {
         return STI_OK;
@@ -488,7 +488,7 @@ static int check_level(apr_pool_t *scratch, const struct sti_option *const *tabl
             const struct sti_option *const row[] = {table[i], NULL};
             const char *where = apr_psprintf(scratch, "option '%s': default", table[i]->key);
             void *conf = apr_pcalloc(scratch, conf_size);
-            status = krn_option_defaults(scratch, row, where, conf, err);
+            status = kernel_option_defaults(scratch, row, where, conf, err);
         }
         if (status != STI_OK) {
             if (err != NULL) {
@@ -500,8 +500,8 @@ static int check_level(apr_pool_t *scratch, const struct sti_option *const *tabl
     return STI_OK;
 }
 
-int krn_option_check_table(apr_pool_t *scratch, const struct sti_option *const *table,
-                           uint64_t conf_size, struct sti_err *err)
+int kernel_option_check_table(apr_pool_t *scratch, const struct sti_option *const *table,
+                              uint64_t conf_size, struct sti_err *err)
 {
     return check_level(scratch, table, conf_size, 1, err);
 }

@@ -15,50 +15,50 @@
 #include "streamit/option.h"
 #include "streamit/status.h"
 
-enum { KRN_OPTION_DEPTH_MAX = 4 }; /* tables within tables */
+enum { KERNEL_OPTION_DEPTH_MAX = 4 }; /* tables within tables */
 
 /* Check every row of a table: size, key, type, offset within conf_size, and default.
  * @return STI_OK, STI_E_PLUGIN_REFUSED (the message starts with the option's name) */
-int krn_option_check_table(apr_pool_t *scratch, const struct sti_option *const *table,
-                           uint64_t conf_size, struct sti_err *err);
+int kernel_option_check_table(apr_pool_t *scratch, const struct sti_option *const *table,
+                              uint64_t conf_size, struct sti_err *err);
 
 /* True if `text` is `file:PATH` or `env:NAME`, and the option takes a number, a bool or a word. */
-bool krn_option_is_scalar_reference(const struct sti_option *opt, const char *text);
+bool kernel_option_is_scalar_reference(const struct sti_option *opt, const char *text);
 /* Store a value given as text (a default, a reference, or the right side of --set) in conf. */
-int krn_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                          const char *text, void *conf, struct sti_err *err);
+int kernel_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const char *where,
+                             const char *text, void *conf, struct sti_err *err);
 /* Store an integer from the file. */
-int krn_option_store_int(const struct sti_option *opt, const char *where, int64_t value, void *conf,
-                         struct sti_err *err);
+int kernel_option_store_int(const struct sti_option *opt, const char *where, int64_t value,
+                            void *conf, struct sti_err *err);
 /* Store a number that is given as text. Durations and sizes may have a suffix (lib/base/units.h).
  */
-int krn_option_store_number(const struct sti_option *opt, const char *where, const char *text,
-                            void *conf, struct sti_err *err);
+int kernel_option_store_number(const struct sti_option *opt, const char *where, const char *text,
+                               void *conf, struct sti_err *err);
 /* Store a copy of a string, an enum word, a bool or a list of strings. A string may be `file:PATH`
  * or `env:NAME` (lib/base/secret.h). */
-int krn_option_store_string(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                            const char *text, void *conf, struct sti_err *err);
-int krn_option_store_enum(const struct sti_option *opt, const char *where, const char *word,
-                          void *conf, struct sti_err *err);
-void krn_option_store_bool(const struct sti_option *opt, bool value, void *conf);
-int krn_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                             struct sti_option_strings strings, void *conf, struct sti_err *err);
+int kernel_option_store_string(apr_pool_t *pool, const struct sti_option *opt, const char *where,
+                               const char *text, void *conf, struct sti_err *err);
+int kernel_option_store_enum(const struct sti_option *opt, const char *where, const char *word,
+                             void *conf, struct sti_err *err);
+void kernel_option_store_bool(const struct sti_option *opt, bool value, void *conf);
+int kernel_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, const char *where,
+                                struct sti_option_strings strings, void *conf, struct sti_err *err);
 
 /* Store all defaults of a table. Options without a default stay zero. */
-int krn_option_defaults(apr_pool_t *pool, const struct sti_option *const *table, const char *where,
-                        void *conf, struct sti_err *err);
+int kernel_option_defaults(apr_pool_t *pool, const struct sti_option *const *table,
+                           const char *where, void *conf, struct sti_err *err);
 
 /* True if the option has the same value in both structs. */
-bool krn_option_equal(const struct sti_option *opt, const void *conf_a, const void *conf_b);
+bool kernel_option_equal(const struct sti_option *opt, const void *conf_a, const void *conf_b);
 /* Copy the value of an option to another struct. Strings and lists are shared, not copied. */
-void krn_option_copy(const struct sti_option *opt, void *to, const void *from);
+void kernel_option_copy(const struct sti_option *opt, void *to, const void *from);
 
 /* The type in words, for messages: "an integer", "a string" and so on. */
-const char *krn_option_type_text(uint32_t type);
+const char *kernel_option_type_text(uint32_t type);
 
 /* The word of a NULL-terminated list that is closest to the mistyped `word`, or NULL. */
-const char *krn_option_suggest(const char *word, const char *const *words);
-/* Like krn_option_suggest, for the keys of a table. */
-const char *krn_option_suggest_key(const char *word, const struct sti_option *const *table);
+const char *kernel_option_suggest(const char *word, const char *const *words);
+/* Like kernel_option_suggest, for the keys of a table. */
+const char *kernel_option_suggest_key(const char *word, const struct sti_option *const *table);
 
 #endif /* STREAMIT_KERNEL_CONFIG_OPTION_H */

@@ -14,26 +14,26 @@
 #include "streamit/metrics.h"
 #include "streamit/transport.h"
 
-static void needs_restart(struct krn_plan *plan, struct krn_change *change, const char *path,
+static void needs_restart(struct kernel_plan *plan, struct kernel_change *change, const char *path,
                           const char *reason)
 {
     APR_ARRAY_PUSH(plan->waiting, const char *) = path;
-    change->reason = change->action != KRN_RESTART
+    change->reason = change->action != KERNEL_RESTART
                          ? reason
                          : apr_pstrcat(plan->scratch, change->reason, "; ", reason, NULL);
-    change->action = KRN_RESTART;
+    change->action = KERNEL_RESTART;
 }
 
 /* ---- what can change while the node runs ---------------------------------------------------- */
 
 /* A running instance that may have bound `old`, and that takes no part in reloads; or NULL. */
-static const struct krn_instance *user_of(const struct krn_registry *registry,
-                                          const struct krn_instance *old)
+static const struct kernel_instance *user_of(const struct kernel_registry *registry,
+                                             const struct kernel_instance *old)
 {
     for (size_t i = 0; i < registry->count; i++) {
-        const struct krn_instance *item = registry->items[i];
-        if (krn_lifecycle_needs(item, old) != NULL &&
-            krn_registry_provides(item, RELOAD_ID) == NULL) {
+        const struct kernel_instance *item = registry->items[i];
+        if (kernel_lifecycle_needs(item, old) != NULL &&
+            kernel_registry_provides(item, RELOAD_ID) == NULL) {
             return item;
         }
     }
@@ -41,18 +41,18 @@ static const struct krn_instance *user_of(const struct krn_registry *registry,
 }
 
 /* Say why a plugin cannot take part in an action, or return NULL. */
-static const char *plugin_obstacle(const struct krn_plan *plan, const struct krn_plugin *plugin,
-                                   enum krn_action action)
+static const char *plugin_obstacle(const struct kernel_plan *plan,
+                                   const struct kernel_plugin *plugin, enum kernel_action action)
 {
     static const char *const verbs[] = {
-        [KRN_ADDED] = "add", [KRN_REMOVED] = "remove", [KRN_REPLACED] = "replace"};
-    const char *iface = krn_interface_below(
-        plugin->desc, action == KRN_REPLACED ? KRN_SWAP_ALL : KRN_SWAP_ADD_REMOVE);
+        [KERNEL_ADDED] = "add", [KERNEL_REMOVED] = "remove", [KERNEL_REPLACED] = "replace"};
+    const char *iface = kernel_interface_below(
+        plugin->desc, action == KERNEL_REPLACED ? KERNEL_SWAP_ALL : KERNEL_SWAP_ADD_REMOVE);
     if (iface != NULL) {
         return apr_psprintf(plan->scratch, "only a restart can %s an instance of %s", verbs[action],
                             iface);
     }
-    if (action != KRN_ADDED && (plugin->desc->flags & STI_PLUGIN_LIVE) == 0) {
+    if (action != KERNEL_ADDED && (plugin->desc->flags & STI_PLUGIN_LIVE) == 0) {
         return apr_psprintf(plan->scratch, "%s does not support being %sd while the node runs",
                             plugin->file, verbs[action]);
     }
@@ -60,12 +60,12 @@ static const char *plugin_obstacle(const struct krn_plan *plan, const struct krn
 }
 
 /* Say why an action needs a restart, or return NULL. */
-static const char *obstacle(const struct krn_plan *plan, const struct krn_change *change,
-                            enum krn_action action)
+static const char *obstacle(const struct kernel_plan *plan, const struct kernel_change *change,
+                            enum kernel_action action)
 {
     const char *reason = NULL;
-    if (action != KRN_ADDED) {
-        const struct krn_instance *user = user_of(plan->node->registry, change->old);
+    if (action != KERNEL_ADDED) {
+        const struct kernel_instance *user = user_of(plan->node->registry, change->old);
         reason = plugin_obstacle(plan, &change->old->plugin, action);
         if (reason == NULL && user != NULL && plan->renew == NULL) {
             reason = apr_psprintf(plan->scratch, "the instance %s may use it", user->name);
@@ -77,8 +77,8 @@ static const char *obstacle(const struct krn_plan *plan, const struct krn_change
     return reason;
 }
 
-static void propose(struct krn_plan *plan, struct krn_change *change, enum krn_action action,
-                    const char *reason)
+static void propose(struct kernel_plan *plan, struct kernel_change *change,
+                    enum kernel_action action, const char *reason)
 {
     const char *refusal = obstacle(plan, change, action);
     if (refusal != NULL) {
@@ -89,26 +89,27 @@ static void propose(struct krn_plan *plan, struct krn_change *change, enum krn_a
     }
 }
 
-static bool provides(const struct krn_change *change, const char *iface)
+static bool provides(const struct kernel_change *change, const char *iface)
 {
-    const struct krn_instance loaded = {.plugin = change->plugin};
-    return krn_registry_provides(&loaded, iface) != NULL ||
-           (change->old != NULL && krn_registry_provides(change->old, iface) != NULL);
+    const struct kernel_instance loaded = {.plugin = change->plugin};
+    return kernel_registry_provides(&loaded, iface) != NULL ||
+           (change->old != NULL && kernel_registry_provides(change->old, iface) != NULL);
 }
 
 /* A file that adds authentication may also open a listener to the network. Without the first
  * change, the second one would expose the node. */
-static void hold_listeners(struct krn_plan *plan)
+static void hold_listeners(struct kernel_plan *plan)
 {
     bool auth_waits = false;
     for (size_t i = 0; i < plan->count; i++) {
-        const struct krn_change *change = &plan->changes[i];
+        const struct kernel_change *change = &plan->changes[i];
         bool unknown = i > 0 && change->old == NULL && change->plugin.desc == NULL; /* not loaded */
-        auth_waits |= change->action == KRN_RESTART && (unknown || provides(change, STI_AUTH_ID));
+        auth_waits |=
+            change->action == KERNEL_RESTART && (unknown || provides(change, STI_AUTH_ID));
     }
     for (size_t i = 0; auth_waits && i < plan->count; i++) {
-        struct krn_change *change = &plan->changes[i];
-        if ((change->action == KRN_ADDED || krn_change_drops(change)) &&
+        struct kernel_change *change = &plan->changes[i];
+        if ((change->action == KERNEL_ADDED || kernel_change_drops(change)) &&
             (provides(change, STI_TRANSPORT_ID) || provides(change, STI_METRICS_ID))) {
             needs_restart(plan, change, change->section,
                           "listeners do not change while authentication waits for a restart");
@@ -123,7 +124,7 @@ static bool is_reloadable(const struct sti_option *opt, bool can_reload)
     return can_reload && (opt->flags & STI_OPT_RELOADABLE) != 0;
 }
 
-static const char *path_of(const struct krn_plan *plan, const struct krn_change *change,
+static const char *path_of(const struct kernel_plan *plan, const struct kernel_change *change,
                            const struct sti_option *opt)
 {
     return (opt->flags & STI_OPT_ROOT) != 0
@@ -132,13 +133,13 @@ static const char *path_of(const struct krn_plan *plan, const struct krn_change 
 }
 
 /* The first changed option that the running instance cannot reload, or NULL. */
-static const struct sti_option *fixed_change(const struct krn_change *change)
+static const struct sti_option *fixed_change(const struct kernel_change *change)
 {
     const struct sti_plugin *desc = change->old->plugin.desc;
     for (size_t i = 0; desc->options != NULL && desc->options[i] != NULL; i++) {
         const struct sti_option *opt = desc->options[i];
         if (!is_reloadable(opt, desc->life->reload != NULL) &&
-            !krn_option_equal(opt, change->old->conf, change->conf)) {
+            !kernel_option_equal(opt, change->old->conf, change->conf)) {
             return opt;
         }
     }
@@ -146,72 +147,74 @@ static const struct sti_option *fixed_change(const struct krn_change *change)
 }
 
 /* Give the options that cannot be reloaded their running values, and note what has changed. */
-static void merge(struct krn_plan *plan, struct krn_change *change,
+static void merge(struct kernel_plan *plan, struct kernel_change *change,
                   const struct sti_option *const *table, const void *running, bool can_reload)
 {
     for (; table != NULL && *table != NULL; table++) {
         const struct sti_option *opt = *table;
-        bool equal = krn_option_equal(opt, running, change->conf);
+        bool equal = kernel_option_equal(opt, running, change->conf);
         if (!equal && is_reloadable(opt, can_reload)) {
             change->differs = true;
             continue;
         }
-        krn_option_copy(opt, change->conf, running);
+        kernel_option_copy(opt, change->conf, running);
         if (!equal) {
             const char *path = path_of(plan, change, opt);
             needs_restart(plan, change, path,
                           apr_psprintf(plan->scratch, "%s changes only with a restart", path));
         }
     }
-    if (change->differs && change->action == KRN_UNCHANGED) {
-        change->action = KRN_RELOADED;
+    if (change->differs && change->action == KERNEL_UNCHANGED) {
+        change->action = KERNEL_RELOADED;
     }
 }
 
 /* Read the section of a running instance with the options of its present plugin. */
-static int read_options(struct krn_plan *plan, struct krn_change *change, struct sti_err *err)
+static int read_options(struct kernel_plan *plan, struct kernel_change *change, struct sti_err *err)
 {
     const struct sti_plugin *desc = change->old->plugin.desc;
     apr_pool_create(&change->pool, change->old->pool);
-    int status = krn_config_section(plan->config, change->pool, change->section, desc->name,
-                                    desc->options, desc->conf_size, &change->conf, err);
+    int status = kernel_config_section(plan->config, change->pool, change->section, desc->name,
+                                       desc->options, desc->conf_size, &change->conf, err);
     change->conf = status == STI_OK ? change->conf : NULL;
     return status;
 }
 
 /* ---- instances ------------------------------------------------------------------------------ */
 
-static struct krn_change *change_add(struct krn_plan *plan, const char *name, const char *section)
+static struct kernel_change *change_add(struct kernel_plan *plan, const char *name,
+                                        const char *section)
 {
-    struct krn_change *change = &plan->changes[plan->count++];
-    *change = (struct krn_change){.name = name, .section = section, .reason = ""};
-    change->old = krn_registry_find(plan->node->registry, name);
+    struct kernel_change *change = &plan->changes[plan->count++];
+    *change = (struct kernel_change){.name = name, .section = section, .reason = ""};
+    change->old = kernel_registry_find(plan->node->registry, name);
     return change;
 }
 
-static int compare_options(struct krn_plan *plan, struct krn_change *change, struct sti_err *err)
+static int compare_options(struct kernel_plan *plan, struct kernel_change *change,
+                           struct sti_err *err)
 {
     int status = read_options(plan, change, err);
     const struct sti_option *opt = status == STI_OK ? fixed_change(change) : NULL;
     if (status == STI_OK && plan->renew != NULL && strcmp(plan->renew, change->name) == 0) {
-        propose(plan, change, KRN_REPLACED, "");
-    } else if (opt != NULL && obstacle(plan, change, KRN_REPLACED) == NULL) {
-        propose(plan, change, KRN_REPLACED,
+        propose(plan, change, KERNEL_REPLACED, "");
+    } else if (opt != NULL && obstacle(plan, change, KERNEL_REPLACED) == NULL) {
+        propose(plan, change, KERNEL_REPLACED,
                 apr_psprintf(plan->scratch, "%s has changed", path_of(plan, change, opt)));
-    } else if (krn_instance_state(change->old) == KRN_FAILED) {
+    } else if (kernel_instance_state(change->old) == KERNEL_FAILED) {
         change->reason = "it is optional and has failed to start; a restart tries again";
     }
     return status;
 }
 
 /* Plan an instance whose file is not the one that it runs with. */
-static int compare_plugins(struct krn_plan *plan, struct krn_change *change, const char *file,
+static int compare_plugins(struct kernel_plan *plan, struct kernel_change *change, const char *file,
                            const char *path, struct sti_err *err)
 {
-    struct krn_node *node = plan->node;
+    struct kernel_node *node = plan->node;
     struct sti_err cause = {0};
-    krn_config_skip(plan->config, change->section); /* the new code may have other options */
-    if (krn_loader_is_stale(node->mapped, path)) {
+    kernel_config_skip(plan->config, change->section); /* the new code may have other options */
+    if (kernel_loader_is_stale(node->mapped, path)) {
         char real[PATH_MAX];
         if (change->old != NULL && realpath(path, real) != NULL &&
             strcmp(real, change->old->plugin.path) == 0) {
@@ -222,14 +225,14 @@ static int compare_plugins(struct krn_plan *plan, struct krn_change *change, con
                       "or a restart");
         return STI_OK;
     }
-    int status = krn_loader_open(plan->scratch, node->plugin_dir, file, &change->plugin, &cause);
-    krn_loader_note(node->mapped, &change->plugin);
+    int status = kernel_loader_open(plan->scratch, node->plugin_dir, file, &change->plugin, &cause);
+    kernel_loader_note(node->mapped, &change->plugin);
     if (status == STI_OK && change->old != NULL &&
         strcmp(change->old->plugin.desc->name, change->plugin.desc->name) == 0) {
         (void)read_options(plan, change, NULL); /* in case the old instance stays */
     }
     if (status == STI_OK) {
-        propose(plan, change, change->old == NULL ? KRN_ADDED : KRN_REPLACED,
+        propose(plan, change, change->old == NULL ? KERNEL_ADDED : KERNEL_REPLACED,
                 change->old == NULL ? "" : apr_psprintf(plan->scratch, "its file is now %s", file));
     } else if (change->plugin.optional && change->old == NULL) {
         change->reason = apr_pstrcat(plan->scratch, "it is left out: ", cause.msg, NULL);
@@ -238,23 +241,23 @@ static int compare_plugins(struct krn_plan *plan, struct krn_change *change, con
     return status == STI_OK ? status : sti_err_set(err, status, "%s", cause.msg);
 }
 
-static int compare_instance(struct krn_plan *plan, const char *name, struct sti_err *err)
+static int compare_instance(struct kernel_plan *plan, const char *name, struct sti_err *err)
 {
     const char *file, *where;
-    struct krn_change *change =
+    struct kernel_change *change =
         change_add(plan, name, apr_pstrcat(plan->scratch, "plugins.", name, NULL));
-    int status = krn_config_instance_file(plan->config, plan->scratch, name, &file, &where, err);
+    int status = kernel_config_instance_file(plan->config, plan->scratch, name, &file, &where, err);
     if (status != STI_OK) {
         return status;
     }
     const char *path =
         file[0] == '/' ? file : apr_pstrcat(plan->scratch, plan->node->plugin_dir, "/", file, NULL);
-    return change->old != NULL && krn_loader_is_loaded(&change->old->plugin, path)
+    return change->old != NULL && kernel_loader_is_loaded(&change->old->plugin, path)
                ? compare_options(plan, change, err)
                : compare_plugins(plan, change, file, path, err);
 }
 
-static bool is_planned(const struct krn_plan *plan, const struct krn_instance *item)
+static bool is_planned(const struct kernel_plan *plan, const struct kernel_instance *item)
 {
     bool found = false;
     for (size_t i = 0; i < plan->count; i++) {
@@ -263,28 +266,29 @@ static bool is_planned(const struct krn_plan *plan, const struct krn_instance *i
     return found;
 }
 
-static int compare_all(struct krn_plan *plan, struct sti_err *err)
+static int compare_all(struct kernel_plan *plan, struct sti_err *err)
 {
-    const struct krn_registry *running = plan->node->registry;
+    const struct kernel_registry *running = plan->node->registry;
     const char **builtin = plan->node->builtin_names;
-    size_t count = krn_config_instance_count(plan->config);
+    size_t count = kernel_config_instance_count(plan->config);
     plan->changes =
         apr_pcalloc(plan->scratch, (1 + running->count + count) * sizeof *plan->changes);
     plan->changes[plan->count++] =
-        (struct krn_change){.name = "node", .section = "node", .reason = ""};
-    int status = krn_config_section(plan->config, plan->scratch, "node", "node", krn_node_options,
-                                    sizeof *plan->node_conf, &plan->changes[0].conf, err);
+        (struct kernel_change){.name = "node", .section = "node", .reason = ""};
+    int status =
+        kernel_config_section(plan->config, plan->scratch, "node", "node", kernel_node_options,
+                              sizeof *plan->node_conf, &plan->changes[0].conf, err);
     plan->node_conf = plan->changes[0].conf;
     for (; status == STI_OK && *builtin != NULL; builtin++) {
         status = read_options(plan, change_add(plan, *builtin, *builtin), err);
     }
     for (size_t i = 0; status == STI_OK && i < count; i++) {
-        status = compare_instance(plan, krn_config_instance(plan->config, i), err);
+        status = compare_instance(plan, kernel_config_instance(plan->config, i), err);
     }
     for (size_t i = 0; status == STI_OK && i < running->count; i++) {
-        const struct krn_instance *item = running->items[i];
+        const struct kernel_instance *item = running->items[i];
         if (!is_planned(plan, item)) {
-            propose(plan, change_add(plan, item->name, item->section), KRN_REMOVED, "");
+            propose(plan, change_add(plan, item->name, item->section), KERNEL_REMOVED, "");
         }
     }
     return status;
@@ -292,105 +296,109 @@ static int compare_all(struct krn_plan *plan, struct sti_err *err)
 
 /* ---- the new registry ----------------------------------------------------------------------- */
 
-static int instance_make(struct krn_plan *plan, apr_pool_t *pool, struct krn_registry *registry,
-                         struct krn_change *change, struct sti_err *err)
+static int instance_make(struct kernel_plan *plan, apr_pool_t *pool,
+                         struct kernel_registry *registry, struct kernel_change *change,
+                         struct sti_err *err)
 {
-    struct krn_instance *item = krn_instance_new(plan->node, pool, change->name, change->section);
+    struct kernel_instance *item =
+        kernel_instance_new(plan->node, pool, change->name, change->section);
     registry->items[registry->count++] = change->next = item;
     item->plugin = change->plugin.desc != NULL ? change->plugin : change->old->plugin;
     item->plugin.file = apr_pstrdup(pool, item->plugin.file);
     item->plugin.path = apr_pstrdup(pool, item->plugin.path);
-    item->role = KRN_PLANNED;
+    item->role = KERNEL_PLANNED;
     item->planned = registry;
     if (change->old != NULL) {
         item->generation = change->old->generation + 1;
         item->plugin.optional = false; /* otherwise a failure would end both instances */
     }
-    return krn_config_section(plan->config, item->pool, item->section, item->plugin.desc->name,
-                              item->plugin.desc->options, item->plugin.desc->conf_size, &item->conf,
-                              err);
+    return kernel_config_section(plan->config, item->pool, item->section, item->plugin.desc->name,
+                                 item->plugin.desc->options, item->plugin.desc->conf_size,
+                                 &item->conf, err);
 }
 
-static int registry_make(struct krn_plan *plan, struct sti_err *err)
+static int registry_make(struct kernel_plan *plan, struct sti_err *err)
 {
     apr_pool_t *pool = plan->dry_run ? plan->scratch : plan->node->pool;
     bool swaps = false;
     int status = STI_OK;
     for (size_t i = 0; i < plan->count; i++) {
-        swaps |= plan->changes[i].action == KRN_ADDED || krn_change_drops(&plan->changes[i]);
+        swaps |= plan->changes[i].action == KERNEL_ADDED || kernel_change_drops(&plan->changes[i]);
     }
     plan->life = plan->node->life;
     if (!swaps) {
         return STI_OK;
     }
-    struct krn_registry *registry = krn_registry_new(pool, plan->count);
+    struct kernel_registry *registry = kernel_registry_new(pool, plan->count);
     for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
-        struct krn_change *change = &plan->changes[i];
-        if (change->action == KRN_ADDED || change->action == KRN_REPLACED) {
+        struct kernel_change *change = &plan->changes[i];
+        if (change->action == KERNEL_ADDED || change->action == KERNEL_REPLACED) {
             status = instance_make(plan, pool, registry, change, err);
-        } else if (change->old != NULL && change->action != KRN_REMOVED) {
+        } else if (change->old != NULL && change->action != KERNEL_REMOVED) {
             registry->items[registry->count++] = change->old;
         }
     }
-    return status == STI_OK ? krn_lifecycle_order(&plan->life, pool, registry, err) : status;
+    return status == STI_OK ? kernel_lifecycle_order(&plan->life, pool, registry, err) : status;
 }
 
 /* Complete the options of an instance, now that all instances are known. */
-static int options_finish(struct krn_plan *plan, struct krn_change *change, struct sti_err *err)
+static int options_finish(struct kernel_plan *plan, struct kernel_change *change,
+                          struct sti_err *err)
 {
-    const struct krn_registry *registry = plan->life.registry;
-    const struct krn_instance *next = change->next, *old = change->old;
+    const struct kernel_registry *registry = plan->life.registry;
+    const struct kernel_instance *next = change->next, *old = change->old;
     if (next != NULL) {
-        return krn_check_providers(registry, plan->config, plan->scratch, next, next->conf, err);
+        return kernel_check_providers(registry, plan->config, plan->scratch, next, next->conf, err);
     }
     if (old != NULL && change->conf != NULL) {
         /* This is for the defaults. An option may name an instance that waits for a restart. */
-        (void)krn_check_providers(registry, plan->config, plan->scratch, old, change->conf, NULL);
+        (void)kernel_check_providers(registry, plan->config, plan->scratch, old, change->conf,
+                                     NULL);
         merge(plan, change, old->plugin.desc->options, old->conf,
               old->plugin.desc->life->reload != NULL);
     }
     return STI_OK;
 }
 
-int krn_plan_make(struct krn_plan *plan, struct sti_err *err)
+int kernel_plan_make(struct kernel_plan *plan, struct sti_err *err)
 {
-    struct krn_node *node = plan->node;
+    struct kernel_node *node = plan->node;
     plan->waiting = apr_array_make(plan->scratch, 8, sizeof(const char *));
-    int status = krn_config_read(plan->scratch, node->args.config_path, node->args.sets,
-                                 node->args.set_count, node->builtin_names, node->root_keys,
-                                 &plan->config, err);
+    int status = kernel_config_read(plan->scratch, node->args.config_path, node->args.sets,
+                                    node->args.set_count, node->builtin_names, node->root_keys,
+                                    &plan->config, err);
     if (status == STI_OK) {
-        status = krn_node_variables(node, plan->config, NULL, err);
+        status = kernel_node_variables(node, plan->config, NULL, err);
     }
     if (status == STI_OK) {
         status = compare_all(plan, err);
     }
     if (status == STI_OK) {
         hold_listeners(plan);
-        merge(plan, &plan->changes[0], krn_node_options, &node->conf, true);
+        merge(plan, &plan->changes[0], kernel_node_options, &node->conf, true);
         status = registry_make(plan, err);
     }
     for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
         status = options_finish(plan, &plan->changes[i], err);
     }
     if (status == STI_OK) {
-        status = krn_log_levels_check(plan->config, node->builtin_names, plan->node_conf, err);
+        status = kernel_log_levels_check(plan->config, node->builtin_names, plan->node_conf, err);
     }
-    return status == STI_OK ? krn_config_finish(plan->config, err) : status;
+    return status == STI_OK ? kernel_config_finish(plan->config, err) : status;
 }
 
-static void pool_end(const struct krn_instance *item)
+static void pool_end(const struct kernel_instance *item)
 {
-    int state = item == NULL ? KRN_STARTED : krn_instance_state(item);
-    if (state != KRN_STARTED && state != KRN_STOPPED && item->role != KRN_CURRENT) {
+    int state = item == NULL ? KERNEL_STARTED : kernel_instance_state(item);
+    if (state != KERNEL_STARTED && state != KERNEL_STOPPED && item->role != KERNEL_CURRENT) {
         apr_pool_destroy(item->pool);
     }
 }
 
-void krn_plan_clear(struct krn_plan *plan)
+void kernel_plan_clear(struct kernel_plan *plan)
 {
     for (size_t i = 0; i < plan->count; i++) {
-        const struct krn_change *change = &plan->changes[i];
+        const struct kernel_change *change = &plan->changes[i];
         if (change->pool != NULL && !(change->called && change->differs)) {
             apr_pool_destroy(change->pool);
         }

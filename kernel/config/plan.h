@@ -14,55 +14,56 @@
 
 #include "kernel/node_internal.h"
 
-enum krn_action {
-    KRN_UNCHANGED,
-    KRN_ADDED,
-    KRN_REMOVED,
-    KRN_REPLACED,
-    KRN_RELOADED,
-    KRN_RESTART /* the reloadable options of such an instance still change */
+enum kernel_action {
+    KERNEL_UNCHANGED,
+    KERNEL_ADDED,
+    KERNEL_REMOVED,
+    KERNEL_REPLACED,
+    KERNEL_RELOADED,
+    KERNEL_RESTART /* the reloadable options of such an instance still change */
 };
 
-struct krn_change {
+struct kernel_change {
     const char *name, *section;
-    enum krn_action action;
-    const char *reason;        /* a sentence, or "" */
-    struct krn_instance *old;  /* NULL: none runs */
-    struct krn_instance *next; /* the new instance; NULL: none */
-    struct krn_plugin plugin;  /* loaded for `next`; its desc is NULL if nothing was loaded */
-    apr_pool_t *pool;          /* of `conf`; a child of the old instance's pool */
-    void *conf;                /* the options in the file, if `old` can read them */
-    bool differs;              /* a reloadable option of `old` has changed */
-    bool called;               /* the `reload` of `old` has got `conf`, or its old options */
+    enum kernel_action action;
+    const char *reason;           /* a sentence, or "" */
+    struct kernel_instance *old;  /* NULL: none runs */
+    struct kernel_instance *next; /* the new instance; NULL: none */
+    struct kernel_plugin plugin;  /* loaded for `next`; its desc is NULL if nothing was loaded */
+    apr_pool_t *pool;             /* of `conf`; a child of the old instance's pool */
+    void *conf;                   /* the options in the file, if `old` can read them */
+    bool differs;                 /* a reloadable option of `old` has changed */
+    bool called;                  /* the `reload` of `old` has got `conf`, or its old options */
 };
 
-struct krn_plan {
+struct kernel_plan {
     /* set by the caller */
-    struct krn_node *node;
+    struct kernel_node *node;
     apr_pool_t *scratch;
     bool dry_run;
     const char *renew; /* NULL, or an instance to replace although it has not changed */
     /* results */
-    struct krn_config *config;
-    struct krn_node_conf *node_conf;
-    struct krn_change *changes; /* the group `node`, the file's instances, then the removed ones */
+    struct kernel_config *config;
+    struct kernel_node_conf *node_conf;
+    struct kernel_change
+        *changes; /* the group `node`, the file's instances, then the removed ones */
     size_t count;
     apr_array_header_t
-        *waiting;              /* of const char *: the options and instances that need a restart */
-    bool offered;              /* the auth plugin was told what the new listeners offer */
-    struct krn_lifecycle life; /* with the new registry */
+        *waiting; /* of const char *: the options and instances that need a restart */
+    bool offered; /* the auth plugin was told what the new listeners offer */
+    struct kernel_lifecycle life; /* with the new registry */
 };
 
-/* Read the file and fill the plan. krn_plan_clear must follow, also after an error.
+/* Read the file and fill the plan. kernel_plan_clear must follow, also after an error.
  * @return STI_OK, STI_E_CONFIG, STI_E_PLUGIN_REFUSED, STI_E_ABI_MISMATCH */
-int krn_plan_make(struct krn_plan *plan, struct sti_err *err);
+int kernel_plan_make(struct kernel_plan *plan, struct sti_err *err);
 /* Free the options that no instance uses any more. Code is never unmapped. */
-void krn_plan_clear(struct krn_plan *plan);
+void kernel_plan_clear(struct kernel_plan *plan);
 
 /* True if the old instance of a change stops. */
-static inline bool krn_change_drops(const struct krn_change *change)
+static inline bool kernel_change_drops(const struct kernel_change *change)
 {
-    return change->action == KRN_REMOVED || change->action == KRN_REPLACED;
+    return change->action == KERNEL_REMOVED || change->action == KERNEL_REPLACED;
 }
 
 #endif /* STREAMIT_KERNEL_CONFIG_PLAN_H */

@@ -4,7 +4,7 @@
 #include <fnmatch.h>
 #include <string.h>
 
-static const struct krn_retired rows[] = {
+static const struct kernel_retired rows[] = {
     {"metrics_prom", "address", .successor = "host"},
     {"metrics_prom", "answer_bytes_max", .successor = "response_bytes_max"},
     {"metrics_prom", "connections_per_ip_max", .successor = "connections_per_address_max"},
@@ -35,7 +35,7 @@ static const struct krn_retired rows[] = {
     {"transport_kafka", "memory_bytes_per_client_max", .instead = "node.client_share_percent"},
 };
 
-const struct krn_retired *krn_retired_find(const char *plugin, const char *key)
+const struct kernel_retired *kernel_retired_find(const char *plugin, const char *key)
 {
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         if (strcmp(rows[i].key, key) == 0 && fnmatch(rows[i].plugins, plugin, 0) == 0) {

@@ -5,7 +5,7 @@
 #ifndef STREAMIT_KERNEL_CONFIG_RETIRED_H
 #define STREAMIT_KERNEL_CONFIG_RETIRED_H
 
-struct krn_retired {
+struct kernel_retired {
     const char *plugins;   /* a pattern of fnmatch(3) for the names of plugins, or for "node" */
     const char *key;       /* the old name */
     const char *successor; /* the option that takes its value; NULL: it has no effect */
@@ -13,6 +13,6 @@ struct krn_retired {
 };
 
 /* Find the static row of an option of this plugin. NULL: there is none. Any thread. */
-const struct krn_retired *krn_retired_find(const char *plugin, const char *key);
+const struct kernel_retired *kernel_retired_find(const char *plugin, const char *key);
 
 #endif /* STREAMIT_KERNEL_CONFIG_RETIRED_H */

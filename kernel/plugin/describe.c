@@ -32,7 +32,7 @@ static json_t *option_json(const struct sti_option *opt)
 {
     json_t *row = json_object();
     (void)json_object_set_new(row, "key", json_string(opt->key));
-    (void)json_object_set_new(row, "type", json_string(krn_option_type_text(opt->type)));
+    (void)json_object_set_new(row, "type", json_string(kernel_option_type_text(opt->type)));
     (void)json_object_set_new(row, "default",
                               opt->def == NULL ? json_null() : json_string(opt->def));
     (void)json_object_set_new(row, "help", json_string(opt->help));
@@ -40,7 +40,7 @@ static json_t *option_json(const struct sti_option *opt)
 }
 
 /* Describe one plugin as a JSON object. */
-static json_t *plugin_json(const char *instance, const struct krn_plugin *plugin)
+static json_t *plugin_json(const char *instance, const struct kernel_plugin *plugin)
 {
     const struct sti_plugin *desc = plugin->desc;
     json_t *row = json_object(), *ids = json_array(), *provides = json_array(),
@@ -75,7 +75,7 @@ static json_t *plugin_json(const char *instance, const struct krn_plugin *plugin
 }
 
 /* `storage_mmap.so  storage_mmap 0.1.0  ABI 1.0  streamit.storage 1.0` */
-static void plugin_line(const char *instance, const struct krn_plugin *plugin, FILE *out)
+static void plugin_line(const char *instance, const struct kernel_plugin *plugin, FILE *out)
 {
     const struct sti_plugin *desc = plugin->desc;
     fprintf(out, "%-24s %s %s  ABI %u.%u ", plugin->file, desc->name, desc->version,
@@ -90,11 +90,11 @@ static void plugin_line(const char *instance, const struct krn_plugin *plugin, F
     fputc('\n', out);
 }
 
-int krn_node_list(struct krn_node *node, FILE *out, bool json, struct sti_err *err)
+int kernel_node_list(struct kernel_node *node, FILE *out, bool json, struct sti_err *err)
 {
     json_t *rows = json ? json_array() : NULL;
     for (size_t i = 0; i < node->registry->count; i++) {
-        const struct krn_instance *item = node->registry->items[i];
+        const struct kernel_instance *item = node->registry->items[i];
         if (json) {
             (void)json_array_append_new(rows, plugin_json(item->name, &item->plugin));
         } else {
@@ -112,7 +112,7 @@ int krn_node_list(struct krn_node *node, FILE *out, bool json, struct sti_err *e
     return STI_OK;
 }
 
-static void describe_text(const struct krn_plugin *plugin, FILE *out)
+static void describe_text(const struct kernel_plugin *plugin, FILE *out)
 {
     const struct sti_plugin *desc = plugin->desc;
     plugin_line(NULL, plugin, out);
@@ -130,8 +130,9 @@ static void describe_text(const struct krn_plugin *plugin, FILE *out)
 }
 
 /* Load a plugin file, pass it to `visit`, and unload it. */
-static int with_plugin(const char *path, void (*visit)(void *arg, const struct krn_plugin *plugin),
-                       void *arg, struct sti_err *err)
+static int with_plugin(const char *path,
+                       void (*visit)(void *arg, const struct kernel_plugin *plugin), void *arg,
+                       struct sti_err *err)
 {
     apr_pool_t *pool;
     char *full = realpath(path, NULL);
@@ -142,11 +143,11 @@ static int with_plugin(const char *path, void (*visit)(void *arg, const struct k
         free(full);
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: cannot set up memory pools");
     }
-    struct krn_plugin plugin;
-    int status = krn_loader_open(pool, "", full, &plugin, err);
+    struct kernel_plugin plugin;
+    int status = kernel_loader_open(pool, "", full, &plugin, err);
     if (status == STI_OK) {
         visit(arg, &plugin);
-        krn_loader_close(&plugin);
+        kernel_loader_close(&plugin);
     }
     apr_pool_destroy(pool);
     apr_terminate();
@@ -159,7 +160,7 @@ struct check {
     char *text;
 };
 
-static void check_visit(void *arg, const struct krn_plugin *plugin)
+static void check_visit(void *arg, const struct kernel_plugin *plugin)
 {
     struct check *check = arg;
     size_t size = 0;
@@ -176,7 +177,7 @@ static void check_visit(void *arg, const struct krn_plugin *plugin)
     }
 }
 
-int krn_plugin_check(const char *path, bool json, char **text, struct sti_err *err)
+int kernel_plugin_check(const char *path, bool json, char **text, struct sti_err *err)
 {
     struct check check = {.json = json};
     int status = with_plugin(path, check_visit, &check, err);
@@ -192,15 +193,15 @@ struct show {
     void *arg;
 };
 
-static void show_visit(void *arg, const struct krn_plugin *plugin)
+static void show_visit(void *arg, const struct kernel_plugin *plugin)
 {
     const struct show *show = arg;
     show->visit(show->arg, plugin->file, plugin->desc);
 }
 
-int krn_plugin_visit(const char *path,
-                     void (*visit)(void *arg, const char *file, const struct sti_plugin *desc),
-                     void *arg, struct sti_err *err)
+int kernel_plugin_visit(const char *path,
+                        void (*visit)(void *arg, const char *file, const struct sti_plugin *desc),
+                        void *arg, struct sti_err *err)
 {
     struct show show = {.visit = visit, .arg = arg};
     return with_plugin(path, show_visit, &show, err);

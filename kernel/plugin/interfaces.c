@@ -27,7 +27,7 @@ enum { ID_MAX = 64 };
     }
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
-static const struct krn_slot storage_slots[] = {
+static const struct kernel_slot storage_slots[] = {
     SLOT(sti_storage, open),
     SLOT(sti_storage, configure),
     SLOT(sti_storage, state),
@@ -48,7 +48,7 @@ static const struct krn_slot storage_slots[] = {
     SLOT(sti_storage, reset),
 };
 
-static const struct krn_slot broker_slots[] = {
+static const struct kernel_slot broker_slots[] = {
     SLOT(sti_broker, produce),        SLOT(sti_broker, fetch),
     SLOT(sti_broker, fetch_cancel),   SLOT(sti_broker, list_offsets),
     SLOT(sti_broker, create_topic),   SLOT(sti_broker, alter_topic),
@@ -57,7 +57,7 @@ static const struct krn_slot broker_slots[] = {
     SLOT(sti_broker, admit),
 };
 
-static const struct krn_slot metadata_slots[] = {
+static const struct kernel_slot metadata_slots[] = {
     SLOT(sti_metadata, open),
     SLOT(sti_metadata, propose),
     SLOT(sti_metadata, is_leader),
@@ -67,36 +67,36 @@ static const struct krn_slot metadata_slots[] = {
     SLOT_WITH(sti_metadata, members, STI_METADATA_REPLICATED),
 };
 
-static const struct krn_slot replication_slots[] = {
+static const struct kernel_slot replication_slots[] = {
     SLOT(sti_replication, open),
     SLOT(sti_replication, role),
     SLOT(sti_replication, progress),
     SLOT(sti_replication, close),
 };
 
-static const struct krn_slot peer_slots[] = {
+static const struct kernel_slot peer_slots[] = {
     SLOT(sti_peer, serve), SLOT(sti_peer, withdraw), SLOT(sti_peer, respond),
     SLOT(sti_peer, dial),  SLOT(sti_peer, call),     SLOT(sti_peer, cancel),
     SLOT(sti_peer, sever), SLOT(sti_peer, hang_up),  SLOT(sti_peer, info),
 };
 
-static const struct krn_slot objects_slots[] = {
+static const struct kernel_slot objects_slots[] = {
     SLOT(sti_objects, put),    SLOT(sti_objects, get),    SLOT(sti_objects, list),
     SLOT(sti_objects, remove), SLOT(sti_objects, cancel), SLOT(sti_objects, location),
 };
 
-static const struct krn_slot transport_slots[] = {SLOT(sti_transport, endpoint),
-                                                  SLOT(sti_transport, offers)};
-static const struct krn_slot metrics_slots[] = {SLOT(sti_metrics, export_now)};
-static const struct krn_slot assignment_slots[] = {SLOT(sti_assignment, assign)};
-static const struct krn_slot validator_slots[] = {SLOT(sti_validator, check)};
-static const struct krn_slot auth_slots[] = {SLOT(sti_auth, authenticate),
-                                             SLOT(sti_auth, authorize),
-                                             SLOT_WITH(sti_auth, load, STI_AUTH_MANAGED),
-                                             SLOT_WITH(sti_auth, manage, STI_AUTH_MANAGED),
-                                             SLOT_WITH(sti_auth, login, STI_AUTH_MANAGED),
-                                             SLOT_WITH(sti_auth, reachable, STI_AUTH_MANAGED),
-                                             SLOT_WITH(sti_auth, exchange, STI_AUTH_SCRAM)};
+static const struct kernel_slot transport_slots[] = {SLOT(sti_transport, endpoint),
+                                                     SLOT(sti_transport, offers)};
+static const struct kernel_slot metrics_slots[] = {SLOT(sti_metrics, export_now)};
+static const struct kernel_slot assignment_slots[] = {SLOT(sti_assignment, assign)};
+static const struct kernel_slot validator_slots[] = {SLOT(sti_validator, check)};
+static const struct kernel_slot auth_slots[] = {SLOT(sti_auth, authenticate),
+                                                SLOT(sti_auth, authorize),
+                                                SLOT_WITH(sti_auth, load, STI_AUTH_MANAGED),
+                                                SLOT_WITH(sti_auth, manage, STI_AUTH_MANAGED),
+                                                SLOT_WITH(sti_auth, login, STI_AUTH_MANAGED),
+                                                SLOT_WITH(sti_auth, reachable, STI_AUTH_MANAGED),
+                                                SLOT_WITH(sti_auth, exchange, STI_AUTH_SCRAM)};
 
 /* `last` is the last slot of the vtable in the minor `oldest`. Later slots are optional, so older
  * plugins still load. */
@@ -104,10 +104,10 @@ static const struct krn_slot auth_slots[] = {SLOT(sti_auth, authenticate),
     {                                                                                              \
         STI_##name##_ID, STI_##name##_MAJOR, STI_##name##_MINOR, (oldest),                         \
             offsetof(struct sti_##lower, last) + sizeof(void *), lower##_slots,                    \
-            COUNT(lower##_slots), (single), KRN_SWAP_##swap                                        \
+            COUNT(lower##_slots), (single), KERNEL_SWAP_##swap                                     \
     }
 
-static const struct krn_interface interfaces[] = {
+static const struct kernel_interface interfaces[] = {
     ROW(STORAGE, storage, 0, blob_get, false, ADD_REMOVE),
     ROW(BROKER, broker, STI_BROKER_MINOR_MIN, plugins, false, NEVER),
     ROW(METADATA, metadata, 0, remove, true, NEVER),
@@ -121,12 +121,12 @@ static const struct krn_interface interfaces[] = {
     ROW(VALIDATOR, validator, 0, check, false, ALL),
 };
 
-const struct krn_interface *krn_interface_at(size_t index)
+const struct kernel_interface *kernel_interface_at(size_t index)
 {
     return index < COUNT(interfaces) ? &interfaces[index] : NULL;
 }
 
-const struct krn_interface *krn_interface_find(const char *id)
+const struct kernel_interface *kernel_interface_find(const char *id)
 {
     for (size_t i = 0; i < COUNT(interfaces); i++) {
         if (strcmp(interfaces[i].id, id) == 0) {
@@ -136,9 +136,9 @@ const struct krn_interface *krn_interface_find(const char *id)
     return NULL;
 }
 
-int krn_interface_check_need(const char *id, uint16_t major, uint16_t minor, struct sti_err *err)
+int kernel_interface_check_need(const char *id, uint16_t major, uint16_t minor, struct sti_err *err)
 {
-    const struct krn_interface *known = krn_interface_find(id);
+    const struct kernel_interface *known = kernel_interface_find(id);
     if (known != NULL && major == known->major && minor < known->minor_min) {
         return sti_err_set(err, STI_E_ABI_MISMATCH,
                            "needs %s %u.%u, which has changed in %u.%u: rebuild the plugin against "
@@ -148,10 +148,10 @@ int krn_interface_check_need(const char *id, uint16_t major, uint16_t minor, str
     return STI_OK;
 }
 
-const char *krn_interface_below(const struct sti_plugin *desc, enum krn_swap wanted)
+const char *kernel_interface_below(const struct sti_plugin *desc, enum kernel_swap wanted)
 {
     for (size_t i = 0; desc->provides != NULL && desc->provides[i] != NULL; i++) {
-        const struct krn_interface *known = krn_interface_find(desc->provides[i]->id);
+        const struct kernel_interface *known = kernel_interface_find(desc->provides[i]->id);
         if (known != NULL && known->swap < wanted) {
             return known->id;
         }
@@ -168,12 +168,12 @@ static bool slot_is_null(const struct sti_iface *iface, size_t offset)
     return slot == NULL;
 }
 
-static int check_slots(const struct sti_iface *iface, const struct krn_interface *known,
+static int check_slots(const struct sti_iface *iface, const struct kernel_interface *known,
                        struct sti_err *err)
 {
     for (int paired = 0; paired < 2; paired++) {
         for (size_t i = 0; i < known->slot_count; i++) {
-            const struct krn_slot *slot = &known->slots[i];
+            const struct kernel_slot *slot = &known->slots[i];
             bool wanted = paired == 0 ? slot->caps == 0 : (slot->caps & iface->caps) != 0;
             if (!wanted || !slot_is_null(iface, slot->offset)) {
                 continue;
@@ -193,7 +193,7 @@ static int check_slots(const struct sti_iface *iface, const struct krn_interface
     return STI_OK;
 }
 
-int krn_interface_check(const struct sti_iface *iface, struct sti_err *err)
+int kernel_interface_check(const struct sti_iface *iface, struct sti_err *err)
 {
     if (iface->struct_size < sizeof *iface) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
@@ -207,7 +207,7 @@ int krn_interface_check(const struct sti_iface *iface, struct sti_err *err)
                            "streamit.storage: correct the descriptor",
                            ID_MAX);
     }
-    const struct krn_interface *known = krn_interface_find(iface->id);
+    const struct kernel_interface *known = kernel_interface_find(iface->id);
     if (known == NULL) {
         return STI_OK;
     }

@@ -10,44 +10,45 @@
 
 #include "streamit/plugin.h"
 
-struct krn_slot {
+struct kernel_slot {
     const char *name;
     size_t offset;
     uint64_t caps; /* required with any of these capabilities; 0: always */
 };
 
 /* What a reload may do with an instance that provides an interface. */
-enum krn_swap {
-    KRN_SWAP_NEVER,      /* it holds the state of every partition, or others have relied on it */
-    KRN_SWAP_ADD_REMOVE, /* it holds data, so two instances cannot take turns */
-    KRN_SWAP_ALL
+enum kernel_swap {
+    KERNEL_SWAP_NEVER,      /* it holds the state of every partition, or others have relied on it */
+    KERNEL_SWAP_ADD_REMOVE, /* it holds data, so two instances cannot take turns */
+    KERNEL_SWAP_ALL
 };
 
-struct krn_interface {
+struct kernel_interface {
     const char *id;
     uint16_t major, minor; /* the version in this kernel's SDK */
     uint16_t minor_min;    /* the lowest minor that is compatible with it */
     size_t size_min;       /* of the vtable at minor_min           */
-    const struct krn_slot *slots;
+    const struct kernel_slot *slots;
     size_t slot_count;
     bool single; /* a plugin that needs it uses one instance, so it must be able to choose */
-    enum krn_swap swap;
+    enum kernel_swap swap;
 };
 
 /* Find an interface of the SDK by its id. @return NULL if there is none */
-const struct krn_interface *krn_interface_find(const char *id);
+const struct kernel_interface *kernel_interface_find(const char *id);
 /* The interface with this index. @return NULL after the last one */
-const struct krn_interface *krn_interface_at(size_t index);
+const struct kernel_interface *kernel_interface_at(size_t index);
 
 /* The id of a plugin's first interface that allows less than `wanted`, or NULL. */
-const char *krn_interface_below(const struct sti_plugin *desc, enum krn_swap wanted);
+const char *kernel_interface_below(const struct sti_plugin *desc, enum kernel_swap wanted);
 
 /* Check one vtable: its header, its size, and the slots that its capabilities require.
  * @return STI_OK, STI_E_ABI_MISMATCH (major, minor), STI_E_PLUGIN_REFUSED. The message starts with
  * the interface's id. */
-int krn_interface_check(const struct sti_iface *iface, struct sti_err *err);
+int kernel_interface_check(const struct sti_iface *iface, struct sti_err *err);
 /* Check that a plugin which uses this version of an interface knows its present layout. An interface
  * with major 0 may have changed since. @return STI_OK, STI_E_ABI_MISMATCH */
-int krn_interface_check_need(const char *id, uint16_t major, uint16_t minor, struct sti_err *err);
+int kernel_interface_check_need(const char *id, uint16_t major, uint16_t minor,
+                                struct sti_err *err);
 
 #endif /* STREAMIT_KERNEL_PLUGIN_INTERFACES_H */

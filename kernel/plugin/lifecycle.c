@@ -33,16 +33,16 @@ static bool fits(const struct sti_iface *vtable, const struct sti_requirement *n
 }
 
 /* Check that some instance meets a requirement. With `running`, that instance must be started. */
-static int check_need(const struct krn_registry *registry, const struct krn_instance *who,
+static int check_need(const struct kernel_registry *registry, const struct kernel_instance *who,
                       const struct sti_requirement *need, bool running, struct sti_err *err)
 {
-    const struct krn_instance *near = NULL;
+    const struct kernel_instance *near = NULL;
     for (size_t i = 0; i < registry->count; i++) {
-        const struct krn_instance *item = registry->items[i];
-        const struct sti_iface *vtable = krn_registry_provides(item, need->iface);
-        int state = krn_instance_state(item);
-        if (vtable == NULL || item == who || state == KRN_FAILED ||
-            (running && state != KRN_STARTED)) {
+        const struct kernel_instance *item = registry->items[i];
+        const struct sti_iface *vtable = kernel_registry_provides(item, need->iface);
+        int state = kernel_instance_state(item);
+        if (vtable == NULL || item == who || state == KERNEL_FAILED ||
+            (running && state != KERNEL_STARTED)) {
             continue;
         }
         if (fits(vtable, need)) {
@@ -61,7 +61,7 @@ static int check_need(const struct krn_registry *registry, const struct krn_inst
                                  who->name, who->plugin.file, need->iface, need->major,
                                  need->minor);
     }
-    const struct sti_iface *has = krn_registry_provides(near, need->iface);
+    const struct sti_iface *has = kernel_registry_provides(near, need->iface);
     if (has->major != need->major || has->minor < need->minor) {
         return sti_err_set(err, STI_E_ABI_MISMATCH,
                            "'%s' (%s) needs %s %u.%u or later, '%s' (%s) provides %u.%u: rebuild "
@@ -76,7 +76,7 @@ static int check_need(const struct krn_registry *registry, const struct krn_inst
                        near->plugin.file, has->caps);
 }
 
-static int check_needs(const struct krn_registry *registry, const struct krn_instance *who,
+static int check_needs(const struct kernel_registry *registry, const struct kernel_instance *who,
                        bool running, struct sti_err *err)
 {
     const struct sti_plugin *desc = who->plugin.desc;
@@ -89,19 +89,20 @@ static int check_needs(const struct krn_registry *registry, const struct krn_ins
     return STI_OK;
 }
 
-const char *krn_lifecycle_needs(const struct krn_instance *who, const struct krn_instance *provider)
+const char *kernel_lifecycle_needs(const struct kernel_instance *who,
+                                   const struct kernel_instance *provider)
 {
     const struct sti_plugin *desc = who->plugin.desc;
     for (size_t i = 0; desc->needs != NULL && desc->needs[i] != NULL; i++) {
-        if (who != provider && krn_registry_provides(provider, desc->needs[i]->iface) != NULL) {
+        if (who != provider && kernel_registry_provides(provider, desc->needs[i]->iface) != NULL) {
             return desc->needs[i]->iface;
         }
     }
     return NULL;
 }
 
-static bool is_placed(const struct krn_lifecycle *life, size_t placed,
-                      const struct krn_instance *item)
+static bool is_placed(const struct kernel_lifecycle *life, size_t placed,
+                      const struct kernel_instance *item)
 {
     for (size_t i = 0; i < placed; i++) {
         if (life->order[i] == item) {
@@ -112,12 +113,12 @@ static bool is_placed(const struct krn_lifecycle *life, size_t placed,
 }
 
 /* A provider that `who` needs and that has no place in the order yet, or NULL. */
-static struct krn_instance *waits_for(const struct krn_lifecycle *life, size_t placed,
-                                      const struct krn_instance *who)
+static struct kernel_instance *waits_for(const struct kernel_lifecycle *life, size_t placed,
+                                         const struct kernel_instance *who)
 {
     for (size_t i = 0; i < life->registry->count; i++) {
-        struct krn_instance *item = life->registry->items[i];
-        if (krn_lifecycle_needs(who, item) != NULL && !is_placed(life, placed, item)) {
+        struct kernel_instance *item = life->registry->items[i];
+        if (kernel_lifecycle_needs(who, item) != NULL && !is_placed(life, placed, item)) {
             return item;
         }
     }
@@ -126,30 +127,30 @@ static struct krn_instance *waits_for(const struct krn_lifecycle *life, size_t p
 
 /* Report a cycle. Each remaining instance waits for another, so following the chain must reach one
  * of them twice. */
-static int print_cycle(const struct krn_lifecycle *life, size_t placed, apr_pool_t *pool,
-                       const struct krn_instance *who, struct sti_err *err)
+static int print_cycle(const struct kernel_lifecycle *life, size_t placed, apr_pool_t *pool,
+                       const struct kernel_instance *who, struct sti_err *err)
 {
     for (size_t step = 0; step < life->registry->count && who != NULL; step++) {
         who = waits_for(life, placed, who);
     }
     const char *text = "";
-    const struct krn_instance *at = who;
+    const struct kernel_instance *at = who;
     while (at != NULL) {
-        const struct krn_instance *next = waits_for(life, placed, at);
+        const struct kernel_instance *next = waits_for(life, placed, at);
         if (next != NULL) {
             text = apr_psprintf(pool, "%s%s'%s' needs %s of '%s'", text, *text == '\0' ? "" : ", ",
-                                at->name, krn_lifecycle_needs(at, next), next->name);
+                                at->name, kernel_lifecycle_needs(at, next), next->name);
         }
         at = next == who ? NULL : next;
     }
     return sti_err_set(err, STI_E_PLUGIN_REFUSED, "cycle of requirements: %s", text);
 }
 
-int krn_lifecycle_order(struct krn_lifecycle *life, apr_pool_t *pool, struct krn_registry *registry,
-                        struct sti_err *err)
+int kernel_lifecycle_order(struct kernel_lifecycle *life, apr_pool_t *pool,
+                           struct kernel_registry *registry, struct sti_err *err)
 {
     life->registry = registry;
-    life->order = apr_pcalloc(pool, (registry->count + 1) * sizeof(struct krn_instance *));
+    life->order = apr_pcalloc(pool, (registry->count + 1) * sizeof(struct kernel_instance *));
     for (size_t i = 0; i < registry->count; i++) {
         int status = check_needs(registry, registry->items[i], false, err);
         if (status != STI_OK) {
@@ -158,9 +159,9 @@ int krn_lifecycle_order(struct krn_lifecycle *life, apr_pool_t *pool, struct krn
     }
     size_t placed = 0;
     while (placed < registry->count) {
-        struct krn_instance *next = NULL, *stuck = NULL;
+        struct kernel_instance *next = NULL, *stuck = NULL;
         for (size_t i = 0; i < registry->count && next == NULL; i++) {
-            struct krn_instance *item = registry->items[i];
+            struct kernel_instance *item = registry->items[i];
             if (is_placed(life, placed, item)) {
                 continue;
             }
@@ -178,54 +179,54 @@ int krn_lifecycle_order(struct krn_lifecycle *life, apr_pool_t *pool, struct krn
 /* ---- create and start ---------------------------------------------------------------------- */
 
 /* If the failed instance is optional, log that, mark it FAILED, and return true. */
-static bool skip_if_optional(struct krn_lifecycle *life, struct krn_instance *item,
+static bool skip_if_optional(struct kernel_lifecycle *life, struct kernel_instance *item,
                              const char *phase, const struct sti_err *err)
 {
     if (!item->plugin.optional) {
         return false;
     }
-    krn_log_event(life->log, STI_LOG_WARN, "plugin_left_out",
-                  "an optional plugin failed to start and is not used",
-                  STI_F_STR("instance", item->name), STI_F_STR("phase", phase),
-                  STI_F_STR("error", err->msg));
-    krn_instance_set(item, KRN_FAILED);
+    kernel_log_event(life->log, STI_LOG_WARN, "plugin_left_out",
+                     "an optional plugin failed to start and is not used",
+                     STI_F_STR("instance", item->name), STI_F_STR("phase", phase),
+                     STI_F_STR("error", err->msg));
+    kernel_instance_set(item, KERNEL_FAILED);
     return true;
 }
 
-static void log_transition(struct krn_lifecycle *life, const struct krn_instance *item,
+static void log_transition(struct kernel_lifecycle *life, const struct kernel_instance *item,
                            const char *event, const char *msg, uint64_t since_us)
 {
-    krn_log_event(life->log, STI_LOG_DEBUG, event, msg, STI_F_STR("instance", item->name),
-                  STI_F_UINT("us", krn_clock_us(STI_CLOCK_MONOTONIC) - since_us));
+    kernel_log_event(life->log, STI_LOG_DEBUG, event, msg, STI_F_STR("instance", item->name),
+                     STI_F_UINT("us", kernel_clock_us(STI_CLOCK_MONOTONIC) - since_us));
 }
 
-static void destroy_one(struct krn_instance *item)
+static void destroy_one(struct kernel_instance *item)
 {
     item->plugin.desc->life->destroy(item->self);
-    krn_host_forget(item->services, item);
-    krn_instance_set(item, KRN_DESTROYED);
+    kernel_host_forget(item->services, item);
+    kernel_instance_set(item, KERNEL_DESTROYED);
 }
 
-int krn_lifecycle_create(struct krn_lifecycle *life, struct sti_err *err)
+int kernel_lifecycle_create(struct kernel_lifecycle *life, struct sti_err *err)
 {
     for (size_t i = 0; i < life->registry->count; i++) {
-        struct krn_instance *item = life->order[i];
+        struct kernel_instance *item = life->order[i];
         struct sti_err cause = {0};
-        if (krn_instance_state(item) != KRN_LOADED) {
+        if (kernel_instance_state(item) != KERNEL_LOADED) {
             continue;
         }
-        uint64_t since = krn_clock_us(STI_CLOCK_MONOTONIC);
+        uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
         int status = item->plugin.desc->life->create(&item->host, item->conf, &item->self, &cause);
         if (status == STI_OK) {
-            krn_instance_set(item, KRN_CREATED);
+            kernel_instance_set(item, KERNEL_CREATED);
             log_transition(life, item, "plugin_created", "created a plugin instance", since);
             continue;
         }
-        krn_host_forget(item->services, item);
+        kernel_host_forget(item->services, item);
         if (skip_if_optional(life, item, "create", &cause)) {
             continue;
         }
-        krn_lifecycle_destroy(life);
+        kernel_lifecycle_destroy(life);
         if (status != STI_E_NO_MEMORY) {
             status = STI_E_CONFIG;
         }
@@ -236,10 +237,10 @@ int krn_lifecycle_create(struct krn_lifecycle *life, struct sti_err *err)
 }
 
 /* True for a storage instance whose option `folder` is set. */
-static bool has_separate_disk(const struct krn_instance *item)
+static bool has_separate_disk(const struct kernel_instance *item)
 {
     const struct sti_option *const *options = item->plugin.desc->options;
-    if (options == NULL || krn_registry_provides(item, STI_STORAGE_ID) == NULL) {
+    if (options == NULL || kernel_registry_provides(item, STI_STORAGE_ID) == NULL) {
         return false;
     }
 
@@ -253,26 +254,27 @@ static bool has_separate_disk(const struct krn_instance *item)
     return false;
 }
 
-static int start_one(struct krn_lifecycle *life, struct krn_instance *item, struct sti_err *err)
+static int start_one(struct kernel_lifecycle *life, struct kernel_instance *item,
+                     struct sti_err *err)
 {
     struct sti_err cause = {0};
-    uint64_t since = krn_clock_us(STI_CLOCK_MONOTONIC);
+    uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
     int status = check_needs(life->registry, item, true, &cause);
     if (status == STI_OK && has_separate_disk(item)) {
-        status = krn_executor_for_disk(item->services->executor, item->name, &item->disk_executor,
-                                       &cause);
+        status = kernel_executor_for_disk(item->services->executor, item->name,
+                                          &item->disk_executor, &cause);
     }
     if (status == STI_OK) {
-        krn_instance_set(item, KRN_STARTING);
+        kernel_instance_set(item, KERNEL_STARTING);
         status = item->plugin.desc->life->start(item->self, &cause);
     }
     if (status == STI_OK) {
-        krn_instance_set(item, KRN_STARTED);
+        kernel_instance_set(item, KERNEL_STARTED);
         log_transition(life, item, "plugin_started", "started a plugin instance", since);
         return STI_OK;
     }
-    krn_instance_set(item, KRN_CREATED);
-    krn_host_forget(item->services, item);
+    kernel_instance_set(item, KERNEL_CREATED);
+    kernel_host_forget(item->services, item);
     if (item->plugin.optional) {
         destroy_one(item);
         (void)skip_if_optional(life, item, "start", &cause);
@@ -282,22 +284,22 @@ static int start_one(struct krn_lifecycle *life, struct krn_instance *item, stru
                        cause.msg[0] == '\0' ? sti_status_text(status) : cause.msg);
 }
 
-void krn_lifecycle_unwind(struct krn_lifecycle *life)
+void kernel_lifecycle_unwind(struct kernel_lifecycle *life)
 {
     struct sti_err later = {0};
-    if (krn_lifecycle_stop(life, UNWIND_MS, &later) == STI_OK) {
-        krn_lifecycle_destroy(life);
+    if (kernel_lifecycle_stop(life, UNWIND_MS, &later) == STI_OK) {
+        kernel_lifecycle_destroy(life);
         return;
     }
-    krn_log_event(life->log, STI_LOG_ERROR, "unwind_failed",
-                  "plugins that were started before the failure did not stop",
-                  STI_F_STR("error", later.msg));
+    kernel_log_event(life->log, STI_LOG_ERROR, "unwind_failed",
+                     "plugins that were started before the failure did not stop",
+                     STI_F_STR("error", later.msg));
 }
 
-int krn_lifecycle_start(struct krn_lifecycle *life, struct sti_err *err)
+int kernel_lifecycle_start(struct kernel_lifecycle *life, struct sti_err *err)
 {
     for (size_t i = 0; i < life->registry->count; i++) {
-        if (krn_instance_state(life->order[i]) != KRN_CREATED) {
+        if (kernel_instance_state(life->order[i]) != KERNEL_CREATED) {
             continue;
         }
         int status = start_one(life, life->order[i], err);
@@ -316,10 +318,10 @@ struct watchdog {
     pthread_t thread;
     bool started, over;
     uint64_t started_us, timeout_us;
-    const struct krn_instance *broker; /* provides `shutdown`; both may be NULL */
+    const struct kernel_instance *broker; /* provides `shutdown`; both may be NULL */
     const struct shutdown_provider *shutdown;
     const char *instance, *phase; /* the call in progress. @locks mu */
-    struct krn_lifecycle *life;
+    struct kernel_lifecycle *life;
 };
 
 /* The deadline of the stop. It moves as long as the broker makes progress. */
@@ -336,7 +338,7 @@ static void *watchdog_main(void *arg)
     pthread_mutex_lock(&dog->mu);
     while (!dog->over) {
         uint64_t due_us = watchdog_due_us(dog);
-        if (krn_clock_us(STI_CLOCK_MONOTONIC) >= due_us) {
+        if (kernel_clock_us(STI_CLOCK_MONOTONIC) >= due_us) {
             break;
         }
 
@@ -354,18 +356,18 @@ static void *watchdog_main(void *arg)
     return NULL;
 }
 
-static void watchdog_start(struct watchdog *dog, struct krn_lifecycle *life, uint32_t timeout_ms)
+static void watchdog_start(struct watchdog *dog, struct kernel_lifecycle *life, uint32_t timeout_ms)
 {
-    *dog = (struct watchdog){.started_us = krn_clock_us(STI_CLOCK_MONOTONIC),
+    *dog = (struct watchdog){.started_us = kernel_clock_us(STI_CLOCK_MONOTONIC),
                              .timeout_us = (uint64_t)timeout_ms * 1000u,
                              .instance = "",
                              .phase = "",
                              .life = life};
 
     for (size_t i = 0; i < life->registry->count; i++) {
-        const struct krn_instance *item = life->order[i];
-        if (krn_instance_state(item) == KRN_STARTED && dog->broker == NULL) {
-            dog->shutdown = (const void *)krn_registry_provides(item, SHUTDOWN_ID);
+        const struct kernel_instance *item = life->order[i];
+        if (kernel_instance_state(item) == KERNEL_STARTED && dog->broker == NULL) {
+            dog->shutdown = (const void *)kernel_registry_provides(item, SHUTDOWN_ID);
             dog->broker = dog->shutdown == NULL ? NULL : item;
         }
     }
@@ -398,40 +400,41 @@ static void watchdog_end(struct watchdog *dog)
 
 static uint32_t left_ms(uint64_t due_us)
 {
-    uint64_t now = krn_clock_us(STI_CLOCK_MONOTONIC);
+    uint64_t now = kernel_clock_us(STI_CLOCK_MONOTONIC);
     return now >= due_us ? 0 : (uint32_t)((due_us - now) / 1000u);
 }
 
-static void drain_one(struct krn_lifecycle *life, struct krn_instance *item, uint64_t due_us)
+static void drain_one(struct kernel_lifecycle *life, struct kernel_instance *item, uint64_t due_us)
 {
     struct sti_err cause = {0};
-    uint64_t since = krn_clock_us(STI_CLOCK_MONOTONIC);
-    krn_sockets_release(item);
+    uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
+    kernel_sockets_release(item);
     if (item->plugin.desc->life->drain == NULL) {
         return;
     }
     int status = item->plugin.desc->life->drain(item->self, left_ms(due_us), &cause);
     if (status != STI_OK) {
-        krn_log_event(life->log, STI_LOG_WARN, "drain_incomplete",
-                      "a plugin instance did not finish its work in time",
-                      STI_F_STR("instance", item->name),
-                      STI_F_STR("status", sti_status_name(status)), STI_F_STR("error", cause.msg));
+        kernel_log_event(
+            life->log, STI_LOG_WARN, "drain_incomplete",
+            "a plugin instance did not finish its work in time", STI_F_STR("instance", item->name),
+            STI_F_STR("status", sti_status_name(status)), STI_F_STR("error", cause.msg));
     }
     log_transition(life, item, "plugin_drained", "a plugin instance stops taking new work", since);
 }
 
-static int stop_one(struct krn_lifecycle *life, struct krn_instance *item, uint64_t due_us,
+static int stop_one(struct kernel_lifecycle *life, struct kernel_instance *item, uint64_t due_us,
                     struct sti_err *err)
 {
     struct sti_err cause = {0};
-    uint64_t since = krn_clock_us(STI_CLOCK_MONOTONIC);
+    uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
     int status = item->plugin.desc->life->stop(item->self, left_ms(due_us), &cause);
-    krn_instance_set(item, KRN_STOPPED);
-    krn_host_forget(item->services, item);
+    kernel_instance_set(item, KERNEL_STOPPED);
+    kernel_host_forget(item->services, item);
     if (status != STI_OK) {
-        krn_log_event(life->log, STI_LOG_ERROR, "stop_failed", "a plugin instance did not stop",
-                      STI_F_STR("instance", item->name),
-                      STI_F_STR("status", sti_status_name(status)), STI_F_STR("error", cause.msg));
+        kernel_log_event(life->log, STI_LOG_ERROR, "stop_failed", "a plugin instance did not stop",
+                         STI_F_STR("instance", item->name),
+                         STI_F_STR("status", sti_status_name(status)),
+                         STI_F_STR("error", cause.msg));
         return sti_err_set(err, status, "'%s' (%s): stop: %s", item->name, item->plugin.file,
                            cause.msg[0] == '\0' ? sti_status_text(status) : cause.msg);
     }
@@ -439,7 +442,7 @@ static int stop_one(struct krn_lifecycle *life, struct krn_instance *item, uint6
     return STI_OK;
 }
 
-int krn_lifecycle_stop(struct krn_lifecycle *life, uint32_t deadline_ms, struct sti_err *err)
+int kernel_lifecycle_stop(struct kernel_lifecycle *life, uint32_t deadline_ms, struct sti_err *err)
 {
     struct watchdog dog;
     int first = STI_OK;
@@ -452,15 +455,15 @@ int krn_lifecycle_stop(struct krn_lifecycle *life, uint32_t deadline_ms, struct 
     }
 
     for (size_t i = life->registry->count; i > 0; i--) {
-        struct krn_instance *item = life->order[i - 1];
-        if (krn_instance_state(item) == KRN_STARTED) {
+        struct kernel_instance *item = life->order[i - 1];
+        if (kernel_instance_state(item) == KERNEL_STARTED) {
             watchdog_set_phase(&dog, item->name, "drain");
             drain_one(life, item, drain_due);
         }
     }
     for (size_t i = life->registry->count; i > 0; i--) {
-        struct krn_instance *item = life->order[i - 1];
-        if (krn_instance_state(item) == KRN_STARTED) {
+        struct kernel_instance *item = life->order[i - 1];
+        if (kernel_instance_state(item) == KERNEL_STARTED) {
             watchdog_set_phase(&dog, item->name, "stop");
             int status = stop_one(life, item, watchdog_due_us(&dog), first == STI_OK ? err : NULL);
             if (first == STI_OK) {
@@ -472,12 +475,12 @@ int krn_lifecycle_stop(struct krn_lifecycle *life, uint32_t deadline_ms, struct 
     return first;
 }
 
-void krn_lifecycle_destroy(struct krn_lifecycle *life)
+void kernel_lifecycle_destroy(struct kernel_lifecycle *life)
 {
     for (size_t i = life->registry->count; i > 0; i--) {
-        struct krn_instance *item = life->order[i - 1];
-        int state = krn_instance_state(item);
-        if (state == KRN_CREATED || state == KRN_STOPPED) {
+        struct kernel_instance *item = life->order[i - 1];
+        int state = kernel_instance_state(item);
+        if (state == KERNEL_CREATED || state == KERNEL_STOPPED) {
             destroy_one(item);
         }
     }
@@ -485,28 +488,28 @@ void krn_lifecycle_destroy(struct krn_lifecycle *life)
 
 /* ---- retirement ---------------------------------------------------------------------------- */
 
-/* What the threads of one krn_lifecycle_retire share. It is never freed if one of them hangs. */
+/* What the threads of one kernel_lifecycle_retire share. It is never freed if one of them hangs. */
 struct retirement {
-    struct krn_lifecycle life;
+    struct kernel_lifecycle life;
     uint64_t drain_due_us, stop_due_us;
-    bool (*is_used)(void *arg, const struct krn_instance *item);
+    bool (*is_used)(void *arg, const struct kernel_instance *item);
     void *arg;
     size_t count;
     struct retiree {
         struct retirement *all;
-        struct krn_instance *item;
+        struct kernel_instance *item;
         pthread_t thread;
         bool started, stopped;
     } rows[];
 };
 
-static bool must_wait(const struct retirement *all, const struct krn_instance *item)
+static bool must_wait(const struct retirement *all, const struct kernel_instance *item)
 {
     bool needed = false;
     for (size_t i = 0; i < all->count; i++) {
-        const struct krn_instance *other = all->rows[i].item;
-        needed |=
-            krn_instance_state(other) == KRN_STARTED && krn_lifecycle_needs(other, item) != NULL;
+        const struct kernel_instance *other = all->rows[i].item;
+        needed |= kernel_instance_state(other) == KERNEL_STARTED &&
+                  kernel_lifecycle_needs(other, item) != NULL;
     }
     return needed || all->is_used(all->arg, item);
 }
@@ -538,11 +541,12 @@ static bool retiree_join(struct retiree *row)
     return true;
 }
 
-void krn_lifecycle_retire(struct krn_lifecycle *life, const struct krn_registry *list,
-                          uint32_t deadline_ms,
-                          bool (*is_used)(void *arg, const struct krn_instance *item), void *arg)
+void kernel_lifecycle_retire(struct kernel_lifecycle *life, const struct kernel_registry *list,
+                             uint32_t deadline_ms,
+                             bool (*is_used)(void *arg, const struct kernel_instance *item),
+                             void *arg)
 {
-    uint64_t now = krn_clock_us(STI_CLOCK_MONOTONIC);
+    uint64_t now = kernel_clock_us(STI_CLOCK_MONOTONIC);
     struct retirement *all = calloc(1, sizeof *all + list->count * sizeof *all->rows);
     bool joined = true;
     if (all == NULL) {
@@ -554,7 +558,7 @@ void krn_lifecycle_retire(struct krn_lifecycle *life, const struct krn_registry 
                                .is_used = is_used,
                                .arg = arg};
     for (size_t i = 0; i < list->count; i++) {
-        if (krn_instance_state(list->items[i]) == KRN_STARTED) {
+        if (kernel_instance_state(list->items[i]) == KERNEL_STARTED) {
             all->rows[all->count++] = (struct retiree){.all = all, .item = list->items[i]};
         }
     }

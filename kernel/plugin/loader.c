@@ -135,7 +135,7 @@ static int check_lifecycle(const struct sti_lifecycle *life, struct sti_err *err
 
 static int check_options(apr_pool_t *scratch, const struct sti_plugin *desc, struct sti_err *err)
 {
-    int status = krn_option_check_table(scratch, desc->options, desc->conf_size, err);
+    int status = kernel_option_check_table(scratch, desc->options, desc->conf_size, err);
     for (size_t i = 0; status == STI_OK && desc->options != NULL && desc->options[i] != NULL; i++) {
         if (strcmp(desc->options[i]->key, "file") == 0) {
             return sti_err_set(err, STI_E_PLUGIN_REFUSED,
@@ -152,7 +152,7 @@ static int check_provides(const struct sti_plugin *desc, struct sti_err *err)
             return sti_err_set(err, STI_E_PLUGIN_REFUSED, "provides: more than %d interfaces",
                                INTERFACES_MAX);
         }
-        int status = krn_interface_check(desc->provides[i], err);
+        int status = kernel_interface_check(desc->provides[i], err);
         if (status != STI_OK) {
             return status;
         }
@@ -185,22 +185,22 @@ static int check_needs(const struct sti_plugin *desc, struct sti_err *err)
             return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                                "needs: row %zu: iface is empty, expected an interface", i);
         }
-        const struct krn_interface *known = krn_interface_find(need->iface);
+        const struct kernel_interface *known = kernel_interface_find(need->iface);
         if (known != NULL && (need->major != known->major || need->minor > known->minor)) {
             return sti_err_set(
                 err, STI_E_ABI_MISMATCH,
                 "needs %s %u.%u, kernel supports %u.%u: upgrade StreamIt or rebuild the plugin",
                 need->iface, need->major, need->minor, known->major, known->minor);
         }
-        if (krn_interface_check_need(need->iface, need->major, need->minor, err) != STI_OK) {
+        if (kernel_interface_check_need(need->iface, need->major, need->minor, err) != STI_OK) {
             return STI_E_ABI_MISMATCH;
         }
     }
     return STI_OK;
 }
 
-int krn_loader_check(apr_pool_t *scratch, const struct sti_plugin *desc, size_t known,
-                     bool *optional, struct sti_err *err)
+int kernel_loader_check(apr_pool_t *scratch, const struct sti_plugin *desc, size_t known,
+                        bool *optional, struct sti_err *err)
 {
     *optional = false;
     int status = check_head(desc, known, err);
@@ -221,7 +221,7 @@ int krn_loader_check(apr_pool_t *scratch, const struct sti_plugin *desc, size_t 
 
 /* ---- the file ------------------------------------------------------------------------------ */
 
-int krn_loader_default_dir(apr_pool_t *pool, const char **dir, struct sti_err *err)
+int kernel_loader_default_dir(apr_pool_t *pool, const char **dir, struct sti_err *err)
 {
     char program[PATH_MAX];
     ssize_t len = readlink("/proc/self/exe", program, sizeof program - 1);
@@ -331,7 +331,7 @@ static int check_rights(apr_pool_t *pool, const char **path, struct sti_err *err
 }
 
 /* Map the library, and get the size of its descriptor from the symbol table. */
-static int map_library(struct krn_plugin *plugin, size_t *known, struct sti_err *err)
+static int map_library(struct kernel_plugin *plugin, size_t *known, struct sti_err *err)
 {
     int mode = RTLD_NOW | RTLD_LOCAL | (STREAMIT_SANITIZED ? RTLD_NODELETE : 0);
     (void)stat(plugin->path, &plugin->loaded);
@@ -356,17 +356,17 @@ static int map_library(struct krn_plugin *plugin, size_t *known, struct sti_err 
     return STI_OK;
 }
 
-static int refuse(struct krn_plugin *plugin, int status, struct sti_err *err)
+static int refuse(struct kernel_plugin *plugin, int status, struct sti_err *err)
 {
-    krn_loader_close(plugin);
+    kernel_loader_close(plugin);
     return sti_err_wrap(err, status, "%s", plugin->file);
 }
 
-int krn_loader_open(apr_pool_t *pool, const char *dir, const char *file, struct krn_plugin *out,
-                    struct sti_err *err)
+int kernel_loader_open(apr_pool_t *pool, const char *dir, const char *file,
+                       struct kernel_plugin *out, struct sti_err *err)
 {
     const char *slash = strrchr(file, '/');
-    *out = (struct krn_plugin){.file = slash == NULL ? file : slash + 1, .path = file};
+    *out = (struct kernel_plugin){.file = slash == NULL ? file : slash + 1, .path = file};
     if (file[0] == '\0' || (slash != NULL && file[0] != '/')) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "file '%s': expected a bare name or an absolute path", file);
@@ -386,7 +386,7 @@ int krn_loader_open(apr_pool_t *pool, const char *dir, const char *file, struct 
         status = map_library(out, &known, err);
     }
     if (status == STI_OK) {
-        status = krn_loader_check(pool, out->desc, known, &out->optional, err);
+        status = kernel_loader_check(pool, out->desc, known, &out->optional, err);
     }
     if (status != STI_OK) {
         return refuse(out, status, err);
@@ -400,15 +400,15 @@ int krn_loader_open(apr_pool_t *pool, const char *dir, const char *file, struct 
     return STI_OK;
 }
 
-int krn_loader_builtin(apr_pool_t *pool, const struct sti_plugin *desc, struct krn_plugin *out,
-                       struct sti_err *err)
+int kernel_loader_builtin(apr_pool_t *pool, const struct sti_plugin *desc,
+                          struct kernel_plugin *out, struct sti_err *err)
 {
-    *out = (struct krn_plugin){.desc = desc, .file = "built in", .path = ""};
-    int status = krn_loader_check(pool, desc, sizeof *desc, &out->optional, err);
+    *out = (struct kernel_plugin){.desc = desc, .file = "built in", .path = ""};
+    int status = kernel_loader_check(pool, desc, sizeof *desc, &out->optional, err);
     return status == STI_OK ? STI_OK : refuse(out, status, err);
 }
 
-bool krn_loader_is_loaded(const struct krn_plugin *plugin, const char *path)
+bool kernel_loader_is_loaded(const struct kernel_plugin *plugin, const char *path)
 {
     const struct stat *then = &plugin->loaded;
     struct stat now;
@@ -417,10 +417,10 @@ bool krn_loader_is_loaded(const struct krn_plugin *plugin, const char *path)
            now.st_mtim.tv_nsec == then->st_mtim.tv_nsec;
 }
 
-void krn_loader_note(apr_hash_t *mapped, const struct krn_plugin *plugin)
+void kernel_loader_note(apr_hash_t *mapped, const struct kernel_plugin *plugin)
 {
     apr_pool_t *pool = apr_hash_pool_get(mapped);
-    struct krn_plugin *known = apr_hash_get(mapped, plugin->path, APR_HASH_KEY_STRING);
+    struct kernel_plugin *known = apr_hash_get(mapped, plugin->path, APR_HASH_KEY_STRING);
     if (known == NULL) {
         known = apr_pcalloc(pool, sizeof *known);
         apr_hash_set(mapped, apr_pstrdup(pool, plugin->path), APR_HASH_KEY_STRING, known);
@@ -428,12 +428,12 @@ void krn_loader_note(apr_hash_t *mapped, const struct krn_plugin *plugin)
     known->loaded = plugin->loaded;
 }
 
-bool krn_loader_is_stale(apr_hash_t *mapped, const char *path)
+bool kernel_loader_is_stale(apr_hash_t *mapped, const char *path)
 {
     char real[PATH_MAX];
-    const struct krn_plugin *known =
+    const struct kernel_plugin *known =
         realpath(path, real) == NULL ? NULL : apr_hash_get(mapped, real, APR_HASH_KEY_STRING);
-    void *library = known == NULL || krn_loader_is_loaded(known, real)
+    void *library = known == NULL || kernel_loader_is_loaded(known, real)
                         ? NULL
                         : dlopen(real, RTLD_NOW | RTLD_LOCAL | RTLD_NOLOAD);
     if (library != NULL) {
@@ -442,7 +442,7 @@ bool krn_loader_is_stale(apr_hash_t *mapped, const char *path)
     return library != NULL;
 }
 
-void krn_loader_close(struct krn_plugin *plugin)
+void kernel_loader_close(struct kernel_plugin *plugin)
 {
     plugin->desc = NULL;
     if (plugin->library != NULL) {

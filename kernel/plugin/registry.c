@@ -5,14 +5,15 @@
 
 #include "kernel/plugin/interfaces.h"
 
-struct krn_registry *krn_registry_new(apr_pool_t *pool, size_t capacity)
+struct kernel_registry *kernel_registry_new(apr_pool_t *pool, size_t capacity)
 {
-    struct krn_registry *registry = apr_pcalloc(pool, sizeof *registry);
-    registry->items = apr_pcalloc(pool, (capacity + 1) * sizeof(struct krn_instance *));
+    struct kernel_registry *registry = apr_pcalloc(pool, sizeof *registry);
+    registry->items = apr_pcalloc(pool, (capacity + 1) * sizeof(struct kernel_instance *));
     return registry;
 }
 
-struct krn_instance *krn_registry_find(const struct krn_registry *registry, const char *name)
+struct kernel_instance *kernel_registry_find(const struct kernel_registry *registry,
+                                             const char *name)
 {
     for (size_t i = 0; i < registry->count; i++) {
         if (strcmp(registry->items[i]->name, name) == 0) {
@@ -22,8 +23,8 @@ struct krn_instance *krn_registry_find(const struct krn_registry *registry, cons
     return NULL;
 }
 
-const struct sti_iface *krn_registry_provides(const struct krn_instance *instance,
-                                              const char *iface)
+const struct sti_iface *kernel_registry_provides(const struct kernel_instance *instance,
+                                                 const char *iface)
 {
     const struct sti_plugin *desc = instance->plugin.desc;
     for (size_t i = 0; desc != NULL && desc->provides != NULL && desc->provides[i] != NULL; i++) {
@@ -34,13 +35,13 @@ const struct sti_iface *krn_registry_provides(const struct krn_instance *instanc
     return NULL;
 }
 
-static bool is_serving(const struct krn_instance *instance)
+static bool is_serving(const struct kernel_instance *instance)
 {
-    return krn_instance_state(instance) == KRN_STARTED;
+    return kernel_instance_state(instance) == KERNEL_STARTED;
 }
 
-struct sti_binding krn_registry_binding(const struct krn_instance *instance,
-                                        const struct sti_iface *vtable)
+struct sti_binding kernel_registry_binding(const struct kernel_instance *instance,
+                                           const struct sti_iface *vtable)
 {
     return (struct sti_binding){.vtable = vtable,
                                 .self = instance->self,
@@ -50,16 +51,16 @@ struct sti_binding krn_registry_binding(const struct krn_instance *instance,
 
 /* Find the provider of an interface. *several is set if no name was given and there is more than
  * one. */
-static const struct krn_instance *find(const struct krn_registry *registry, const char *iface,
-                                       const char *name, const struct krn_instance **several)
+static const struct kernel_instance *find(const struct kernel_registry *registry, const char *iface,
+                                          const char *name, const struct kernel_instance **several)
 {
-    const struct krn_instance *found = NULL;
+    const struct kernel_instance *found = NULL;
     *several = NULL;
     for (size_t i = 0; i < registry->count; i++) {
-        const struct krn_instance *item = registry->items[i];
-        if (krn_registry_provides(item, iface) == NULL ||
+        const struct kernel_instance *item = registry->items[i];
+        if (kernel_registry_provides(item, iface) == NULL ||
             (name != NULL && strcmp(item->name, name) != 0) ||
-            krn_instance_state(item) == KRN_FAILED) {
+            kernel_instance_state(item) == KERNEL_FAILED) {
             continue;
         }
         if (found != NULL) {
@@ -71,7 +72,8 @@ static const struct krn_instance *find(const struct krn_registry *registry, cons
     return found;
 }
 
-const struct sti_option *krn_registry_chooser(const struct krn_instance *who, const char *iface)
+const struct sti_option *kernel_registry_chooser(const struct kernel_instance *who,
+                                                 const char *iface)
 {
     const struct sti_plugin *desc = who->plugin.desc;
     for (size_t i = 0; desc != NULL && desc->options != NULL && desc->options[i] != NULL; i++) {
@@ -83,11 +85,12 @@ const struct sti_option *krn_registry_chooser(const struct krn_instance *who, co
     return NULL;
 }
 
-int krn_registry_refuse_several(const struct krn_registry *registry, const struct krn_instance *who,
-                                const char *iface, int status, struct sti_err *err)
+int kernel_registry_refuse_several(const struct kernel_registry *registry,
+                                   const struct kernel_instance *who, const char *iface, int status,
+                                   struct sti_err *err)
 {
-    const struct krn_instance *second, *first = find(registry, iface, NULL, &second);
-    const struct sti_option *opt = krn_registry_chooser(who, iface);
+    const struct kernel_instance *second, *first = find(registry, iface, NULL, &second);
+    const struct sti_option *opt = kernel_registry_chooser(who, iface);
     if (first == NULL || second == NULL) { /* one of them has failed meanwhile */
         return sti_err_set(err, status, "several instances provide %s", iface);
     }
@@ -101,7 +104,7 @@ int krn_registry_refuse_several(const struct krn_registry *registry, const struc
                        first->name, second->name, iface);
 }
 
-static bool is_needed(const struct krn_instance *who, const char *iface)
+static bool is_needed(const struct kernel_instance *who, const char *iface)
 {
     const struct sti_requirement *const *need = who->plugin.desc->needs;
     while (need != NULL && *need != NULL && strcmp((*need)->iface, iface) != 0) {
@@ -110,29 +113,29 @@ static bool is_needed(const struct krn_instance *who, const char *iface)
     return need != NULL && *need != NULL;
 }
 
-int krn_registry_bind(const struct krn_registry *registry, const struct krn_instance *who,
-                      const char *iface, const char *instance, uint16_t major, uint16_t minor_min,
-                      struct sti_binding *out, struct sti_err *err)
+int kernel_registry_bind(const struct kernel_registry *registry, const struct kernel_instance *who,
+                         const char *iface, const char *instance, uint16_t major,
+                         uint16_t minor_min, struct sti_binding *out, struct sti_err *err)
 {
     memset(out, 0, sizeof *out);
-    int state = krn_instance_state(who);
-    if (state != KRN_STARTING && state != KRN_STARTED) {
+    int state = kernel_instance_state(who);
+    if (state != KERNEL_STARTING && state != KERNEL_STARTED) {
         return sti_err_set(err, STI_E_PRECONDITION, "bind %s: not allowed before start", iface);
     }
-    const struct krn_instance *second;
-    const struct krn_instance *found = find(registry, iface, instance, &second);
+    const struct kernel_instance *second;
+    const struct kernel_instance *found = find(registry, iface, instance, &second);
     if (found == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "no instance%s%s%s provides %s",
                            instance == NULL ? "" : " '", instance == NULL ? "" : instance,
                            instance == NULL ? "" : "'", iface);
     }
     if (second != NULL) {
-        return krn_registry_refuse_several(registry, who, iface, STI_E_PRECONDITION, err);
+        return kernel_registry_refuse_several(registry, who, iface, STI_E_PRECONDITION, err);
     }
-    if (krn_interface_check_need(iface, major, minor_min, err) != STI_OK) {
+    if (kernel_interface_check_need(iface, major, minor_min, err) != STI_OK) {
         return STI_E_ABI_MISMATCH;
     }
-    const struct sti_iface *vtable = krn_registry_provides(found, iface);
+    const struct sti_iface *vtable = kernel_registry_provides(found, iface);
     if (vtable->major != major || vtable->minor < minor_min) {
         return sti_err_set(err, STI_E_ABI_MISMATCH,
                            "'%s' provides %s %u.%u, expected %u.%u or later: rebuild the older of "
@@ -145,30 +148,30 @@ int krn_registry_bind(const struct krn_registry *registry, const struct krn_inst
                            who->name);
     }
     if (who->plugin.path[0] != '\0' && !is_needed(who, iface)) {
-        krn_registry_find(registry, found->name)->bound_by = who;
+        kernel_registry_find(registry, found->name)->bound_by = who;
     }
-    if (found->role == KRN_RETIRED) { /* last, so that a retirement either waits or is seen */
+    if (found->role == KERNEL_RETIRED) { /* last, so that a retirement either waits or is seen */
         return sti_err_set(err, STI_E_NOT_FOUND, "a reload has just dropped '%s'", found->name);
     }
-    *out = krn_registry_binding(found, vtable);
+    *out = kernel_registry_binding(found, vtable);
     return STI_OK;
 }
 
-void krn_registry_each(const struct krn_registry *registry, const struct krn_instance *who,
-                       const char *iface,
-                       void (*visit)(void *arg, const struct sti_binding *binding), void *arg)
+void kernel_registry_each(const struct kernel_registry *registry, const struct kernel_instance *who,
+                          const char *iface,
+                          void (*visit)(void *arg, const struct sti_binding *binding), void *arg)
 {
-    bool creating = krn_instance_state(who) == KRN_LOADED;
+    bool creating = kernel_instance_state(who) == KERNEL_LOADED;
     for (size_t i = 0; i < registry->count; i++) {
-        struct krn_instance *item = registry->items[i];
-        const struct sti_iface *vtable = krn_registry_provides(item, iface);
+        struct kernel_instance *item = registry->items[i];
+        const struct sti_iface *vtable = kernel_registry_provides(item, iface);
         if (vtable == NULL) {
             continue;
         }
         item->visitors++; /* first, so that a retirement either waits for this visit or is seen */
-        if (item->role != KRN_RETIRED &&
-            (creating ? krn_instance_state(item) != KRN_FAILED : is_serving(item))) {
-            struct sti_binding binding = krn_registry_binding(item, vtable);
+        if (item->role != KERNEL_RETIRED &&
+            (creating ? kernel_instance_state(item) != KERNEL_FAILED : is_serving(item))) {
+            struct sti_binding binding = kernel_registry_binding(item, vtable);
             binding.self = creating ? NULL : binding.self;
             visit(arg, &binding);
         }

@@ -17,90 +17,93 @@
 #include "kernel/plugin/loader.h"
 #include "streamit/plugin.h"
 
-struct krn_services;
-struct krn_socket;
+struct kernel_services;
+struct kernel_socket;
 
-enum krn_instance_state {
-    KRN_LOADED = 0,
-    KRN_CREATED = 1,
-    KRN_STARTING = 2, /* inside start: may bind */
-    KRN_STARTED = 3,
-    KRN_STOPPED = 4,
-    KRN_FAILED = 5, /* an optional one that could not be created or started */
-    KRN_DESTROYED = 6
+enum kernel_instance_state {
+    KERNEL_LOADED = 0,
+    KERNEL_CREATED = 1,
+    KERNEL_STARTING = 2, /* inside start: may bind */
+    KERNEL_STARTED = 3,
+    KERNEL_STOPPED = 4,
+    KERNEL_FAILED = 5, /* an optional one that could not be created or started */
+    KERNEL_DESTROYED = 6
 };
 
 /* Only the collectors, resources, health conditions and listeners of current instances are shown. */
-enum krn_role {
-    KRN_CURRENT = 0,
-    KRN_PLANNED = 1, /* a reload has made it, and has not switched yet */
-    KRN_RETIRED = 2  /* a reload has dropped it */
+enum kernel_role {
+    KERNEL_CURRENT = 0,
+    KERNEL_PLANNED = 1, /* a reload has made it, and has not switched yet */
+    KERNEL_RETIRED = 2  /* a reload has dropped it */
 };
 
-struct krn_instance {
+struct kernel_instance {
     const char *name;    /* "storage_mmap"          */
     const char *section; /* "plugins.storage_mmap"  */
-    struct krn_plugin plugin;
+    struct kernel_plugin plugin;
     apr_pool_t *pool; /* lives from load to destroy */
     void *conf;       /* the options that it runs with; NULL if it has none */
     void *self;       /* returned by create */
     _Atomic int state;
     _Atomic int role;
-    _Atomic unsigned visitors;          /* the visits of host->each that are in progress */
-    const struct krn_registry *planned; /* what it looks up while it is planned */
+    _Atomic unsigned visitors;             /* the visits of host->each that are in progress */
+    const struct kernel_registry *planned; /* what it looks up while it is planned */
     /* NULL, or a loaded plugin that has bound it without a requirement. It then stays. */
-    const struct krn_instance *_Atomic bound_by;
+    const struct kernel_instance *_Atomic bound_by;
     bool leaving; /* the present reload removes or replaces it */
-    struct krn_socket *sockets;
+    struct kernel_socket *sockets;
     uint64_t generation;
     struct sti_host host;
-    struct krn_services *services;
-    struct krn_executor *disk_executor; /* of a storage instance on a separate disk, or NULL */
+    struct kernel_services *services;
+    struct kernel_executor *disk_executor; /* of a storage instance on a separate disk, or NULL */
 };
 
-struct krn_registry {
-    struct krn_instance **items;
+struct kernel_registry {
+    struct kernel_instance **items;
     size_t count;
 };
 
-static inline int krn_instance_state(const struct krn_instance *instance)
+static inline int kernel_instance_state(const struct kernel_instance *instance)
 {
     return atomic_load_explicit(&instance->state, memory_order_acquire);
 }
 
 /* True if what an instance reports is shown. NULL stands for the kernel. */
-static inline bool krn_instance_is_shown(const struct krn_instance *instance)
+static inline bool kernel_instance_is_shown(const struct kernel_instance *instance)
 {
-    return instance == NULL || instance->role == KRN_CURRENT;
+    return instance == NULL || instance->role == KERNEL_CURRENT;
 }
 
-static inline void krn_instance_set(struct krn_instance *instance, int state)
+static inline void kernel_instance_set(struct kernel_instance *instance, int state)
 {
     atomic_store_explicit(&instance->state, state, memory_order_release);
 }
 
 /* Make an empty registry with room for `capacity` instances. */
-struct krn_registry *krn_registry_new(apr_pool_t *pool, size_t capacity);
+struct kernel_registry *kernel_registry_new(apr_pool_t *pool, size_t capacity);
 /* The instance with this name, or NULL. */
-struct krn_instance *krn_registry_find(const struct krn_registry *registry, const char *name);
+struct kernel_instance *kernel_registry_find(const struct kernel_registry *registry,
+                                             const char *name);
 /* The binding of one of an instance's vtables. */
-struct sti_binding krn_registry_binding(const struct krn_instance *instance,
-                                        const struct sti_iface *vtable);
+struct sti_binding kernel_registry_binding(const struct kernel_instance *instance,
+                                           const struct sti_iface *vtable);
 /* The instance's vtable for an interface. @return NULL if it does not provide it */
-const struct sti_iface *krn_registry_provides(const struct krn_instance *instance,
-                                              const char *iface);
+const struct sti_iface *kernel_registry_provides(const struct kernel_instance *instance,
+                                                 const char *iface);
 /* The option of `who` that names an instance for an interface, or NULL. */
-const struct sti_option *krn_registry_chooser(const struct krn_instance *who, const char *iface);
+const struct sti_option *kernel_registry_chooser(const struct kernel_instance *who,
+                                                 const char *iface);
 /* Say that several instances provide an interface, and how `who` can choose one. @return `status` */
-int krn_registry_refuse_several(const struct krn_registry *registry, const struct krn_instance *who,
-                                const char *iface, int status, struct sti_err *err);
+int kernel_registry_refuse_several(const struct kernel_registry *registry,
+                                   const struct kernel_instance *who, const char *iface, int status,
+                                   struct sti_err *err);
 /* Implements host->bind for the instance `who`. Any thread. */
-int krn_registry_bind(const struct krn_registry *registry, const struct krn_instance *who,
-                      const char *iface, const char *instance, uint16_t major, uint16_t minor_min,
-                      struct sti_binding *out, struct sti_err *err);
+int kernel_registry_bind(const struct kernel_registry *registry, const struct kernel_instance *who,
+                         const char *iface, const char *instance, uint16_t major,
+                         uint16_t minor_min, struct sti_binding *out, struct sti_err *err);
 /* Implements host->each for the instance `who`. Any thread. */
-void krn_registry_each(const struct krn_registry *registry, const struct krn_instance *who,
-                       const char *iface,
-                       void (*visit)(void *arg, const struct sti_binding *binding), void *arg);
+void kernel_registry_each(const struct kernel_registry *registry, const struct kernel_instance *who,
+                          const char *iface,
+                          void (*visit)(void *arg, const struct sti_binding *binding), void *arg);
 
 #endif /* STREAMIT_KERNEL_PLUGIN_REGISTRY_H */

@@ -78,11 +78,11 @@ struct usage {
     _Atomic int64_t client_bytes[CLIENTS];
 };
 
-struct krn_audit {
+struct kernel_audit {
     struct sti_timer timer; /* first */
-    struct krn_audit_conf conf;
-    struct krn_executor *executor;
-    struct krn_log *log;
+    struct kernel_audit_conf conf;
+    struct kernel_executor *executor;
+    struct kernel_log *log;
     uint64_t seed;
     _Atomic uint64_t lines, refused;
     _Atomic int error;
@@ -155,14 +155,14 @@ static void key_fill(struct key *key, uint64_t seed, const struct sti_audit *eve
 }
 
 /* Schedule the writer for `due_us` or earlier. */
-static void schedule_writer(struct krn_audit *audit, uint64_t due_us)
+static void schedule_writer(struct kernel_audit *audit, uint64_t due_us)
 {
     pthread_mutex_lock(&audit->timer_mu);
     if (audit->wanted_us == 0 || due_us < audit->wanted_us) {
         audit->wanted_us = due_us;
-        if (!audit->running || krn_timer_cancel(audit->executor, &audit->timer)) {
+        if (!audit->running || kernel_timer_cancel(audit->executor, &audit->timer)) {
             audit->running = true;
-            krn_timer_arm(audit->executor, &audit->timer, due_us);
+            kernel_timer_arm(audit->executor, &audit->timer, due_us);
         }
     }
     pthread_mutex_unlock(&audit->timer_mu);
@@ -180,7 +180,7 @@ static uint32_t line_len_of(const struct key *key)
 }
 
 /* True if the total limit and the limits of the client allow one more entry. */
-static bool has_room(const struct krn_audit *audit, enum kind kind, uint32_t client,
+static bool has_room(const struct kernel_audit *audit, enum kind kind, uint32_t client,
                      uint32_t line_len, enum room room)
 {
     static const int share_eighths[] = {
@@ -197,7 +197,7 @@ static bool has_room(const struct krn_audit *audit, enum kind kind, uint32_t cli
 }
 
 /* Create an entry. @return NULL if there is no room for it */
-static struct entry *entry_new(struct krn_audit *audit, const struct key *key, enum room room)
+static struct entry *entry_new(struct kernel_audit *audit, const struct key *key, enum room room)
 {
     struct usage *usage = &audit->usage[key->kind];
     uint64_t hash = hash_of(audit->seed, key->text, key->client_len);
@@ -221,13 +221,13 @@ static struct entry *entry_new(struct krn_audit *audit, const struct key *key, e
 }
 
 /* Count an event in its entry. @return false if it needs a new entry and the table is full */
-static bool count(struct krn_audit *audit, const struct sti_audit *event, enum room room)
+static bool count(struct kernel_audit *audit, const struct sti_audit *event, enum room room)
 {
     struct key key;
     key_fill(&key, audit->seed, event);
     struct shard *shard = &audit->shards[key.hash % SHARDS];
     struct entry **at = &audit->buckets[key.hash % (BUCKETS * SHARDS)];
-    uint64_t now_us = krn_clock_us(STI_CLOCK_REALTIME);
+    uint64_t now_us = kernel_clock_us(STI_CLOCK_REALTIME);
     pthread_mutex_lock(&shard->mu);
     while (*at != NULL && ((*at)->hash != key.hash || (*at)->kind != key.kind ||
                            (*at)->len != key.len || memcmp((*at)->text, key.text, key.len) != 0)) {
@@ -247,14 +247,14 @@ static bool count(struct krn_audit *audit, const struct sti_audit *event, enum r
     }
     pthread_mutex_unlock(&shard->mu);
     if (is_new || key.kind == DONE) {
-        schedule_writer(audit, krn_clock_us(STI_CLOCK_MONOTONIC) + SOON_US);
+        schedule_writer(audit, kernel_clock_us(STI_CLOCK_MONOTONIC) + SOON_US);
     }
     return entry != NULL;
 }
 
 /* Count an allowed event once by its name, and once by its address. The machines of a large
  * application then need an entry each, and not one for each name that they use. */
-static bool count_apart(struct krn_audit *audit, const struct sti_audit *event, enum room room)
+static bool count_apart(struct kernel_audit *audit, const struct sti_audit *event, enum room room)
 {
     struct sti_audit by_name = *event, by_address = *event;
     by_name.peer = "*";
@@ -278,7 +278,7 @@ static enum room room_of(const struct sti_audit *event)
     return begins_with(event->action, "describe") ? ROOM_MOST : ROOM_NORMAL;
 }
 
-int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event)
+int kernel_audit_add(struct kernel_audit *audit, const struct sti_audit *event)
 {
     enum kind kind = kind_of(event);
     if (count(audit, event, kind == ALLOWED ? ROOM_HALF : ROOM_NORMAL) ||
@@ -304,7 +304,7 @@ int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event)
 /* ---- lines --------------------------------------------------------------------------------- */
 
 /* @locks mu of its shard held */
-static void entry_free(struct krn_audit *audit, struct entry *entry)
+static void entry_free(struct kernel_audit *audit, struct entry *entry)
 {
     struct entry **at = &audit->buckets[entry->hash % (BUCKETS * SHARDS)];
     while (*at != entry) {
@@ -318,10 +318,10 @@ static void entry_free(struct krn_audit *audit, struct entry *entry)
 }
 
 /* Collect the entries that are due, or all, and remove idle ones. @return the number of lines */
-static size_t shard_take(struct krn_audit *audit, struct shard *shard, bool all, struct line *lines,
-                         size_t max)
+static size_t shard_take(struct kernel_audit *audit, struct shard *shard, bool all,
+                         struct line *lines, size_t max)
 {
-    uint64_t now_us = krn_clock_us(STI_CLOCK_MONOTONIC);
+    uint64_t now_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
     size_t taken = 0;
     pthread_mutex_lock(&shard->mu);
     for (struct entry **at = &shard->entries; *at != NULL && taken < max;) {
@@ -356,7 +356,7 @@ static void line_print(FILE *out, const struct line *line)
                                               "listener",  "name",   "reason"};
     const char *text = line->entry->text;
     char when[64];
-    krn_log_time(line->first_us, when, sizeof when);
+    kernel_log_time(line->first_us, when, sizeof when);
     fprintf(out, "{\"time\":\"%s\",\"result\":\"%s\"", when, kinds[line->entry->kind].result);
     for (int i = 0; i < FIELDS; i++, text += strlen(text) + 1) {
         if (text[0] != '\0') {
@@ -367,11 +367,11 @@ static void line_print(FILE *out, const struct line *line)
                 shown[len] = (uint8_t)text[len] < ' ' ? '?' : text[len];
             }
             shown[len] = '\0';
-            krn_log_quote(out, shown);
+            kernel_log_quote(out, shown);
         }
     }
     if (line->count > 1) {
-        krn_log_time(line->last_us, when, sizeof when);
+        kernel_log_time(line->last_us, when, sizeof when);
         fprintf(out, ",\"last_time\":\"%s\"", when);
     }
     fprintf(out, ",\"count\":%llu}\n", (unsigned long long)line->count);
@@ -383,7 +383,7 @@ static int by_time(const void *a, const void *b)
     return (one->first_us > other->first_us) - (one->first_us < other->first_us);
 }
 
-static size_t entry_count(const struct krn_audit *audit)
+static size_t entry_count(const struct kernel_audit *audit)
 {
     int64_t sum = 0;
     for (int i = 0; i < KINDS; i++) {
@@ -407,7 +407,7 @@ static bool last_line_is_cut(const char *path)
 }
 
 /* Format the due lines into `unwritten`, which must be empty. */
-static void lines_make(struct krn_audit *audit, bool all)
+static void lines_make(struct kernel_audit *audit, bool all)
 {
     size_t max = entry_count(audit), taken = 0;
     struct line *lines = max == 0 ? NULL : malloc(max * sizeof *lines);
@@ -431,16 +431,16 @@ static void lines_make(struct krn_audit *audit, bool all)
 
 /* ---- the file ------------------------------------------------------------------------------ */
 
-static int file_open(const struct krn_audit *audit)
+static int file_open(const struct kernel_audit *audit)
 {
     return open(audit->conf.path, O_WRONLY | O_APPEND | O_CREAT | O_NONBLOCK | O_CLOEXEC, 0600);
 }
 
 /* Rename a full file to PATH.old. Links and pipes are left to the operator. After a failure the file
  * keeps growing, which is better than to lose lines. */
-static void file_rotate(struct krn_audit *audit)
+static void file_rotate(struct kernel_audit *audit)
 {
-    const struct krn_audit_conf *conf = &audit->conf;
+    const struct kernel_audit_conf *conf = &audit->conf;
     struct stat st;
     if (conf->file_bytes_max == 0 || lstat(conf->path, &st) != 0) {
         return;
@@ -454,19 +454,20 @@ static void file_rotate(struct krn_audit *audit)
         return;
     }
     if (rename(conf->path, old) == 0) {
-        krn_log_event(audit->log, STI_LOG_INFO, "audit_log_rotated",
-                      "the audit log has reached node.audit_log_bytes_max, and replaces this file",
-                      STI_F_STR("file", old));
+        kernel_log_event(
+            audit->log, STI_LOG_INFO, "audit_log_rotated",
+            "the audit log has reached node.audit_log_bytes_max, and replaces this file",
+            STI_F_STR("file", old));
     } else {
-        krn_log_event(audit->log, STI_LOG_WARN, "audit_log_failed",
-                      "cannot rename the full audit log", STI_F_STR("file", conf->path),
-                      STI_F_STR("error", strerror(errno)));
+        kernel_log_event(audit->log, STI_LOG_WARN, "audit_log_failed",
+                         "cannot rename the full audit log", STI_F_STR("file", conf->path),
+                         STI_F_STR("error", strerror(errno)));
     }
     free(old);
 }
 
 /* Append `unwritten` to the file, and sync it. @return 0 or an errno value */
-static int file_append(struct krn_audit *audit)
+static int file_append(struct kernel_audit *audit)
 {
     if (audit->sent == 0) { /* a line must not span two files */
         file_rotate(audit);
@@ -491,13 +492,13 @@ static int file_append(struct krn_audit *audit)
 /* Write `unwritten` to the file.
  * @param last  there will be no retry
  * @return false if lines remain */
-static bool lines_write(struct krn_audit *audit, bool last)
+static bool lines_write(struct kernel_audit *audit, bool last)
 {
     int error = audit->len == 0 ? 0 : file_append(audit);
     if (atomic_exchange(&audit->error, error) != error && error != 0) {
-        krn_log_event(audit->log, STI_LOG_ERROR, "audit_log_failed",
-                      "cannot write the audit log; its lines are kept and retried",
-                      STI_F_STR("file", audit->conf.path), STI_F_STR("error", strerror(error)));
+        kernel_log_event(audit->log, STI_LOG_ERROR, "audit_log_failed",
+                         "cannot write the audit log; its lines are kept and retried",
+                         STI_F_STR("file", audit->conf.path), STI_F_STR("error", strerror(error)));
     }
     if (error != 0 && !last) {
         return false;
@@ -506,7 +507,7 @@ static bool lines_write(struct krn_audit *audit, bool last)
     while (error != 0 && rest != NULL && *rest != '\0') {
         const char *line = strsep(&rest, "\n");
         if (line[0] != '\0' && (rest == NULL || rest > audit->unwritten + audit->sent)) {
-            krn_log_event(audit->log, STI_LOG_ERROR | STI_LOG_EVERY, "audit_line", line);
+            kernel_log_event(audit->log, STI_LOG_ERROR | STI_LOG_EVERY, "audit_line", line);
         }
     }
     free(audit->unwritten);
@@ -515,7 +516,7 @@ static bool lines_write(struct krn_audit *audit, bool last)
     return true;
 }
 
-static void flush(struct krn_audit *audit, bool all)
+static void flush(struct kernel_audit *audit, bool all)
 {
     pthread_mutex_lock(&audit->write_mu);
     if (lines_write(audit, all)) {
@@ -527,34 +528,34 @@ static void flush(struct krn_audit *audit, bool all)
 
 static void writer_run(struct sti_task *task)
 {
-    struct krn_audit *audit = (struct krn_audit *)(void *)task;
+    struct kernel_audit *audit = (struct kernel_audit *)(void *)task;
     pthread_mutex_lock(&audit->timer_mu);
     audit->wanted_us = 0;
     pthread_mutex_unlock(&audit->timer_mu);
     flush(audit, false);
     if (entry_count(audit) > 0) {
-        schedule_writer(audit, krn_clock_us(STI_CLOCK_MONOTONIC) + TICK_US);
+        schedule_writer(audit, kernel_clock_us(STI_CLOCK_MONOTONIC) + TICK_US);
     }
     pthread_mutex_lock(&audit->timer_mu);
     audit->running = audit->wanted_us != 0;
     if (audit->running) {
-        krn_timer_arm(audit->executor, &audit->timer, audit->wanted_us);
+        kernel_timer_arm(audit->executor, &audit->timer, audit->wanted_us);
     }
     pthread_mutex_unlock(&audit->timer_mu);
 }
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
-struct krn_audit *krn_audit_new(const struct krn_audit_conf *conf, struct krn_executor *executor,
-                                struct krn_log *log)
+struct kernel_audit *kernel_audit_new(const struct kernel_audit_conf *conf,
+                                      struct kernel_executor *executor, struct kernel_log *log)
 {
-    struct krn_audit *audit = calloc(1, sizeof *audit);
+    struct kernel_audit *audit = calloc(1, sizeof *audit);
     if (audit != NULL) {
         audit->timer.task.run = writer_run;
         audit->conf = *conf;
         audit->executor = executor;
         audit->log = log;
-        krn_host_random(NULL, &audit->seed, sizeof audit->seed);
+        kernel_host_random(NULL, &audit->seed, sizeof audit->seed);
         pthread_mutex_init(&audit->timer_mu, NULL);
         pthread_mutex_init(&audit->write_mu, NULL);
         for (size_t i = 0; i < SHARDS; i++) {
@@ -564,7 +565,7 @@ struct krn_audit *krn_audit_new(const struct krn_audit_conf *conf, struct krn_ex
     return audit;
 }
 
-int krn_audit_check(const struct krn_audit *audit, struct sti_err *err)
+int kernel_audit_check(const struct kernel_audit *audit, struct sti_err *err)
 {
     int fd = file_open(audit);
     if (fd >= 0) {
@@ -576,20 +577,20 @@ int krn_audit_check(const struct krn_audit *audit, struct sti_err *err)
     return STI_OK;
 }
 
-void krn_audit_stats(struct krn_audit *audit, struct krn_audit_stats *out)
+void kernel_audit_stats(struct kernel_audit *audit, struct kernel_audit_stats *out)
 {
-    *out = (struct krn_audit_stats){.lines = audit->lines,
-                                    .entries = entry_count(audit),
-                                    .refused = audit->refused,
-                                    .error = audit->error};
+    *out = (struct kernel_audit_stats){.lines = audit->lines,
+                                       .entries = entry_count(audit),
+                                       .refused = audit->refused,
+                                       .error = audit->error};
 }
 
-void krn_audit_flush(struct krn_audit *audit)
+void kernel_audit_flush(struct kernel_audit *audit)
 {
     flush(audit, true);
 }
 
-void krn_audit_free(struct krn_audit *audit)
+void kernel_audit_free(struct kernel_audit *audit)
 {
     if (audit == NULL) {
         return;

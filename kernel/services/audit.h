@@ -22,7 +22,7 @@
  * is left at the end goes to the node's log. A crash loses the counts that were not due yet. The
  * file is opened for each write, so it can be rotated by renaming it.
  *
- * Threads. krn_audit_add on any thread: it takes one of several mutexes and does no I/O. A task of
+ * Threads. kernel_audit_add on any thread: it takes one of several mutexes and does no I/O. A task of
  * the executor writes and syncs, and only that task removes entries.
  */
 #ifndef STREAMIT_KERNEL_SERVICES_AUDIT_H
@@ -31,15 +31,15 @@
 #include "kernel/services/executor.h"
 #include "kernel/services/log.h"
 
-struct krn_audit;
+struct kernel_audit;
 
-struct krn_audit_conf {
-    const char *path; /* valid until krn_audit_free */
+struct kernel_audit_conf {
+    const char *path; /* valid until kernel_audit_free */
     int64_t repeat_ms, entries_max, bytes_per_client_max;
     int64_t file_bytes_max; /* a file of this size replaces PATH.old; 0: never */
 };
 
-struct krn_audit_stats {
+struct kernel_audit_stats {
     uint64_t lines;   /* since the start */
     uint64_t entries; /* in the table */
     uint64_t refused; /* allowed events that found the table full */
@@ -48,16 +48,16 @@ struct krn_audit_stats {
 
 /* Create an audit log. The file is not touched before the first event. @return NULL: out of memory
  */
-struct krn_audit *krn_audit_new(const struct krn_audit_conf *conf, struct krn_executor *executor,
-                                struct krn_log *log);
+struct kernel_audit *kernel_audit_new(const struct kernel_audit_conf *conf,
+                                      struct kernel_executor *executor, struct kernel_log *log);
 /* Check that the file can be opened. A full disk is no error. @return STI_OK, STI_E_CONFIG */
-int krn_audit_check(const struct krn_audit *audit, struct sti_err *err);
+int kernel_audit_check(const struct kernel_audit *audit, struct sti_err *err);
 /* The service `audit` of struct sti_host. */
-int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event);
-void krn_audit_stats(struct krn_audit *audit, struct krn_audit_stats *out);
+int kernel_audit_add(struct kernel_audit *audit, const struct sti_audit *event);
+void kernel_audit_stats(struct kernel_audit *audit, struct kernel_audit_stats *out);
 /* Write all counts now, on this thread. */
-void krn_audit_flush(struct krn_audit *audit);
+void kernel_audit_flush(struct kernel_audit *audit);
 /* Flush and free, after the executor has ended. NULL is ignored. */
-void krn_audit_free(struct krn_audit *audit);
+void kernel_audit_free(struct kernel_audit *audit);
 
 #endif /* STREAMIT_KERNEL_SERVICES_AUDIT_H */

@@ -27,7 +27,7 @@ struct lane {
     uint32_t running;      /* threads that run its tasks */
 };
 
-struct krn_executor {
+struct kernel_executor {
     pthread_mutex_t mu;    /* protects the queue and the thread counts */
     sem_t wakes;           /* posted once for each idle thread that must wake up */
     struct lane node_lane; /* tasks and strands without an owner */
@@ -51,7 +51,7 @@ struct krn_executor {
     pthread_t timer_thread;
 
     char *disk; /* in a child: the name of its storage instance */
-    struct krn_executor
+    struct kernel_executor
         *_Atomic next; /* the list of children; it starts at the parent, and only grows */
 
     _Atomic uint64_t owners[LANES]; /* of the lanes: see client_key_slot */
@@ -63,7 +63,7 @@ struct strand {
     struct sti_task task;             /* represents the strand in the executor's queue */
     _Atomic(struct sti_task *) inbox; /* newest first; IDLE or ends in BUSY                */
     struct sti_task *ready;           /* oldest first; owned by the thread that runs it    */
-    struct krn_executor *executor;
+    struct kernel_executor *executor;
 };
 _Static_assert(sizeof(struct strand) <= STRAND_DISK_WORD * sizeof(uint64_t),
                "a strand fits its words");
@@ -74,7 +74,7 @@ static struct sti_task busy_mark; /* ends an inbox of a strand that is queued or
 
 static _Thread_local struct strand *running_strand;
 
-uint64_t krn_clock_us(int clock_id)
+uint64_t kernel_clock_us(int clock_id)
 {
     struct timespec ts;
     clock_gettime(clock_id == STI_CLOCK_REALTIME ? CLOCK_REALTIME : CLOCK_MONOTONIC, &ts);
@@ -84,7 +84,7 @@ uint64_t krn_clock_us(int clock_id)
 /* ---- lanes --------------------------------------------------------------------------------- */
 
 /* Return the lane whose turn it is, or NULL if no task may start. @locks ex->mu held */
-static struct lane *lane_next(struct krn_executor *ex)
+static struct lane *lane_next(struct kernel_executor *ex)
 {
     STI_ASSERT_LOCKED(&ex->mu);
     struct lane *node_lane = ex->node_lane.head != NULL ? &ex->node_lane : NULL;
@@ -101,7 +101,7 @@ static struct lane *lane_next(struct krn_executor *ex)
 }
 
 /* Take the first task of a lane, and end the lane's turn. @locks ex->mu held */
-static struct sti_task *lane_take(struct krn_executor *ex, struct lane *lane)
+static struct sti_task *lane_take(struct kernel_executor *ex, struct lane *lane)
 {
     STI_ASSERT_LOCKED(&ex->mu);
     struct sti_task *task = lane->head;
@@ -118,7 +118,7 @@ static struct sti_task *lane_take(struct krn_executor *ex, struct lane *lane)
 }
 
 /* @locks ex->mu held */
-static void lane_add(struct krn_executor *ex, uint64_t owner, struct sti_task *task)
+static void lane_add(struct kernel_executor *ex, uint64_t owner, struct sti_task *task)
 {
     STI_ASSERT_LOCKED(&ex->mu);
     struct lane *lane =
@@ -137,12 +137,12 @@ static void lane_add(struct krn_executor *ex, uint64_t owner, struct sti_task *t
 
 /* ---- pool ---------------------------------------------------------------------------------- */
 
-static void run_measured(struct krn_executor *ex, struct sti_task *task, uint64_t posted_us)
+static void run_measured(struct kernel_executor *ex, struct sti_task *task, uint64_t posted_us)
 {
-    uint64_t begin_us = krn_clock_us(STI_CLOCK_MONOTONIC);
+    uint64_t begin_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
     sti_histogram_record(ex->wait_us, begin_us - posted_us);
     task->run(task);
-    sti_histogram_record(ex->run_us, krn_clock_us(STI_CLOCK_MONOTONIC) - begin_us);
+    sti_histogram_record(ex->run_us, kernel_clock_us(STI_CLOCK_MONOTONIC) - begin_us);
 }
 
 static void *worker_main(void *arg);
@@ -151,7 +151,7 @@ static void *worker_main(void *arg);
  * thread calls this again after it has taken its task, so few threads run short tasks.
  * @return true if the caller must post `wakes` after it has unlocked
  * @locks ex->mu held */
-static bool wake_thread(struct krn_executor *ex)
+static bool wake_thread(struct kernel_executor *ex)
 {
     STI_ASSERT_LOCKED(&ex->mu);
     if (ex->waking || ex->stopping || lane_next(ex) == NULL) {
@@ -172,7 +172,7 @@ static bool wake_thread(struct krn_executor *ex)
 
 static void *worker_main(void *arg)
 {
-    struct krn_executor *ex = arg;
+    struct kernel_executor *ex = arg;
     pthread_mutex_lock(&ex->mu);
     ex->waking = false;
     for (;;) {
@@ -214,10 +214,10 @@ static void *worker_main(void *arg)
     return NULL;
 }
 
-int krn_executor_new(struct krn_executor **out, uint32_t threads_max, struct sti_err *err)
+int kernel_executor_new(struct kernel_executor **out, uint32_t threads_max, struct sti_err *err)
 {
     *out = NULL;
-    struct krn_executor *ex = calloc(1, sizeof *ex);
+    struct kernel_executor *ex = calloc(1, sizeof *ex);
     if (ex == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "executor: out of memory");
     }
@@ -234,7 +234,7 @@ int krn_executor_new(struct krn_executor **out, uint32_t threads_max, struct sti
     int rc = pthread_create(&ex->threads[0], NULL, worker_main, ex);
     ex->thread_count = rc == 0 ? 1 : 0; /* the thread reads this only after a post */
     if (rc != 0) {
-        krn_executor_free(ex);
+        kernel_executor_free(ex);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "executor: cannot start a thread: %s",
                            strerror(rc));
     }
@@ -242,21 +242,21 @@ int krn_executor_new(struct krn_executor **out, uint32_t threads_max, struct sti
     return STI_OK;
 }
 
-void krn_executor_measure(struct krn_executor *ex, struct sti_histogram *wait_us,
-                          struct sti_histogram *run_us)
+void kernel_executor_measure(struct kernel_executor *ex, struct sti_histogram *wait_us,
+                             struct sti_histogram *run_us)
 {
     ex->wait_us = wait_us;
     ex->run_us = run_us;
 }
 
 /* Return the child for a storage instance, or `ex` if there is none. `instance` may be NULL. */
-static struct krn_executor *child_find(struct krn_executor *ex, const char *instance)
+static struct kernel_executor *child_find(struct kernel_executor *ex, const char *instance)
 {
     if (instance == NULL) {
         return ex;
     }
 
-    for (struct krn_executor *child = ex->next; child != NULL; child = child->next) {
+    for (struct kernel_executor *child = ex->next; child != NULL; child = child->next) {
         if (strcmp(child->disk, instance) == 0) {
             return child;
         }
@@ -264,33 +264,33 @@ static struct krn_executor *child_find(struct krn_executor *ex, const char *inst
     return ex;
 }
 
-int krn_executor_for_disk(struct krn_executor *ex, const char *instance, struct krn_executor **out,
-                          struct sti_err *err)
+int kernel_executor_for_disk(struct kernel_executor *ex, const char *instance,
+                             struct kernel_executor **out, struct sti_err *err)
 {
     *out = child_find(ex, instance);
     if (*out != ex) {
         return STI_OK;
     }
 
-    struct krn_executor *child;
-    int rc = krn_executor_new(&child, ex->threads_max, err);
+    struct kernel_executor *child;
+    int rc = kernel_executor_new(&child, ex->threads_max, err);
     if (child == NULL) {
         return rc;
     }
     child->disk = strdup(instance);
     if (child->disk == NULL) {
-        krn_executor_free(child);
+        kernel_executor_free(child);
         return sti_err_set(err, STI_E_NO_MEMORY, "executor: out of memory");
     }
 
-    krn_executor_measure(child, ex->wait_us, ex->run_us);
+    kernel_executor_measure(child, ex->wait_us, ex->run_us);
     child->next = ex->next;
     ex->next = child;
     *out = child;
     return STI_OK;
 }
 
-static void threads_join(struct krn_executor *ex)
+static void threads_join(struct kernel_executor *ex)
 {
     pthread_mutex_lock(&ex->timer_mu);
     ex->timer_stopping = true;
@@ -312,7 +312,7 @@ static void threads_join(struct krn_executor *ex)
     }
 }
 
-static void executor_destroy(struct krn_executor *ex)
+static void executor_destroy(struct kernel_executor *ex)
 {
     (void)sem_destroy(&ex->wakes);
     pthread_cond_destroy(&ex->timer_wake);
@@ -324,32 +324,32 @@ static void executor_destroy(struct krn_executor *ex)
     free(ex);
 }
 
-void krn_executor_free(struct krn_executor *ex)
+void kernel_executor_free(struct kernel_executor *ex)
 {
     if (ex == NULL) {
         return;
     }
 
     /* The last tasks of a child may still post to the parent. */
-    for (struct krn_executor *child = ex->next; child != NULL; child = child->next) {
+    for (struct kernel_executor *child = ex->next; child != NULL; child = child->next) {
         threads_join(child);
     }
     threads_join(ex);
 
     while (ex != NULL) {
-        struct krn_executor *next = ex->next;
+        struct kernel_executor *next = ex->next;
         executor_destroy(ex);
         ex = next;
     }
 }
 
-static void post_for(struct krn_executor *ex, uint64_t owner, struct sti_task *task)
+static void post_for(struct kernel_executor *ex, uint64_t owner, struct sti_task *task)
 {
     pthread_mutex_lock(&ex->mu);
     lane_add(ex, owner, task);
     if (ex->wait_us != NULL && ex->posts++ % PROBE_EVERY == 0 && ex->probe == NULL) {
         ex->probe = task;
-        ex->probe_us = krn_clock_us(STI_CLOCK_MONOTONIC);
+        ex->probe_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
     }
     bool wake = wake_thread(ex);
     pthread_mutex_unlock(&ex->mu);
@@ -358,7 +358,7 @@ static void post_for(struct krn_executor *ex, uint64_t owner, struct sti_task *t
     }
 }
 
-void krn_executor_post(struct krn_executor *ex, struct sti_task *task)
+void kernel_executor_post(struct kernel_executor *ex, struct sti_task *task)
 {
     post_for(ex, 0, task);
 }
@@ -393,7 +393,7 @@ static void strand_gather(struct strand *s)
 }
 
 /* Run one task of a strand. The calling thread may be inside a task of another strand.
- * @return false if the task called krn_strand_fini: the memory of the strand may be gone */
+ * @return false if the task called kernel_strand_fini: the memory of the strand may be gone */
 static bool strand_run_task(struct strand *s, struct sti_task *task)
 {
     struct sti_strand *strand = (struct sti_strand *)(void *)s;
@@ -435,7 +435,7 @@ static void strand_run(struct sti_task *self)
     strand_queue(s);
 }
 
-void krn_strand_init(struct krn_executor *ex, struct sti_strand *strand)
+void kernel_strand_init(struct kernel_executor *ex, struct sti_strand *strand)
 {
     memset(strand, 0, sizeof *strand);
     struct strand *s = strand_of(strand);
@@ -444,7 +444,7 @@ void krn_strand_init(struct krn_executor *ex, struct sti_strand *strand)
     atomic_init(&s->inbox, IDLE);
 }
 
-void krn_strand_post(struct sti_strand *strand, struct sti_task *task)
+void kernel_strand_post(struct sti_strand *strand, struct sti_task *task)
 {
     struct strand *s = strand_of(strand);
     struct sti_task *old = atomic_load_explicit(&s->inbox, memory_order_relaxed);
@@ -457,7 +457,7 @@ void krn_strand_post(struct sti_strand *strand, struct sti_task *task)
     }
 }
 
-bool krn_strand_try_run(struct sti_strand *strand, struct sti_task *task)
+bool kernel_strand_try_run(struct sti_strand *strand, struct sti_task *task)
 {
     struct strand *s = strand_of(strand);
     struct sti_task *expected = IDLE;
@@ -474,7 +474,7 @@ bool krn_strand_try_run(struct sti_strand *strand, struct sti_task *task)
     return true;
 }
 
-void krn_strand_fini(struct sti_strand *strand)
+void kernel_strand_fini(struct sti_strand *strand)
 {
     if (running_strand == strand_of(strand)) {
         running_strand = NULL;
@@ -483,13 +483,13 @@ void krn_strand_fini(struct sti_strand *strand)
 
 /* ---- timers: a binary heap, positions kept in words[0] ------------------------------------- */
 
-static void heap_place(struct krn_executor *ex, size_t pos, struct sti_timer *timer)
+static void heap_place(struct kernel_executor *ex, size_t pos, struct sti_timer *timer)
 {
     ex->heap[pos] = timer;
     timer->words[0] = pos;
 }
 
-static void heap_up(struct krn_executor *ex, size_t pos)
+static void heap_up(struct kernel_executor *ex, size_t pos)
 {
     struct sti_timer *timer = ex->heap[pos];
     while (pos > 1 && ex->heap[pos / 2]->due_us > timer->due_us) {
@@ -499,7 +499,7 @@ static void heap_up(struct krn_executor *ex, size_t pos)
     heap_place(ex, pos, timer);
 }
 
-static void heap_down(struct krn_executor *ex, size_t pos)
+static void heap_down(struct kernel_executor *ex, size_t pos)
 {
     struct sti_timer *timer = ex->heap[pos];
     for (;;) {
@@ -519,7 +519,7 @@ static void heap_down(struct krn_executor *ex, size_t pos)
     heap_place(ex, pos, timer);
 }
 
-static void heap_remove(struct krn_executor *ex, struct sti_timer *timer)
+static void heap_remove(struct kernel_executor *ex, struct sti_timer *timer)
 {
     size_t pos = (size_t)timer->words[0];
     struct sti_timer *last = ex->heap[ex->heap_count--];
@@ -531,7 +531,7 @@ static void heap_remove(struct krn_executor *ex, struct sti_timer *timer)
     }
 }
 
-static void timer_wait(struct krn_executor *ex)
+static void timer_wait(struct kernel_executor *ex)
 {
     if (ex->heap_count == 0) {
         pthread_cond_wait(&ex->timer_wake, &ex->timer_mu);
@@ -545,10 +545,10 @@ static void timer_wait(struct krn_executor *ex)
 
 static void *timer_main(void *arg)
 {
-    struct krn_executor *ex = arg;
+    struct kernel_executor *ex = arg;
     pthread_mutex_lock(&ex->timer_mu);
     while (!ex->timer_stopping) {
-        if (ex->heap_count == 0 || ex->heap[1]->due_us > krn_clock_us(STI_CLOCK_MONOTONIC)) {
+        if (ex->heap_count == 0 || ex->heap[1]->due_us > kernel_clock_us(STI_CLOCK_MONOTONIC)) {
             timer_wait(ex);
             continue;
         }
@@ -558,9 +558,9 @@ static void *timer_main(void *arg)
         /* Post under the lock. After a failed cancel, the caller may then rely on the task being
          * posted, and end the strand after it. From here on the timer belongs to its task. */
         if (strand != NULL) {
-            krn_strand_post(strand, &timer->task);
+            kernel_strand_post(strand, &timer->task);
         } else {
-            krn_executor_post(ex, &timer->task);
+            kernel_executor_post(ex, &timer->task);
         }
     }
     pthread_mutex_unlock(&ex->timer_mu);
@@ -570,7 +570,7 @@ static void *timer_main(void *arg)
 /* Make space for one more timer, by doubling the heap. Arming a timer cannot fail, so the process
  * aborts if memory runs out.
  * @locks ex->timer_mu held */
-static void heap_reserve(struct krn_executor *ex)
+static void heap_reserve(struct kernel_executor *ex)
 {
     STI_ASSERT_LOCKED(&ex->timer_mu);
     if (ex->heap_count + 1 < ex->heap_capacity) {
@@ -585,7 +585,7 @@ static void heap_reserve(struct krn_executor *ex)
     ex->heap_capacity = capacity;
 }
 
-void krn_timer_arm(struct krn_executor *ex, struct sti_timer *timer, uint64_t due_us)
+void kernel_timer_arm(struct kernel_executor *ex, struct sti_timer *timer, uint64_t due_us)
 {
     pthread_mutex_lock(&ex->timer_mu);
     heap_reserve(ex);
@@ -600,7 +600,7 @@ void krn_timer_arm(struct krn_executor *ex, struct sti_timer *timer, uint64_t du
     pthread_mutex_unlock(&ex->timer_mu);
 }
 
-bool krn_timer_cancel(struct krn_executor *ex, struct sti_timer *timer)
+bool kernel_timer_cancel(struct kernel_executor *ex, struct sti_timer *timer)
 {
     pthread_mutex_lock(&ex->timer_mu);
     bool armed = timer->words[0] != 0;
@@ -611,9 +611,9 @@ bool krn_timer_cancel(struct krn_executor *ex, struct sti_timer *timer)
     return armed;
 }
 
-void krn_executor_stats(struct krn_executor *ex, struct krn_executor_stats *out)
+void kernel_executor_stats(struct kernel_executor *ex, struct kernel_executor_stats *out)
 {
-    *out = (struct krn_executor_stats){0};
+    *out = (struct kernel_executor_stats){0};
     for (; ex != NULL; ex = ex->next) {
         pthread_mutex_lock(&ex->mu);
         out->threads += ex->thread_count;

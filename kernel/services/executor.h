@@ -31,10 +31,10 @@
 
 #include "streamit/plugin.h"
 
-struct krn_executor;
+struct kernel_executor;
 
 /* Statistics for metrics. */
-struct krn_executor_stats {
+struct kernel_executor_stats {
     uint64_t tasks_run;    /* since the start */
     uint32_t threads;      /* running */
     uint32_t threads_idle; /* waiting for work */
@@ -44,33 +44,33 @@ struct krn_executor_stats {
 
 /* Record for one in PROBE_EVERY queued tasks how long it waits for a thread and how long it runs,
  * in microseconds. One turn of a strand counts as one task. Call this before the first post. */
-void krn_executor_measure(struct krn_executor *executor, struct sti_histogram *wait_us,
-                          struct sti_histogram *run_us);
+void kernel_executor_measure(struct kernel_executor *executor, struct sti_histogram *wait_us,
+                             struct sti_histogram *run_us);
 
 /* Create an executor and start its first thread.
  * @param threads_max  1 to 1024
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED */
-int krn_executor_new(struct krn_executor **out, uint32_t threads_max, struct sti_err *err);
+int kernel_executor_new(struct kernel_executor **out, uint32_t threads_max, struct sti_err *err);
 /* Run the queued tasks, drop armed timers, and end the threads. Only its own tasks may still post.
  */
-void krn_executor_free(struct krn_executor *executor);
+void kernel_executor_free(struct kernel_executor *executor);
 
 /* Get the child executor of a storage instance, or create it. It is freed with `executor`.
- * @return as krn_executor_new @thread main */
-int krn_executor_for_disk(struct krn_executor *executor, const char *instance,
-                          struct krn_executor **out, struct sti_err *err);
+ * @return as kernel_executor_new @thread main */
+int kernel_executor_for_disk(struct kernel_executor *executor, const char *instance,
+                             struct kernel_executor **out, struct sti_err *err);
 
 /* These implement the services of the same names in struct sti_host. Any thread. */
-void krn_executor_post(struct krn_executor *executor, struct sti_task *task);
-void krn_strand_init(struct krn_executor *executor, struct sti_strand *strand);
-void krn_strand_post(struct sti_strand *strand, struct sti_task *task);
-bool krn_strand_try_run(struct sti_strand *strand, struct sti_task *task);
-void krn_strand_fini(struct sti_strand *strand);
-void krn_timer_arm(struct krn_executor *executor, struct sti_timer *timer, uint64_t due_us);
-bool krn_timer_cancel(struct krn_executor *executor, struct sti_timer *timer);
+void kernel_executor_post(struct kernel_executor *executor, struct sti_task *task);
+void kernel_strand_init(struct kernel_executor *executor, struct sti_strand *strand);
+void kernel_strand_post(struct sti_strand *strand, struct sti_task *task);
+bool kernel_strand_try_run(struct sti_strand *strand, struct sti_task *task);
+void kernel_strand_fini(struct sti_strand *strand);
+void kernel_timer_arm(struct kernel_executor *executor, struct sti_timer *timer, uint64_t due_us);
+bool kernel_timer_cancel(struct kernel_executor *executor, struct sti_timer *timer);
 
-void krn_executor_stats(struct krn_executor *executor, struct krn_executor_stats *out);
+void kernel_executor_stats(struct kernel_executor *executor, struct kernel_executor_stats *out);
 /* Read a clock (enum sti_clock), in microseconds. */
-uint64_t krn_clock_us(int clock_id);
+uint64_t kernel_clock_us(int clock_id);
 
 #endif /* STREAMIT_KERNEL_SERVICES_EXECUTOR_H */

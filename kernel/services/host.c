@@ -15,12 +15,12 @@
 #include "streamit/auth.h"
 #include "streamit/peer.h"
 
-static struct krn_instance *instance_of(void *ctx)
+static struct kernel_instance *instance_of(void *ctx)
 {
     return ctx;
 }
 
-static struct krn_services *services_of(void *ctx)
+static struct kernel_services *services_of(void *ctx)
 {
     return instance_of(ctx)->services;
 }
@@ -30,32 +30,32 @@ static struct krn_services *services_of(void *ctx)
 static void host_log(void *ctx, int level, const char *event, const char *msg,
                      const struct sti_field *const *fields)
 {
-    krn_log_write(services_of(ctx)->log, level, instance_of(ctx)->name, event, msg, fields);
+    kernel_log_write(services_of(ctx)->log, level, instance_of(ctx)->name, event, msg, fields);
 }
 
 static bool host_log_enabled(void *ctx, int level)
 {
-    return krn_log_enabled(services_of(ctx)->log, instance_of(ctx)->name, level);
+    return kernel_log_enabled(services_of(ctx)->log, instance_of(ctx)->name, level);
 }
 
 static void host_log_visit(void *ctx, uint64_t after,
                            void (*visit)(void *arg, uint64_t number, const char *line), void *arg)
 {
-    krn_log_visit(services_of(ctx)->log, after, visit, arg);
+    kernel_log_visit(services_of(ctx)->log, after, visit, arg);
 }
 
 static int host_audit(void *ctx, const struct sti_audit *event)
 {
-    return krn_audit_add(services_of(ctx)->audit, event);
+    return kernel_audit_add(services_of(ctx)->audit, event);
 }
 
 static uint64_t host_clock_us(void *ctx, int clock_id)
 {
     (void)ctx;
-    return krn_clock_us(clock_id);
+    return kernel_clock_us(clock_id);
 }
 
-void krn_host_random(void *ctx, void *buf, size_t len)
+void kernel_host_random(void *ctx, void *buf, size_t len)
 {
     (void)ctx;
     char *at = buf;
@@ -71,48 +71,48 @@ void krn_host_random(void *ctx, void *buf, size_t len)
 
 /* ---- executor ------------------------------------------------------------------------------ */
 
-static struct krn_executor *executor_of(void *ctx)
+static struct kernel_executor *executor_of(void *ctx)
 {
-    struct krn_executor *own = instance_of(ctx)->disk_executor;
+    struct kernel_executor *own = instance_of(ctx)->disk_executor;
     return own != NULL ? own : services_of(ctx)->executor;
 }
 
 static void host_post(void *ctx, struct sti_task *task)
 {
-    krn_executor_post(executor_of(ctx), task);
+    kernel_executor_post(executor_of(ctx), task);
 }
 
 static void host_strand_init(void *ctx, struct sti_strand *strand)
 {
-    krn_strand_init(executor_of(ctx), strand);
+    kernel_strand_init(executor_of(ctx), strand);
 }
 
 static void host_strand_post(void *ctx, struct sti_strand *strand, struct sti_task *task)
 {
     (void)ctx;
-    krn_strand_post(strand, task);
+    kernel_strand_post(strand, task);
 }
 
 static bool host_strand_try_run(void *ctx, struct sti_strand *strand, struct sti_task *task)
 {
     (void)ctx;
-    return krn_strand_try_run(strand, task);
+    return kernel_strand_try_run(strand, task);
 }
 
 static void host_strand_fini(void *ctx, struct sti_strand *strand)
 {
     (void)ctx;
-    krn_strand_fini(strand);
+    kernel_strand_fini(strand);
 }
 
 static void host_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
 {
-    krn_timer_arm(executor_of(ctx), timer, due_us);
+    kernel_timer_arm(executor_of(ctx), timer, due_us);
 }
 
 static bool host_timer_cancel(void *ctx, struct sti_timer *timer)
 {
-    return krn_timer_cancel(executor_of(ctx), timer);
+    return kernel_timer_cancel(executor_of(ctx), timer);
 }
 
 /* ---- metrics ------------------------------------------------------------------------------- */
@@ -120,10 +120,10 @@ static bool host_timer_cancel(void *ctx, struct sti_timer *timer)
 static struct sti_metric *host_metric(void *ctx, int type, const char *name, const char *labels,
                                       const char *help)
 {
-    struct krn_metrics *all = services_of(ctx)->metrics;
-    struct sti_metric *metric = krn_metrics_value(all, type, name, labels, help);
+    struct kernel_metrics *all = services_of(ctx)->metrics;
+    struct sti_metric *metric = kernel_metrics_value(all, type, name, labels, help);
     if (metric != NULL && type == STI_METRIC_GAUGE) {
-        krn_metrics_own(all, metric, ctx);
+        kernel_metrics_own(all, metric, ctx);
     }
     return metric;
 }
@@ -131,20 +131,21 @@ static struct sti_metric *host_metric(void *ctx, int type, const char *name, con
 static struct sti_histogram *host_histogram(void *ctx, const char *name, const char *labels,
                                             const char *help)
 {
-    return krn_metrics_histogram(services_of(ctx)->metrics, name, labels, help);
+    return kernel_metrics_histogram(services_of(ctx)->metrics, name, labels, help);
 }
 
 /* Visit the kernel's own metrics, which are computed at each visit. The exporter adds those of the
  * process. */
-static void visit_own(struct krn_services *s, const struct sti_metrics_visitor *visitor, void *arg)
+static void visit_own(struct kernel_services *s, const struct sti_metrics_visitor *visitor,
+                      void *arg)
 {
-    struct krn_executor_stats ex;
-    struct krn_log_stats log;
-    struct krn_audit_stats audit;
+    struct kernel_executor_stats ex;
+    struct kernel_log_stats log;
+    struct kernel_audit_stats audit;
     char labels[128];
-    krn_executor_stats(s->executor, &ex);
-    krn_log_stats(s->log, &log);
-    krn_audit_stats(s->audit, &audit);
+    kernel_executor_stats(s->executor, &ex);
+    kernel_log_stats(s->log, &log);
+    kernel_audit_stats(s->audit, &audit);
     (void)snprintf(labels, sizeof labels, "version=\"%s\",commit=\"%s\",node=\"%" PRId32 "\"",
                    s->node.version, s->node.commit, s->node.node_id);
     const struct {
@@ -158,7 +159,7 @@ static void visit_own(struct krn_services *s, const struct sti_metrics_visitor *
          "State of the node: 0 starting, 1 ready, 2 draining, 3 stopped.",
          (double)atomic_load(&s->state)},
         {STI_METRIC_GAUGE, "streamit_uptime_seconds", "", "Seconds since the start of the node.",
-         (double)(krn_clock_us(STI_CLOCK_MONOTONIC) - s->node.started_us) / 1e6},
+         (double)(kernel_clock_us(STI_CLOCK_MONOTONIC) - s->node.started_us) / 1e6},
         {STI_METRIC_GAUGE, "streamit_executor_threads", "", "Executor threads.", ex.threads},
         {STI_METRIC_GAUGE, "streamit_executor_threads_idle", "", "Idle executor threads.",
          ex.threads_idle},
@@ -183,13 +184,13 @@ static void visit_own(struct krn_services *s, const struct sti_metrics_visitor *
         {STI_METRIC_GAUGE, "streamit_audit_failing", "", "1 while the audit log cannot be written.",
          audit.error != 0},
         {STI_METRIC_GAUGE, "streamit_metrics_bytes", "",
-         "Bytes of memory used by the metrics registry.", (double)krn_metrics_bytes(s->metrics)},
+         "Bytes of memory used by the metrics registry.", (double)kernel_metrics_bytes(s->metrics)},
         {STI_METRIC_GAUGE, "streamit_metrics_values", "", "Values in the metrics registry.",
-         (double)krn_metrics_count(s->metrics)},
+         (double)kernel_metrics_count(s->metrics)},
         {STI_METRIC_COUNTER, "streamit_metrics_refused_total", "",
          "Metrics refused because the registry was full, the name was invalid, or the type was "
          "different.",
-         (double)krn_metrics_refused(s->metrics)},
+         (double)kernel_metrics_refused(s->metrics)},
     };
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         visitor->value(arg, rows[i].type, rows[i].name, rows[i].labels, rows[i].help,
@@ -199,29 +200,29 @@ static void visit_own(struct krn_services *s, const struct sti_metrics_visitor *
 
 static void host_metrics_visit(void *ctx, const struct sti_metrics_visitor *visitor, void *arg)
 {
-    struct krn_services *s = services_of(ctx);
+    struct kernel_services *s = services_of(ctx);
     if (visitor->value != NULL) {
         visit_own(s, visitor, arg);
-        krn_resources_visit_metrics(&s->resources, visitor, arg);
+        kernel_resources_visit_metrics(&s->resources, visitor, arg);
     }
-    krn_metrics_visit(s->metrics, visitor, arg);
+    kernel_metrics_visit(s->metrics, visitor, arg);
 }
 
 static void host_resource_add(void *ctx, struct sti_meter *resource)
 {
-    krn_resources_add(&services_of(ctx)->resources, resource, ctx);
+    kernel_resources_add(&services_of(ctx)->resources, resource, ctx);
 }
 
 static void host_resource_remove(void *ctx, struct sti_meter *resource)
 {
-    krn_resources_remove(&services_of(ctx)->resources, resource);
+    kernel_resources_remove(&services_of(ctx)->resources, resource);
 }
 
 static void host_limit_reached(void *ctx, const char *option, const char *client)
 {
-    const struct krn_instance *instance = ctx;
-    if (krn_resources_limit_reached(&instance->services->resources, instance->name, option, client,
-                                    krn_clock_us(STI_CLOCK_MONOTONIC))) {
+    const struct kernel_instance *instance = ctx;
+    if (kernel_resources_limit_reached(&instance->services->resources, instance->name, option,
+                                       client, kernel_clock_us(STI_CLOCK_MONOTONIC))) {
         sti_log(&instance->host, STI_LOG_WARN, "limit_reached",
                 "a client has reached a limit: it gets less, waits, or is refused",
                 STI_F_STR("client", client), STI_F_STR("option", option));
@@ -230,41 +231,41 @@ static void host_limit_reached(void *ctx, const char *option, const char *client
 
 static void host_collector_add(void *ctx, struct sti_collector *collector)
 {
-    krn_metrics_collector_add(services_of(ctx)->metrics, collector, ctx);
+    kernel_metrics_collector_add(services_of(ctx)->metrics, collector, ctx);
 }
 
 static void host_collector_remove(void *ctx, struct sti_collector *collector)
 {
-    krn_metrics_collector_remove(services_of(ctx)->metrics, collector);
+    kernel_metrics_collector_remove(services_of(ctx)->metrics, collector);
 }
 
 /* ---- interfaces ---------------------------------------------------------------------------- */
 
-static const struct krn_registry *registry_of(void *ctx)
+static const struct kernel_registry *registry_of(void *ctx)
 {
-    const struct krn_instance *who = instance_of(ctx);
-    return who->role == KRN_PLANNED ? who->planned : who->services->registry;
+    const struct kernel_instance *who = instance_of(ctx);
+    return who->role == KERNEL_PLANNED ? who->planned : who->services->registry;
 }
 
 static int host_bind(void *ctx, const char *iface, const char *instance, uint16_t major,
                      uint16_t minor_min, struct sti_binding *out, struct sti_err *err)
 {
-    return krn_registry_bind(registry_of(ctx), instance_of(ctx), iface, instance, major, minor_min,
-                             out, err);
+    return kernel_registry_bind(registry_of(ctx), instance_of(ctx), iface, instance, major,
+                                minor_min, out, err);
 }
 
 static void host_each(void *ctx, const char *iface,
                       void (*visit)(void *arg, const struct sti_binding *binding), void *arg)
 {
-    krn_registry_each(registry_of(ctx), ctx, iface, visit, arg);
+    kernel_registry_each(registry_of(ctx), ctx, iface, visit, arg);
 }
 
 static uint32_t host_provider_count(void *ctx, const char *iface)
 {
-    const struct krn_registry *registry = registry_of(ctx);
+    const struct kernel_registry *registry = registry_of(ctx);
     uint32_t count = 0;
     for (size_t i = 0; i < registry->count; i++) {
-        count += krn_registry_provides(registry->items[i], iface) != NULL;
+        count += kernel_registry_provides(registry->items[i], iface) != NULL;
     }
     return count;
 }
@@ -289,25 +290,25 @@ static int host_cluster_join(void *ctx, const char *id, struct sti_err *err)
 
 static void host_announce(void *ctx, const char *address)
 {
-    struct krn_services *s = services_of(ctx);
+    struct kernel_services *s = services_of(ctx);
     pthread_mutex_lock(&s->mu);
-    bool room = s->listener_count < KRN_LISTENERS_MAX;
+    bool room = s->listener_count < KERNEL_LISTENERS_MAX;
     if (room) {
-        struct krn_listener *l = &s->listeners[s->listener_count++];
+        struct kernel_listener *l = &s->listeners[s->listener_count++];
         l->owner = ctx;
         (void)snprintf(l->address, sizeof l->address, "%s", address);
     }
     pthread_mutex_unlock(&s->mu);
     if (!room) {
-        krn_log_event(s->log, STI_LOG_WARN, "listener_not_listed",
-                      "too many listeners: this one is missing in the ready line",
-                      STI_F_STR("address", address));
+        kernel_log_event(s->log, STI_LOG_WARN, "listener_not_listed",
+                         "too many listeners: this one is missing in the ready line",
+                         STI_F_STR("address", address));
     }
 }
 
 /* @locks s->mu held */
-static struct krn_condition *find_condition(struct krn_services *s,
-                                            const struct krn_instance *owner, const char *name)
+static struct kernel_condition *
+find_condition(struct kernel_services *s, const struct kernel_instance *owner, const char *name)
 {
     STI_ASSERT_LOCKED(&s->mu);
     for (size_t i = 0; i < s->condition_count; i++) {
@@ -318,20 +319,20 @@ static struct krn_condition *find_condition(struct krn_services *s,
     return NULL;
 }
 
-void krn_host_health(struct krn_services *s, const struct krn_instance *owner,
-                     const char *condition, int level, const char *detail)
+void kernel_host_health(struct kernel_services *s, const struct kernel_instance *owner,
+                        const char *condition, int level, const char *detail)
 {
     char name[sizeof s->conditions->name];
     (void)snprintf(name, sizeof name, "%s", condition == NULL ? "" : condition);
     bool full = false;
     pthread_mutex_lock(&s->mu);
-    struct krn_condition *c = find_condition(s, owner, name);
+    struct kernel_condition *c = find_condition(s, owner, name);
     if (level == STI_HEALTH_OK) {
         if (c != NULL) {
             *c = s->conditions[--s->condition_count];
         }
     } else {
-        if (c == NULL && s->condition_count < KRN_CONDITIONS_MAX) {
+        if (c == NULL && s->condition_count < KERNEL_CONDITIONS_MAX) {
             c = &s->conditions[s->condition_count++];
         }
         full = c == NULL;
@@ -345,15 +346,15 @@ void krn_host_health(struct krn_services *s, const struct krn_instance *owner,
     }
     pthread_mutex_unlock(&s->mu);
     if (full) {
-        krn_log_event(s->log, STI_LOG_ERROR, "health_not_listed",
-                      "too many health conditions: this one is missing in the list",
-                      STI_F_STR("condition", condition), STI_F_STR("detail", detail));
+        kernel_log_event(s->log, STI_LOG_ERROR, "health_not_listed",
+                         "too many health conditions: this one is missing in the list",
+                         STI_F_STR("condition", condition), STI_F_STR("detail", detail));
     }
 }
 
 static void host_health(void *ctx, const char *condition, int level, const char *detail)
 {
-    krn_host_health(services_of(ctx), ctx, condition, level, detail);
+    kernel_host_health(services_of(ctx), ctx, condition, level, detail);
 }
 
 static bool is_local(const char *address)
@@ -364,33 +365,33 @@ static bool is_local(const char *address)
 
 /* True if a listener should have authentication and has none. A loopback address is enough only
  * without an auth plugin. With one, an open peer port lets local users bypass all rules. */
-static bool is_open(const struct krn_registry *registry, const struct krn_listener *l)
+static bool is_open(const struct kernel_registry *registry, const struct kernel_listener *l)
 {
     bool auth = false, for_peers = false, peers_verified = false;
     for (size_t i = 0; i < registry->count; i++) {
-        const struct krn_instance *item = registry->items[i];
-        const struct sti_peer *peer = (const void *)krn_registry_provides(item, STI_PEER_ID);
+        const struct kernel_instance *item = registry->items[i];
+        const struct sti_peer *peer = (const void *)kernel_registry_provides(item, STI_PEER_ID);
         if (peer != NULL && l->owner != NULL && item == l->owner) {
             struct sti_peer_info info = {.struct_size = sizeof info};
             for_peers = true;
             peers_verified = peer->info(item->self, &info, NULL) == STI_OK && info.authenticated;
         }
-        auth = auth || krn_registry_provides(item, STI_AUTH_ID) != NULL;
+        auth = auth || kernel_registry_provides(item, STI_AUTH_ID) != NULL;
     }
     return !peers_verified && (auth ? for_peers : !is_local(l->address));
 }
 
-void krn_host_warn_open(struct krn_services *s)
+void kernel_host_warn_open(struct kernel_services *s)
 {
-    struct krn_listener listeners[KRN_LISTENERS_MAX];
+    struct kernel_listener listeners[KERNEL_LISTENERS_MAX];
     char open[sizeof s->open] = "";
     pthread_mutex_lock(&s->mu);
     size_t count = s->listener_count;
     memcpy(listeners, s->listeners, count * sizeof *listeners);
     pthread_mutex_unlock(&s->mu);
     for (size_t i = 0, len = 0; i < count && len < sizeof open; i++) {
-        const struct krn_listener *l = &listeners[i];
-        if (krn_instance_is_shown(l->owner) && is_open(s->registry, l)) {
+        const struct kernel_listener *l = &listeners[i];
+        if (kernel_instance_is_shown(l->owner) && is_open(s->registry, l)) {
             len += (size_t)snprintf(open + len, sizeof open - len, "%s%s (%s)", len > 0 ? ", " : "",
                                     l->address, l->owner->name);
         }
@@ -399,14 +400,14 @@ void krn_host_warn_open(struct krn_services *s)
     memcpy(s->open, open, sizeof open);
     pthread_mutex_unlock(&s->mu);
     if (open[0] != '\0') {
-        krn_log_event(s->log, STI_LOG_WARN, "no_authentication",
-                      "these ports accept connections without authentication: "
-                      "set broker.auth for clients and tls = \"require\" for peers",
-                      STI_F_STR("addresses", open));
+        kernel_log_event(s->log, STI_LOG_WARN, "no_authentication",
+                         "these ports accept connections without authentication: "
+                         "set broker.auth for clients and tls = \"require\" for peers",
+                         STI_F_STR("addresses", open));
     }
 }
 
-static void visit_open_listener(struct krn_services *s, system_limits_visit *visit, void *arg)
+static void visit_open_listener(struct kernel_services *s, system_limits_visit *visit, void *arg)
 {
     char detail[sizeof s->conditions->detail] = "";
     pthread_mutex_lock(&s->mu);
@@ -425,13 +426,13 @@ static void host_health_visit(void *ctx,
                                             int level, const char *detail),
                               void *arg)
 {
-    struct krn_services *s = services_of(ctx);
+    struct kernel_services *s = services_of(ctx);
     pthread_mutex_lock(&s->mu);
     size_t count = s->condition_count;
-    struct krn_condition *copy = count == 0 ? NULL : malloc(count * sizeof *copy);
+    struct kernel_condition *copy = count == 0 ? NULL : malloc(count * sizeof *copy);
     size_t shown = 0;
     for (size_t i = 0; copy != NULL && i < count; i++) {
-        if (krn_instance_is_shown(s->conditions[i].owner)) {
+        if (kernel_instance_is_shown(s->conditions[i].owner)) {
             copy[shown++] = s->conditions[i];
         }
     }
@@ -445,8 +446,8 @@ static void host_health_visit(void *ctx,
               "out of memory: the health conditions are unknown");
     }
     free(copy);
-    struct krn_audit_stats audit;
-    krn_audit_stats(s->audit, &audit);
+    struct kernel_audit_stats audit;
+    kernel_audit_stats(s->audit, &audit);
     if (audit.error != 0) {
         visit(arg, "kernel", "audit_log", STI_HEALTH_DEGRADED,
               "the audit log cannot be written; its lines are kept and retried");
@@ -455,7 +456,7 @@ static void host_health_visit(void *ctx,
     system_limits_measure(s->node.data_dir, &machine);
     system_limits_check(&machine, visit, arg);
     visit_open_listener(s, visit, arg);
-    krn_resources_visit_health(&s->resources, krn_clock_us(STI_CLOCK_MONOTONIC), visit, arg);
+    kernel_resources_visit_health(&s->resources, kernel_clock_us(STI_CLOCK_MONOTONIC), visit, arg);
 }
 
 static int host_node_state(void *ctx)
@@ -465,9 +466,9 @@ static int host_node_state(void *ctx)
 
 /* ---- the table ----------------------------------------------------------------------------- */
 
-int krn_services_init(struct krn_services *s, struct sti_err *err)
+int kernel_services_init(struct kernel_services *s, struct sti_err *err)
 {
-    s->conditions = calloc(KRN_CONDITIONS_MAX, sizeof *s->conditions);
+    s->conditions = calloc(KERNEL_CONDITIONS_MAX, sizeof *s->conditions);
     if (s->conditions == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
     }
@@ -477,7 +478,7 @@ int krn_services_init(struct krn_services *s, struct sti_err *err)
     return STI_OK;
 }
 
-void krn_services_fini(struct krn_services *s)
+void kernel_services_fini(struct kernel_services *s)
 {
     if (s->conditions != NULL) {
         pthread_mutex_destroy(&s->mu);
@@ -488,7 +489,7 @@ void krn_services_fini(struct krn_services *s)
     }
 }
 
-void krn_host_fill(struct krn_services *services, struct krn_instance *instance)
+void kernel_host_fill(struct kernel_services *services, struct kernel_instance *instance)
 {
     instance->services = services;
     instance->host = (struct sti_host){.struct_size = sizeof(struct sti_host),
@@ -500,7 +501,7 @@ void krn_host_fill(struct krn_services *services, struct krn_instance *instance)
                                        .log = host_log,
                                        .log_enabled = host_log_enabled,
                                        .clock_us = host_clock_us,
-                                       .random = krn_host_random,
+                                       .random = kernel_host_random,
                                        .post = host_post,
                                        .strand_init = host_strand_init,
                                        .strand_post = host_strand_post,
@@ -511,7 +512,7 @@ void krn_host_fill(struct krn_services *services, struct krn_instance *instance)
                                        .histogram = host_histogram,
                                        .bind = host_bind,
                                        .each = host_each,
-                                       .listen = krn_sockets_listen,
+                                       .listen = kernel_sockets_listen,
                                        .announce = host_announce,
                                        .cluster_id = host_cluster_id,
                                        .cluster_join = host_cluster_join,
@@ -531,11 +532,11 @@ void krn_host_fill(struct krn_services *services, struct krn_instance *instance)
                                        .provider_count = host_provider_count};
 }
 
-void krn_host_forget(struct krn_services *s, struct krn_instance *instance)
+void kernel_host_forget(struct kernel_services *s, struct kernel_instance *instance)
 {
-    krn_sockets_release(instance);
-    if (instance->role != KRN_CURRENT) {
-        krn_metrics_disown(s->metrics, instance);
+    kernel_sockets_release(instance);
+    if (instance->role != KERNEL_CURRENT) {
+        kernel_metrics_disown(s->metrics, instance);
     }
     pthread_mutex_lock(&s->mu);
     for (size_t i = s->condition_count; i > 0; i--) {

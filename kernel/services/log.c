@@ -55,18 +55,18 @@ struct slot {
     uint64_t suppressed;
 };
 
-struct krn_log {
+struct kernel_log {
     pthread_mutex_t mu;
     int format;
     _Atomic int level;
     _Atomic int least;              /* the lowest of all levels; read without the lock */
     _Atomic size_t component_count; /* changed under mu */
-    struct krn_log_component components[KRN_LOG_COMPONENTS_MAX]; /* @locks mu */
+    struct kernel_log_component components[KERNEL_LOG_COMPONENTS_MAX]; /* @locks mu */
     uint64_t (*clock_us)(int clock_id);
     struct slot events[SLOTS], clients[SLOTS]; /* @locks mu */
-    struct krn_log_stats stats;
-    char *recent[KRN_LOG_RECENT]; /* line n is at (n - 1) % KRN_LOG_RECENT. @locks mu */
-    uint64_t recent_count;        /* the number of the newest. @locks mu */
+    struct kernel_log_stats stats;
+    char *recent[KERNEL_LOG_RECENT]; /* line n is at (n - 1) % KERNEL_LOG_RECENT. @locks mu */
+    uint64_t recent_count;           /* the number of the newest. @locks mu */
 
     bool stuck; /* the last line timed out, so the next does not wait */
     bool torn;  /* only a part of the last line was written */
@@ -86,7 +86,7 @@ struct krn_log {
 /* The relay thread copies from the pipe to the real output, and may block. */
 static void *relay_run(void *arg)
 {
-    struct krn_log *log = arg;
+    struct kernel_log *log = arg;
     char buf[CHUNK_BYTES];
     ssize_t len;
     while ((len = read(log->relay_from, buf, sizeof buf)) > 0) {
@@ -109,7 +109,7 @@ static void *relay_run(void *arg)
     return NULL;
 }
 
-static void relay_start(struct krn_log *log, int fd)
+static void relay_start(struct kernel_log *log, int fd)
 {
     int ends[2];
     sigset_t all, before;
@@ -136,7 +136,7 @@ static void relay_start(struct krn_log *log, int fd)
  * be set on `fd` itself, since other processes share its flags: a shell, or a container's runtime.
  * Opening the file once more gives flags of our own. Where that is refused, as for a pipe that
  * another user has made, a thread does the waiting. Files on a disk have no reader. */
-static void sink_open(struct krn_log *log, int fd)
+static void sink_open(struct kernel_log *log, int fd)
 {
     struct stat st = {0};
     char path[32];
@@ -157,7 +157,7 @@ static void sink_open(struct krn_log *log, int fd)
 }
 
 /* Close the output. @return false if the relay thread is still blocked on a reader */
-static bool sink_close(struct krn_log *log)
+static bool sink_close(struct kernel_log *log)
 {
     const struct timespec until = timespec_in_ms(CLOCK_REALTIME, END_MS);
     if (log->is_own) {
@@ -173,14 +173,14 @@ static bool sink_close(struct krn_log *log)
     return true;
 }
 
-struct krn_log *krn_log_new(int fd, int format, int level)
+struct kernel_log *kernel_log_new(int fd, int format, int level)
 {
-    struct krn_log *log = calloc(1, sizeof *log);
+    struct kernel_log *log = calloc(1, sizeof *log);
     if (log != NULL) {
         pthread_cond_init(&log->relayed, NULL);
         pthread_mutex_init(&log->mu, NULL);
         log->format = format;
-        log->clock_us = krn_clock_us;
+        log->clock_us = kernel_clock_us;
         atomic_init(&log->level, level);
         atomic_init(&log->least, level);
         sink_open(log, fd);
@@ -188,10 +188,10 @@ struct krn_log *krn_log_new(int fd, int format, int level)
     return log;
 }
 
-void krn_log_free(struct krn_log *log)
+void kernel_log_free(struct kernel_log *log)
 {
     if (log != NULL && sink_close(log)) { /* else the relay keeps it until the process ends */
-        for (size_t i = 0; i < KRN_LOG_RECENT; i++) {
+        for (size_t i = 0; i < KERNEL_LOG_RECENT; i++) {
             free(log->recent[i]);
         }
         pthread_cond_destroy(&log->relayed);
@@ -200,17 +200,17 @@ void krn_log_free(struct krn_log *log)
     }
 }
 
-void krn_log_level_set(struct krn_log *log, int level)
+void kernel_log_level_set(struct kernel_log *log, int level)
 {
-    krn_log_levels_set(log, level, NULL, 0);
+    kernel_log_levels_set(log, level, NULL, 0);
 }
 
-void krn_log_levels_set(struct krn_log *log, int level, const struct krn_log_component *rows,
-                        size_t count)
+void kernel_log_levels_set(struct kernel_log *log, int level,
+                           const struct kernel_log_component *rows, size_t count)
 {
     int least = level;
     pthread_mutex_lock(&log->mu);
-    count = MIN(count, KRN_LOG_COMPONENTS_MAX);
+    count = MIN(count, KERNEL_LOG_COMPONENTS_MAX);
     for (size_t i = 0; i < count; i++) {
         log->components[i] = rows[i];
         least = MIN(least, rows[i].level);
@@ -221,7 +221,7 @@ void krn_log_levels_set(struct krn_log *log, int level, const struct krn_log_com
     pthread_mutex_unlock(&log->mu);
 }
 
-bool krn_log_enabled(struct krn_log *log, const char *component, int level)
+bool kernel_log_enabled(struct kernel_log *log, const char *component, int level)
 {
     level &= ~STI_LOG_EVERY;
     if (level < atomic_load_explicit(&log->least, memory_order_relaxed)) {
@@ -241,7 +241,7 @@ bool krn_log_enabled(struct krn_log *log, const char *component, int level)
     return level >= from;
 }
 
-void krn_log_clock_set(struct krn_log *log, uint64_t (*clock_us)(int clock_id))
+void kernel_log_clock_set(struct kernel_log *log, uint64_t (*clock_us)(int clock_id))
 {
     log->clock_us = clock_us;
 }
@@ -321,7 +321,7 @@ static const char *level_name(int level)
     return names[level < STI_LOG_DEBUG ? 0 : level > STI_LOG_ERROR ? 3 : level];
 }
 
-void krn_log_quote(FILE *out, const char *text)
+void kernel_log_quote(FILE *out, const char *text)
 {
     json_t *value = text_value(text);
     char *quoted = json_dumps(value, JSON_ENCODE_ANY);
@@ -330,7 +330,7 @@ void krn_log_quote(FILE *out, const char *text)
     json_decref(value);
 }
 
-void krn_log_time(uint64_t us, char *out, size_t size)
+void kernel_log_time(uint64_t us, char *out, size_t size)
 {
     time_t seconds = (time_t)(us / 1000000u);
     struct tm tm;
@@ -353,11 +353,11 @@ static void set_field(json_t *line, const char *key, json_t *value)
     (void)json_object_set_new_nocheck(line, taken ? name : name + 1, value);
 }
 
-static json_t *build(struct krn_log *log, int level, const char *component, const char *event,
+static json_t *build(struct kernel_log *log, int level, const char *component, const char *event,
                      const char *msg, const struct sti_field *const *fields, uint64_t suppressed)
 {
     char when[64];
-    krn_log_time(log->clock_us(STI_CLOCK_REALTIME), when, sizeof when);
+    kernel_log_time(log->clock_us(STI_CLOCK_REALTIME), when, sizeof when);
     json_t *line = json_object();
     (void)json_object_set_new_nocheck(line, "time", json_string_nocheck(when));
     (void)json_object_set_new_nocheck(line, "level", json_string_nocheck(level_name(level)));
@@ -410,7 +410,7 @@ static char *render_text(json_t *line)
 /* Format a line. All of it is escaped, because any part may come from a client. */
 static char *render(json_t *line, int format)
 {
-    char *raw = format == KRN_LOG_TEXT ? render_text(line) : json_dumps(line, DUMP_FLAGS);
+    char *raw = format == KERNEL_LOG_TEXT ? render_text(line) : json_dumps(line, DUMP_FLAGS);
     char *text = escape_copy(raw);
     free(raw);
     return text;
@@ -467,7 +467,7 @@ static uint64_t slot_pass(struct slot *slot)
 
 /* True if the limits in log.h let this line pass. *suppressed is the number of lines dropped before
  * it. @locks log->mu held */
-static bool rate_limit_allows(struct krn_log *log, const char *component, const char *event,
+static bool rate_limit_allows(struct kernel_log *log, const char *component, const char *event,
                               bool every, const struct sti_field *const *fields,
                               uint64_t *suppressed)
 {
@@ -486,13 +486,13 @@ static bool rate_limit_allows(struct krn_log *log, const char *component, const 
         size_t len = port == NULL ? strlen(client) : (size_t)(port - client);
         key = hash64_step(key, 0xfe);
         own = slot_find(log->clients, hash64_step(key, client_key(client, len)), now_us);
-        bool over = every ? own->minute.count >= KRN_LOG_CHANGES_PER_MINUTE
-                          : own->second.count >= KRN_LOG_BURST ||
-                                own->minute.count >= KRN_LOG_CLIENT_PER_MINUTE;
+        bool over = every ? own->minute.count >= KERNEL_LOG_CHANGES_PER_MINUTE
+                          : own->second.count >= KERNEL_LOG_BURST ||
+                                own->minute.count >= KERNEL_LOG_CLIENT_PER_MINUTE;
         full = over ? own : NULL;
     }
     struct slot *all = slot_find(log->events, key, now_us);
-    uint32_t most = own == NULL ? KRN_LOG_BURST : KRN_LOG_CLIENTS_BURST;
+    uint32_t most = own == NULL ? KERNEL_LOG_BURST : KERNEL_LOG_CLIENTS_BURST;
     if (full == NULL && !every && all->second.count >= most) {
         full = all;
     }
@@ -506,19 +506,19 @@ static bool rate_limit_allows(struct krn_log *log, const char *component, const 
 }
 
 /* The remaining part of WAIT_MS; 0 if the previous line timed out. */
-static int wait_ms(const struct krn_log *log, uint64_t since_us)
+static int wait_ms(const struct kernel_log *log, uint64_t since_us)
 {
-    uint64_t ms = (krn_clock_us(STI_CLOCK_MONOTONIC) - since_us) / 1000u;
+    uint64_t ms = (kernel_clock_us(STI_CLOCK_MONOTONIC) - since_us) / 1000u;
     return log->stuck || ms >= WAIT_MS ? 0 : WAIT_MS - (int)ms;
 }
 
 /* Write a whole line.
  * @return false if the output stays full or has no reader
  * @locks log->mu held */
-static bool write_all(struct krn_log *log, const char *text, size_t len)
+static bool write_all(struct kernel_log *log, const char *text, size_t len)
 {
     STI_ASSERT_LOCKED(&log->mu);
-    uint64_t since_us = krn_clock_us(STI_CLOCK_MONOTONIC);
+    uint64_t since_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
     size_t done = 0;
     while (done < len) {
         size_t part = len - done < CHUNK_BYTES ? len - done : CHUNK_BYTES;
@@ -537,7 +537,7 @@ static bool write_all(struct krn_log *log, const char *text, size_t len)
 
 /* Wait until the relay has written a line, unless the previous line timed out.
  * @locks log->mu held; released while waiting */
-static bool relay_wait(struct krn_log *log, size_t len)
+static bool relay_wait(struct kernel_log *log, size_t len)
 {
     STI_ASSERT_LOCKED(&log->mu);
     const struct timespec until = timespec_in_ms(CLOCK_MONOTONIC, WAIT_MS);
@@ -550,7 +550,7 @@ static bool relay_wait(struct krn_log *log, size_t len)
 }
 
 /* @locks log->mu held */
-static void emit(struct krn_log *log, char *text)
+static void emit(struct kernel_log *log, char *text)
 {
     STI_ASSERT_LOCKED(&log->mu);
     bool written = false, through = false;
@@ -575,29 +575,30 @@ static void emit(struct krn_log *log, char *text)
 
 /* Add a line to the recent lines; `text` is the line in the format of the log, or NULL. They are
  * kept as text, because threads cannot safely share the reference count of a JSON value. */
-static void keep(struct krn_log *log, json_t *line, const char *text)
+static void keep(struct kernel_log *log, json_t *line, const char *text)
 {
-    char *kept = log->format != KRN_LOG_JSON ? render(line, KRN_LOG_JSON)
-                 : text != NULL              ? strdup(text)
-                                             : NULL;
+    char *kept = log->format != KERNEL_LOG_JSON ? render(line, KERNEL_LOG_JSON)
+                 : text != NULL                 ? strdup(text)
+                                                : NULL;
     if (kept != NULL) {
         pthread_mutex_lock(&log->mu);
-        char **place = &log->recent[log->recent_count++ % KRN_LOG_RECENT], *old = *place;
+        char **place = &log->recent[log->recent_count++ % KERNEL_LOG_RECENT], *old = *place;
         *place = kept;
         pthread_mutex_unlock(&log->mu);
         free(old);
     }
 }
 
-void krn_log_visit(struct krn_log *log, uint64_t after,
-                   void (*visit)(void *arg, uint64_t number, const char *line), void *arg)
+void kernel_log_visit(struct kernel_log *log, uint64_t after,
+                      void (*visit)(void *arg, uint64_t number, const char *line), void *arg)
 {
-    char *lines[KRN_LOG_RECENT];
+    char *lines[KERNEL_LOG_RECENT];
     size_t count = 0;
     pthread_mutex_lock(&log->mu);
-    uint64_t end = log->recent_count, oldest = end > KRN_LOG_RECENT ? end - KRN_LOG_RECENT : 0;
+    uint64_t end = log->recent_count,
+             oldest = end > KERNEL_LOG_RECENT ? end - KERNEL_LOG_RECENT : 0;
     for (uint64_t n = after > oldest ? after : oldest; n < end; n++) {
-        lines[count++] = strdup(log->recent[n % KRN_LOG_RECENT]);
+        lines[count++] = strdup(log->recent[n % KERNEL_LOG_RECENT]);
     }
     pthread_mutex_unlock(&log->mu);
     for (size_t i = 0; i < count; i++) {
@@ -608,15 +609,16 @@ void krn_log_visit(struct krn_log *log, uint64_t after,
     }
 }
 
-void krn_log_write_object(struct krn_log *log, int level, const char *component, const char *event,
-                          const char *msg, const struct sti_field *const *fields, const char *key,
-                          const struct krn_log_pair *pairs, size_t pair_count)
+void kernel_log_write_object(struct kernel_log *log, int level, const char *component,
+                             const char *event, const char *msg,
+                             const struct sti_field *const *fields, const char *key,
+                             const struct kernel_log_pair *pairs, size_t pair_count)
 {
     bool every = (level & STI_LOG_EVERY) != 0;
     level &= ~STI_LOG_EVERY;
     uint64_t suppressed = 0;
     const char *who = component == NULL ? "" : component, *what = event == NULL ? "" : event;
-    if (!krn_log_enabled(log, who, level)) {
+    if (!kernel_log_enabled(log, who, level)) {
         return;
     }
     pthread_mutex_lock(&log->mu);
@@ -644,13 +646,13 @@ void krn_log_write_object(struct krn_log *log, int level, const char *component,
     free(text);
 }
 
-void krn_log_write(struct krn_log *log, int level, const char *component, const char *event,
-                   const char *msg, const struct sti_field *const *fields)
+void kernel_log_write(struct kernel_log *log, int level, const char *component, const char *event,
+                      const char *msg, const struct sti_field *const *fields)
 {
-    krn_log_write_object(log, level, component, event, msg, fields, NULL, NULL, 0);
+    kernel_log_write_object(log, level, component, event, msg, fields, NULL, NULL, 0);
 }
 
-void krn_log_stats(struct krn_log *log, struct krn_log_stats *out)
+void kernel_log_stats(struct kernel_log *log, struct kernel_log_stats *out)
 {
     pthread_mutex_lock(&log->mu);
     *out = log->stats;

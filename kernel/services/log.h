@@ -13,7 +13,7 @@
  * previous line timed out. A line that cannot be written is counted and dropped. This also holds if
  * other processes write to the same pipe.
  *
- * The newest lines of level info and above are kept in memory for krn_log_visit, even if they could
+ * The newest lines of level info and above are kept in memory for kernel_log_visit, even if they could
  * not be written.
  *
  * Threads. Any. One mutex is held while a line is rate-limited and written, never during a
@@ -26,66 +26,67 @@
 
 #include "streamit/plugin.h"
 
-enum krn_log_format { KRN_LOG_JSON = 0, KRN_LOG_TEXT = 1 };
+enum kernel_log_format { KERNEL_LOG_JSON = 0, KERNEL_LOG_TEXT = 1 };
 /* The most lines of one event. */
 enum {
-    KRN_LOG_BURST = 20,               /* in a second: of one client, or of no client */
-    KRN_LOG_CLIENTS_BURST = 100,      /* in a second: of all clients */
-    KRN_LOG_CLIENT_PER_MINUTE = 300,  /* of one client */
-    KRN_LOG_CHANGES_PER_MINUTE = 3000 /* of one principal, with STI_LOG_EVERY */
+    KERNEL_LOG_BURST = 20,               /* in a second: of one client, or of no client */
+    KERNEL_LOG_CLIENTS_BURST = 100,      /* in a second: of all clients */
+    KERNEL_LOG_CLIENT_PER_MINUTE = 300,  /* of one client */
+    KERNEL_LOG_CHANGES_PER_MINUTE = 3000 /* of one principal, with STI_LOG_EVERY */
 };
-enum { KRN_LOG_COMPONENTS_MAX = 32 };
-enum { KRN_LOG_RECENT = 256 }; /* lines that are kept */
+enum { KERNEL_LOG_COMPONENTS_MAX = 32 };
+enum { KERNEL_LOG_RECENT = 256 }; /* lines that are kept */
 
 /* A component with a level of its own. */
-struct krn_log_component {
+struct kernel_log_component {
     char name[72];
     int level; /* enum sti_log_level */
 };
 
-struct krn_log;
+struct kernel_log;
 
 /* A name and a text, for a field that is an object. */
-struct krn_log_pair {
+struct kernel_log_pair {
     const char *key;
     const char *value;
 };
 
-struct krn_log_stats {
+struct kernel_log_stats {
     uint64_t written, dropped, suppressed;
 };
 
 /* Create a log that writes to `fd`, which the caller keeps open. @return NULL: out of memory */
-struct krn_log *krn_log_new(int fd, int format, int level);
-void krn_log_free(struct krn_log *log);
-void krn_log_level_set(struct krn_log *log, int level);
+struct kernel_log *kernel_log_new(int fd, int format, int level);
+void kernel_log_free(struct kernel_log *log);
+void kernel_log_level_set(struct kernel_log *log, int level);
 /* Set the general level, and replace the levels of single components. */
-void krn_log_levels_set(struct krn_log *log, int level, const struct krn_log_component *rows,
-                        size_t count);
-bool krn_log_enabled(struct krn_log *log, const char *component, int level);
+void kernel_log_levels_set(struct kernel_log *log, int level,
+                           const struct kernel_log_component *rows, size_t count);
+bool kernel_log_enabled(struct kernel_log *log, const char *component, int level);
 /* Replace the clock (enum sti_clock -> microseconds), for tests. */
-void krn_log_clock_set(struct krn_log *log, uint64_t (*clock_us)(int clock_id));
+void kernel_log_clock_set(struct kernel_log *log, uint64_t (*clock_us)(int clock_id));
 
-void krn_log_write(struct krn_log *log, int level, const char *component, const char *event,
-                   const char *msg, const struct sti_field *const *fields);
-/* Like krn_log_write, with one more field `key` whose value is an object of strings. */
-void krn_log_write_object(struct krn_log *log, int level, const char *component, const char *event,
-                          const char *msg, const struct sti_field *const *fields, const char *key,
-                          const struct krn_log_pair *pairs, size_t pair_count);
-void krn_log_stats(struct krn_log *log, struct krn_log_stats *out);
+void kernel_log_write(struct kernel_log *log, int level, const char *component, const char *event,
+                      const char *msg, const struct sti_field *const *fields);
+/* Like kernel_log_write, with one more field `key` whose value is an object of strings. */
+void kernel_log_write_object(struct kernel_log *log, int level, const char *component,
+                             const char *event, const char *msg,
+                             const struct sti_field *const *fields, const char *key,
+                             const struct kernel_log_pair *pairs, size_t pair_count);
+void kernel_log_stats(struct kernel_log *log, struct kernel_log_stats *out);
 /* Implements host->log_visit. */
-void krn_log_visit(struct krn_log *log, uint64_t after,
-                   void (*visit)(void *arg, uint64_t number, const char *line), void *arg);
+void kernel_log_visit(struct kernel_log *log, uint64_t after,
+                      void (*visit)(void *arg, uint64_t number, const char *line), void *arg);
 
 /* Format a time or a JSON string as log lines do. The audit log uses these. */
-void krn_log_time(uint64_t us, char *out, size_t size);
-void krn_log_quote(FILE *out, const char *text);
+void kernel_log_time(uint64_t us, char *out, size_t size);
+void kernel_log_quote(FILE *out, const char *text);
 
 /* Log a line of the kernel, for example:
- *     krn_log_event(log, STI_LOG_INFO, "ready", "ready to accept connections", STI_F_INT("n", n));
+ *     kernel_log_event(log, STI_LOG_INFO, "ready", "ready to accept connections", STI_F_INT("n", n));
  */
-#define krn_log_event(log, level, event, ...)                                                      \
-    krn_log_write((log), (level), "kernel", (event), STI_LOG_FIRST_(__VA_ARGS__, NULL),            \
-                  (const struct sti_field *const[]){STI_LOG_REST_(__VA_ARGS__, NULL)})
+#define kernel_log_event(log, level, event, ...)                                                   \
+    kernel_log_write((log), (level), "kernel", (event), STI_LOG_FIRST_(__VA_ARGS__, NULL),         \
+                     (const struct sti_field *const[]){STI_LOG_REST_(__VA_ARGS__, NULL)})
 
 #endif /* STREAMIT_KERNEL_SERVICES_LOG_H */

@@ -9,22 +9,22 @@
 
 #include "kernel/node_internal.h"
 
-const char *const krn_level_words[] = {"debug", "info", "warn", "error", NULL};
+const char *const kernel_level_words[] = {"debug", "info", "warn", "error", NULL};
 
-static bool is_component(const struct krn_config *config, const char *const *builtins,
+static bool is_component(const struct kernel_config *config, const char *const *builtins,
                          const char *name)
 {
     bool found = strcmp(name, "kernel") == 0;
     for (; *builtins != NULL; builtins++) {
         found = found || strcmp(*builtins, name) == 0;
     }
-    for (size_t i = 0; i < krn_config_instance_count(config); i++) {
-        found = found || strcmp(krn_config_instance(config, i), name) == 0;
+    for (size_t i = 0; i < kernel_config_instance_count(config); i++) {
+        found = found || strcmp(kernel_config_instance(config, i), name) == 0;
     }
     return found;
 }
 
-static int parse(const char *row, struct krn_log_component *out, struct sti_err *err)
+static int parse(const char *row, struct kernel_log_component *out, struct sti_err *err)
 {
     const char *equals = strchr(row, '=');
     size_t len = equals == NULL ? 0 : (size_t)(equals - row);
@@ -34,8 +34,8 @@ static int parse(const char *row, struct krn_log_component *out, struct sti_err 
     }
     memcpy(out->name, row, len);
     out->name[len] = '\0';
-    for (out->level = 0; krn_level_words[out->level] != NULL; out->level++) {
-        if (strcmp(krn_level_words[out->level], equals + 1) == 0) {
+    for (out->level = 0; kernel_level_words[out->level] != NULL; out->level++) {
+        if (strcmp(kernel_level_words[out->level], equals + 1) == 0) {
             return STI_OK;
         }
     }
@@ -44,15 +44,15 @@ static int parse(const char *row, struct krn_log_component *out, struct sti_err 
                        out->name, equals + 1);
 }
 
-int krn_log_levels_check(const struct krn_config *config, const char *const *builtins,
-                         const struct krn_node_conf *conf, struct sti_err *err)
+int kernel_log_levels_check(const struct kernel_config *config, const char *const *builtins,
+                            const struct kernel_node_conf *conf, struct sti_err *err)
 {
-    struct krn_log_component row;
+    struct kernel_log_component row;
     size_t count = conf->log_levels.count;
     int status = STI_OK;
-    if (count > KRN_LOG_COMPONENTS_MAX) {
+    if (count > KERNEL_LOG_COMPONENTS_MAX) {
         return sti_err_set(err, STI_E_CONFIG, "node.log_levels: %zu rows, expected at most %d",
-                           count, KRN_LOG_COMPONENTS_MAX);
+                           count, KERNEL_LOG_COMPONENTS_MAX);
     }
     for (size_t i = 0; status == STI_OK && i < count; i++) {
         status = parse(conf->log_levels.items[i], &row, err);
@@ -67,16 +67,16 @@ int krn_log_levels_check(const struct krn_config *config, const char *const *bui
     return status;
 }
 
-void krn_log_levels_apply(struct krn_log *log, const struct krn_node_conf *conf)
+void kernel_log_levels_apply(struct kernel_log *log, const struct kernel_node_conf *conf)
 {
-    struct krn_log_component rows[KRN_LOG_COMPONENTS_MAX];
+    struct kernel_log_component rows[KERNEL_LOG_COMPONENTS_MAX];
     for (size_t i = 0; i < conf->log_levels.count; i++) {
         (void)parse(conf->log_levels.items[i], &rows[i], NULL);
     }
-    krn_log_levels_set(log, conf->log_level, rows, conf->log_levels.count);
+    kernel_log_levels_set(log, conf->log_level, rows, conf->log_levels.count);
 }
 
-void krn_log_levels_keep(struct krn_node *node)
+void kernel_log_levels_keep(struct kernel_node *node)
 {
     struct sti_option_strings *levels = &node->conf.log_levels;
     const char **items = apr_pcalloc(node->pool, (levels->count + 1) * sizeof *items);

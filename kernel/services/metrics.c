@@ -21,9 +21,9 @@ struct value {
     _Atomic(struct value *) list_next; /* in the family, oldest first     */
     struct family *family;
     char *labels;
-    const struct krn_instance *owners[OWNERS]; /* of a gauge; under mu */
-    bool shared;                               /* it has had more owners than fit; under mu */
-    _Atomic bool hidden;                       /* all its owners were dropped */
+    const struct kernel_instance *owners[OWNERS]; /* of a gauge; under mu */
+    bool shared;                                  /* it has had more owners than fit; under mu */
+    _Atomic bool hidden;                          /* all its owners were dropped */
 };
 _Static_assert(sizeof(struct value) <= CACHE_LINE, "cells begin on the next line");
 
@@ -35,7 +35,7 @@ struct family {
     struct value *last; /* under mu */
 };
 
-struct krn_metrics {
+struct kernel_metrics {
     pthread_mutex_t mu;
     pthread_mutex_t collect_mu; /* protects the collectors; not held while one runs */
     pthread_cond_t collect_idle;
@@ -49,9 +49,9 @@ struct krn_metrics {
     _Atomic uint64_t refused;
 };
 
-struct krn_metrics *krn_metrics_new(size_t values_max)
+struct kernel_metrics *kernel_metrics_new(size_t values_max)
 {
-    struct krn_metrics *m = calloc(1, sizeof *m);
+    struct kernel_metrics *m = calloc(1, sizeof *m);
     if (m != NULL) {
         pthread_mutex_init(&m->mu, NULL);
         pthread_mutex_init(&m->collect_mu, NULL);
@@ -83,7 +83,7 @@ static void family_free(struct family *f)
     }
 }
 
-void krn_metrics_free(struct krn_metrics *m)
+void kernel_metrics_free(struct kernel_metrics *m)
 {
     if (m == NULL) {
         return;
@@ -122,7 +122,7 @@ static size_t hash(const char *name, const char *labels)
 }
 
 /* @locks m->mu held */
-static struct family *family_get(struct krn_metrics *m, int type, const char *name,
+static struct family *family_get(struct kernel_metrics *m, int type, const char *name,
                                  const char *help)
 {
     STI_ASSERT_LOCKED(&m->mu);
@@ -148,7 +148,7 @@ static struct family *family_get(struct krn_metrics *m, int type, const char *na
 }
 
 /* @locks m->mu held */
-static struct value *value_add(struct krn_metrics *m, int type, const char *name,
+static struct value *value_add(struct kernel_metrics *m, int type, const char *name,
                                const char *labels, const char *help, size_t bucket)
 {
     STI_ASSERT_LOCKED(&m->mu);
@@ -182,7 +182,7 @@ static struct value *value_add(struct krn_metrics *m, int type, const char *name
     return v;
 }
 
-static struct value *value_get(struct krn_metrics *m, int type, const char *name,
+static struct value *value_get(struct kernel_metrics *m, int type, const char *name,
                                const char *labels, const char *help)
 {
     const char *text = labels == NULL ? "" : labels;
@@ -208,8 +208,8 @@ static struct value *value_get(struct krn_metrics *m, int type, const char *name
     return v;
 }
 
-struct sti_metric *krn_metrics_value(struct krn_metrics *m, int type, const char *name,
-                                     const char *labels, const char *help)
+struct sti_metric *kernel_metrics_value(struct kernel_metrics *m, int type, const char *name,
+                                        const char *labels, const char *help)
 {
     if (type != STI_METRIC_COUNTER && type != STI_METRIC_GAUGE) {
         atomic_fetch_add(&m->refused, 1);
@@ -219,8 +219,8 @@ struct sti_metric *krn_metrics_value(struct krn_metrics *m, int type, const char
     return v == NULL ? NULL : cells_of(v);
 }
 
-void krn_metrics_own(struct krn_metrics *m, struct sti_metric *gauge,
-                     const struct krn_instance *owner)
+void kernel_metrics_own(struct kernel_metrics *m, struct sti_metric *gauge,
+                        const struct kernel_instance *owner)
 {
     struct value *v = (struct value *)(void *)((char *)gauge - CACHE_LINE);
     size_t at = OWNERS;
@@ -236,7 +236,7 @@ void krn_metrics_own(struct krn_metrics *m, struct sti_metric *gauge,
     pthread_mutex_unlock(&m->mu);
 }
 
-void krn_metrics_disown(struct krn_metrics *m, const struct krn_instance *owner)
+void kernel_metrics_disown(struct kernel_metrics *m, const struct kernel_instance *owner)
 {
     pthread_mutex_lock(&m->mu);
     for (size_t bucket = 0; bucket < BUCKETS; bucket++) {
@@ -253,14 +253,14 @@ void krn_metrics_disown(struct krn_metrics *m, const struct krn_instance *owner)
     pthread_mutex_unlock(&m->mu);
 }
 
-struct sti_histogram *krn_metrics_histogram(struct krn_metrics *m, const char *name,
-                                            const char *labels, const char *help)
+struct sti_histogram *kernel_metrics_histogram(struct kernel_metrics *m, const char *name,
+                                               const char *labels, const char *help)
 {
     struct value *v = value_get(m, STI_METRIC_HISTOGRAM, name, labels, help);
     return v == NULL ? NULL : cells_of(v);
 }
 
-uint64_t krn_metrics_sum(const struct sti_metric *metric)
+uint64_t kernel_metrics_sum(const struct sti_metric *metric)
 {
     uint64_t sum = 0;
     for (unsigned i = 0; metric != NULL && i < STI_METRIC_SHARDS; i++) {
@@ -269,7 +269,7 @@ uint64_t krn_metrics_sum(const struct sti_metric *metric)
     return sum;
 }
 
-void krn_metrics_totals(const struct sti_histogram *histogram, struct sti_histogram_totals *out)
+void kernel_metrics_totals(const struct sti_histogram *histogram, struct sti_histogram_totals *out)
 {
     *out = (struct sti_histogram_totals){0};
     for (unsigned i = 0; histogram != NULL && i < STI_METRIC_SHARDS; i++) {
@@ -286,14 +286,14 @@ void krn_metrics_totals(const struct sti_histogram *histogram, struct sti_histog
 /* The value as a number. A gauge is signed, so it can be negative. */
 static double as_number(int type, const struct sti_metric *metric)
 {
-    uint64_t sum = krn_metrics_sum(metric);
+    uint64_t sum = kernel_metrics_sum(metric);
     return type == STI_METRIC_GAUGE ? (double)(int64_t)sum : (double)sum;
 }
 
 /* ---- collectors ---------------------------------------------------------------------------- */
 
-void krn_metrics_collector_add(struct krn_metrics *m, struct sti_collector *collector,
-                               const struct krn_instance *owner)
+void kernel_metrics_collector_add(struct kernel_metrics *m, struct sti_collector *collector,
+                                  const struct kernel_instance *owner)
 {
     collector->owner = owner;
     pthread_mutex_lock(&m->collect_mu);
@@ -302,7 +302,7 @@ void krn_metrics_collector_add(struct krn_metrics *m, struct sti_collector *coll
     pthread_mutex_unlock(&m->collect_mu);
 }
 
-void krn_metrics_collector_remove(struct krn_metrics *m, struct sti_collector *collector)
+void kernel_metrics_collector_remove(struct kernel_metrics *m, struct sti_collector *collector)
 {
     pthread_mutex_lock(&m->collect_mu);
     while (m->collecting) {
@@ -318,7 +318,7 @@ void krn_metrics_collector_remove(struct krn_metrics *m, struct sti_collector *c
 }
 
 /* Run the collectors. Concurrent visits wait for their turn. */
-static void collect(struct krn_metrics *m, const struct sti_metrics_visitor *visitor, void *arg)
+static void collect(struct kernel_metrics *m, const struct sti_metrics_visitor *visitor, void *arg)
 {
     pthread_mutex_lock(&m->collect_mu);
     while (m->collecting) {
@@ -328,7 +328,7 @@ static void collect(struct krn_metrics *m, const struct sti_metrics_visitor *vis
     struct sti_collector *c = m->collectors;
     pthread_mutex_unlock(&m->collect_mu);
     for (; c != NULL; c = c->next) {
-        if (krn_instance_is_shown(c->owner)) {
+        if (kernel_instance_is_shown(c->owner)) {
             c->collect(c, visitor, arg);
         }
     }
@@ -346,7 +346,7 @@ static void visit_family(struct family *f, const struct sti_metrics_visitor *vis
     for (; v != NULL; v = atomic_load_explicit(&v->list_next, memory_order_acquire)) {
         if (f->type == STI_METRIC_HISTOGRAM && visitor->histogram != NULL) {
             struct sti_histogram_totals totals;
-            krn_metrics_totals(cells_of(v), &totals);
+            kernel_metrics_totals(cells_of(v), &totals);
             visitor->histogram(arg, f->name, v->labels, f->help, &totals);
         } else if (f->type != STI_METRIC_HISTOGRAM && visitor->value != NULL && !v->hidden) {
             visitor->value(arg, f->type, f->name, v->labels, f->help,
@@ -355,7 +355,8 @@ static void visit_family(struct family *f, const struct sti_metrics_visitor *vis
     }
 }
 
-void krn_metrics_visit(struct krn_metrics *m, const struct sti_metrics_visitor *visitor, void *arg)
+void kernel_metrics_visit(struct kernel_metrics *m, const struct sti_metrics_visitor *visitor,
+                          void *arg)
 {
     collect(m, visitor, arg);
     struct family *f = atomic_load_explicit(&m->first, memory_order_acquire);
@@ -364,17 +365,17 @@ void krn_metrics_visit(struct krn_metrics *m, const struct sti_metrics_visitor *
     }
 }
 
-size_t krn_metrics_count(struct krn_metrics *m)
+size_t kernel_metrics_count(struct kernel_metrics *m)
 {
     return atomic_load(&m->count);
 }
 
-uint64_t krn_metrics_refused(struct krn_metrics *m)
+uint64_t kernel_metrics_refused(struct kernel_metrics *m)
 {
     return atomic_load(&m->refused);
 }
 
-size_t krn_metrics_bytes(struct krn_metrics *m)
+size_t kernel_metrics_bytes(struct kernel_metrics *m)
 {
     return sizeof *m + atomic_load(&m->bytes);
 }

@@ -18,11 +18,11 @@ enum {
 struct row {
     struct sti_meter_reading usage; /* its pointers are not used */
     char instance[72], name[48], what[96], total_option[128], share_option[128];
-    char owner[KRN_CLIENT_SIZE];
+    char owner[KERNEL_CLIENT_SIZE];
 };
 
-void krn_resources_add(struct krn_resources *all, struct sti_meter *resource,
-                       const struct krn_instance *owner)
+void kernel_resources_add(struct kernel_resources *all, struct sti_meter *resource,
+                          const struct kernel_instance *owner)
 {
     resource->next = NULL;
     resource->owner = owner;
@@ -35,7 +35,7 @@ void krn_resources_add(struct krn_resources *all, struct sti_meter *resource,
     pthread_mutex_unlock(&all->mu);
 }
 
-void krn_resources_remove(struct krn_resources *all, struct sti_meter *resource)
+void kernel_resources_remove(struct kernel_resources *all, struct sti_meter *resource)
 {
     pthread_mutex_lock(&all->mu);
     for (struct sti_meter **at = &all->first; *at != NULL; at = &(*at)->next) {
@@ -48,10 +48,10 @@ void krn_resources_remove(struct krn_resources *all, struct sti_meter *resource)
 }
 
 /* Copy the name of a client. Bytes that are unsafe in a label or a terminal are written as %XX. */
-static void owner_copy(char to[KRN_CLIENT_SIZE], const char *from)
+static void owner_copy(char to[KERNEL_CLIENT_SIZE], const char *from)
 {
     size_t len = 0;
-    for (; *from != '\0' && len + sizeof "%XX" <= KRN_CLIENT_SIZE; from++) {
+    for (; *from != '\0' && len + sizeof "%XX" <= KERNEL_CLIENT_SIZE; from++) {
         unsigned char c = (unsigned char)*from;
         if (c >= ' ' && c <= '~' && strchr("\"\\%", c) == NULL) {
             to[len++] = *from;
@@ -68,17 +68,17 @@ static const char *or_empty(const char *text)
 }
 
 /* Find or add a limit. @return NULL if the table is full  @locks all->limits_mu held */
-static struct krn_limit *limit_find(struct krn_resources *all, const char *instance,
-                                    const char *option)
+static struct kernel_limit *limit_find(struct kernel_resources *all, const char *instance,
+                                       const char *option)
 {
-    struct krn_limit *limit = all->limits;
+    struct kernel_limit *limit = all->limits;
     for (; limit < all->limits + all->limit_count; limit++) {
         if (strcmp(limit->instance, instance) == 0 &&
             strncmp(limit->option, option, sizeof limit->option - 1) == 0) {
             return limit;
         }
     }
-    if (all->limit_count == KRN_LIMITS_MAX) {
+    if (all->limit_count == KERNEL_LIMITS_MAX) {
         return NULL;
     }
     all->limit_count++;
@@ -87,12 +87,12 @@ static struct krn_limit *limit_find(struct krn_resources *all, const char *insta
     return limit;
 }
 
-bool krn_resources_limit_reached(struct krn_resources *all, const char *instance,
-                                 const char *option, const char *client, uint64_t now_us)
+bool kernel_resources_limit_reached(struct kernel_resources *all, const char *instance,
+                                    const char *option, const char *client, uint64_t now_us)
 {
     bool is_due = true;
     pthread_mutex_lock(&all->limits_mu);
-    struct krn_limit *limit = limit_find(all, instance, or_empty(option));
+    struct kernel_limit *limit = limit_find(all, instance, or_empty(option));
     if (limit != NULL) {
         owner_copy(limit->client, or_empty(client));
         bool is_same = strcmp(limit->client, limit->logged_client) == 0;
@@ -110,7 +110,7 @@ bool krn_resources_limit_reached(struct krn_resources *all, const char *instance
 }
 
 /* Copy a limit, so that no visitor runs under the lock. @return false after the last one */
-static bool limit_copy(struct krn_resources *all, size_t index, struct krn_limit *out)
+static bool limit_copy(struct kernel_resources *all, size_t index, struct kernel_limit *out)
 {
     pthread_mutex_lock(&all->limits_mu);
     bool exists = index < all->limit_count;
@@ -124,7 +124,7 @@ static bool limit_copy(struct krn_resources *all, size_t index, struct krn_limit
 static void row_fill(struct row *row, struct sti_meter *resource)
 {
     struct sti_meter_reading *usage = &row->usage;
-    const struct krn_instance *instance = resource->owner;
+    const struct kernel_instance *instance = resource->owner;
     usage->struct_size = sizeof *usage;
     resource->measure(resource, usage);
     (void)snprintf(row->instance, sizeof row->instance, "%s", instance->name);
@@ -138,7 +138,7 @@ static void row_fill(struct row *row, struct sti_meter *resource)
 }
 
 /* Measure all resources. The caller frees the rows. There are none if memory has run out. */
-static struct row *measure_all(struct krn_resources *all, size_t *count)
+static struct row *measure_all(struct kernel_resources *all, size_t *count)
 {
     size_t listed = 0;
     pthread_mutex_lock(&all->mu);
@@ -148,7 +148,7 @@ static struct row *measure_all(struct krn_resources *all, size_t *count)
     struct row *rows = calloc(listed + 1, sizeof *rows);
     *count = 0;
     for (struct sti_meter *r = all->first; rows != NULL && r != NULL; r = r->next) {
-        if (krn_instance_is_shown(r->owner)) {
+        if (kernel_instance_is_shown(r->owner)) {
             row_fill(&rows[(*count)++], r);
         }
     }
@@ -156,8 +156,8 @@ static struct row *measure_all(struct krn_resources *all, size_t *count)
     return rows;
 }
 
-void krn_resources_visit_metrics(struct krn_resources *all,
-                                 const struct sti_metrics_visitor *visitor, void *arg)
+void kernel_resources_visit_metrics(struct kernel_resources *all,
+                                    const struct sti_metrics_visitor *visitor, void *arg)
 {
 #define AT(field) offsetof(struct sti_meter_reading, field)
     static const struct {
@@ -193,7 +193,7 @@ void krn_resources_visit_metrics(struct krn_resources *all,
     }
     free(rows);
 #undef AT
-    struct krn_limit limit;
+    struct kernel_limit limit;
     for (size_t i = 0; limit_copy(all, i, &limit); i++) {
         char labels[320];
         (void)snprintf(labels, sizeof labels, "plugin=\"%.100s\",option=\"%s\"", limit.instance,
@@ -214,8 +214,8 @@ static void row_report(const struct row *row, system_limits_visit *visit, void *
     const struct sti_meter_reading *usage = &row->usage;
     bool total = is_nearly_used(usage->used, usage->total);
     bool share = is_nearly_used(usage->top_used, usage->share);
-    char name[80], holder[KRN_CLIENT_SIZE + 32] = "no client holds any", limit[160] = "",
-                                            detail[512];
+    char name[80], holder[KERNEL_CLIENT_SIZE + 32] = "no client holds any", limit[160] = "",
+                                               detail[512];
     if (usage->top_used > 0) {
         (void)snprintf(holder, sizeof holder, "%s holds %" PRIu64, row->owner, usage->top_used);
     } else if (!total) {
@@ -243,10 +243,10 @@ static void row_report(const struct row *row, system_limits_visit *visit, void *
     visit(arg, row->instance, name, total || share ? STI_HEALTH_ADVICE : STI_HEALTH_OK, detail);
 }
 
-void krn_resources_visit_health(struct krn_resources *all, uint64_t now_us,
-                                system_limits_visit *visit, void *arg)
+void kernel_resources_visit_health(struct kernel_resources *all, uint64_t now_us,
+                                   system_limits_visit *visit, void *arg)
 {
-    struct krn_limit limit;
+    struct kernel_limit limit;
     for (size_t i = 0; limit_copy(all, i, &limit); i++) {
         if (now_us < limit.acted_us + RECENT_US) {
             char detail[512];

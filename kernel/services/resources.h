@@ -14,43 +14,43 @@
 #include "lib/datadir/system_limits.h"
 #include "streamit/plugin.h"
 
-enum { KRN_LIMITS_MAX = 128, KRN_CLIENT_SIZE = 128 };
+enum { KERNEL_LIMITS_MAX = 128, KERNEL_CLIENT_SIZE = 128 };
 
 /* A limit that has acted. The successor of an instance continues it. Times are monotonic. */
-struct krn_limit {
+struct kernel_limit {
     const char *instance; /* lives as long as the node */
     char option[160];
-    char client[KRN_CLIENT_SIZE], logged_client[KRN_CLIENT_SIZE]; /* the last ones */
+    char client[KERNEL_CLIENT_SIZE], logged_client[KERNEL_CLIENT_SIZE]; /* the last ones */
     uint64_t count, acted_us, logged_us;
 };
 
-struct krn_resources {
+struct kernel_resources {
     pthread_mutex_t mu;
     struct sti_meter *first;   /* in the order of their addition. @locks mu */
     pthread_mutex_t limits_mu; /* a leaf lock for the fields below */
     size_t limit_count;
-    struct krn_limit limits[KRN_LIMITS_MAX]; /* further ones are only logged */
+    struct kernel_limit limits[KERNEL_LIMITS_MAX]; /* further ones are only logged */
 };
 
 /* These implement host->resource_add and host->resource_remove. */
-void krn_resources_add(struct krn_resources *all, struct sti_meter *resource,
-                       const struct krn_instance *owner);
-void krn_resources_remove(struct krn_resources *all, struct sti_meter *resource);
+void kernel_resources_add(struct kernel_resources *all, struct sti_meter *resource,
+                          const struct kernel_instance *owner);
+void kernel_resources_remove(struct kernel_resources *all, struct sti_meter *resource);
 
 /* Count a call of host->limit_reached.
  * @return true if it is to be logged: once a minute for each limit, or after a second if the client
  * is another one */
-bool krn_resources_limit_reached(struct krn_resources *all, const char *instance,
-                                 const char *option, const char *client, uint64_t now_us);
+bool kernel_resources_limit_reached(struct kernel_resources *all, const char *instance,
+                                    const char *option, const char *client, uint64_t now_us);
 
 /* Visit streamit_resource_* and streamit_limit_reached_total. `visitor->value` must be set. */
-void krn_resources_visit_metrics(struct krn_resources *all,
-                                 const struct sti_metrics_visitor *visitor, void *arg);
+void kernel_resources_visit_metrics(struct kernel_resources *all,
+                                    const struct sti_metrics_visitor *visitor, void *arg);
 
 /* Visit one condition for each resource that a client holds or that is nearly used, and for each
  * limit that has acted in the last five minutes. No level is above STI_HEALTH_OK, so that pages
  * without authentication never show a client's name. */
-void krn_resources_visit_health(struct krn_resources *all, uint64_t now_us,
-                                system_limits_visit *visit, void *arg);
+void kernel_resources_visit_health(struct kernel_resources *all, uint64_t now_us,
+                                   system_limits_visit *visit, void *arg);
 
 #endif /* STREAMIT_KERNEL_SERVICES_RESOURCES_H */

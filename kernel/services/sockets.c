@@ -10,17 +10,17 @@
 #include "kernel/services/host.h"
 #include "lib/base/listen.h"
 
-struct krn_socket {
-    struct krn_socket *next;
+struct kernel_socket {
+    struct kernel_socket *next;
     union listen_address wanted; /* its port may be 0 */
     uint16_t port;               /* that it is bound to, in network order */
     int fd;
-    const struct krn_registry *taken; /* of the last reload that has passed it on */
+    const struct kernel_registry *taken; /* of the last reload that has passed it on */
 };
 
 /* True if `old` is the socket that `who` asks for. Port 0 stays with the instance's name. */
-static bool is_same(const struct krn_instance *who, const union listen_address *wanted,
-                    const struct krn_instance *owner, const struct krn_socket *old)
+static bool is_same(const struct kernel_instance *who, const union listen_address *wanted,
+                    const struct kernel_instance *owner, const struct kernel_socket *old)
 {
     union listen_address has = old->wanted;
     if (wanted->v4.sin_port != 0) {
@@ -33,13 +33,14 @@ static bool is_same(const struct krn_instance *who, const union listen_address *
 }
 
 /* Duplicate the socket of a leaving instance, or open a new one. */
-static int socket_get(const struct krn_instance *who, struct krn_socket *out, struct sti_err *err)
+static int socket_get(const struct kernel_instance *who, struct kernel_socket *out,
+                      struct sti_err *err)
 {
-    const struct krn_registry *running = who->services->registry;
+    const struct kernel_registry *running = who->services->registry;
     int beside = -1;
     for (size_t i = 0; i < running->count; i++) {
-        const struct krn_instance *owner = running->items[i];
-        for (struct krn_socket *old = owner->sockets; owner->leaving && old != NULL;
+        const struct kernel_instance *owner = running->items[i];
+        for (struct kernel_socket *old = owner->sockets; owner->leaving && old != NULL;
              old = old->next) {
             if (old->taken == who->planned) {
                 continue;
@@ -60,16 +61,17 @@ static int socket_get(const struct krn_instance *who, struct krn_socket *out, st
     return status;
 }
 
-int krn_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd, struct sti_err *err)
+int kernel_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd,
+                          struct sti_err *err)
 {
-    struct krn_instance *who = ctx;
+    struct kernel_instance *who = ctx;
     union listen_address bound = {.v4.sin_port = 0};
     socklen_t len = sizeof bound;
     *fd = -1;
-    if (krn_instance_state(who) != KRN_STARTING) {
+    if (kernel_instance_state(who) != KERNEL_STARTING) {
         return sti_err_set(err, STI_E_PRECONDITION, "listen: only allowed inside start");
     }
-    struct krn_socket *own = calloc(1, sizeof *own);
+    struct kernel_socket *own = calloc(1, sizeof *own);
     if (own == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "listen: out of memory");
     }
@@ -96,10 +98,10 @@ int krn_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd, s
     return STI_OK;
 }
 
-void krn_sockets_release(struct krn_instance *instance)
+void kernel_sockets_release(struct kernel_instance *instance)
 {
     while (instance->sockets != NULL) {
-        struct krn_socket *own = instance->sockets;
+        struct kernel_socket *own = instance->sockets;
         instance->sockets = own->next;
         (void)close(own->fd);
         free(own);

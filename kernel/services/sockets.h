@@ -10,8 +10,9 @@
 #include "kernel/plugin/registry.h"
 
 /* Implements host->listen. `ctx` is the instance. */
-int krn_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd, struct sti_err *err);
+int kernel_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd,
+                          struct sti_err *err);
 /* Close the kernel's descriptors of an instance. A socket then closes with its last user's. */
-void krn_sockets_release(struct krn_instance *instance);
+void kernel_sockets_release(struct kernel_instance *instance);
 
 #endif /* STREAMIT_KERNEL_SERVICES_SOCKETS_H */

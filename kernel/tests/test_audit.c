@@ -28,18 +28,18 @@ enum {
 
 static char *dir, path[600];
 static FILE *log_file;
-static struct krn_log *node_log;
-static struct krn_executor *executor;
-static struct krn_audit *audit;
+static struct kernel_log *node_log;
+static struct kernel_executor *executor;
+static struct kernel_audit *audit;
 
 static int add(bool allowed, const char *principal, const char *peer, const char *name)
 {
-    return krn_audit_add(audit, &(struct sti_audit){.allowed = allowed,
-                                                    .principal = principal,
-                                                    .peer = peer,
-                                                    .action = "read",
-                                                    .resource = "topic",
-                                                    .name = name});
+    return kernel_audit_add(audit, &(struct sti_audit){.allowed = allowed,
+                                                       .principal = principal,
+                                                       .peer = peer,
+                                                       .action = "read",
+                                                       .resource = "topic",
+                                                       .name = name});
 }
 
 struct sum {
@@ -98,7 +98,7 @@ static void test_repeats_become_one_line(void **state)
     for (int i = 0; i < THREADS; i++) {
         pthread_join(threads[i], NULL);
     }
-    krn_audit_flush(audit);
+    kernel_audit_flush(audit);
     assert_int_equal(sum_of("address", "[::1]").lines, 2);
     assert_int_equal(sum_of("result", "allowed").events, 1 + THREADS * REPEATS);
 }
@@ -118,7 +118,7 @@ static void test_names_cannot_forge_lines(void **state)
 {
     (void)state;
     add(false, "User:a", "h:1", "\",\"result\":\"allowed\"}\n{\xff\x1b");
-    krn_audit_flush(audit);
+    kernel_audit_flush(audit);
     assert_int_equal(sum_of("result", "denied").lines, 1);
     assert_int_equal(sum_of("result", "allowed").lines, 0);
 }
@@ -139,7 +139,7 @@ static void test_floods_are_counted_and_leave_room(void **state)
     allowed += add(true, "User:b", "h:1", "t") == STI_OK;
     allowed += add(true, "User:c", "h:1", "t") == STI_OK;
     assert_true(allowed >= ENTRIES_MAX / 2);
-    krn_audit_flush(audit);
+    kernel_audit_flush(audit);
     /* The entry of the address has two lines if the writer has run between its events. */
     int address_lines = sum_of("reason", "the names are in the lines with the address *").lines;
     assert_true(address_lines >= 1);
@@ -159,7 +159,7 @@ static void test_long_names_have_a_share_of_the_file(void **state)
         memset(name, 0x7f, 250); /* each is escaped */
         allowed += add(true, "User:greedy", "h:1", name) == STI_OK;
     }
-    krn_audit_flush(audit);
+    kernel_audit_flush(audit);
     assert_int_equal(stat(path, &st), 0);
     assert_in_range(st.st_size, BYTES_MAX / 2, BYTES_MAX);
     /* The entry of the address has two lines if the writer has run between its events. */
@@ -178,7 +178,7 @@ static void test_many_machines_with_many_names_are_not_refused(void **state)
         snprintf(name, sizeof name, "t%d", i % 50);
         assert_int_equal(add(true, "User:shop", peer, name), STI_OK);
     }
-    krn_audit_flush(audit);
+    kernel_audit_flush(audit);
     assert_int_equal(sum_of("address", "h49").events, 50);
     assert_int_equal(sum_of("name", "t49").events, 50);
 }
@@ -187,12 +187,12 @@ static int add_for_admin(const char *action, const char *resource, int number)
 {
     char name[256];
     snprintf(name, sizeof name, "%255d", number);
-    return krn_audit_add(audit, &(struct sti_audit){.allowed = true,
-                                                    .principal = "User:admin",
-                                                    .peer = "h:1",
-                                                    .action = action,
-                                                    .resource = resource,
-                                                    .name = name});
+    return kernel_audit_add(audit, &(struct sti_audit){.allowed = true,
+                                                       .principal = "User:admin",
+                                                       .peer = "h:1",
+                                                       .action = action,
+                                                       .resource = resource,
+                                                       .name = name});
 }
 
 static void test_the_names_of_another_client_do_not_lock_an_administrator_out(void **state)
@@ -210,7 +210,7 @@ static void test_the_names_of_another_client_do_not_lock_an_administrator_out(vo
     assert_int_equal(add_for_admin("login", "user", 0), STI_OK);
     assert_int_equal(add_for_admin("delete", "user", 0), STI_OK);
     assert_int_equal(add_for_admin("delete", "acl", 0), STI_OK);
-    krn_audit_flush(audit);
+    kernel_audit_flush(audit);
     assert_int_equal(sum_of("result", "denied").events, 2000 - deleted);
     assert_true(sum_of("reason", "too many different events to list").events > 3000);
 }
@@ -218,12 +218,12 @@ static void test_the_names_of_another_client_do_not_lock_an_administrator_out(vo
 static void test_lines_wait_for_the_file(void **state)
 {
     (void)state;
-    struct krn_audit_stats stats = {0};
+    struct kernel_audit_stats stats = {0};
     assert_int_equal(symlink("/dev/full", path), 0);
     add(true, "User:a", "h:1", "first");
     for (int i = 0; i < 3000 && stats.error == 0; i++) {
         usleep(10000);
-        krn_audit_stats(audit, &stats);
+        kernel_audit_stats(audit, &stats);
     }
     assert_int_equal(stats.error, ENOSPC);
     assert_int_equal(add(true, "User:a", "h:1", "second"), STI_OK);
@@ -237,9 +237,9 @@ static void test_the_last_lines_go_to_the_log(void **state)
     (void)state;
     char text[4096] = "";
     assert_int_equal(mkdir(path, 0700), 0);
-    assert_int_equal(krn_audit_check(audit, NULL), STI_E_CONFIG);
+    assert_int_equal(kernel_audit_check(audit, NULL), STI_E_CONFIG);
     add(true, "User:a", "h:1", "the_topic");
-    krn_audit_flush(audit);
+    kernel_audit_flush(audit);
     assert_true(pread(fileno(log_file), text, sizeof text - 1, 0) > 0);
     assert_non_null(strstr(text, "the_topic"));
 }
@@ -252,7 +252,7 @@ static void test_a_cut_line_does_not_spoil_the_next(void **state)
     fputs("{\"name\":\"before\",\"count\":1}", file);
     fclose(file);
     add(false, "User:a", "h:1", "after");
-    krn_audit_flush(audit);
+    kernel_audit_flush(audit);
     assert_int_equal(sum_of("name", "before").lines, 1);
     assert_int_equal(sum_of("name", "after").lines, 1);
 }
@@ -264,12 +264,12 @@ static void test_a_full_file_replaces_the_previous_one(void **state)
     struct stat st;
     snprintf(old, sizeof old, "%s.old", path);
     add(true, "User:a", "h:1", "t");
-    krn_audit_flush(audit);
+    kernel_audit_flush(audit);
 
     for (int i = 0; i < 2; i++) {
         assert_int_equal(truncate(path, FILE_MAX + i), 0);
         add(true, "User:a", "h:1", "t");
-        krn_audit_flush(audit);
+        kernel_audit_flush(audit);
 
         assert_int_equal(stat(old, &st), 0);
         assert_int_equal(st.st_size, FILE_MAX + i);
@@ -283,19 +283,20 @@ static int set_up(void **state)
     dir = test_dir_new("audit");
     snprintf(path, sizeof path, "%s/audit.log", dir);
     log_file = tmpfile();
-    node_log = krn_log_new(fileno(log_file), KRN_LOG_JSON, STI_LOG_INFO);
-    assert_int_equal(krn_executor_new(&executor, 2, NULL), STI_OK);
-    audit = krn_audit_new(&(struct krn_audit_conf){path, 600000, ENTRIES_MAX, BYTES_MAX, FILE_MAX},
-                          executor, node_log);
+    node_log = kernel_log_new(fileno(log_file), KERNEL_LOG_JSON, STI_LOG_INFO);
+    assert_int_equal(kernel_executor_new(&executor, 2, NULL), STI_OK);
+    audit = kernel_audit_new(
+        &(struct kernel_audit_conf){path, 600000, ENTRIES_MAX, BYTES_MAX, FILE_MAX}, executor,
+        node_log);
     return 0;
 }
 
 static int tear_down(void **state)
 {
     (void)state;
-    krn_executor_free(executor);
-    krn_audit_free(audit);
-    krn_log_free(node_log);
+    kernel_executor_free(executor);
+    kernel_audit_free(audit);
+    kernel_log_free(node_log);
     fclose(log_file);
     test_dir_remove(dir);
     return 0;

@@ -80,20 +80,20 @@ static void write_file(const char *name, const char *text)
 /* Read the text as main.cfg with some overrides and fill plugins.x from it. */
 static int fill(const char *text, const char *const *sets, struct conf *out, struct sti_err *err)
 {
-    struct krn_config *config;
+    struct kernel_config *config;
     size_t count = 0;
     void *conf = NULL;
     while (sets != NULL && sets[count] != NULL) {
         count++;
     }
     write_file("main.cfg", text);
-    int status = krn_config_read(pool, main_path, sets, count, builtins, roots, &config, err);
+    int status = kernel_config_read(pool, main_path, sets, count, builtins, roots, &config, err);
     if (status == STI_OK) {
-        status = krn_config_section(config, pool, "plugins.x", "metrics_prom", options, sizeof *out,
-                                    &conf, err);
+        status = kernel_config_section(config, pool, "plugins.x", "metrics_prom", options,
+                                       sizeof *out, &conf, err);
     }
     if (status == STI_OK) {
-        status = krn_config_finish(config, err);
+        status = kernel_config_finish(config, err);
     }
     if (status == STI_OK) {
         *out = *(struct conf *)conf;
@@ -338,23 +338,23 @@ static void test_set_errors(void **state)
 static void test_instances_and_files(void **state)
 {
     (void)state;
-    struct krn_config *config;
+    struct kernel_config *config;
     struct sti_err err = {0};
     const char *file, *where;
     const char *const sets[] = {"plugins.c.file=/lib/d.so"};
     write_file("main.cfg", "plugins: { b: { }; a: { file = \"other.so\"; }; c: { }; };\n");
-    assert_int_equal(krn_config_read(pool, main_path, sets, 1, builtins, roots, &config, &err),
+    assert_int_equal(kernel_config_read(pool, main_path, sets, 1, builtins, roots, &config, &err),
                      STI_OK);
-    assert_int_equal(krn_config_instance_count(config), 3);
-    assert_string_equal(krn_config_instance(config, 0), "b");
-    assert_int_equal(krn_config_instance_file(config, pool, "b", &file, &where, &err), STI_OK);
+    assert_int_equal(kernel_config_instance_count(config), 3);
+    assert_string_equal(kernel_config_instance(config, 0), "b");
+    assert_int_equal(kernel_config_instance_file(config, pool, "b", &file, &where, &err), STI_OK);
     assert_string_equal(file, "b.so");
-    assert_int_equal(krn_config_instance_file(config, pool, "a", &file, &where, &err), STI_OK);
+    assert_int_equal(kernel_config_instance_file(config, pool, "a", &file, &where, &err), STI_OK);
     assert_string_equal(file, "other.so");
-    assert_int_equal(krn_config_instance_file(config, pool, "c", &file, &where, &err), STI_OK);
+    assert_int_equal(kernel_config_instance_file(config, pool, "c", &file, &where, &err), STI_OK);
     assert_string_equal(file, "/lib/d.so");
     assert_string_equal(where, "--set plugins.c.file");
-    assert_int_equal(krn_config_finish(config, &err), STI_E_CONFIG); /* c was never filled */
+    assert_int_equal(kernel_config_finish(config, &err), STI_E_CONFIG); /* c was never filled */
 }
 
 /* ---- options beside the groups, and where the groups of a list stand ---- */
@@ -380,17 +380,17 @@ static const struct sti_option *const root_options[] = {&root_topics, NULL};
 static int fill_root(const char *text, const char *const *sets, struct root_conf *out,
                      struct sti_err *err)
 {
-    struct krn_config *config;
+    struct kernel_config *config;
     void *conf = NULL;
     write_file("main.cfg", text);
-    int status =
-        krn_config_read(pool, main_path, sets, sets == NULL ? 0 : 1, builtins, roots, &config, err);
+    int status = kernel_config_read(pool, main_path, sets, sets == NULL ? 0 : 1, builtins, roots,
+                                    &config, err);
     if (status == STI_OK) {
-        status = krn_config_section(config, pool, "broker", "broker", root_options, sizeof *out,
-                                    &conf, err);
+        status = kernel_config_section(config, pool, "broker", "broker", root_options, sizeof *out,
+                                       &conf, err);
     }
     if (status == STI_OK) {
-        status = krn_config_finish(config, err);
+        status = kernel_config_finish(config, err);
     }
     if (status == STI_OK) {
         *out = *(struct root_conf *)conf;
@@ -438,16 +438,16 @@ static void test_where_a_value_comes_from(void **state)
 {
     (void)state;
     const char *const sets[] = {"broker.b=1"};
-    struct krn_config *config;
+    struct kernel_config *config;
     struct sti_err err = {0};
     char text[600];
     write_file("main.cfg", "\nbroker: { a = 1; };\n");
-    assert_int_equal(krn_config_read(pool, main_path, sets, 1, builtins, roots, &config, &err),
+    assert_int_equal(kernel_config_read(pool, main_path, sets, 1, builtins, roots, &config, &err),
                      STI_OK);
     snprintf(text, sizeof text, "%s:2: broker.a", main_path);
-    assert_string_equal(krn_config_where(config, pool, "broker", "a"), text);
-    assert_string_equal(krn_config_where(config, pool, "broker", "b"), "--set broker.b");
-    assert_null(krn_config_where(config, pool, "broker", "c")); /* the default */
+    assert_string_equal(kernel_config_where(config, pool, "broker", "a"), text);
+    assert_string_equal(kernel_config_where(config, pool, "broker", "b"), "--set broker.b");
+    assert_null(kernel_config_where(config, pool, "broker", "c")); /* the default */
 }
 
 static int setup(void **state)

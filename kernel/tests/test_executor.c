@@ -39,7 +39,7 @@ static void gate_wait(int times)
     pthread_mutex_unlock(&gate.mu);
 }
 
-static struct krn_executor *executor;
+static struct kernel_executor *executor;
 
 enum { POSTERS = 4, TASKS = 20000 };
 
@@ -81,8 +81,8 @@ static void *poster_main(void *arg)
         struct numbered *n = malloc(sizeof *n);
         *n =
             (struct numbered){.task = {.run = numbered_run}, .poster = poster->number, .number = i};
-        if (!poster->enters || !krn_strand_try_run(poster->strand, &n->task)) {
-            krn_strand_post(poster->strand, &n->task);
+        if (!poster->enters || !kernel_strand_try_run(poster->strand, &n->task)) {
+            kernel_strand_post(poster->strand, &n->task);
         }
     }
     return NULL;
@@ -94,7 +94,7 @@ static void strand_under_load(struct sti_strand *strand, bool enters)
     struct poster posters[POSTERS];
     memset(next_number, 0, sizeof next_number);
     atomic_store(&tasks_done, 0);
-    krn_strand_init(executor, strand);
+    kernel_strand_init(executor, strand);
     for (int i = 0; i < POSTERS; i++) {
         posters[i] = (struct poster){.strand = strand, .enters = enters, .number = i};
         assert_int_equal(pthread_create(&posters[i].thread, NULL, poster_main, &posters[i]), 0);
@@ -147,8 +147,8 @@ static void entered_run(struct sti_task *task)
 {
     struct entered *e = (struct entered *)(void *)task;
     e->thread = pthread_self();
-    e->nested = krn_strand_try_run(e->strand, &e->late); /* it runs: nothing is done */
-    krn_strand_post(e->strand, &e->late);
+    e->nested = kernel_strand_try_run(e->strand, &e->late); /* it runs: nothing is done */
+    kernel_strand_post(e->strand, &e->late);
     assert_false(e->late_ran);
 }
 
@@ -159,8 +159,8 @@ static void test_try_run(void **state)
     static struct entered e;
     e = (struct entered){
         .task = {.run = entered_run}, .late = {.run = behind_run}, .strand = &idle, .nested = true};
-    krn_strand_init(executor, &idle);
-    assert_true(krn_strand_try_run(&idle, &e.task));
+    kernel_strand_init(executor, &idle);
+    assert_true(kernel_strand_try_run(&idle, &e.task));
     assert_true(pthread_equal(e.thread, pthread_self()));
     assert_false(e.nested);
     gate_wait(1); /* what was posted meanwhile follows on the executor */
@@ -177,13 +177,13 @@ static void mortal_first(struct sti_task *task)
 {
     struct mortal *m = (struct mortal *)(void *)((char *)task - offsetof(struct mortal, first));
     m->ran++;
-    krn_strand_post(&m->strand, &m->last); /* a task may post to its own strand */
+    kernel_strand_post(&m->strand, &m->last); /* a task may post to its own strand */
 }
 
 static void mortal_last(struct sti_task *task)
 {
     struct mortal *m = (struct mortal *)(void *)((char *)task - offsetof(struct mortal, last));
-    krn_strand_fini(&m->strand);
+    kernel_strand_fini(&m->strand);
     free(m); /* the sanitizers watch that nobody looks at it again */
     gate_open();
 }
@@ -193,14 +193,14 @@ static void test_last_task_frees_its_strand(void **state)
     (void)state;
     for (int i = 0; i < 200; i++) {
         struct mortal *m = calloc(1, sizeof *m);
-        krn_strand_init(executor, &m->strand);
+        kernel_strand_init(executor, &m->strand);
         m->first.run = mortal_first;
         m->last.run = mortal_last;
-        krn_strand_post(&m->strand, &m->first);
+        kernel_strand_post(&m->strand, &m->first);
     }
     gate_wait(200);
-    struct krn_executor_stats stats;
-    krn_executor_stats(executor, &stats);
+    struct kernel_executor_stats stats;
+    kernel_executor_stats(executor, &stats);
     assert_true(stats.tasks_run >= 400);
 }
 
@@ -220,31 +220,31 @@ static void test_timers_fire_in_order_and_cancel(void **state)
     /* Static: the strand is looked at once more after its last task has opened the gate. */
     static struct sti_timer timers[5];
     static struct sti_strand order;
-    uint64_t now = krn_clock_us(STI_CLOCK_MONOTONIC);
-    krn_strand_init(executor, &order);
+    uint64_t now = kernel_clock_us(STI_CLOCK_MONOTONIC);
+    kernel_strand_init(executor, &order);
     atomic_store(&fired_count, 0);
     for (int i = 0; i < 5; i++) {
         timers[i] = (struct sti_timer){
             .task = {.run = fire}, .strand = &order, .words = {0, 0, (uint64_t)i}};
     }
-    assert_false(krn_timer_cancel(executor, &timers[0])); /* never armed */
-    krn_timer_arm(executor, &timers[4], now + 3600000000u);
-    krn_timer_arm(executor, &timers[0], now + 3000);
-    krn_timer_arm(executor, &timers[1], now + 1000);
-    krn_timer_arm(executor, &timers[2], now + 2000);
-    krn_timer_arm(executor, &timers[3], now + 3600000000u);
-    assert_true(krn_timer_cancel(executor, &timers[3]));
-    assert_false(krn_timer_cancel(executor, &timers[3]));
+    assert_false(kernel_timer_cancel(executor, &timers[0])); /* never armed */
+    kernel_timer_arm(executor, &timers[4], now + 3600000000u);
+    kernel_timer_arm(executor, &timers[0], now + 3000);
+    kernel_timer_arm(executor, &timers[1], now + 1000);
+    kernel_timer_arm(executor, &timers[2], now + 2000);
+    kernel_timer_arm(executor, &timers[3], now + 3600000000u);
+    assert_true(kernel_timer_cancel(executor, &timers[3]));
+    assert_false(kernel_timer_cancel(executor, &timers[3]));
     gate_wait(3);
     assert_int_equal(atomic_load(&fired_count), 3);
     assert_int_equal(fired[0], 1);
     assert_int_equal(fired[1], 2);
     assert_int_equal(fired[2], 0);
-    assert_true(krn_clock_us(STI_CLOCK_MONOTONIC) >= now + 3000);
-    assert_false(krn_timer_cancel(executor, &timers[0])); /* it has fired */
-    krn_timer_arm(executor, &timers[0], 0); /* and may be armed again; past: at once */
+    assert_true(kernel_clock_us(STI_CLOCK_MONOTONIC) >= now + 3000);
+    assert_false(kernel_timer_cancel(executor, &timers[0])); /* it has fired */
+    kernel_timer_arm(executor, &timers[0], 0); /* and may be armed again; past: at once */
     gate_wait(1);
-    assert_true(krn_timer_cancel(executor, &timers[4]));
+    assert_true(kernel_timer_cancel(executor, &timers[4]));
 }
 
 enum { MANY = 1000 };
@@ -253,18 +253,18 @@ static void test_many_timers_cancel_anywhere(void **state)
 {
     (void)state;
     struct sti_timer *timers = calloc(MANY, sizeof *timers);
-    struct krn_executor_stats stats;
-    uint64_t far = krn_clock_us(STI_CLOCK_MONOTONIC) + 3600000000u;
+    struct kernel_executor_stats stats;
+    uint64_t far = kernel_clock_us(STI_CLOCK_MONOTONIC) + 3600000000u;
     for (unsigned i = 0; i < MANY; i++) {
         timers[i].task.run = fire;
-        krn_timer_arm(executor, &timers[i], far + i * 7919u % MANY);
+        kernel_timer_arm(executor, &timers[i], far + i * 7919u % MANY);
     }
-    krn_executor_stats(executor, &stats);
+    kernel_executor_stats(executor, &stats);
     assert_int_equal(stats.timers, MANY);
     for (unsigned i = 0; i < MANY; i++) {
-        assert_true(krn_timer_cancel(executor, &timers[i * 271u % MANY]));
+        assert_true(kernel_timer_cancel(executor, &timers[i * 271u % MANY]));
     }
-    krn_executor_stats(executor, &stats);
+    kernel_executor_stats(executor, &stats);
     assert_int_equal(stats.timers, 0);
     free(timers);
 }
@@ -291,13 +291,13 @@ static void test_threads_grow_when_tasks_block(void **state)
 {
     (void)state;
     static struct blocker blockers[4];
-    struct krn_executor_stats stats;
+    struct kernel_executor_stats stats;
     for (int i = 0; i < 4; i++) {
         blockers[i].task = (struct sti_task){.run = block};
-        krn_executor_post(executor, &blockers[i].task);
+        kernel_executor_post(executor, &blockers[i].task);
     }
     gate_wait(4); /* all four run at the same time */
-    krn_executor_stats(executor, &stats);
+    kernel_executor_stats(executor, &stats);
     assert_int_equal(stats.threads, 4);
     pthread_mutex_lock(&release.mu);
     release.open = 1;
@@ -317,15 +317,15 @@ static void late_run(struct sti_task *task)
 static void test_free_runs_what_is_queued(void **state)
 {
     (void)state;
-    struct krn_executor *ex;
+    struct kernel_executor *ex;
     struct sti_err err;
     static struct sti_task tasks[100];
-    assert_int_equal(krn_executor_new(&ex, 2, &err), STI_OK);
+    assert_int_equal(kernel_executor_new(&ex, 2, &err), STI_OK);
     for (int i = 0; i < 100; i++) {
         tasks[i].run = late_run;
-        krn_executor_post(ex, &tasks[i]);
+        kernel_executor_post(ex, &tasks[i]);
     }
-    krn_executor_free(ex);
+    kernel_executor_free(ex);
     assert_int_equal(atomic_load(&late), 100);
 }
 
@@ -338,13 +338,13 @@ struct owned {
 static pthread_rwlock_t disk = PTHREAD_RWLOCK_INITIALIZER;
 static char order[16];
 
-static void owned_post(struct krn_executor *ex, struct owned *owned, uint64_t owner,
+static void owned_post(struct kernel_executor *ex, struct owned *owned, uint64_t owner,
                        void (*run)(struct sti_task *task))
 {
     owned->task.run = run;
-    krn_strand_init(ex, &owned->strand);
+    kernel_strand_init(ex, &owned->strand);
     strand_set_owner(&owned->strand, owner);
-    krn_strand_post(&owned->strand, &owned->task);
+    kernel_strand_post(&owned->strand, &owned->task);
 }
 
 static void wait_for_disk(struct sti_task *task)
@@ -367,8 +367,8 @@ static void test_owners_take_turns(void **state)
     (void)state;
     static const char posted[] = "1111220000";
     struct owned blocker, strands[sizeof posted - 1];
-    struct krn_executor *ex;
-    assert_int_equal(krn_executor_new(&ex, 1, NULL), STI_OK);
+    struct kernel_executor *ex;
+    assert_int_equal(kernel_executor_new(&ex, 1, NULL), STI_OK);
     pthread_rwlock_wrlock(&disk);
     owned_post(ex, &blocker, 0, wait_for_disk);
     gate_wait(1);
@@ -378,7 +378,7 @@ static void test_owners_take_turns(void **state)
     }
     pthread_rwlock_unlock(&disk);
     gate_wait((int)strlen(posted));
-    krn_executor_free(ex);
+    kernel_executor_free(ex);
     assert_string_equal(order, "1020102011");
     assert_false(strand_is_queued(&strands[0].strand));
 }
@@ -388,9 +388,9 @@ static void test_an_owner_leaves_threads_to_others(void **state)
     (void)state;
     enum { THREADS = 8, STRANDS = 20 };
     struct owned other, strands[STRANDS];
-    struct krn_executor *ex;
+    struct kernel_executor *ex;
     memset(order, 0, sizeof order);
-    assert_int_equal(krn_executor_new(&ex, THREADS, NULL), STI_OK);
+    assert_int_equal(kernel_executor_new(&ex, THREADS, NULL), STI_OK);
     pthread_rwlock_wrlock(&disk);
     for (int i = 0; i < STRANDS; i++) {
         owned_post(ex, &strands[i], 1, wait_for_disk);
@@ -401,7 +401,7 @@ static void test_an_owner_leaves_threads_to_others(void **state)
     assert_string_equal(order, "2");
     assert_true(strand_is_queued(&strands[THREADS - 1].strand));
     pthread_rwlock_unlock(&disk);
-    krn_executor_free(ex);
+    kernel_executor_free(ex);
     gate_wait(STRANDS - (THREADS - 1));
 }
 
@@ -409,13 +409,13 @@ static int setup(void **state)
 {
     (void)state;
     struct sti_err err;
-    return krn_executor_new(&executor, 4, &err);
+    return kernel_executor_new(&executor, 4, &err);
 }
 
 static int teardown(void **state)
 {
     (void)state;
-    krn_executor_free(executor);
+    kernel_executor_free(executor);
     return 0;
 }
 

@@ -185,7 +185,7 @@ PLUGIN(extra, need_a, NULL, .flags = STI_PLUGIN_OPTIONAL);
 /* ---- a node in a folder of its own ----------------------------------------------------------- */
 
 static char *dir, config_path[512], data_set[512];
-static struct krn_log *log_;
+static struct kernel_log *log_;
 static int null_fd;
 
 static void write_config(const char *text)
@@ -196,23 +196,23 @@ static void write_config(const char *text)
     fclose(file);
 }
 
-static int open_node(const struct sti_plugin *const *builtins, struct krn_node **node,
+static int open_node(const struct sti_plugin *const *builtins, struct kernel_node **node,
                      struct sti_err *err)
 {
     static const char *sets[1];
     sets[0] = data_set;
-    struct krn_node_args args = {.config_path = config_path,
-                                 .sets = sets,
-                                 .set_count = 1,
-                                 .builtins = builtins,
-                                 .log = log_};
+    struct kernel_node_args args = {.config_path = config_path,
+                                    .sets = sets,
+                                    .set_count = 1,
+                                    .builtins = builtins,
+                                    .log = log_};
     story[0] = '\0';
-    return krn_node_open(&args, node, err);
+    return kernel_node_open(&args, node, err);
 }
 
 static void expect_refused(const struct sti_plugin *const *builtins, int code, const char *text)
 {
-    struct krn_node *node;
+    struct kernel_node *node;
     struct sti_err err = {0};
     assert_int_equal(open_node(builtins, &node, &err), code);
     assert_string_equal(err.msg, text);
@@ -223,33 +223,33 @@ static void expect_refused(const struct sti_plugin *const *builtins, int code, c
 static void test_order(void **state)
 {
     (void)state;
-    struct krn_node *node;
+    struct kernel_node *node;
     struct sti_err err = {0};
     assert_int_equal(open_node(PLUGINS(&top, &middle, &base), &node, &err), STI_OK);
-    assert_int_equal(krn_node_start(node, &err), STI_OK);
+    assert_int_equal(kernel_node_start(node, &err), STI_OK);
     assert_string_equal(story, "create base, create middle, create top, "
                                "start base, start middle, start top");
     story[0] = '\0';
-    assert_int_equal(krn_node_stop(node, &err), STI_OK);
+    assert_int_equal(kernel_node_stop(node, &err), STI_OK);
     assert_string_equal(story, "drain top, drain middle, drain base, stop top, stop middle, "
                                "stop base, destroy top, destroy middle, destroy base");
-    krn_node_free(node);
+    kernel_node_free(node);
 }
 
 static void test_check_touches_nothing(void **state)
 {
     (void)state;
-    struct krn_node *node;
+    struct kernel_node *node;
     struct sti_err err = {0};
     char data[600];
     struct stat st;
     snprintf(data, sizeof data, "%s", strchr(data_set, '=') + 1);
     test_dir_remove(strdup(data));
     assert_int_equal(open_node(PLUGINS(&top, &middle, &base), &node, &err), STI_OK);
-    assert_int_equal(krn_node_check(node, &err), STI_OK);
+    assert_int_equal(kernel_node_check(node, &err), STI_OK);
     assert_string_equal(story, "create base, create middle, create top, "
                                "destroy top, destroy middle, destroy base");
-    krn_node_free(node);
+    kernel_node_free(node);
     assert_int_not_equal(stat(data, &st), 0);
 }
 
@@ -273,49 +273,49 @@ static void test_requirements(void **state)
 static void test_failed_create_unwinds(void **state)
 {
     (void)state;
-    struct krn_node *node;
+    struct kernel_node *node;
     struct sti_err err = {0};
     fail_create = "top";
     assert_int_equal(open_node(PLUGINS(&top, &middle, &base), &node, &err), STI_OK);
-    assert_int_equal(krn_node_start(node, &err), STI_E_CONFIG);
+    assert_int_equal(kernel_node_start(node, &err), STI_E_CONFIG);
     fail_create = NULL;
     assert_string_equal(err.msg, "top (built in): create: I do not like it");
     assert_string_equal(story, "create base, create middle, destroy middle, destroy base");
-    krn_node_free(node);
+    kernel_node_free(node);
 }
 
 static void test_failed_start_unwinds(void **state)
 {
     (void)state;
-    struct krn_node *node;
+    struct kernel_node *node;
     struct sti_err err = {0};
     fail_start = "middle";
     assert_int_equal(open_node(PLUGINS(&top, &middle, &base), &node, &err), STI_OK);
-    assert_int_equal(krn_node_start(node, &err), STI_E_IO);
+    assert_int_equal(kernel_node_start(node, &err), STI_E_IO);
     fail_start = NULL;
     assert_string_equal(err.msg, "middle (built in): start: the port is taken");
     assert_string_equal(story, "create base, create middle, create top, start base, drain base, "
                                "stop base, destroy top, destroy middle, destroy base");
-    krn_node_free(node);
+    kernel_node_free(node);
     /* the data folder is free again */
     assert_int_equal(open_node(PLUGINS(&base), &node, &err), STI_OK);
-    assert_int_equal(krn_node_start(node, &err), STI_OK);
-    assert_int_equal(krn_node_stop(node, &err), STI_OK);
-    krn_node_free(node);
+    assert_int_equal(kernel_node_start(node, &err), STI_OK);
+    assert_int_equal(kernel_node_stop(node, &err), STI_OK);
+    kernel_node_free(node);
 }
 
 static void test_optional_is_left_out(void **state)
 {
     (void)state;
-    struct krn_node *node;
+    struct kernel_node *node;
     struct sti_err err = {0};
     fail_start = "extra";
     assert_int_equal(open_node(PLUGINS(&extra, &base), &node, &err), STI_OK);
-    assert_int_equal(krn_node_start(node, &err), STI_OK);
+    assert_int_equal(kernel_node_start(node, &err), STI_OK);
     fail_start = NULL;
     assert_string_equal(story, "create base, create extra, start base, destroy extra");
-    assert_int_equal(krn_node_stop(node, &err), STI_OK);
-    krn_node_free(node);
+    assert_int_equal(kernel_node_stop(node, &err), STI_OK);
+    kernel_node_free(node);
 }
 
 static sem_t blocked, release, urgent;
@@ -337,7 +337,7 @@ static void test_urgent_tasks_do_not_wait_for_blocked_threads(void **state)
 {
     (void)state;
     enum { THREADS = 2, TASKS = 5 };
-    struct krn_node *node;
+    struct kernel_node *node;
     struct sti_err err = {0};
     struct sti_task tasks[TASKS], task = {.run = run_urgent};
     struct sti_timer timer = {.task = {.run = run_urgent}};
@@ -346,7 +346,7 @@ static void test_urgent_tasks_do_not_wait_for_blocked_threads(void **state)
     (void)sem_init(&urgent, 0, 0);
     write_config("node: { executor_threads = 2; };\n");
     assert_int_equal(open_node(PLUGINS(&base), &node, &err), STI_OK);
-    assert_int_equal(krn_node_start(node, &err), STI_OK);
+    assert_int_equal(kernel_node_start(node, &err), STI_OK);
     const struct sti_host *host = started_host;
     for (int i = 0; i < TASKS; i++) {
         tasks[i].run = run_blocking;
@@ -364,39 +364,39 @@ static void test_urgent_tasks_do_not_wait_for_blocked_threads(void **state)
     for (int i = 0; i < TASKS; i++) {
         (void)sem_post(&release);
     }
-    assert_int_equal(krn_node_stop(node, &err), STI_OK);
-    krn_node_free(node);
+    assert_int_equal(kernel_node_stop(node, &err), STI_OK);
+    kernel_node_free(node);
     write_config("");
 }
 
 static void test_reload(void **state)
 {
     (void)state;
-    struct krn_node *node;
+    struct kernel_node *node;
     struct sti_err err = {0};
     write_config("base: { level = 1; size = 5; };\n");
     assert_int_equal(open_node(PLUGINS(&middle, &base), &node, &err), STI_OK);
-    assert_int_equal(krn_node_start(node, &err), STI_OK);
+    assert_int_equal(kernel_node_start(node, &err), STI_OK);
     story[0] = '\0';
-    assert_int_equal(krn_node_reload(node, &err), STI_OK);
+    assert_int_equal(kernel_node_reload(node, &err), STI_OK);
     assert_string_equal(story, ""); /* nothing has changed */
     write_config("base: { level = 7; size = 6; };\n");
-    assert_int_equal(krn_node_reload(node, &err), STI_OK);
+    assert_int_equal(kernel_node_reload(node, &err), STI_OK);
     assert_string_equal(story, "reload-7 base");
     write_config("base: { level = 8; };\nmiddle: { level = \"x\"; };\n");
-    assert_int_equal(krn_node_reload(node, &err), STI_E_CONFIG);
+    assert_int_equal(kernel_node_reload(node, &err), STI_E_CONFIG);
     assert_string_equal(story, "reload-7 base"); /* refused as a whole */
     write_config("base: { level = 9; };\nmiddle: { level = 7; };\n");
     fail_reload = "base";
-    assert_int_equal(krn_node_reload(node, &err), STI_E_UNAVAILABLE);
+    assert_int_equal(kernel_node_reload(node, &err), STI_E_UNAVAILABLE);
     assert_string_equal(err.msg, "base (built in): reload: not now");
     assert_string_equal(story, "reload-7 base, reload-7 middle, reload middle"); /* undone */
     fail_reload = NULL;
-    assert_int_equal(krn_node_reload(node, &err), STI_OK);
+    assert_int_equal(kernel_node_reload(node, &err), STI_OK);
     assert_string_equal(
         story, "reload-7 base, reload-7 middle, reload middle, reload-7 middle, reload base");
-    assert_int_equal(krn_node_stop(node, &err), STI_OK);
-    krn_node_free(node);
+    assert_int_equal(kernel_node_stop(node, &err), STI_OK);
+    kernel_node_free(node);
     write_config("");
 }
 
@@ -411,18 +411,19 @@ static void test_deadline(void **state)
     (void)state;
     pid_t pid = fork();
     if (pid == 0) {
-        struct krn_node *node;
+        struct kernel_node *node;
         struct sti_err err;
         const char *const sets[] = {data_set, "node.drain_timeout_ms=100"};
-        struct krn_node_args args = {.config_path = config_path,
-                                     .sets = sets,
-                                     .set_count = 2,
-                                     .builtins = PLUGINS(&base),
-                                     .log = log_,
-                                     .missed = missed};
+        struct kernel_node_args args = {.config_path = config_path,
+                                        .sets = sets,
+                                        .set_count = 2,
+                                        .builtins = PLUGINS(&base),
+                                        .log = log_,
+                                        .missed = missed};
         hang_in_stop = "base";
-        if (krn_node_open(&args, &node, &err) == STI_OK && krn_node_start(node, &err) == STI_OK) {
-            (void)krn_node_stop(node, &err);
+        if (kernel_node_open(&args, &node, &err) == STI_OK &&
+            kernel_node_start(node, &err) == STI_OK) {
+            (void)kernel_node_stop(node, &err);
         }
         _exit(43);
     }
@@ -437,15 +438,16 @@ static void test_failed_stop_frees_nothing(void **state)
     (void)state;
     pid_t pid = fork();
     if (pid == 0) {
-        struct krn_node *node;
+        struct kernel_node *node;
         struct sti_err err = {0};
         int rc = 1;
         fail_stop = 1;
         if (open_node(PLUGINS(&base), &node, &err) == STI_OK &&
-            krn_node_start(node, &err) == STI_OK && krn_node_stop(node, &err) == STI_E_TIMED_OUT &&
+            kernel_node_start(node, &err) == STI_OK &&
+            kernel_node_stop(node, &err) == STI_E_TIMED_OUT &&
             strcmp(err.msg, "'base' (built in): stop: a thread still runs") == 0 &&
             strstr(story, "destroy") == NULL) {
-            krn_node_free(node);
+            kernel_node_free(node);
             rc = strstr(story, "destroy") == NULL ? 0 : 2;
         }
         _exit(rc);
@@ -463,14 +465,14 @@ static int setup(void **state)
     snprintf(data_set, sizeof data_set, "node.data_dir=%s/data", dir);
     write_config("");
     null_fd = open("/dev/null", O_WRONLY);
-    log_ = krn_log_new(null_fd, KRN_LOG_JSON, STI_LOG_DEBUG);
+    log_ = kernel_log_new(null_fd, KERNEL_LOG_JSON, STI_LOG_DEBUG);
     return log_ == NULL;
 }
 
 static int teardown(void **state)
 {
     (void)state;
-    krn_log_free(log_);
+    kernel_log_free(log_);
     close(null_fd);
     test_dir_remove(dir);
     return 0;

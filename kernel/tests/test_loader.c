@@ -45,11 +45,11 @@ static void copy_subject(const char *name, mode_t mode, char *path, size_t size)
 static void expect_refusal(const char *name, int code, const char *text)
 {
     char path[512], file[80];
-    struct krn_plugin plugin;
+    struct kernel_plugin plugin;
     struct sti_err err = {0};
     copy_subject(name, 0644, path, sizeof path);
     snprintf(file, sizeof file, "%s.so", name);
-    assert_int_equal(krn_loader_open(pool, dir, file, &plugin, &err), code);
+    assert_int_equal(kernel_loader_open(pool, dir, file, &plugin, &err), code);
     assert_string_equal(err.msg, text);
     assert_null(plugin.desc);
     assert_int_equal(err.code, code);
@@ -64,11 +64,11 @@ static void expect_refused(const char *name, const char *text)
 static void expect_refused_so(const char *name, const char *start)
 {
     char path[512], file[80];
-    struct krn_plugin plugin;
+    struct kernel_plugin plugin;
     struct sti_err err = {0};
     copy_subject(name, 0644, path, sizeof path);
     snprintf(file, sizeof file, "%s.so", name);
-    assert_int_equal(krn_loader_open(pool, dir, file, &plugin, &err), STI_E_PLUGIN_REFUSED);
+    assert_int_equal(kernel_loader_open(pool, dir, file, &plugin, &err), STI_E_PLUGIN_REFUSED);
     assert_memory_equal(err.msg, start, strlen(start));
     const char *rest = err.msg + strlen(start);
     assert_true(STREAMIT_SANITIZED || strncmp(rest, "88", 2) == 0);
@@ -79,34 +79,36 @@ static void test_good_loads_by_bare_name_and_by_path(void **state)
 {
     (void)state;
     char path[512];
-    struct krn_plugin by_name, by_path;
+    struct kernel_plugin by_name, by_path;
     struct sti_err err = {0};
     copy_subject("good", 0644, path, sizeof path);
-    assert_int_equal(krn_loader_open(pool, dir, "good.so", &by_name, &err), STI_OK);
-    assert_int_equal(krn_loader_open(pool, "/nowhere", path, &by_path, &err), STI_OK);
+    assert_int_equal(kernel_loader_open(pool, dir, "good.so", &by_name, &err), STI_OK);
+    assert_int_equal(kernel_loader_open(pool, "/nowhere", path, &by_path, &err), STI_OK);
     assert_string_equal(by_name.desc->name, "subject");
     assert_ptr_equal(by_name.desc, by_path.desc);
     assert_string_equal(by_path.file, "good.so");
     assert_false(by_name.optional);
-    krn_loader_close(&by_name);
-    krn_loader_close(&by_path);
+    kernel_loader_close(&by_name);
+    kernel_loader_close(&by_path);
 }
 
 static void test_rights_come_first(void **state)
 {
     (void)state;
     char path[512], text[640];
-    struct krn_plugin plugin;
+    struct kernel_plugin plugin;
     struct sti_err err = {0};
     copy_subject("magic", 0646, path, sizeof path);
-    assert_int_equal(krn_loader_open(pool, dir, "magic.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
+    assert_int_equal(kernel_loader_open(pool, dir, "magic.so", &plugin, &err),
+                     STI_E_PLUGIN_REFUSED);
     snprintf(text, sizeof text,
              "magic.so: file %s may be written by others (mode 0646, expected 0644): chmod go-w it",
              path);
     assert_string_equal(err.msg, text);
     assert_int_equal(chmod(path, 0644), 0);
     assert_int_equal(chmod(dir, 0770), 0);
-    assert_int_equal(krn_loader_open(pool, dir, "magic.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
+    assert_int_equal(kernel_loader_open(pool, dir, "magic.so", &plugin, &err),
+                     STI_E_PLUGIN_REFUSED);
     snprintf(
         text, sizeof text,
         "magic.so: folder %s may be written by others (mode 0770, expected 0750): chmod go-w it",
@@ -121,14 +123,14 @@ static void test_owner(void **state)
     (void)state;
     char path[512], text[800], link[512], top[] = "/tmp/streamit-owner-XXXXXX", below[64],
                                           deep[128];
-    struct krn_plugin plugin;
+    struct kernel_plugin plugin;
     struct sti_err err = {0};
     if (geteuid() != 0) {
         skip();
     }
     copy_subject("good", 0644, path, sizeof path);
     assert_int_equal(chown(path, 65533, 65533), 0);
-    assert_int_equal(krn_loader_open(pool, dir, "good.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
+    assert_int_equal(kernel_loader_open(pool, dir, "good.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
     snprintf(text, sizeof text,
              "good.so: file %s belongs to user 65533, expected root or the user who runs this "
              "program (0): chown it",
@@ -136,7 +138,7 @@ static void test_owner(void **state)
     assert_string_equal(err.msg, text);
     assert_int_equal(chown(path, 0, 0), 0);
     assert_int_equal(chown(dir, 65533, 65533), 0);
-    assert_int_equal(krn_loader_open(pool, dir, "good.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
+    assert_int_equal(kernel_loader_open(pool, dir, "good.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
     assert_non_null(strstr(err.msg, "folder /"));
     assert_non_null(strstr(err.msg, "belongs to user 65533"));
 
@@ -144,17 +146,18 @@ static void test_owner(void **state)
     assert_non_null(mkdtemp(top));
     snprintf(link, sizeof link, "%s/good.so", top);
     assert_int_equal(symlink(path, link), 0);
-    assert_int_equal(krn_loader_open(pool, top, "good.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
+    assert_int_equal(kernel_loader_open(pool, top, "good.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
     assert_non_null(strstr(err.msg, "belongs to user 65533"));
     assert_int_equal(chown(dir, 0, 0), 0);
-    assert_int_equal(krn_loader_open(pool, top, "good.so", &plugin, &err), STI_OK);
-    krn_loader_close(&plugin);
+    assert_int_equal(kernel_loader_open(pool, top, "good.so", &plugin, &err), STI_OK);
+    kernel_loader_close(&plugin);
     snprintf(below, sizeof below, "%s/below", top);
     snprintf(deep, sizeof deep, "%s/good.so", below);
     assert_int_equal(mkdir(below, 0755), 0);
     assert_int_equal(rename(link, deep), 0);
     assert_int_equal(chown(top, 65533, 65533), 0);
-    assert_int_equal(krn_loader_open(pool, below, "good.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
+    assert_int_equal(kernel_loader_open(pool, below, "good.so", &plugin, &err),
+                     STI_E_PLUGIN_REFUSED);
     assert_non_null(strstr(err.msg, top));
     assert_int_equal(unlink(deep), 0);
     assert_int_equal(rmdir(below), 0);
@@ -167,7 +170,7 @@ static void test_links_through_a_folder_of_another_user(void **state)
     (void)state;
     char path[512], first[64], second[64], top[] = "/tmp/streamit-owner-XXXXXX",
                                            theirs[] = "/tmp/streamit-owner-XXXXXX";
-    struct krn_plugin plugin;
+    struct kernel_plugin plugin;
     struct sti_err err = {0};
     if (geteuid() != 0) {
         skip();
@@ -179,11 +182,11 @@ static void test_links_through_a_folder_of_another_user(void **state)
     snprintf(second, sizeof second, "%s/good.so", theirs);
     assert_int_equal(symlink(second, first), 0);
     assert_int_equal(symlink(path, second), 0);
-    assert_int_equal(krn_loader_open(pool, top, "good.so", &plugin, &err), STI_OK);
+    assert_int_equal(kernel_loader_open(pool, top, "good.so", &plugin, &err), STI_OK);
     assert_string_equal(plugin.path, path); /* no link is followed again after the check */
-    krn_loader_close(&plugin);
+    kernel_loader_close(&plugin);
     assert_int_equal(chown(theirs, 65533, 65533), 0);
-    assert_int_equal(krn_loader_open(pool, top, "good.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
+    assert_int_equal(kernel_loader_open(pool, top, "good.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
     assert_non_null(strstr(err.msg, theirs));
     assert_int_equal(unlink(first), 0);
     assert_int_equal(unlink(second), 0);
@@ -194,11 +197,12 @@ static void test_links_through_a_folder_of_another_user(void **state)
 static void test_names(void **state)
 {
     (void)state;
-    struct krn_plugin plugin;
+    struct kernel_plugin plugin;
     struct sti_err err = {0};
-    assert_int_equal(krn_loader_open(pool, dir, "sub/x.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
+    assert_int_equal(kernel_loader_open(pool, dir, "sub/x.so", &plugin, &err),
+                     STI_E_PLUGIN_REFUSED);
     assert_string_equal(err.msg, "file 'sub/x.so': expected a bare name or an absolute path");
-    assert_int_equal(krn_loader_open(pool, dir, "gone.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
+    assert_int_equal(kernel_loader_open(pool, dir, "gone.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
     assert_non_null(strstr(err.msg, "gone.so: file "));
     assert_non_null(strstr(err.msg, "No such file or directory: check the name"));
     char path[512];
@@ -206,7 +210,7 @@ static void test_names(void **state)
     FILE *out = fopen(path, "w");
     fputs("not a library\n", out);
     fclose(out);
-    assert_int_equal(krn_loader_open(pool, dir, "text.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
+    assert_int_equal(kernel_loader_open(pool, dir, "text.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
     assert_non_null(strstr(err.msg, "text.so: cannot be loaded: "));
 }
 
@@ -340,10 +344,10 @@ static void test_optional_is_known_of_a_refused_one(void **state)
 {
     (void)state;
     char path[512];
-    struct krn_plugin plugin;
+    struct kernel_plugin plugin;
     struct sti_err err = {0};
     copy_subject("iface_id", 0644, path, sizeof path);
-    assert_int_equal(krn_loader_open(pool, dir, "iface_id.so", &plugin, &err),
+    assert_int_equal(kernel_loader_open(pool, dir, "iface_id.so", &plugin, &err),
                      STI_E_PLUGIN_REFUSED);
     assert_true(plugin.optional);
     assert_non_null(strstr(err.msg, "interface: id of 0 bytes"));
@@ -353,9 +357,9 @@ static void test_every_sdk_interface_is_known(void **state)
 {
     (void)state;
     size_t count = 0;
-    for (; krn_interface_at(count) != NULL; count++) {
-        const struct krn_interface *known = krn_interface_at(count);
-        assert_ptr_equal(krn_interface_find(known->id), known);
+    for (; kernel_interface_at(count) != NULL; count++) {
+        const struct kernel_interface *known = kernel_interface_at(count);
+        assert_ptr_equal(kernel_interface_find(known->id), known);
         assert_true(known->slot_count > 0);
         for (size_t i = 0; i < known->slot_count; i++) {
             assert_true(known->slots[i].offset >= sizeof(struct sti_iface));
@@ -363,7 +367,7 @@ static void test_every_sdk_interface_is_known(void **state)
         }
     }
     assert_int_equal(count, 11);
-    assert_null(krn_interface_find("streamit.nothing"));
+    assert_null(kernel_interface_find("streamit.nothing"));
 }
 
 static void test_plugin_check_describes(void **state)
@@ -372,16 +376,16 @@ static void test_plugin_check_describes(void **state)
     char path[512], *text;
     struct sti_err err = {0};
     copy_subject("good", 0644, path, sizeof path);
-    assert_int_equal(krn_plugin_check(path, false, &text, &err), STI_OK);
+    assert_int_equal(kernel_plugin_check(path, false, &text, &err), STI_OK);
     assert_non_null(strstr(text, "good.so"));
     assert_non_null(strstr(text, "subject 0.1.0  ABI 1.2  test.echo 1.2"));
     assert_non_null(strstr(text, "option   port = 8080: TCP port."));
     free(text);
-    assert_int_equal(krn_plugin_check(path, true, &text, &err), STI_OK);
+    assert_int_equal(kernel_plugin_check(path, true, &text, &err), STI_OK);
     assert_non_null(strstr(text, "\"abi\": \"1.2\""));
     free(text);
     copy_subject("abi_minor", 0644, path, sizeof path);
-    assert_int_equal(krn_plugin_check(path, false, &text, &err), STI_E_ABI_MISMATCH);
+    assert_int_equal(kernel_plugin_check(path, false, &text, &err), STI_E_ABI_MISMATCH);
     assert_null(text);
     assert_non_null(strstr(err.msg, "abi_minor.so: plugin ABI 1.77, kernel provides 1.2"));
 }

@@ -11,21 +11,21 @@
 #include "kernel/services/resources.h"
 #include "lib/limits/resource_pool.h"
 
-static struct krn_resources all = {.mu = PTHREAD_MUTEX_INITIALIZER,
-                                   .limits_mu = PTHREAD_MUTEX_INITIALIZER};
+static struct kernel_resources all = {.mu = PTHREAD_MUTEX_INITIALIZER,
+                                      .limits_mu = PTHREAD_MUTEX_INITIALIZER};
 static uint64_t now_us;
 static int logged;
 static char seen[2048];
 
 static void on_add(void *ctx, struct sti_meter *resource)
 {
-    krn_resources_add(&all, resource, ctx);
+    kernel_resources_add(&all, resource, ctx);
 }
 
 static void on_remove(void *ctx, struct sti_meter *resource)
 {
     (void)ctx;
-    krn_resources_remove(&all, resource);
+    kernel_resources_remove(&all, resource);
 }
 
 static void publish(struct resource_pool *counted, struct sti_host *host, const char *instance)
@@ -36,7 +36,7 @@ static void publish(struct resource_pool *counted, struct sti_host *host, const 
                                               .per_client_option = "seats_per_client_max",
                                               .total = 200,
                                               .per_client = 100};
-    static struct krn_instance owners[8];
+    static struct kernel_instance owners[8];
     static size_t owner_count;
     assert_in_range(owner_count, 0, 7);
     owners[owner_count].name = instance;
@@ -71,14 +71,14 @@ static const char *metrics(void)
 {
     const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor, .value = note_value};
     seen[0] = '\0';
-    krn_resources_visit_metrics(&all, &visitor, NULL);
+    kernel_resources_visit_metrics(&all, &visitor, NULL);
     return seen;
 }
 
 static const char *health(void)
 {
     seen[0] = '\0';
-    krn_resources_visit_health(&all, now_us, note_condition, NULL);
+    kernel_resources_visit_health(&all, now_us, note_condition, NULL);
     return seen;
 }
 
@@ -142,8 +142,8 @@ static void test_conditions(void **state)
 
 static void on_limit(void *ctx, const char *option, const char *client)
 {
-    const struct krn_instance *instance = ctx;
-    logged += krn_resources_limit_reached(&all, instance->name, option, client, now_us);
+    const struct kernel_instance *instance = ctx;
+    logged += kernel_resources_limit_reached(&all, instance->name, option, client, now_us);
 }
 
 static void test_a_limit_that_acts_is_visible(void **state)

@@ -24,7 +24,7 @@ static json_t *ids(const int32_t *nodes, uint32_t count)
 /* ---- cluster ------------------------------------------------------------------------------- */
 
 struct cluster {
-    const struct con_query *query;
+    const struct console_query *query;
     const struct sti_request *request;
     json_t *out;
 };
@@ -34,19 +34,20 @@ static void on_cluster(void *arg, const struct sti_cluster_info *info)
     struct cluster *cluster = arg;
     static const char *const states[] = {"up", "fenced", "draining"};
     json_t *nodes = json_array();
-    for (uint32_t i = 0; i < info->node_count && i < CON_ROWS_MAX; i++) {
+    for (uint32_t i = 0; i < info->node_count && i < CONSOLE_ROWS_MAX; i++) {
         const struct sti_cluster_node *node = info->nodes[i];
         char host[256] = ""; /* the description lacks the host of this node */
         if (node->host[0] == '\0') {
-            (void)con_broker(cluster->query)
-                ->find_node(cluster->query->con->broker.self, cluster->request, node->node_id, host,
-                            &(struct sti_node_info){0});
+            (void)console_broker(cluster->query)
+                ->find_node(cluster->query->console->broker.self, cluster->request, node->node_id,
+                            host, &(struct sti_node_info){0});
         }
-        json_t *row = json_pack("{s:i,s:s,s:i,s:o,s:o,s:o,s:i,s:i,s:b}", "id", node->node_id,
-                                "state", NAME_OF(states, node->state), "port", node->port, "host",
-                                con_text(host[0] != '\0' ? host : node->host), "rack",
-                                con_text(node->rack), "version", con_text(node->version), "leads",
-                                node->leads, "replicas", node->replicas, "voter", (int)node->voter);
+        json_t *row =
+            json_pack("{s:i,s:s,s:i,s:o,s:o,s:o,s:i,s:i,s:b}", "id", node->node_id, "state",
+                      NAME_OF(states, node->state), "port", node->port, "host",
+                      console_text(host[0] != '\0' ? host : node->host), "rack",
+                      console_text(node->rack), "version", console_text(node->version), "leads",
+                      node->leads, "replicas", node->replicas, "voter", (int)node->voter);
         (void)json_array_append_new(nodes, row);
     }
     cluster->out =
@@ -62,28 +63,28 @@ static void first_name(void *arg, const struct sti_binding *binding)
     *name = *name == NULL ? binding->name : *name;
 }
 
-void con_cluster(struct con_query *q)
+void console_cluster(struct console_query *q)
 {
-    if (!con_may_describe(q)) { /* before the listener is replaced: the audit log needs it */
+    if (!console_may_describe(q)) { /* before the listener is replaced: the audit log needs it */
         return;
     }
-    const struct con *con = q->con;
+    const struct console *console = q->console;
     struct sti_request request = q->request;
     const char *listener = NULL;
     struct sti_err err = {0};
     struct cluster cluster = {.query = q, .request = &request};
-    con->host->each(con->host->ctx, "streamit.transport", first_name, (void *)&listener);
+    console->host->each(console->host->ctx, "streamit.transport", first_name, (void *)&listener);
     request.listener = listener == NULL ? "" : listener; /* selects the addresses that are shown */
-    int rc =
-        con_broker(q)->describe_cluster(con->broker.self, &request, on_cluster, &cluster, &err);
+    int rc = console_broker(q)->describe_cluster(console->broker.self, &request, on_cluster,
+                                                 &cluster, &err);
     if (rc != STI_OK) {
-        con_fail(q, rc, &err);
+        console_fail(q, rc, &err);
         return;
     }
     json_t *out = cluster.out;
-    (void)json_object_set_new(out, "node", json_integer(con->host->node->node_id));
-    (void)json_object_set_new(out, "records", json_boolean(q->local || !con_is_anonymous(q)));
-    con_finish(q, out);
+    (void)json_object_set_new(out, "node", json_integer(console->host->node->node_id));
+    (void)json_object_set_new(out, "records", json_boolean(q->local || !console_is_anonymous(q)));
+    console_finish(q, out);
 }
 
 /* ---- topics -------------------------------------------------------------------------------- */
@@ -113,7 +114,7 @@ static void on_listed(void *arg, const struct sti_topic_info *topic)
     topics->found++;
     if (json_array_size(list) < topics->limit) {
         json_t *row =
-            json_pack("[o,i,i,i,i]", con_text(topic->name), (int)topic->partition_count,
+            json_pack("[o,i,i,i,i]", console_text(topic->name), (int)topic->partition_count,
                       topic->replication, (int)topic->leaderless, (int)topic->under_replicated);
         (void)json_array_append_new(list, row);
     }
@@ -145,31 +146,32 @@ static void on_totals(void *arg, const struct sti_topic_info *topic)
 
 /* Each topic counts as one request of the caller. Beyond its quota, the rest has no totals.
  * @return false in that case */
-static bool totals_add(struct con_query *q, json_t *rows)
+static bool totals_add(struct console_query *q, json_t *rows)
 {
     int rc = STI_OK;
     for (size_t i = 0; i < json_array_size(rows) && rc != STI_E_THROTTLED; i++) {
-        struct totals totals = {q->con->host->node->node_id, json_array_get(rows, i)};
-        rc = con_broker(q)->describe_topic(q->con->broker.self, &q->request,
-                                           json_string_value(json_array_get(totals.row, 0)),
-                                           on_totals, &totals, &(struct sti_err){0});
+        struct totals totals = {q->console->host->node->node_id, json_array_get(rows, i)};
+        rc = console_broker(q)->describe_topic(q->console->broker.self, &q->request,
+                                               json_string_value(json_array_get(totals.row, 0)),
+                                               on_totals, &totals, &(struct sti_err){0});
     }
     return rc != STI_E_THROTTLED;
 }
 
-void con_topics(struct con_query *q)
+void console_topics(struct console_query *q)
 {
-    int64_t limit = con_number(q, "limit", CON_ROWS_MAX);
-    struct topics topics = {.find = con_arg(q, "find"),
-                            .internal = con_number(q, "internal", 1) != 0,
-                            .limit =
-                                limit < 0 || limit > CON_ROWS_MAX ? CON_ROWS_MAX : (size_t)limit};
+    int64_t limit = console_number(q, "limit", CONSOLE_ROWS_MAX);
+    struct topics topics = {.find = console_arg(q, "find"),
+                            .internal = console_number(q, "internal", 1) != 0,
+                            .limit = limit < 0 || limit > CONSOLE_ROWS_MAX ? CONSOLE_ROWS_MAX
+                                                                           : (size_t)limit};
     struct sti_err err = {0};
     json_t *rows = json_array();
     for (size_t i = 0; i < SEVERITIES; i++) {
         topics.lists[i] = json_array();
     }
-    int rc = con_broker(q)->list_topics(q->con->broker.self, &q->request, on_listed, &topics, &err);
+    int rc = console_broker(q)->list_topics(q->console->broker.self, &q->request, on_listed,
+                                            &topics, &err);
     for (size_t i = 0; i < SEVERITIES; i++) {
         for (size_t k = 0;
              k < json_array_size(topics.lists[i]) && json_array_size(rows) < topics.limit; k++) {
@@ -177,13 +179,14 @@ void con_topics(struct con_query *q)
         }
         json_decref(topics.lists[i]);
     }
-    bool throttled = rc == STI_OK && con_number(q, "sizes", 0) != 0 && !totals_add(q, rows);
+    bool throttled = rc == STI_OK && console_number(q, "sizes", 0) != 0 && !totals_add(q, rows);
     if (rc == STI_OK) {
-        con_finish(q, json_pack("{s:I,s:I,s:o,s:o*}", "count", topics.count, "found", topics.found,
-                                "topics", rows, "throttled", throttled ? json_true() : NULL));
+        console_finish(q,
+                       json_pack("{s:I,s:I,s:o,s:o*}", "count", topics.count, "found", topics.found,
+                                 "topics", rows, "throttled", throttled ? json_true() : NULL));
     } else {
         json_decref(rows);
-        con_fail(q, rc, &err);
+        console_fail(q, rc, &err);
     }
 }
 
@@ -201,8 +204,8 @@ static json_t *settings_of(const struct sti_topic_info *info)
     for (uint32_t i = 0; i < info->config_count; i++) {
         const struct sti_topic_config *config = info->config[i];
         (void)json_array_append_new(
-            out, json_pack("[s,o,s,o]", config->key, con_text(config->value),
-                           NAME_OF(sources, config->source), con_text(config->help)));
+            out, json_pack("[s,o,s,o]", config->key, console_text(config->value),
+                           NAME_OF(sources, config->source), console_text(config->help)));
     }
     return out;
 }
@@ -211,7 +214,7 @@ static void on_topic(void *arg, const struct sti_topic_info *info)
 {
     struct topic *topic = arg;
     json_t *partitions = json_array();
-    for (int64_t i = topic->from; i < info->partition_count && i < topic->from + CON_ROWS_MAX;
+    for (int64_t i = topic->from; i < info->partition_count && i < topic->from + CONSOLE_ROWS_MAX;
          i++) {
         const struct sti_partition_info *p = info->partitions[i];
         json_t *row = json_pack("{s:i,s:i,s:o,s:o,s:I,s:I,s:I,s:s}", "id", p->partition, "leader",
@@ -227,26 +230,26 @@ static void on_topic(void *arg, const struct sti_topic_info *info)
         }
         (void)json_array_append_new(partitions, row);
     }
-    topic->out = json_pack("{s:o,s:i,s:i,s:o,s:o}", "name", con_text(info->name), "replication",
+    topic->out = json_pack("{s:o,s:i,s:i,s:o,s:o}", "name", console_text(info->name), "replication",
                            info->replication, "count", (int)info->partition_count, "settings",
                            settings_of(info), "partitions", partitions);
 }
 
-void con_topic(struct con_query *q)
+void console_topic(struct console_query *q)
 {
-    const char *name = con_arg(q, "name");
-    int64_t from = con_number(q, "from", 0);
+    const char *name = console_arg(q, "name");
+    int64_t from = console_number(q, "from", 0);
     struct topic topic = {.from = from < 0 ? 0 : from};
     struct sti_err err = {0};
     int rc = name == NULL || name[0] == '\0'
                  ? sti_err_set(&err, STI_E_INVALID_ARGUMENT, "name: missing")
-                 : con_broker(q)->describe_topic(q->con->broker.self, &q->request, name, on_topic,
-                                                 &topic, &err);
+                 : console_broker(q)->describe_topic(q->console->broker.self, &q->request, name,
+                                                     on_topic, &topic, &err);
     if (rc == STI_OK) {
-        (void)json_object_set_new(topic.out, "node", json_integer(q->con->host->node->node_id));
-        con_finish(q, topic.out);
+        (void)json_object_set_new(topic.out, "node", json_integer(q->console->host->node->node_id));
+        console_finish(q, topic.out);
     } else {
-        con_fail(q, rc, &err);
+        console_fail(q, rc, &err);
     }
 }
 
@@ -261,8 +264,9 @@ static void on_condition(void *arg, const char *instance, const char *condition,
     if (level <= STI_HEALTH_OK) {
         return;
     }
-    (void)json_array_append_new(arg, json_pack("[o,o,s,o]", con_text(instance), con_text(condition),
-                                               NAME_OF(levels, level), con_text(detail)));
+    (void)json_array_append_new(arg, json_pack("[o,o,s,o]", console_text(instance),
+                                               console_text(condition), NAME_OF(levels, level),
+                                               console_text(detail)));
 }
 
 static void on_value(void *arg, int type, const char *name, const char *labels, const char *help,
@@ -283,7 +287,7 @@ static void on_value(void *arg, int type, const char *name, const char *labels, 
 static void on_option(void *arg, const struct sti_topic_config *option)
 {
     if (option->source != STI_CONFIG_DEFAULT) {
-        (void)json_object_set_new(arg, option->key, con_text(option->value));
+        (void)json_object_set_new(arg, option->key, console_text(option->value));
     }
 }
 
@@ -304,68 +308,69 @@ static void on_event(void *arg, uint64_t number, const char *line)
 
 /* Log lines and metrics can name any topic, so the caller must be allowed to describe the cluster.
  * They are available even while the node has no cluster. */
-void con_node(struct con_query *q)
+void console_node(struct console_query *q)
 {
     static const char *const states[] = {"starting", "ready", "draining", "stopped"};
     static const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor,
                                                        .value = on_value};
-    const struct sti_host *host = q->con->host;
-    if (!con_may_describe(q)) {
+    const struct sti_host *host = q->console->host;
+    if (!console_may_describe(q)) {
         return;
     }
     json_t *conditions = json_array(), *metrics = json_object(), *events = json_array();
-    int64_t after = con_number(q, "after", 0);
+    int64_t after = console_number(q, "after", 0);
     host->health_visit(host->ctx, on_condition, conditions);
     host->metrics_visit(host->ctx, &visitor, metrics);
     host->log_visit(host->ctx, after < 0 ? 0 : (uint64_t)after, on_event, events);
     json_t *options = json_object();
-    if (con_number(q, "options", 0) != 0 &&
-        con_broker(q)->describe_options(q->con->broker.self, &q->request, on_option, options,
-                                        &(struct sti_err){0}) != STI_OK) {
+    if (console_number(q, "options", 0) != 0 &&
+        console_broker(q)->describe_options(q->console->broker.self, &q->request, on_option,
+                                            options, &(struct sti_err){0}) != STI_OK) {
         json_decref(options);
         options = json_null();
     }
     json_t *samples =
-        con_history_rows(&q->con->history, (uint64_t)MAX(con_number(q, "since", 0), 0));
-    con_finish(q, json_pack("{s:i,s:s,s:s,s:I,s:I,s:o,s:o,s:o,s:o,s:o}", "id", host->node->node_id,
-                            "version", host->node->version, "state",
-                            NAME_OF(states, host->node_state(host->ctx)), "started_us",
-                            (json_int_t)host->node->started_us, "now_us",
-                            (json_int_t)sti_now_us(host), "conditions", conditions, "metrics",
-                            metrics, "events", events, "options", options, "samples", samples));
+        console_history_rows(&q->console->history, (uint64_t)MAX(console_number(q, "since", 0), 0));
+    console_finish(q, json_pack("{s:i,s:s,s:s,s:I,s:I,s:o,s:o,s:o,s:o,s:o}", "id",
+                                host->node->node_id, "version", host->node->version, "state",
+                                NAME_OF(states, host->node_state(host->ctx)), "started_us",
+                                (json_int_t)host->node->started_us, "now_us",
+                                (json_int_t)sti_now_us(host), "conditions", conditions, "metrics",
+                                metrics, "events", events, "options", options, "samples", samples));
 }
 
 /* ---- plugins ------------------------------------------------------------------------------- */
 
 static void on_instance(struct sti_plugins_call *call, const struct sti_instance_info *info)
 {
-    const struct con_query *q = call->user;
+    const struct console_query *q = call->user;
     bool listens = STI_HAS(info, host);
     (void)json_array_append_new(
-        q->work, json_pack("{s:o,s:o,s:o,s:o,s:o,s:i}", "name", con_text(info->name), "plugin",
-                           con_text(info->plugin), "version", con_text(info->version), "restart",
-                           con_text(info->reason), "host", con_text(listens ? info->host : ""),
-                           "port", listens ? info->port : 0));
+        q->work,
+        json_pack("{s:o,s:o,s:o,s:o,s:o,s:i}", "name", console_text(info->name), "plugin",
+                  console_text(info->plugin), "version", console_text(info->version), "restart",
+                  console_text(info->reason), "host", console_text(listens ? info->host : ""),
+                  "port", listens ? info->port : 0));
 }
 
 static void on_plugins(struct sti_plugins_call *call)
 {
-    struct con_query *q = call->user;
+    struct console_query *q = call->user;
     if (call->status == STI_OK) {
-        con_finish(q, json_pack("{s:o}", "plugins", q->work));
+        console_finish(q, json_pack("{s:o}", "plugins", q->work));
     } else {
         json_decref(q->work);
-        con_fail(q, call->status, &call->err);
+        console_fail(q, call->status, &call->err);
     }
     free(call);
 }
 
-void con_plugins(struct con_query *q)
+void console_plugins(struct console_query *q)
 {
     struct sti_plugins_call *call = malloc(sizeof *call);
     struct sti_err err = {0};
     if (call == NULL) {
-        con_fail(q, STI_E_NO_MEMORY, NULL);
+        console_fail(q, STI_E_NO_MEMORY, NULL);
         return;
     }
     *call = (struct sti_plugins_call){.struct_size = sizeof *call,
@@ -375,7 +380,7 @@ void con_plugins(struct con_query *q)
                                       .done = on_plugins,
                                       .user = q};
     q->work = json_array();
-    int rc = con_broker(q)->plugins(q->con->broker.self, call, &err);
+    int rc = console_broker(q)->plugins(q->console->broker.self, call, &err);
     if (rc != STI_OK) {
         call->status = rc;
         call->err = err;

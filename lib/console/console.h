@@ -34,7 +34,7 @@
  * if `local` is set or the caller has authenticated.
  *
  * Lifecycle. The broker may start after the plugin that uses the console. So the console looks it
- * up when the node is ready, and con_drain ends every query before any plugin stops.
+ * up when the node is ready, and console_drain ends every query before any plugin stops.
  */
 #ifndef STREAMIT_LIB_CONSOLE_CONSOLE_H
 #define STREAMIT_LIB_CONSOLE_CONSOLE_H
@@ -46,16 +46,16 @@
 #include "streamit/plugin.h"
 #include "streamit/request.h"
 
-enum { CON_LOGINS_MAX = 128 }; /* logins that still wait although their callers have gone */
+enum { CONSOLE_LOGINS_MAX = 128 }; /* logins that still wait although their callers have gone */
 
-#define CON_FOREIGN_TEXT                                                                           \
+#define CONSOLE_FOREIGN_TEXT                                                                       \
     "without authentication, this port does not answer under the name in the Host header: use "    \
     "localhost or an IP address, or add the name to plugins.metrics_prom.host_names"
 
-struct con;
+struct console;
 
 /* One query. The caller keeps it, and everything that it points to, valid until `done`. */
-struct con_query {
+struct console_query {
     const char *what;            /* one of the names above */
     json_t *args;                /* an object of strings; freed by the console */
     struct sti_credentials from; /* mechanism NULL: `principal` is already authenticated */
@@ -63,51 +63,51 @@ struct con_query {
     bool local;   /* the caller is on this machine */
     bool foreign; /* it used an unknown host name, so it is refused unless it authenticates */
     /* True if the caller no longer waits for the result. Any thread. It may be NULL. */
-    bool (*is_gone)(const struct con_query *query);
+    bool (*is_gone)(const struct console_query *query);
     /* results */
     int status; /* STI_OK, or the code of `err` */
     struct sti_err err;
     bool login; /* the query was refused, and a login may help */
     char *body; /* JSON, malloc'ed: the caller frees it. NULL with an error */
     size_t len;
-    /* Runs exactly once, on any thread, possibly within con_query_start. */
-    void (*done)(struct con_query *query);
+    /* Runs exactly once, on any thread, possibly within console_query_start. */
+    void (*done)(struct console_query *query);
 
     /* used by the console */
-    struct con *con;
+    struct console *console;
     struct sti_task task;
     struct pool_account *place; /* of its address at first, then of its principal */
     struct list_node node;      /* while it waits for its turn */
     struct sti_request request;
-    void (*next)(struct con_query *query); /* the next step of the query */
-    void *work;                            /* state of the query's handler */
-    int32_t node_id;                       /* the node that has the data */
+    void (*next)(struct console_query *query); /* the next step of the query */
+    void *work;                                /* state of the query's handler */
+    int32_t node_id;                           /* the node that has the data */
 };
 
-/* True if the node has an auth plugin. Call con_has_auth only in `create`, and con_authenticates
+/* True if the node has an auth plugin. Call console_has_auth only in `create`, and console_authenticates
  * later. */
-bool con_has_auth(const struct sti_host *host);
-bool con_authenticates(const struct con *con);
+bool console_has_auth(const struct sti_host *host);
+bool console_authenticates(const struct console *console);
 /* Create a console for at most `total` queries, and `share` of one client.
  * @return NULL if memory has run out */
-struct con *con_new(const struct sti_host *host, uint64_t total, uint64_t share);
+struct console *console_new(const struct sti_host *host, uint64_t total, uint64_t share);
 /* Start the console. With `peers` it also serves queries of other nodes.
  * @return STI_OK, or an error of `serve` in streamit/peer.h */
-int con_start(struct con *con, bool peers, struct sti_err *err);
+int console_start(struct console *console, bool peers, struct sti_err *err);
 /* Keep the node's throughput and latency of the last 15 minutes, from now on. Call it once, after
- * con_start. */
-void con_history_start(struct con *con);
-void con_query_start(struct con *con, struct con_query *query);
+ * console_start. */
+void console_history_start(struct console *console);
+void console_query_start(struct console *console, struct console_query *query);
 /* Refuse new queries, and wait for the running ones. @return false if some are still running */
-bool con_drain(struct con *con, uint32_t deadline_ms);
+bool console_drain(struct console *console, uint32_t deadline_ms);
 /* Free a console that is drained or was never started. NULL is ignored. */
-void con_free(struct con *con);
+void console_free(struct console *console);
 
 /* A JSON string of a text from a client. If it is not UTF-8, its non-ASCII bytes become '?'. */
-json_t *con_text(const char *text);
+json_t *console_text(const char *text);
 
 /* Write compact JSON in which unsafe characters are escaped. Takes over `value`, which may be NULL.
  * @return the text, which the caller frees; NULL without a value, or if memory has run out */
-char *con_dump(json_t *value);
+char *console_dump(json_t *value);
 
 #endif /* STREAMIT_LIB_CONSOLE_CONSOLE_H */

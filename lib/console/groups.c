@@ -24,10 +24,10 @@ struct group_work {
 };
 
 /* Start a group call. `done` frees it. `group` and `topic` may be NULL. */
-static void call(struct con_query *q, int operation, const char *group, const char *topic,
+static void call(struct console_query *q, int operation, const char *group, const char *topic,
                  void (*done)(struct sti_group_call *call))
 {
-    const struct sti_broker *broker = con_broker(q);
+    const struct sti_broker *broker = console_broker(q);
     struct group_work *work = calloc(1, sizeof *work);
     struct sti_err err = {0};
     int rc = STI_E_NO_MEMORY;
@@ -45,11 +45,11 @@ static void call(struct con_query *q, int operation, const char *group, const ch
                                     .row_count = topic != NULL,
                                     .done = done,
                                     .user = q};
-        rc = broker->group_call(q->con->broker.self, &work->call, &err);
+        rc = broker->group_call(q->console->broker.self, &work->call, &err);
     }
     if (rc != STI_OK) {
         free(work);
-        con_fail(q, rc, &err);
+        console_fail(q, rc, &err);
     }
 }
 
@@ -65,18 +65,18 @@ static json_t *lag_of(const struct sti_group_info *group)
 
 static void on_groups(struct sti_group_call *call)
 {
-    struct con_query *q = call->user;
+    struct console_query *q = call->user;
     struct sti_err err = call->err;
     int rc = call->status;
     if (rc != STI_OK) {
         free(call);
-        con_fail(q, rc, &err);
+        console_fail(q, rc, &err);
         return;
     }
     json_t *rows = json_array(), *lag = json_object(), *queues = json_array();
-    for (uint32_t i = 0; i < call->group_count && i < CON_ROWS_MAX; i++) {
+    for (uint32_t i = 0; i < call->group_count && i < CONSOLE_ROWS_MAX; i++) {
         const struct sti_group_info *group = call->groups[i];
-        json_t *name = con_text(group->name);
+        json_t *name = console_text(group->name);
         (void)json_object_set_new(lag, json_string_value(name), lag_of(group));
         if (group->kind == STI_GROUP_QUEUE) {
             (void)json_array_append(queues, name);
@@ -88,12 +88,12 @@ static void on_groups(struct sti_group_call *call)
     json_t *out = json_pack("{s:I,s:o,s:o,s:o}", "count", (json_int_t)call->group_count, "groups",
                             rows, "lag", lag, "queues", queues);
     free(call);
-    con_finish(q, out);
+    console_finish(q, out);
 }
 
-void con_groups(struct con_query *q)
+void console_groups(struct console_query *q)
 {
-    call(q, STI_GROUP_LIST, NULL, con_arg(q, "topic"), on_groups);
+    call(q, STI_GROUP_LIST, NULL, console_arg(q, "topic"), on_groups);
 }
 
 /* ---- one group ----------------------------------------------------------------------------- */
@@ -101,11 +101,11 @@ void con_groups(struct con_query *q)
 static json_t *members_of(const struct sti_group_info *group)
 {
     json_t *out = json_array();
-    for (uint32_t i = 0; i < group->member_count && i < CON_ROWS_MAX; i++) {
+    for (uint32_t i = 0; i < group->member_count && i < CONSOLE_ROWS_MAX; i++) {
         const struct sti_group_member *member = group->members[i];
-        (void)json_array_append_new(out,
-                                    json_pack("[o,o,o]", con_text(member->id),
-                                              con_text(member->client_id), con_text(member->host)));
+        (void)json_array_append_new(out, json_pack("[o,o,o]", console_text(member->id),
+                                                   console_text(member->client_id),
+                                                   console_text(member->host)));
     }
     return out;
 }
@@ -117,10 +117,10 @@ static json_t *waits_of(const struct sti_group_info *group)
         const struct sti_group_wait *wait = group->waits[i];
         (void)json_array_append_new(
             out, json_pack("{s:b,s:o,s:I,s:o,s:i,s:I,s:i}", "ahead", wait->kind == STI_WAIT_AHEAD,
-                           "producer", con_producer_id(wait->producer_id), "ms",
-                           (json_int_t)wait->age_ms, "topic", con_text(wait->topic), "partition",
-                           wait->partition, "offset", (json_int_t)wait->offset, "partitions",
-                           (int)wait->partition_count));
+                           "producer", console_producer_id(wait->producer_id), "ms",
+                           (json_int_t)wait->age_ms, "topic", console_text(wait->topic),
+                           "partition", wait->partition, "offset", (json_int_t)wait->offset,
+                           "partitions", (int)wait->partition_count));
     }
     return out;
 }
@@ -132,7 +132,7 @@ static json_t *rebalances_of(const struct sti_group_info *group)
     }
     const struct sti_group_rebalances *from = group->rebalances;
     return json_pack("[I,I,I,o]", (json_int_t)from->count, (json_int_t)from->first_ms,
-                     (json_int_t)from->last_ms, con_text(from->departure));
+                     (json_int_t)from->last_ms, console_text(from->departure));
 }
 
 /* The row of a queue group ends with [delivered end, unfinished records, dead records, lag]. */
@@ -143,17 +143,17 @@ static json_t *partition_of(const struct sti_group_info *group, const struct sti
             ? NULL
             : json_pack("[I,I,I,I]", (json_int_t)row->delivered_end, (json_int_t)row->unfinished,
                         (json_int_t)row->dead, (json_int_t)sti_group_row_lag(row));
-    return json_pack("[o,i,I,I,I,o,I,o*]", con_text(row->topic), row->partition,
+    return json_pack("[o,i,I,I,I,o,I,o*]", console_text(row->topic), row->partition,
                      (json_int_t)row->offset, (json_int_t)row->end, (json_int_t)row->lag_ms,
-                     con_text(row->member_id), (json_int_t)row->start, queue);
+                     console_text(row->member_id), (json_int_t)row->start, queue);
 }
 
 static void on_setting(void *rows, const struct sti_topic_config *config)
 {
     (void)json_array_append_new(
-        rows, json_pack("[s,o,s,o]", config->key, con_text(config->value),
+        rows, json_pack("[s,o,s,o]", config->key, console_text(config->value),
                         config->source == STI_CONFIG_DEFAULT ? "default" : "group",
-                        con_text(config->help)));
+                        console_text(config->help)));
 }
 
 /* This runs before the broker returns. After an error there are no rows. */
@@ -163,7 +163,7 @@ static void on_settings(struct sti_group_settings *call)
 }
 
 /* The settings that the user may see, or NULL unless this is a queue group. */
-static json_t *settings_of(struct con_query *q, const struct sti_group_info *group)
+static json_t *settings_of(struct console_query *q, const struct sti_group_info *group)
 {
     if (group->kind != STI_GROUP_QUEUE) {
         return NULL;
@@ -175,24 +175,24 @@ static json_t *settings_of(struct con_query *q, const struct sti_group_info *gro
                                       .visit_config = on_setting,
                                       .done = on_settings,
                                       .user = json_array()};
-    (void)con_broker(q)->group_settings(q->con->broker.self, &call, NULL);
+    (void)console_broker(q)->group_settings(q->console->broker.self, &call, NULL);
     return call.user;
 }
 
 static void on_group(struct sti_group_call *call)
 {
-    struct con_query *q = call->user;
+    struct console_query *q = call->user;
     struct sti_err err = call->err;
     json_t *rows = json_array(), *out = NULL;
     int rc = call->status;
     q->node_id = call->leader_hint;
     if (rc == STI_OK && call->group_count > 0) {
         const struct sti_group_info *group = call->groups[0];
-        for (uint32_t i = 0; i < group->row_count && i < CON_ROWS_MAX; i++) {
+        for (uint32_t i = 0; i < group->row_count && i < CONSOLE_ROWS_MAX; i++) {
             (void)json_array_append_new(rows, partition_of(group, group->rows[i]));
         }
         out =
-            json_pack("{s:o,s:s,s:i,s:o,s:O,s:o,s:o,s:o*,s:o*}", "name", con_text(group->name),
+            json_pack("{s:o,s:s,s:i,s:o,s:O,s:o,s:o,s:o*,s:o*}", "name", console_text(group->name),
                       "state", state_of(group), "count", (int)group->row_count, "members",
                       members_of(group), "partitions", rows, "waits", waits_of(group), "rebalances",
                       rebalances_of(group), "settings", settings_of(q, group), "memberWaits",
@@ -201,16 +201,16 @@ static void on_group(struct sti_group_call *call)
     json_decref(rows);
     free(call);
     if (rc == STI_OK) {
-        con_finish(q, out);
-    } else if (rc == STI_E_COORDINATOR_MOVED && q->node_id >= 0 && !con_is_forwarded(q)) {
-        con_continue(q, con_forward);
+        console_finish(q, out);
+    } else if (rc == STI_E_COORDINATOR_MOVED && q->node_id >= 0 && !console_is_forwarded(q)) {
+        console_continue(q, console_forward);
     } else {
-        con_fail(q, rc, &err);
+        console_fail(q, rc, &err);
     }
 }
 
-void con_group(struct con_query *q)
+void console_group(struct console_query *q)
 {
-    const char *name = con_arg(q, "name");
+    const char *name = console_arg(q, "name");
     call(q, STI_GROUP_DESCRIBE, name == NULL ? "" : name, NULL, on_group);
 }

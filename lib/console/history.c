@@ -17,14 +17,14 @@ static uint64_t counter_read(const struct sti_host *host, const char *name)
 }
 
 /* The node must be ready: the broker has then registered its metrics, with their help texts. */
-static void sample_take(struct con_history *history, const struct sti_host *host, int64_t end_s)
+static void sample_take(struct console_history *history, const struct sti_host *host, int64_t end_s)
 {
     const struct sti_histogram *latency =
         host->histogram(host->ctx, "streamit_produce_seconds", NULL, "");
     uint64_t now_us = sti_now_us(host), ms = MAX((now_us - history->at_us) / 1000, 1);
     uint64_t in = counter_read(host, "streamit_produce_bytes_total");
     uint64_t out = counter_read(host, "streamit_fetch_bytes_total");
-    struct con_sample *sample = &history->samples[history->count++ % CON_SAMPLES];
+    struct console_sample *sample = &history->samples[history->count++ % CONSOLE_SAMPLES];
     sample->end_s = end_s;
     sample->in = (in - history->in) * 1000 / ms;
     sample->out = (out - history->out) * 1000 / ms;
@@ -42,42 +42,43 @@ static void sample_take(struct con_history *history, const struct sti_host *host
 }
 
 /* Arm the timer for the next multiple of the interval, by the wall clock. */
-static void arm(struct con *con)
+static void arm(struct console *console)
 {
-    const struct sti_host *host = con->host;
-    uint64_t wait_ms = CON_SAMPLE_MS - (uint64_t)sti_now_ms(host) % CON_SAMPLE_MS;
-    host->timer_arm(host->ctx, &con->history.timer, sti_now_us(host) + (wait_ms + 10) * 1000);
+    const struct sti_host *host = console->host;
+    uint64_t wait_ms = CONSOLE_SAMPLE_MS - (uint64_t)sti_now_ms(host) % CONSOLE_SAMPLE_MS;
+    host->timer_arm(host->ctx, &console->history.timer, sti_now_us(host) + (wait_ms + 10) * 1000);
 }
 
 static void timer_run(struct sti_task *task)
 {
-    struct con *con = STI_CONTAINER_OF(task, struct con, history.timer.task);
-    const struct sti_host *host = con->host;
-    if (con->ending) {
-        con->history.armed = false;
-        host->strand_post(host->ctx, &con->strand, &con->last);
+    struct console *console = STI_CONTAINER_OF(task, struct console, history.timer.task);
+    const struct sti_host *host = console->host;
+    if (console->ending) {
+        console->history.armed = false;
+        host->strand_post(host->ctx, &console->strand, &console->last);
         return;
     }
     if (host->node_state(host->ctx) == STI_NODE_READY) {
-        sample_take(&con->history, host, sti_now_ms(host) / CON_SAMPLE_MS * (CON_SAMPLE_MS / 1000));
+        sample_take(&console->history, host,
+                    sti_now_ms(host) / CONSOLE_SAMPLE_MS * (CONSOLE_SAMPLE_MS / 1000));
     }
-    arm(con);
+    arm(console);
 }
 
-void con_history_start(struct con *con)
+void console_history_start(struct console *console)
 {
-    con->history.timer = (struct sti_timer){.task.run = timer_run, .strand = &con->strand};
-    con->history.at_us = sti_now_us(con->host);
-    con->history.armed = true;
-    arm(con);
+    console->history.timer = (struct sti_timer){.task.run = timer_run, .strand = &console->strand};
+    console->history.at_us = sti_now_us(console->host);
+    console->history.armed = true;
+    arm(console);
 }
 
-json_t *con_history_rows(const struct con_history *history, uint64_t since)
+json_t *console_history_rows(const struct console_history *history, uint64_t since)
 {
     json_t *rows = json_array();
-    uint64_t lost = history->count - MIN(history->count, CON_SAMPLES);
+    uint64_t lost = history->count - MIN(history->count, CONSOLE_SAMPLES);
     for (uint64_t n = MAX(since, lost); n < history->count; n++) {
-        const struct con_sample *sample = &history->samples[n % CON_SAMPLES];
+        const struct console_sample *sample = &history->samples[n % CONSOLE_SAMPLES];
         size_t first = 0, end = STI_HISTOGRAM_BUCKETS;
         while (end > 0 && sample->latency[end - 1] == 0) {
             end--;

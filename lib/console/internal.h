@@ -14,35 +14,35 @@
 #include "streamit/peer.h"
 
 enum {
-    CON_ROWS_MAX = 1000,  /* rows of one result */
-    CON_READERS_MAX = 4,  /* clients whose records are read at the same time */
-    CON_TIMEOUT_MS = 3000 /* timeout of a query */
+    CONSOLE_ROWS_MAX = 1000,  /* rows of one result */
+    CONSOLE_READERS_MAX = 4,  /* clients whose records are read at the same time */
+    CONSOLE_TIMEOUT_MS = 3000 /* timeout of a query */
 };
 
-enum { CON_SAMPLE_MS = 5000, CON_SAMPLES = 180 };
+enum { CONSOLE_SAMPLE_MS = 5000, CONSOLE_SAMPLES = 180 };
 
 /* The load of the node in one interval. */
-struct con_sample {
+struct console_sample {
     int64_t end_s;    /* wall clock; a multiple of the interval, so that nodes can be added up */
     uint64_t in, out; /* bytes per second */
     uint32_t latency[STI_HISTOGRAM_BUCKETS]; /* produce requests */
 };
 
 /* @thread strand */
-struct con_history {
+struct console_history {
     struct sti_timer timer;
     bool armed;
-    uint64_t count; /* sample n, counted from 1, is at (n - 1) % CON_SAMPLES */
+    uint64_t count; /* sample n, counted from 1, is at (n - 1) % CONSOLE_SAMPLES */
     uint64_t at_us, in, out, latency[STI_HISTOGRAM_BUCKETS]; /* totals at the last sample */
-    struct con_sample samples[CON_SAMPLES];
+    struct console_sample samples[CONSOLE_SAMPLES];
 };
 
-struct con {
+struct console {
     const struct sti_host *host;
     struct sti_binding broker; /* vtable NULL: not looked up yet. @thread strand */
     struct sti_binding peer;   /* vtable NULL: a standalone node */
     struct peer_claim claim;
-    struct con_peer *peers;      /* @thread strand */
+    struct console_peer *peers;  /* @thread strand */
     struct list logins;          /* wait in the broker. @thread strand */
     uint32_t cancelled_logins;   /* wait there too, but are not in that list. @thread strand */
     struct resource_pool places; /* of queries, except those that wait for a login */
@@ -50,7 +50,7 @@ struct con {
     struct list waiting;         /* queries that wait for their turn. @thread strand */
     struct sti_task turn;        /* runs the first of them */
     bool turn_posted;            /* @thread strand */
-    struct con_history history;
+    struct console_history history;
     bool ending;              /* `last` waits for the timer of the history. @thread strand */
     struct sti_strand strand; /* every query starts here */
     struct sti_task last;     /* ends the strand */
@@ -61,81 +61,81 @@ struct con {
     bool auth; /* the node has an auth plugin; constant */
 };
 
-static inline const struct sti_broker *con_broker(const struct con_query *q)
+static inline const struct sti_broker *console_broker(const struct console_query *q)
 {
-    return sti_broker_of(&q->con->broker);
+    return sti_broker_of(&q->console->broker);
 }
 
 /* End a query with a JSON value, a text or an error. The first two take over `out` or `body`; NULL
  * means that memory has run out. */
-void con_finish(struct con_query *q, json_t *out);
-void con_finish_text(struct con_query *q, char *body, size_t len);
-void con_fail(struct con_query *q, int status, const struct sti_err *err);
+void console_finish(struct console_query *q, json_t *out);
+void console_finish_text(struct console_query *q, char *body, size_t len);
+void console_fail(struct console_query *q, int status, const struct sti_err *err);
 /* Run `next` on the strand, in the next turn of the query's owner. */
-void con_continue(struct con_query *q, void (*next)(struct con_query *q));
+void console_continue(struct console_query *q, void (*next)(struct console_query *q));
 
 /* True if nobody waits for the result any more. The request is then marked as cancelled.
  * @thread any */
-bool con_is_gone(struct con_query *q);
+bool console_is_gone(struct console_query *q);
 
 /* Check the password of a query.
- * @return STI_OK: the query goes on in con_authenticated, or fails; STI_E_UNSUPPORTED: the auth
+ * @return STI_OK: the query goes on in console_authenticated, or fails; STI_E_UNSUPPORTED: the auth
  * plugin has no logins; another error: the caller must end the query */
-int con_login_start(struct con_query *q, struct sti_err *err);
+int console_login_start(struct console_query *q, struct sti_err *err);
 /* Go on with a query whose principal is set. @thread strand */
-void con_authenticated(struct con_query *q);
+void console_authenticated(struct console_query *q);
 /* Give back the query's place, if it has one. */
-void con_place_leave(struct con_query *q);
+void console_place_leave(struct console_query *q);
 
 /* Audit a refusal that the broker has not seen. @return err->code */
-int con_refused(const struct con_query *q, const char *action, const char *resource,
-                const char *name, const struct sti_err *err);
+int console_refused(const struct console_query *q, const char *action, const char *resource,
+                    const char *name, const struct sti_err *err);
 /* True if the caller may describe the cluster. Otherwise the query has been ended with an error. */
-bool con_may_describe(struct con_query *q);
+bool console_may_describe(struct console_query *q);
 
 /* Get an argument. @return NULL if it is missing */
-const char *con_arg(const struct con_query *q, const char *name);
+const char *console_arg(const struct console_query *q, const char *name);
 /* Get an argument as a number. @return `otherwise` if it is missing or not a number */
-int64_t con_number(const struct con_query *q, const char *name, int64_t otherwise);
+int64_t console_number(const struct console_query *q, const char *name, int64_t otherwise);
 
 /* A producer id as a JSON string, because a number of JavaScript has only 53 bits. */
-static inline json_t *con_producer_id(int64_t id)
+static inline json_t *console_producer_id(int64_t id)
 {
     return json_sprintf("%lld", (long long)id);
 }
 
-/* Start and stop serving other nodes. con_peers_hang_up closes the connections to them; call it
+/* Start and stop serving other nodes. console_peers_hang_up closes the connections to them; call it
  * when no query is running. */
-int con_peers_serve(struct con *con, struct sti_err *err);
-void con_peers_withdraw(struct con *con);
-void con_peers_hang_up(struct con *con);
+int console_peers_serve(struct console *console, struct sti_err *err);
+void console_peers_withdraw(struct console *console);
+void console_peers_hang_up(struct console *console);
 /* Forward the query to the node q->node_id. @thread strand */
-void con_forward(struct con_query *q);
+void console_forward(struct console_query *q);
 /* True if the caller has not authenticated. */
-static inline bool con_is_anonymous(const struct con_query *q)
+static inline bool console_is_anonymous(const struct console_query *q)
 {
     return strcmp(q->principal, STI_PRINCIPAL_ANONYMOUS) == 0;
 }
 /* True if another node forwarded the query. It must then not be forwarded again. */
-static inline bool con_is_forwarded(const struct con_query *q)
+static inline bool console_is_forwarded(const struct console_query *q)
 {
     return q->from.mechanism == NULL;
 }
 
 /* The samples after number `since`, as rows [number, end_s, in, out, first bucket, counts ...].
  * @thread strand */
-json_t *con_history_rows(const struct con_history *history, uint64_t since);
+json_t *console_history_rows(const struct console_history *history, uint64_t since);
 
 /* The handlers of the queries. Each ends its query, now or later. */
-void con_cluster(struct con_query *q);
-void con_topics(struct con_query *q);
-void con_topic(struct con_query *q);
-void con_node(struct con_query *q);
-void con_groups(struct con_query *q);
-void con_group(struct con_query *q);
-void con_transactions(struct con_query *q);
-void con_plugins(struct con_query *q);
-void con_records(struct con_query *q); /* also for `record` */
-void con_users(struct con_query *q);   /* also for `acls` */
+void console_cluster(struct console_query *q);
+void console_topics(struct console_query *q);
+void console_topic(struct console_query *q);
+void console_node(struct console_query *q);
+void console_groups(struct console_query *q);
+void console_group(struct console_query *q);
+void console_transactions(struct console_query *q);
+void console_plugins(struct console_query *q);
+void console_records(struct console_query *q); /* also for `record` */
+void console_users(struct console_query *q);   /* also for `acls` */
 
 #endif /* STREAMIT_LIB_CONSOLE_INTERNAL_H */

@@ -14,7 +14,7 @@ enum { VISITS = 8 }; /* waiting logins whose callers are checked when one begins
 
 struct login {
     struct sti_login call;
-    struct list_node node; /* in con->logins, until it is cancelled */
+    struct list_node node; /* in console->logins, until it is cancelled */
 };
 
 static void login_free(struct login *login)
@@ -23,53 +23,53 @@ static void login_free(struct login *login)
     free(login);
 }
 
-static void cancel_abandoned(struct con *con)
+static void cancel_abandoned(struct console *console)
 {
     struct list visited = {0};
-    for (int i = 0; i < VISITS && !list_is_empty(&con->logins); i++) {
-        struct login *login = LIST_OBJECT(list_pop_front(&con->logins), struct login, node);
-        if (con_is_gone(login->call.user)) {
-            con->cancelled_logins++;
+    for (int i = 0; i < VISITS && !list_is_empty(&console->logins); i++) {
+        struct login *login = LIST_OBJECT(list_pop_front(&console->logins), struct login, node);
+        if (console_is_gone(login->call.user)) {
+            console->cancelled_logins++;
         } else {
             list_push_back(&visited, &login->node);
         }
     }
-    list_move_all(&con->logins, &visited);
+    list_move_all(&console->logins, &visited);
 }
 
 static void logged_in(struct sti_task *task)
 {
-    struct con_query *q = STI_CONTAINER_OF(task, struct con_query, task);
+    struct console_query *q = STI_CONTAINER_OF(task, struct console_query, task);
     struct login *login = q->work;
     int status = login->call.status;
-    q->con->cancelled_logins -= !list_is_linked(&login->node);
+    q->console->cancelled_logins -= !list_is_linked(&login->node);
     list_remove(&login->node);
     q->err = login->call.err;
     memcpy(q->principal, login->call.token.principal, sizeof q->principal);
     login_free(login);
-    cancel_abandoned(q->con);
+    cancel_abandoned(q->console);
     if (status == STI_OK) {
-        con_authenticated(q);
+        console_authenticated(q);
     } else {
-        con_fail(q, status, &q->err);
+        console_fail(q, status, &q->err);
     }
 }
 
 static void on_login(struct sti_login *call)
 {
-    struct con_query *q = call->user;
+    struct console_query *q = call->user;
     q->task.run = logged_in;
-    q->con->host->strand_post(q->con->host->ctx, &q->con->strand, &q->task);
+    q->console->host->strand_post(q->console->host->ctx, &q->console->strand, &q->task);
 }
 
-int con_login_start(struct con_query *q, struct sti_err *err)
+int console_login_start(struct console_query *q, struct sti_err *err)
 {
-    cancel_abandoned(q->con);
-    if (q->con->cancelled_logins >= CON_LOGINS_MAX) {
+    cancel_abandoned(q->console);
+    if (q->console->cancelled_logins >= CONSOLE_LOGINS_MAX) {
         (void)sti_err_set(err, STI_E_THROTTLED,
                           "too many logins are waiting: retry, or use a token or a client "
                           "certificate");
-        return con_refused(q, "login", "user", NULL, err);
+        return console_refused(q, "login", "user", NULL, err);
     }
     struct login *login = malloc(sizeof *login);
     if (login == NULL) {
@@ -81,10 +81,10 @@ int con_login_start(struct con_query *q, struct sti_err *err)
                                      .done = on_login,
                                      .user = q}};
     q->work = login;
-    int rc = con_broker(q)->login(q->con->broker.self, &login->call, err);
+    int rc = console_broker(q)->login(q->console->broker.self, &login->call, err);
     if (rc == STI_OK) {
-        list_push_back(&q->con->logins, &login->node);
-        con_place_leave(q);
+        list_push_back(&q->console->logins, &login->node);
+        console_place_leave(q);
     } else {
         login_free(login);
     }

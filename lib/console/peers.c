@@ -18,16 +18,16 @@
 
 #define SERVICE "console"
 
-struct con_peer {
-    struct con_peer *next;
+struct console_peer {
+    struct console_peer *next;
     struct sti_peer_connection *connection;
     int32_t node_id;
     char address[];
 };
 
-static const struct sti_peer *peer_of(const struct con *con)
+static const struct sti_peer *peer_of(const struct console *console)
 {
-    return sti_peer_of(&con->peer);
+    return sti_peer_of(&console->peer);
 }
 
 /* ---- asking -------------------------------------------------------------------------------- */
@@ -47,21 +47,21 @@ static void find_address(void *arg, const struct sti_cluster_info *info)
     }
 }
 
-static void hang_up(struct con *con, struct con_peer **at)
+static void hang_up(struct console *console, struct console_peer **at)
 {
-    struct con_peer *peer = *at;
+    struct console_peer *peer = *at;
     *at = peer->next;
-    peer_of(con)->hang_up(peer->connection);
+    peer_of(console)->hang_up(peer->connection);
     free(peer);
 }
 
 /* Get the connection to a node, and dial it if there is none.
  * @return NULL with `err` filled
  * @thread strand */
-static struct con_peer *connect_to(struct con *con, int32_t node_id, const char *address,
-                                   struct sti_err *err)
+static struct console_peer *connect_to(struct console *console, int32_t node_id,
+                                       const char *address, struct sti_err *err)
 {
-    struct con_peer **at = &con->peers;
+    struct console_peer **at = &console->peers;
     while (*at != NULL && (*at)->node_id != node_id) {
         at = &(*at)->next;
     }
@@ -69,41 +69,41 @@ static struct con_peer *connect_to(struct con *con, int32_t node_id, const char 
         return *at;
     }
     if (*at != NULL) { /* the node's address has changed */
-        hang_up(con, at);
+        hang_up(console, at);
     }
     size_t len = strlen(address) + 1;
-    struct con_peer *peer = malloc(sizeof *peer + len);
+    struct console_peer *peer = malloc(sizeof *peer + len);
     if (peer == NULL) {
         (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory to connect to node %d", node_id);
         return NULL;
     }
-    *peer = (struct con_peer){.next = con->peers, .node_id = node_id};
+    *peer = (struct console_peer){.next = console->peers, .node_id = node_id};
     memcpy(peer->address, address, len);
     const struct sti_peer_dial dial = {
         .struct_size = sizeof dial, .node_id = node_id, .address = peer->address};
-    if (peer_of(con)->dial(con->peer.self, &dial, &peer->connection, err) != STI_OK) {
+    if (peer_of(console)->dial(console->peer.self, &dial, &peer->connection, err) != STI_OK) {
         free(peer);
         return NULL;
     }
-    con->peers = peer;
+    console->peers = peer;
     return peer;
 }
 
 static void on_answer(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct con_query *q = call->user;
+    struct console_query *q = call->user;
     size_t len = 0;
     char *body =
         status == STI_OK ? (char *)slices_join(call->response, call->response_count, &len) : NULL;
     free(call);
     if (status == STI_OK) {
-        con_finish_text(q, body, len);
+        console_finish_text(q, body, len);
     } else {
-        con_fail(q, status, err);
+        console_fail(q, status, err);
     }
 }
 
-static int ask(struct con_query *q, struct con_peer *peer, struct sti_err *err)
+static int ask(struct console_query *q, struct console_peer *peer, struct sti_err *err)
 {
     struct sti_peer_call *call = malloc(sizeof *call);
     json_t *request = json_pack("{s:O,s:s,s:s,s:b}", "args", q->args, "principal", q->principal,
@@ -117,14 +117,14 @@ static int ask(struct con_query *q, struct con_peer *peer, struct sti_err *err)
     }
     const struct sti_slice slice = sti_slice_borrow(text, strlen(text));
     *call = (struct sti_peer_call){.struct_size = sizeof *call,
-                                   .timeout_ms = CON_TIMEOUT_MS,
+                                   .timeout_ms = CONSOLE_TIMEOUT_MS,
                                    .service = SERVICE,
                                    .method = q->what,
                                    .request = &slice,
                                    .request_count = 1,
                                    .done = on_answer,
                                    .user = q};
-    int rc = peer_of(q->con)->call(peer->connection, call, err);
+    int rc = peer_of(q->console)->call(peer->connection, call, err);
     free(text);
     if (rc != STI_OK) {
         free(call);
@@ -132,45 +132,45 @@ static int ask(struct con_query *q, struct con_peer *peer, struct sti_err *err)
     return rc;
 }
 
-void con_forward(struct con_query *q)
+void console_forward(struct console_query *q)
 {
-    struct con *con = q->con;
+    struct console *console = q->console;
     struct search search = {.node_id = q->node_id};
     struct sti_err err = {0};
-    struct con_peer *peer = NULL;
-    int rc =
-        con_broker(q)->describe_cluster(con->broker.self, &q->request, find_address, &search, &err);
-    if (rc == STI_OK && con->peer.vtable != NULL && search.address != NULL) {
-        peer = connect_to(con, q->node_id, search.address, &err);
+    struct console_peer *peer = NULL;
+    int rc = console_broker(q)->describe_cluster(console->broker.self, &q->request, find_address,
+                                                 &search, &err);
+    if (rc == STI_OK && console->peer.vtable != NULL && search.address != NULL) {
+        peer = connect_to(console, q->node_id, search.address, &err);
         rc = peer != NULL ? ask(q, peer, &err) : err.code;
     } else if (rc == STI_OK) {
         rc = sti_err_set(&err, STI_E_NOT_FOUND, "the cluster has no node %d", q->node_id);
     }
     free(search.address);
     if (rc != STI_OK) {
-        con_fail(q, rc, &err);
+        console_fail(q, rc, &err);
     }
 }
 
 /* ---- answering ----------------------------------------------------------------------------- */
 
 struct served {
-    struct con_query query; /* first */
+    struct console_query query; /* first */
     struct sti_peer_incoming *incoming;
     char peer[64]; /* of the client, for the audit log */
 };
 
 /* The node that asks stops waiting at about the deadline of the request. */
-static bool is_late(const struct con_query *q)
+static bool is_late(const struct console_query *q)
 {
-    return sti_now_us(q->con->host) >= q->request.deadline_us;
+    return sti_now_us(q->console->host) >= q->request.deadline_us;
 }
 
-static void on_served(struct con_query *q)
+static void on_served(struct console_query *q)
 {
     struct served *served = (struct served *)(void *)q;
     const struct sti_slice slice = sti_slice_borrow(q->body, q->len);
-    peer_of(q->con)->respond(served->incoming, q->status, &q->err, &slice, q->status == STI_OK);
+    peer_of(q->console)->respond(served->incoming, q->status, &q->err, &slice, q->status == STI_OK);
     free(q->body);
     free(served);
 }
@@ -178,7 +178,7 @@ static void on_served(struct con_query *q)
 /* @thread of the peer plugin */
 static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
 {
-    struct con *con = ctx;
+    struct console *console = ctx;
     size_t len;
     struct served *served = calloc(1, sizeof *served);
     char *text = (char *)slices_join(incoming->request, incoming->request_count, &len);
@@ -190,44 +190,45 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
         int status = served == NULL ? STI_E_NO_MEMORY : STI_E_INVALID_ARGUMENT;
         free(served);
         json_decref(request);
-        peer_of(con)->respond(incoming, status, NULL, NULL, 0);
+        peer_of(console)->respond(incoming, status, NULL, NULL, 0);
         return;
     }
     served->incoming = incoming;
-    struct con_query *q = &served->query;
-    *q = (struct con_query){.what = incoming->method,
-                            .args = json_incref(args),
-                            .local = json_is_true(json_object_get(request, "local")),
-                            .is_gone = is_late,
-                            .done = on_served};
+    struct console_query *q = &served->query;
+    *q = (struct console_query){.what = incoming->method,
+                                .args = json_incref(args),
+                                .local = json_is_true(json_object_get(request, "local")),
+                                .is_gone = is_late,
+                                .done = on_served};
     (void)snprintf(q->principal, sizeof q->principal, "%s", principal);
     const char *peer = json_string_value(json_object_get(request, "peer"));
     (void)snprintf(served->peer, sizeof served->peer, "%s", peer == NULL ? "" : peer);
     q->from.peer = served->peer;
     json_decref(request);
-    con_query_start(con, q);
+    console_query_start(console, q);
 }
 
-int con_peers_serve(struct con *con, struct sti_err *err)
+int console_peers_serve(struct console *console, struct sti_err *err)
 {
-    const struct sti_host *host = con->host;
+    const struct sti_host *host = console->host;
     const struct sti_peer_service service = {
-        .struct_size = sizeof service, .name = SERVICE, .handle = on_incoming, .ctx = con};
+        .struct_size = sizeof service, .name = SERVICE, .handle = on_incoming, .ctx = console};
     if (host->node->cluster_count == 0) {
         return STI_OK;
     }
-    int rc = host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &con->peer, err);
-    return rc == STI_OK ? peer_claim_start(&con->claim, host, &con->peer, &service, err) : rc;
+    int rc = host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &console->peer, err);
+    return rc == STI_OK ? peer_claim_start(&console->claim, host, &console->peer, &service, err)
+                        : rc;
 }
 
-void con_peers_withdraw(struct con *con)
+void console_peers_withdraw(struct console *console)
 {
-    peer_claim_end(&con->claim);
+    peer_claim_end(&console->claim);
 }
 
-void con_peers_hang_up(struct con *con)
+void console_peers_hang_up(struct console *console)
 {
-    while (con->peers != NULL) {
-        hang_up(con, &con->peers);
+    while (console->peers != NULL) {
+        hang_up(console, &console->peers);
     }
 }

@@ -10,7 +10,7 @@
  * `record` returns the bytes of one record, in pieces.
  *
  * One batch can take a second to decompress. So the work leaves the strand, and has a turn in
- * con->readers from its first fetch until its result is built. A client thus uses one thread, and
+ * console->readers from its first fetch until its result is built. A client thus uses one thread, and
  * holds the batches of one query. It pays for a whole step in advance, so that many queries at once
  * get no more time than one after the other.
  */
@@ -35,7 +35,7 @@ enum {
 
 struct records {
     struct fair_task turn; /* its task runs each step */
-    struct con_query *query;
+    struct console_query *query;
     struct sti_fetch fetch;
     struct sti_fetch_row row;
     struct sti_fetch_row *rows[1];
@@ -134,7 +134,7 @@ static bool is_full(const struct records *work)
 
 static uint64_t used_us(const struct records *work)
 {
-    return sti_now_us(work->query->con->host) - work->began_us;
+    return sti_now_us(work->query->console->host) - work->began_us;
 }
 
 /* True if the step must end. It reads at least one batch, so that a search always advances. */
@@ -218,38 +218,38 @@ static int slices_search(struct records *work, const struct sti_slice *slices, s
 
 /* ---- fetching ------------------------------------------------------------------------------ */
 
-static void respond(struct con_query *q)
+static void respond(struct console_query *q)
 {
     if (q->status == STI_OK) {
-        con_finish_text(q, q->work, q->work == NULL ? 0 : strlen(q->work));
+        console_finish_text(q, q->work, q->work == NULL ? 0 : strlen(q->work));
     } else {
-        con_fail(q, q->status, &q->err);
+        console_fail(q, q->status, &q->err);
     }
 }
 
 /* End the turn. The query ends on the strand, where its owner pays for the time that it took. */
 static void finish(struct records *work, int rc)
 {
-    struct con_query *q = work->query;
+    struct console_query *q = work->query;
     q->status = rc;
     q->err = work->err;
     q->work =
         rc != STI_OK
             ? NULL
-            : con_dump(json_pack("{s:I,s:I,s:I,s:I,s:I,s:O}", "start", (json_int_t)work->start,
-                                 "end", (json_int_t)work->end, "from", (json_int_t)work->from,
-                                 "next", (json_int_t)work->next, "skipped",
-                                 (json_int_t)work->skipped, "records", work->out));
+            : console_dump(json_pack("{s:I,s:I,s:I,s:I,s:I,s:O}", "start", (json_int_t)work->start,
+                                     "end", (json_int_t)work->end, "from", (json_int_t)work->from,
+                                     "next", (json_int_t)work->next, "skipped",
+                                     (json_int_t)work->skipped, "records", work->out));
     json_decref(work->out);
     sti_batch_iter_fini(&work->iter);
-    fair_queue_leave(&q->con->readers, work->turn.owner);
+    fair_queue_leave(&q->console->readers, work->turn.owner);
     free(work);
-    con_continue(q, respond);
+    console_continue(q, respond);
 }
 
 static void post(struct records *work, void (*run)(struct sti_task *task))
 {
-    const struct sti_host *host = work->query->con->host;
+    const struct sti_host *host = work->query->console->host;
     work->turn.task.run = run;
     host->post(host->ctx, &work->turn.task);
 }
@@ -287,11 +287,11 @@ static void on_fetched(struct sti_fetch *call)
 /* It also runs for an empty range, because the fetch checks the permission to read. */
 static void fetch(struct records *work)
 {
-    struct con_query *q = work->query;
+    struct console_query *q = work->query;
     work->rows[0] = &work->row;
     work->row = (struct sti_fetch_row){.struct_size = sizeof work->row,
-                                       .partition = (int32_t)con_number(q, "partition", 0),
-                                       .topic = con_arg(q, "topic"),
+                                       .partition = (int32_t)console_number(q, "partition", 0),
+                                       .topic = console_arg(q, "topic"),
                                        .offset = work->next,
                                        .max_bytes = FETCH_BYTES,
                                        .leader_epoch = -1,
@@ -305,8 +305,9 @@ static void fetch(struct records *work)
                                      .max_bytes = FETCH_BYTES,
                                      .done = on_fetched,
                                      .user = work};
-    int rc = con_is_gone(q) ? STI_E_CANCELLED
-                            : con_broker(q)->fetch(q->con->broker.self, &work->fetch, &work->err);
+    int rc = console_is_gone(q)
+                 ? STI_E_CANCELLED
+                 : console_broker(q)->fetch(q->console->broker.self, &work->fetch, &work->err);
     if (rc != STI_OK) {
         finish(work, rc);
     }
@@ -334,14 +335,14 @@ static void on_sought(struct sti_list_offsets *call)
 static void begin(struct sti_task *task)
 {
     struct records *work = STI_CONTAINER_OF(task, struct records, turn.task);
-    struct con_query *q = work->query;
-    work->began_us = sti_now_us(q->con->host);
+    struct console_query *q = work->query;
+    work->began_us = sti_now_us(q->console->host);
     work->seek_rows[0] = &work->seek_row;
     work->seek_row =
         (struct sti_list_offsets_row){.struct_size = sizeof work->seek_row,
-                                      .partition = (int32_t)con_number(q, "partition", 0),
-                                      .topic = con_arg(q, "topic"),
-                                      .timestamp_ms = con_number(q, "time", -1),
+                                      .partition = (int32_t)console_number(q, "partition", 0),
+                                      .topic = console_arg(q, "topic"),
+                                      .timestamp_ms = console_number(q, "time", -1),
                                       .flags = STI_OFFSETS_COMMITTED,
                                       .known_epoch = -1};
     work->seek = (struct sti_list_offsets){.struct_size = sizeof work->seek,
@@ -354,7 +355,7 @@ static void begin(struct sti_task *task)
         fetch(work);
         return;
     }
-    int rc = con_broker(q)->list_offsets(q->con->broker.self, &work->seek, &work->err);
+    int rc = console_broker(q)->list_offsets(q->console->broker.self, &work->seek, &work->err);
     if (rc != STI_OK) {
         finish(work, rc);
     }
@@ -381,19 +382,19 @@ static void on_topic(void *arg, const struct sti_topic_info *topic)
     }
 }
 
-static int find_ends(struct con_query *q, struct ends *ends, struct sti_err *err)
+static int find_ends(struct console_query *q, struct ends *ends, struct sti_err *err)
 {
-    const char *topic = con_arg(q, "topic");
-    int32_t self = q->con->host->node->node_id;
-    if (!q->local && con_is_anonymous(q)) {
+    const char *topic = console_arg(q, "topic");
+    int32_t self = q->console->host->node->node_id;
+    if (!q->local && console_is_anonymous(q)) {
         (void)sti_err_set(err, STI_E_PERMISSION_DENIED,
-                          q->con->auth
+                          q->console->auth
                               ? "log in to see records"
                               : "without authentication, records are shown only to clients on "
                                 "the node's own machine: use a tunnel, such as "
                                 "ssh -L 9090:localhost:9090 HOST, or see the options "
                                 "remote_records and host_names of metrics_prom");
-        return con_refused(q, "read", "topic", topic, err);
+        return console_refused(q, "read", "topic", topic, err);
     }
     if (topic == NULL || topic[0] == '\0') {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic: missing");
@@ -402,8 +403,8 @@ static int find_ends(struct con_query *q, struct ends *ends, struct sti_err *err
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the text to find has more than %d bytes",
                            TEXT_BYTES);
     }
-    int rc =
-        con_broker(q)->describe_topic(q->con->broker.self, &q->request, topic, on_topic, ends, err);
+    int rc = console_broker(q)->describe_topic(q->console->broker.self, &q->request, topic,
+                                               on_topic, ends, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -426,37 +427,37 @@ static int64_t clamp(int64_t value, int64_t low, int64_t high)
 
 static void range_set(struct records *work)
 {
-    const struct con_query *q = work->query;
+    const struct console_query *q = work->query;
     if (strcmp(q->what, "record") == 0) {
-        int64_t offset = con_number(q, "offset", -1);
+        int64_t offset = console_number(q, "offset", -1);
         bool exists = offset >= work->start && offset < work->end;
         work->from = exists ? offset : work->end;
         work->to = work->from + exists;
         work->limit = 1;
-        work->pos = clamp(con_number(q, "pos", 0), 0, INT64_MAX);
+        work->pos = clamp(console_number(q, "pos", 0), 0, INT64_MAX);
     } else {
-        int64_t limit = clamp(con_number(q, "limit", RECORDS_MAX), 1, RECORDS_MAX);
-        work->to = clamp(con_number(q, "to", work->end), work->start, work->end);
-        work->from = clamp(con_number(q, "from", work->to - limit), work->start, work->to);
+        int64_t limit = clamp(console_number(q, "limit", RECORDS_MAX), 1, RECORDS_MAX);
+        work->to = clamp(console_number(q, "to", work->end), work->start, work->end);
+        work->from = clamp(console_number(q, "from", work->to - limit), work->start, work->to);
         work->limit = (size_t)limit;
         work->pos = -1;
     }
     work->next = work->from;
 }
 
-void con_records(struct con_query *q)
+void console_records(struct console_query *q)
 {
-    struct ends ends = {.partition = con_number(q, "partition", 0), .leader = -1};
+    struct ends ends = {.partition = console_number(q, "partition", 0), .leader = -1};
     struct sti_err err = {0};
     int rc = find_ends(q, &ends, &err);
-    if (rc == STI_E_NOT_LEADER && !con_is_forwarded(q)) {
+    if (rc == STI_E_NOT_LEADER && !console_is_forwarded(q)) {
         q->node_id = ends.leader;
-        con_forward(q);
+        console_forward(q);
         return;
     }
     struct records *work = rc == STI_OK ? calloc(1, sizeof *work) : NULL;
     if (work == NULL) {
-        con_fail(q, rc == STI_OK ? STI_E_NO_MEMORY : rc, &err);
+        console_fail(q, rc == STI_OK ? STI_E_NO_MEMORY : rc, &err);
         return;
     }
     work->query = q;
@@ -464,13 +465,13 @@ void con_records(struct con_query *q)
     work->start = ends.start;
     work->local_start = ends.local_start;
     work->end = MAX(ends.start, ends.end);
-    work->key = con_arg(q, "key");
+    work->key = console_arg(q, "key");
     work->key_len = work->key == NULL ? 0 : strlen(work->key);
-    work->text = con_arg(q, "text");
+    work->text = console_arg(q, "text");
     work->text_len = work->text == NULL ? 0 : strlen(work->text);
-    work->last = con_number(q, "last", 0) != 0;
+    work->last = console_number(q, "last", 0) != 0;
     range_set(work);
     work->turn.owner = client_key_of(&q->request);
     work->turn.task.run = begin;
-    fair_queue_enter(&q->con->readers, &work->turn);
+    fair_queue_enter(&q->console->readers, &work->turn);
 }

@@ -22,32 +22,33 @@ static void on_transaction(struct sti_transaction_call *call,
         at--;
     }
     listing->found++;
-    if (at == CON_ROWS_MAX) {
+    if (at == CONSOLE_ROWS_MAX) {
         return;
     }
     json_t *partitions = json_array();
     for (uint32_t i = 0; i < info->row_count && i < PARTITIONS_SHOWN; i++) {
-        (void)json_array_append_new(partitions, json_pack("[o,i]", con_text(info->rows[i]->topic),
-                                                          info->rows[i]->partition));
+        (void)json_array_append_new(
+            partitions,
+            json_pack("[o,i]", console_text(info->rows[i]->topic), info->rows[i]->partition));
     }
     const char *state = info->state == STI_TRANSACTION_OPEN         ? "open"
                         : info->state == STI_TRANSACTION_COMMITTING ? "committing"
                                                                     : "aborting";
     (void)json_array_insert_new(
         listing->rows, at,
-        json_pack("[I,o,s,o,I,i,o]", (json_int_t)info->age_ms, con_text(info->id), state,
-                  con_producer_id(info->producer_id), (json_int_t)info->timeout_ms,
+        json_pack("[I,o,s,o,I,i,o]", (json_int_t)info->age_ms, console_text(info->id), state,
+                  console_producer_id(info->producer_id), (json_int_t)info->timeout_ms,
                   (int)info->row_count, partitions));
-    (void)json_array_remove(listing->rows, CON_ROWS_MAX);
+    (void)json_array_remove(listing->rows, CONSOLE_ROWS_MAX);
 }
 
-static void respond(struct con_query *q)
+static void respond(struct console_query *q)
 {
     struct listing *listing = q->work;
     if (listing->call.status == STI_OK) {
-        con_finish(q, json_pack("{s:I,s:O}", "found", listing->found, "rows", listing->rows));
+        console_finish(q, json_pack("{s:I,s:O}", "found", listing->found, "rows", listing->rows));
     } else {
-        con_fail(q, listing->call.status, &listing->call.err);
+        console_fail(q, listing->call.status, &listing->call.err);
     }
     json_decref(listing->rows);
     free(listing);
@@ -55,15 +56,15 @@ static void respond(struct con_query *q)
 
 static void on_listed(struct sti_transaction_call *call)
 {
-    con_continue(call->user, respond);
+    console_continue(call->user, respond);
 }
 
-void con_transactions(struct con_query *q)
+void console_transactions(struct console_query *q)
 {
     struct listing *listing = malloc(sizeof *listing);
     struct sti_err err = {0};
     if (listing == NULL) {
-        con_fail(q, STI_E_NO_MEMORY, NULL);
+        console_fail(q, STI_E_NO_MEMORY, NULL);
         return;
     }
     *listing = (struct listing){.call = {.struct_size = sizeof listing->call,
@@ -74,7 +75,7 @@ void con_transactions(struct con_query *q)
                                          .user = q},
                                 .rows = json_array()};
     q->work = listing;
-    int rc = con_broker(q)->transaction(q->con->broker.self, &listing->call, &err);
+    int rc = console_broker(q)->transaction(q->console->broker.self, &listing->call, &err);
     if (rc != STI_OK) {
         listing->call.status = rc;
         listing->call.err = err;

@@ -19,9 +19,9 @@ static bool is_found(const struct listing *listing, const char *name)
 static void on_user(void *arg, const char *name, bool superuser)
 {
     struct listing *listing = arg;
-    if (is_found(listing, name) && listing->found++ < CON_ROWS_MAX) {
+    if (is_found(listing, name) && listing->found++ < CONSOLE_ROWS_MAX) {
         (void)json_array_append_new(listing->rows,
-                                    json_pack("[o,b]", con_text(name), (int)superuser));
+                                    json_pack("[o,b]", console_text(name), (int)superuser));
     }
 }
 
@@ -29,19 +29,19 @@ static void on_acl(void *arg, const struct sti_acl *acl)
 {
     struct listing *listing = arg;
     if ((is_found(listing, acl->principal) || is_found(listing, acl->name)) &&
-        listing->found++ < CON_ROWS_MAX) {
+        listing->found++ < CONSOLE_ROWS_MAX) {
         (void)json_array_append_new(
             listing->rows,
-            json_pack("[o,s,s,s,o]", con_text(acl->principal), acl->deny ? "deny" : "allow",
+            json_pack("[o,s,s,s,o]", console_text(acl->principal), acl->deny ? "deny" : "allow",
                       sti_operation_word(acl->operation), sti_resource_name(acl->resource),
-                      con_text(acl->name)));
+                      console_text(acl->name)));
     }
 }
 
 static void on_listed(struct sti_access *call)
 {
     struct listing *listing = STI_CONTAINER_OF(call, struct listing, call);
-    struct con_query *q = call->user;
+    struct console_query *q = call->user;
     struct sti_err err = call->err;
     int rc = call->status;
     json_t *out = rc != STI_OK
@@ -50,18 +50,18 @@ static void on_listed(struct sti_access *call)
     json_decref(listing->rows);
     free(listing);
     if (rc == STI_OK) {
-        con_finish(q, out);
+        console_finish(q, out);
     } else {
-        con_fail(q, rc, &err);
+        console_fail(q, rc, &err);
     }
 }
 
-void con_users(struct con_query *q)
+void console_users(struct console_query *q)
 {
     struct listing *listing = malloc(sizeof *listing);
     struct sti_err err = {0};
     if (listing == NULL) {
-        con_fail(q, STI_E_NO_MEMORY, NULL);
+        console_fail(q, STI_E_NO_MEMORY, NULL);
         return;
     }
     *listing = (struct listing){.call = {.struct_size = sizeof listing->call,
@@ -78,9 +78,9 @@ void con_users(struct con_query *q)
                                             .visit_user = on_user,
                                             .visit_acl = on_acl,
                                             .arg = listing},
-                                .find = con_arg(q, "find"),
+                                .find = console_arg(q, "find"),
                                 .rows = json_array()};
-    int rc = con_broker(q)->access(q->con->broker.self, &listing->call, &err);
+    int rc = console_broker(q)->access(q->console->broker.self, &listing->call, &err);
     if (rc != STI_OK) {
         listing->call.status = rc;
         listing->call.err = err;

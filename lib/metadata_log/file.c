@@ -12,7 +12,7 @@
 
 enum { PATH_TAIL_MAX = 140 };
 
-int mdc_write_all(int fd, const void *data, size_t len, uint64_t pos)
+int metalog_write_all(int fd, const void *data, size_t len, uint64_t pos)
 {
     const uint8_t *bytes = data;
     while (len > 0) {
@@ -30,7 +30,7 @@ int mdc_write_all(int fd, const void *data, size_t len, uint64_t pos)
     return 0;
 }
 
-int mdc_read_upto(int fd, void *data, size_t len, uint64_t pos, size_t *got)
+int metalog_read_upto(int fd, void *data, size_t len, uint64_t pos, size_t *got)
 {
     uint8_t *bytes = data;
     *got = 0;
@@ -50,25 +50,25 @@ int mdc_read_upto(int fd, void *data, size_t len, uint64_t pos, size_t *got)
     return 0;
 }
 
-const char *mdc_path_tail(const char *path)
+const char *metalog_path_tail(const char *path)
 {
     size_t len = strlen(path);
     return len > PATH_TAIL_MAX ? path + (len - PATH_TAIL_MAX) : path;
 }
 
-int mdc_io_error(const char *path, struct sti_err *err, const char *what, int error)
+int metalog_io_error(const char *path, struct sti_err *err, const char *what, int error)
 {
-    return sti_err_set(err, sti_errno_status(error), "%s: %s: %s", mdc_path_tail(path), what,
+    return sti_err_set(err, sti_errno_status(error), "%s: %s: %s", metalog_path_tail(path), what,
                        strerror(error));
 }
 
-int mdc_corruption(const char *path, struct sti_err *err, uint64_t pos, const char *what)
+int metalog_corruption(const char *path, struct sti_err *err, uint64_t pos, const char *what)
 {
-    return sti_err_set(err, STI_E_DATA_LOSS, "%s: position %" PRIu64 ": %s", mdc_path_tail(path),
-                       pos, what);
+    return sti_err_set(err, STI_E_DATA_LOSS, "%s: position %" PRIu64 ": %s",
+                       metalog_path_tail(path), pos, what);
 }
 
-char *mdc_path_join(const char *a, const char *b)
+char *metalog_path_join(const char *a, const char *b)
 {
     char *joined = NULL;
     return asprintf(&joined, "%s/%s", a, b) < 0 ? NULL : joined;

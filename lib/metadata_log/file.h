@@ -9,22 +9,22 @@
 
 /* Write all `len` bytes at `pos`. After a failure, some of them may have been written.
  * @return 0 or an errno value; ENOSPC if the device accepts no bytes */
-int mdc_write_all(int fd, const void *data, size_t len, uint64_t pos);
+int metalog_write_all(int fd, const void *data, size_t len, uint64_t pos);
 /* Read up to `len` bytes at `pos`. `*got` is less than `len` only at the end of the file.
  * @return 0 or an errno value */
-int mdc_read_upto(int fd, void *data, size_t len, uint64_t pos, size_t *got);
+int metalog_read_upto(int fd, void *data, size_t len, uint64_t pos, size_t *got);
 
 /* Return the last 140 bytes of a path, so that it fits into an error message. */
-const char *mdc_path_tail(const char *path);
+const char *metalog_path_tail(const char *path);
 
 /* Set `err` to "<path>: <what>: <text of the errno value `error`>".
  * @return sti_errno_status(error) */
-int mdc_io_error(const char *path, struct sti_err *err, const char *what, int error);
+int metalog_io_error(const char *path, struct sti_err *err, const char *what, int error);
 /* Set `err` to "<path>: position <pos>: <what>".
  * @return STI_E_DATA_LOSS */
-int mdc_corruption(const char *path, struct sti_err *err, uint64_t pos, const char *what);
+int metalog_corruption(const char *path, struct sti_err *err, uint64_t pos, const char *what);
 
 /* Return "<a>/<b>", which the caller frees, or NULL if memory has run out. */
-char *mdc_path_join(const char *a, const char *b);
+char *metalog_path_join(const char *a, const char *b);
 
 #endif /* STREAMIT_LIB_METADATA_LOG_FILE_H */

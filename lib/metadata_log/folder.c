@@ -20,16 +20,16 @@ enum { INDEX_DIGITS = 20 };
 static const char log_prefix[] = "log-";
 static const char snapshot_prefix[] = "snapshot-";
 
-int mdc_folder_open(const char *path, int *dir_fd, struct sti_err *err)
+int metalog_folder_open(const char *path, int *dir_fd, struct sti_err *err)
 {
     bool created = mkdir(path, 0750) == 0;
     *dir_fd = -1;
     if (!created && errno != EEXIST) {
-        return mdc_io_error(path, err, "creating the folder", errno);
+        return metalog_io_error(path, err, "creating the folder", errno);
     }
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0) {
-        return mdc_io_error(path, err, "opening the folder", errno);
+        return metalog_io_error(path, err, "opening the folder", errno);
     }
     if (created) {
         STI_CRASH_POINT("metadata.open.after_mkdir");
@@ -46,11 +46,11 @@ int mdc_folder_open(const char *path, int *dir_fd, struct sti_err *err)
     return STI_OK;
 }
 
-int mdc_folder_sync_parent(const char *path, struct sti_err *err)
+int metalog_folder_sync_parent(const char *path, struct sti_err *err)
 {
     char *parent = strdup(path);
     if (parent == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to begin %s", mdc_path_tail(path));
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to begin %s", metalog_path_tail(path));
     }
     *strrchr(parent, '/') = '\0';
     int fd = open(parent, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -59,7 +59,7 @@ int mdc_folder_sync_parent(const char *path, struct sti_err *err)
         (void)close(fd);
     }
     free(parent);
-    return error == 0 ? STI_OK : mdc_io_error(path, err, "syncing the folder above it", error);
+    return error == 0 ? STI_OK : metalog_io_error(path, err, "syncing the folder above it", error);
 }
 
 /* True if `name` is the prefix and 20 digits, with or without ".tmp" (see `*tmp`). */
@@ -90,14 +90,14 @@ static int compare_indexes(const void *a, const void *b)
     return x < y ? -1 : x > y;
 }
 
-static void sort(struct mdc_indexes *list)
+static void sort(struct metalog_indexes *list)
 {
     if (list->count > 0) {
         qsort(list->items, list->count, sizeof(uint64_t), compare_indexes);
     }
 }
 
-static bool indexes_add(struct mdc_indexes *list, uint64_t index)
+static bool indexes_add(struct metalog_indexes *list, uint64_t index)
 {
     if (list->count == list->capacity) {
         size_t capacity = list->capacity == 0 ? 8 : 2 * list->capacity;
@@ -112,16 +112,17 @@ static bool indexes_add(struct mdc_indexes *list, uint64_t index)
     return true;
 }
 
-void mdc_listing_fini(struct mdc_listing *listing)
+void metalog_listing_fini(struct metalog_listing *listing)
 {
     free(listing->logs.items);
     free(listing->snapshots.items);
-    *listing = (struct mdc_listing){0};
+    *listing = (struct metalog_listing){0};
 }
 
-int mdc_folder_list(int dir_fd, const char *path, struct mdc_listing *out, struct sti_err *err)
+int metalog_folder_list(int dir_fd, const char *path, struct metalog_listing *out,
+                        struct sti_err *err)
 {
-    *out = (struct mdc_listing){0};
+    *out = (struct metalog_listing){0};
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     if (dir == NULL) {
@@ -129,7 +130,7 @@ int mdc_folder_list(int dir_fd, const char *path, struct mdc_listing *out, struc
         if (fd >= 0) {
             (void)close(fd);
         }
-        return mdc_io_error(path, err, "listing it", error);
+        return metalog_io_error(path, err, "listing it", error);
     }
     int rc = STI_OK;
     for (;;) {
@@ -138,7 +139,7 @@ int mdc_folder_list(int dir_fd, const char *path, struct mdc_listing *out, struc
         errno = 0;
         const struct dirent *entry = readdir(dir);
         if (entry == NULL) {
-            rc = errno != 0 ? mdc_io_error(path, err, "listing it", errno) : STI_OK;
+            rc = errno != 0 ? metalog_io_error(path, err, "listing it", errno) : STI_OK;
             break;
         }
         is_log = parse_file_name(entry->d_name, log_prefix, &index, &tmp);
@@ -148,13 +149,13 @@ int mdc_folder_list(int dir_fd, const char *path, struct mdc_listing *out, struc
         if (tmp) {
             (void)unlinkat(dir_fd, entry->d_name, 0);
         } else if (!indexes_add(is_log ? &out->logs : &out->snapshots, index)) {
-            rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory to list %s", mdc_path_tail(path));
+            rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory to list %s", metalog_path_tail(path));
             break;
         }
     }
     (void)closedir(dir);
     if (rc != STI_OK) {
-        mdc_listing_fini(out);
+        metalog_listing_fini(out);
         return rc;
     }
     sort(&out->logs);

@@ -21,18 +21,18 @@ enum {
     RESERVE_SLACK = 8192 /* blocks of a file that the file system may use for itself */
 };
 
-void mdc_log_name(char name[32], uint64_t base)
+void metalog_log_name(char name[32], uint64_t base)
 {
     (void)snprintf(name, 32, "log-%020" PRIu64, base);
 }
 
 static uint64_t round_up(uint64_t pos)
 {
-    return (pos + MDC_SECTOR - 1) / MDC_SECTOR * MDC_SECTOR;
+    return (pos + METALOG_SECTOR - 1) / METALOG_SECTOR * METALOG_SECTOR;
 }
 
 /* Make the frame buffer at least `len` bytes long. */
-static int grow_frame_buffer(struct mdc_log *log, size_t len, struct sti_err *err)
+static int grow_frame_buffer(struct metalog_log *log, size_t len, struct sti_err *err)
 {
     if (len <= log->frame_capacity) {
         return STI_OK;
@@ -40,7 +40,7 @@ static int grow_frame_buffer(struct mdc_log *log, size_t len, struct sti_err *er
     uint8_t *frame = realloc(log->frame, len);
     if (frame == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory for a frame of %zu bytes",
-                           mdc_path_tail(log->path), len);
+                           metalog_path_tail(log->path), len);
     }
     log->frame = frame;
     log->frame_capacity = len;
@@ -49,14 +49,14 @@ static int grow_frame_buffer(struct mdc_log *log, size_t len, struct sti_err *er
 
 /* A full disk yields as much reserve as fits. Without fallocate, the log works without a
  * reserve. */
-void mdc_log_reserve(struct mdc_log *log)
+void metalog_log_reserve(struct metalog_log *log)
 {
     uint64_t ahead = log->reserved_pos > log->pos ? log->reserved_pos - log->pos : 0;
     log->space_low = false;
     if (ahead > log->reserve_bytes / 2) {
         return;
     }
-    for (uint64_t len = log->reserve_bytes; len > ahead && len >= MDC_SECTOR; len /= 2) {
+    for (uint64_t len = log->reserve_bytes; len > ahead && len >= METALOG_SECTOR; len /= 2) {
         if (fallocate(log->fd, FALLOC_FL_KEEP_SIZE, (off_t)log->pos, (off_t)len) == 0) {
             log->reserved_pos = log->pos + len;
             return;
@@ -71,7 +71,7 @@ void mdc_log_reserve(struct mdc_log *log)
 /* Allocate space for a frame of `len` bytes before it is written. A partial frame would have to be
  * truncated, which would also free the reserve.
  * @return 0, or the errno value of a full disk */
-static int allocate_frame_space(struct mdc_log *log, uint64_t len)
+static int allocate_frame_space(struct metalog_log *log, uint64_t len)
 {
     if (log->pos + len <= log->reserved_pos ||
         fallocate(log->fd, FALLOC_FL_KEEP_SIZE, (off_t)log->pos, (off_t)len) == 0) {
@@ -80,36 +80,36 @@ static int allocate_frame_space(struct mdc_log *log, uint64_t len)
     return sti_errno_status(errno) == STI_E_DISK_FULL ? errno : 0; /* the write reports others */
 }
 
-static int log_init(struct mdc_log *log, const char *dir_path, uint64_t base,
+static int log_init(struct metalog_log *log, const char *dir_path, uint64_t base,
                     uint64_t reserve_bytes, struct sti_err *err)
 {
     char name[32];
-    mdc_log_name(name, base);
-    *log = (struct mdc_log){.fd = -1,
-                            .base = base,
-                            .end_index = base,
-                            .pos = MDC_LOG_HEADER_LEN,
-                            .reserved_pos = MDC_LOG_HEADER_LEN,
-                            .reserve_bytes = reserve_bytes};
-    log->path = mdc_path_join(dir_path, name);
+    metalog_log_name(name, base);
+    *log = (struct metalog_log){.fd = -1,
+                                .base = base,
+                                .end_index = base,
+                                .pos = METALOG_LOG_HEADER_LEN,
+                                .reserved_pos = METALOG_LOG_HEADER_LEN,
+                                .reserve_bytes = reserve_bytes};
+    log->path = metalog_path_join(dir_path, name);
     if (log->path == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", name);
     }
     return STI_OK;
 }
 
-int mdc_log_create(struct mdc_log *log, int dir_fd, const char *dir_path, uint64_t base,
-                   uint64_t reserve_bytes, bool *uncertain, struct sti_err *err)
+int metalog_log_create(struct metalog_log *log, int dir_fd, const char *dir_path, uint64_t base,
+                       uint64_t reserve_bytes, bool *uncertain, struct sti_err *err)
 {
     char name[32], tmp[40];
-    uint8_t header[MDC_LOG_HEADER_LEN];
+    uint8_t header[METALOG_LOG_HEADER_LEN];
     const char *what = "creating it";
     *uncertain = false;
     int rc = log_init(log, dir_path, base, reserve_bytes, err);
     if (rc != STI_OK) {
         return rc;
     }
-    mdc_log_name(name, base);
+    metalog_log_name(name, base);
     (void)snprintf(tmp, sizeof tmp, "%s.tmp", name);
     sti_command_log_header_put(header, base);
 
@@ -123,11 +123,11 @@ int mdc_log_create(struct mdc_log *log, int dir_fd, const char *dir_path, uint64
         error = STI_FAULT("metadata.log.before_header");
     }
     if (error == 0) {
-        error = mdc_write_all(log->fd, header, sizeof header, 0);
+        error = metalog_write_all(log->fd, header, sizeof header, 0);
     }
     if (error == 0) {
         what = "syncing it";
-        mdc_log_reserve(log);
+        metalog_log_reserve(log);
         error = STI_FAULT("metadata.log.before_sync");
     }
     if (error == 0) {
@@ -147,54 +147,54 @@ int mdc_log_create(struct mdc_log *log, int dir_fd, const char *dir_path, uint64
         log->ready = true;
         return STI_OK;
     }
-    rc = mdc_io_error(log->path, err, what, error);
+    rc = metalog_io_error(log->path, err, what, error);
     if (!*uncertain) {
         (void)unlinkat(dir_fd, tmp, 0);
     }
-    mdc_log_close(log);
+    metalog_log_close(log);
     return rc;
 }
 
-static int log_check_header(const struct mdc_log *log, struct sti_err *err)
+static int log_check_header(const struct metalog_log *log, struct sti_err *err)
 {
-    uint8_t header[MDC_LOG_HEADER_LEN];
+    uint8_t header[METALOG_LOG_HEADER_LEN];
     size_t got;
-    int error = mdc_read_upto(log->fd, header, sizeof header, 0, &got);
+    int error = metalog_read_upto(log->fd, header, sizeof header, 0, &got);
     if (error != 0) {
-        return mdc_io_error(log->path, err, "reading its header", error);
+        return metalog_io_error(log->path, err, "reading its header", error);
     }
     struct sti_err cause;
     uint64_t base;
     size_t pos;
     int rc = sti_command_log_header_get(header, got, &base, &pos, &cause);
     if (rc == STI_E_UNSUPPORTED) {
-        return sti_err_set(err, rc, "%s: %s", mdc_path_tail(log->path), cause.msg);
+        return sti_err_set(err, rc, "%s: %s", metalog_path_tail(log->path), cause.msg);
     }
     if (rc != STI_OK) {
-        return mdc_corruption(log->path, err, pos, cause.msg);
+        return metalog_corruption(log->path, err, pos, cause.msg);
     }
     return base == log->base
                ? STI_OK
-               : mdc_corruption(log->path, err, 16, "the header belongs to another file");
+               : metalog_corruption(log->path, err, 16, "the header belongs to another file");
 }
 
-int mdc_log_open(struct mdc_log *log, int dir_fd, const char *dir_path, uint64_t base,
-                 uint64_t reserve_bytes, struct sti_err *err)
+int metalog_log_open(struct metalog_log *log, int dir_fd, const char *dir_path, uint64_t base,
+                     uint64_t reserve_bytes, struct sti_err *err)
 {
     char name[32];
     int rc = log_init(log, dir_path, base, reserve_bytes, err);
     if (rc != STI_OK) {
         return rc;
     }
-    mdc_log_name(name, base);
+    metalog_log_name(name, base);
     log->fd = openat(dir_fd, name, O_RDWR | O_CLOEXEC);
     if (log->fd < 0) {
-        rc = mdc_io_error(log->path, err, "opening it", errno);
+        rc = metalog_io_error(log->path, err, "opening it", errno);
     } else {
         rc = log_check_header(log, err);
     }
     if (rc != STI_OK) {
-        mdc_log_close(log);
+        metalog_log_close(log);
     }
     return rc;
 }
@@ -211,19 +211,19 @@ static bool all_zero(const uint8_t *data, size_t len)
 /* Read the frame at `pos` into the frame buffer, and check it.
  * @param state  out: STI_FRAME_*
  * @return STI_OK, an I/O status */
-static int frame_read(struct mdc_log *log, uint64_t pos, struct sti_command_frame *header,
+static int frame_read(struct metalog_log *log, uint64_t pos, struct sti_command_frame *header,
                       int *state, struct sti_err *err)
 {
     size_t got;
     *state = STI_FRAME_BAD;
     *header = (struct sti_command_frame){0};
-    int rc = grow_frame_buffer(log, MDC_SECTOR, err);
+    int rc = grow_frame_buffer(log, METALOG_SECTOR, err);
     if (rc != STI_OK) {
         return rc;
     }
-    int error = mdc_read_upto(log->fd, log->frame, MDC_SECTOR, pos, &got);
+    int error = metalog_read_upto(log->fd, log->frame, METALOG_SECTOR, pos, &got);
     if (error != 0) {
-        return mdc_io_error(log->path, err, "reading a frame", error);
+        return metalog_io_error(log->path, err, "reading a frame", error);
     }
     *state = sti_command_frame_head(log->frame, got, header);
     if (*state != STI_FRAME_SOUND) {
@@ -233,9 +233,9 @@ static int frame_read(struct mdc_log *log, uint64_t pos, struct sti_command_fram
     if (rc != STI_OK) {
         return rc;
     }
-    error = mdc_read_upto(log->fd, log->frame, header->len, pos, &got);
+    error = metalog_read_upto(log->fd, log->frame, header->len, pos, &got);
     if (error != 0) {
-        return mdc_io_error(log->path, err, "reading a frame", error);
+        return metalog_io_error(log->path, err, "reading a frame", error);
     }
     *state = sti_command_frame_judge(log->frame, got, header);
     return STI_OK;
@@ -243,7 +243,7 @@ static int frame_read(struct mdc_log *log, uint64_t pos, struct sti_command_fram
 
 /* Scan from `pos` to the end of the file for non-zero bytes, and for a later intact frame.
  * @return STI_OK, an I/O status */
-static int scan_tail(struct mdc_log *log, uint64_t pos, uint64_t size, bool *data_found,
+static int scan_tail(struct metalog_log *log, uint64_t pos, uint64_t size, bool *data_found,
                      bool *frame_found, struct sti_err *err)
 {
     struct sti_command_frame header;
@@ -257,14 +257,15 @@ static int scan_tail(struct mdc_log *log, uint64_t pos, uint64_t size, bool *dat
     }
     for (uint64_t at = pos; rc == STI_OK && !*frame_found && at < size; at += SCAN_BLOCK) {
         size_t got;
-        int error = mdc_read_upto(log->fd, block, SCAN_BLOCK, at, &got);
+        int error = metalog_read_upto(log->fd, block, SCAN_BLOCK, at, &got);
         if (error != 0) {
-            rc = mdc_io_error(log->path, err, "scanning it", error);
+            rc = metalog_io_error(log->path, err, "scanning it", error);
             break;
         }
         *data_found = *data_found || !all_zero(block, got);
-        for (size_t i = at == pos ? MDC_SECTOR : 0;
-             rc == STI_OK && !*frame_found && i + MDC_FRAME_HEADER_LEN <= got; i += MDC_SECTOR) {
+        for (size_t i = at == pos ? METALOG_SECTOR : 0;
+             rc == STI_OK && !*frame_found && i + METALOG_FRAME_HEADER_LEN <= got;
+             i += METALOG_SECTOR) {
             if (sti_command_frame_head(block + i, got - i, &header) == STI_FRAME_SOUND &&
                 header.first > log->end_index) {
                 rc = frame_read(log, at + i, &header, &state, err);
@@ -278,12 +279,12 @@ static int scan_tail(struct mdc_log *log, uint64_t pos, uint64_t size, bool *dat
 
 /* Decide whether the invalid frame at log->pos is the end of the log, a torn write or corruption.
  * @return STI_OK, STI_E_DATA_LOSS, an I/O status */
-static int classify_tail(struct mdc_log *log, int state, struct sti_err *err)
+static int classify_tail(struct metalog_log *log, int state, struct sti_err *err)
 {
     struct stat st;
     bool data_found, frame_found;
     if (fstat(log->fd, &st) != 0) {
-        return mdc_io_error(log->path, err, "asking its size", errno);
+        return metalog_io_error(log->path, err, "asking its size", errno);
     }
     uint64_t size = (uint64_t)st.st_size;
     int rc = scan_tail(log, log->pos, size, &data_found, &frame_found, err);
@@ -291,19 +292,19 @@ static int classify_tail(struct mdc_log *log, int state, struct sti_err *err)
         return rc;
     }
     if (frame_found) {
-        return mdc_corruption(log->path, err, log->pos,
-                              "a corrupted frame is followed by intact ones");
+        return metalog_corruption(log->path, err, log->pos,
+                                  "a corrupted frame is followed by intact ones");
     }
     if (state == STI_FRAME_BAD) {
-        return mdc_corruption(log->path, err, log->pos, "the frame's checksum is wrong");
+        return metalog_corruption(log->path, err, log->pos, "the frame's checksum is wrong");
     }
     log->cut_bytes = data_found ? size - log->pos : 0;
     return STI_OK;
 }
 
 /* Visit the commands of the intact frame in the frame buffer. */
-static int frame_visit(struct mdc_log *log, const struct sti_command_frame *header, uint64_t after,
-                       mdc_visit_fn *visit, void *arg, struct sti_err *err)
+static int frame_visit(struct metalog_log *log, const struct sti_command_frame *header,
+                       uint64_t after, metalog_visit_fn *visit, void *arg, struct sti_err *err)
 {
     const uint8_t *command;
     size_t at = 0, len;
@@ -318,11 +319,11 @@ static int frame_visit(struct mdc_log *log, const struct sti_command_frame *head
     }
     return rc == STI_E_END
                ? STI_OK
-               : mdc_corruption(log->path, err, log->pos, "its commands do not fill the frame");
+               : metalog_corruption(log->path, err, log->pos, "its commands do not fill the frame");
 }
 
-int mdc_log_replay(struct mdc_log *log, uint64_t after, mdc_visit_fn *visit, void *arg,
-                   struct sti_err *err)
+int metalog_log_replay(struct metalog_log *log, uint64_t after, metalog_visit_fn *visit, void *arg,
+                       struct sti_err *err)
 {
     for (;;) {
         struct sti_command_frame header;
@@ -335,7 +336,8 @@ int mdc_log_replay(struct mdc_log *log, uint64_t after, mdc_visit_fn *visit, voi
             return classify_tail(log, state, err);
         }
         if (header.first != log->end_index + 1) {
-            return mdc_corruption(log->path, err, log->pos, "the frame's index does not follow");
+            return metalog_corruption(log->path, err, log->pos,
+                                      "the frame's index does not follow");
         }
         rc = frame_visit(log, &header, after, visit, arg, err);
         if (rc != STI_OK) {
@@ -349,27 +351,27 @@ int mdc_log_replay(struct mdc_log *log, uint64_t after, mdc_visit_fn *visit, voi
 
 /* Return a lower bound for the allocated size of the file. An earlier process may have reserved
  * space, which is usable even if the disk is full now. */
-static uint64_t existing_reserve_end(const struct mdc_log *log)
+static uint64_t existing_reserve_end(const struct metalog_log *log)
 {
     struct stat st;
     uint64_t blocks = fstat(log->fd, &st) == 0 ? (uint64_t)st.st_blocks * 512u : 0;
     return blocks > log->pos + RESERVE_SLACK ? blocks - RESERVE_SLACK : log->pos;
 }
 
-int mdc_log_recover_tail(struct mdc_log *log, struct sti_err *err)
+int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err)
 {
     struct stat st;
     if (fstat(log->fd, &st) != 0) {
-        return mdc_io_error(log->path, err, "asking its size", errno);
+        return metalog_io_error(log->path, err, "asking its size", errno);
     }
     STI_CRASH_POINT("metadata.tail.before_cut");
     /* Truncate even a tail of zeros, so that the space after the end is newly allocated. */
     if ((uint64_t)st.st_size > log->pos && ftruncate(log->fd, (off_t)log->pos) != 0) {
-        return mdc_io_error(log->path, err, "cutting its tail", errno);
+        return metalog_io_error(log->path, err, "cutting its tail", errno);
     }
     STI_CRASH_POINT("metadata.tail.after_cut");
     log->reserved_pos = existing_reserve_end(log);
-    mdc_log_reserve(log);
+    metalog_log_reserve(log);
     if (log->last_pos > 0) {
         struct sti_command_frame header;
         int state;
@@ -378,31 +380,31 @@ int mdc_log_recover_tail(struct mdc_log *log, struct sti_err *err)
             return rc;
         }
         int error = state == STI_FRAME_SOUND
-                        ? mdc_write_all(log->fd, log->frame, header.len, log->last_pos)
+                        ? metalog_write_all(log->fd, log->frame, header.len, log->last_pos)
                         : EIO;
         if (error != 0) {
-            return mdc_io_error(log->path, err, "writing its last frame again", error);
+            return metalog_io_error(log->path, err, "writing its last frame again", error);
         }
     }
     STI_CRASH_POINT("metadata.tail.before_sync");
     if (fdatasync(log->fd) != 0) {
-        return mdc_io_error(log->path, err, "syncing it", errno);
+        return metalog_io_error(log->path, err, "syncing it", errno);
     }
     log->ready = true;
     return STI_OK;
 }
 
 /* Build a frame of `count` commands in the frame buffer. @return its length with padding */
-static size_t frame_build(struct mdc_log *log, const struct mdc_command *commands, size_t count,
-                          size_t len)
+static size_t frame_build(struct metalog_log *log, const struct metalog_command *commands,
+                          size_t count, size_t len)
 {
     uint8_t *frame = log->frame;
     size_t padded = (size_t)round_up(len);
-    uint8_t *at = frame + MDC_FRAME_HEADER_LEN;
+    uint8_t *at = frame + METALOG_FRAME_HEADER_LEN;
     for (size_t i = 0; i < count; i++) {
         store_be32(at, (uint32_t)commands[i].len);
-        memcpy(at + MDC_COMMAND_OVERHEAD, commands[i].data, commands[i].len);
-        at += MDC_COMMAND_OVERHEAD + commands[i].len;
+        memcpy(at + METALOG_COMMAND_OVERHEAD, commands[i].data, commands[i].len);
+        at += METALOG_COMMAND_OVERHEAD + commands[i].len;
     }
     memset(frame + len, 0, padded - len);
     sti_command_frame_seal(frame, (uint32_t)len, (uint32_t)count, log->end_index + 1);
@@ -410,27 +412,27 @@ static size_t frame_build(struct mdc_log *log, const struct mdc_command *command
 }
 
 /* Write the frame buffer. A fault point splits the write in two, to test torn writes. */
-static int append_frame(struct mdc_log *log, size_t len)
+static int append_frame(struct metalog_log *log, size_t len)
 {
     size_t half = STI_FAULT("metadata.append.short") == 0 ? 0 : len / 2;
     if (half > 0) {
-        int error = mdc_write_all(log->fd, log->frame, half, log->pos);
+        int error = metalog_write_all(log->fd, log->frame, half, log->pos);
         if (error != 0 || (error = STI_FAULT("metadata.append.half")) != 0) {
             return error;
         }
     }
-    return mdc_write_all(log->fd, log->frame + half, len - half, log->pos + half);
+    return metalog_write_all(log->fd, log->frame + half, len - half, log->pos + half);
 }
 
-int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size_t count,
-                   bool *uncertain, struct sti_err *err)
+int metalog_log_append(struct metalog_log *log, const struct metalog_command *commands,
+                       size_t count, bool *uncertain, struct sti_err *err)
 {
-    size_t len = MDC_FRAME_OVERHEAD;
+    size_t len = METALOG_FRAME_OVERHEAD;
     *uncertain = false;
     for (size_t i = 0; i < count; i++) {
-        len += MDC_COMMAND_OVERHEAD + commands[i].len;
+        len += METALOG_COMMAND_OVERHEAD + commands[i].len;
     }
-    if (count == 0 || count > MDC_GROUP_COUNT_MAX || len > MDC_FRAME_LEN_MAX) {
+    if (count == 0 || count > METALOG_GROUP_COUNT_MAX || len > METALOG_FRAME_LEN_MAX) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "%zu commands of %zu bytes in one frame",
                            count, len);
     }
@@ -438,19 +440,19 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
     if (rc != STI_OK) {
         return rc;
     }
-    STI_ASSERT(log->pos % MDC_SECTOR == 0 && log->end_index >= log->base);
+    STI_ASSERT(log->pos % METALOG_SECTOR == 0 && log->end_index >= log->base);
     size_t padded = frame_build(log, commands, count, len);
-    mdc_log_reserve(log);
+    metalog_log_reserve(log);
     int error = allocate_frame_space(log, padded);
     if (error != 0) {
-        return mdc_io_error(log->path, err, "appending to it", error);
+        return metalog_io_error(log->path, err, "appending to it", error);
     }
     error = STI_FAULT("metadata.append.before_write");
     if (error == 0) {
         error = append_frame(log, padded);
     }
     if (error != 0) {
-        rc = mdc_io_error(log->path, err, "appending to it", error);
+        rc = metalog_io_error(log->path, err, "appending to it", error);
         STI_CRASH_POINT("metadata.append.before_undo");
         /* Remove the partial frame, so that a refused command cannot appear after a restart. */
         if (ftruncate(log->fd, (off_t)log->pos) != 0 || fdatasync(log->fd) != 0) {
@@ -459,7 +461,7 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
             return rc;
         }
         log->reserved_pos = log->pos;
-        mdc_log_reserve(log);
+        metalog_log_reserve(log);
         return rc;
     }
     error = STI_FAULT("metadata.append.before_sync");
@@ -471,7 +473,7 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
         *uncertain = true;
         log->ready = false;
         return sti_err_set(err, STI_E_IO, "%s: position %" PRIu64 ": syncing it: %s",
-                           mdc_path_tail(log->path), log->pos, strerror(error));
+                           metalog_path_tail(log->path), log->pos, strerror(error));
     }
     log->last_pos = log->pos;
     log->pos += padded;
@@ -479,7 +481,7 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
     return STI_OK;
 }
 
-void mdc_log_release_reserve(struct mdc_log *log)
+void metalog_log_release_reserve(struct metalog_log *log)
 {
     if (log->fd >= 0 && log->ready) {
         /* Truncation frees the reserve. A failure only wastes space. */
@@ -488,12 +490,12 @@ void mdc_log_release_reserve(struct mdc_log *log)
     }
 }
 
-void mdc_log_close(struct mdc_log *log)
+void metalog_log_close(struct metalog_log *log)
 {
     if (log->fd >= 0) {
         (void)close(log->fd);
     }
     free(log->path);
     free(log->frame);
-    *log = (struct mdc_log){.fd = -1};
+    *log = (struct metalog_log){.fd = -1};
 }

@@ -27,16 +27,16 @@ struct writer {
     const char *path;
 };
 
-void mdc_snapshot_name(char name[32], uint64_t index)
+void metalog_snapshot_name(char name[32], uint64_t index)
 {
     (void)snprintf(name, 32, "snapshot-%020" PRIu64, index);
 }
 
 static int writer_flush(struct writer *w, struct sti_err *err)
 {
-    int error = mdc_write_all(w->fd, w->buffer, w->buffered, w->pos);
+    int error = metalog_write_all(w->fd, w->buffer, w->buffered, w->pos);
     if (error != 0) {
-        return mdc_io_error(w->path, err, "writing it", error);
+        return metalog_io_error(w->path, err, "writing it", error);
     }
     w->pos += w->buffered;
     w->buffered = 0;
@@ -63,10 +63,10 @@ static int writer_write(void *ctx, const void *data, size_t len, struct sti_err 
 }
 
 /* Write the payload, then the header with its checksum, and sync the file. */
-static int snapshot_fill(struct writer *w, uint64_t index, mdc_fill_fn *fill, void *fill_ctx,
+static int snapshot_fill(struct writer *w, uint64_t index, metalog_fill_fn *fill, void *fill_ctx,
                          struct sti_err *err)
 {
-    uint8_t header[MDC_SNAPSHOT_HEADER_LEN];
+    uint8_t header[METALOG_SNAPSHOT_HEADER_LEN];
     const struct sti_metadata_sink sink = {.write = writer_write, .ctx = w};
     int rc = fill(fill_ctx, &sink, err);
     if (rc == STI_OK) {
@@ -77,27 +77,27 @@ static int snapshot_fill(struct writer *w, uint64_t index, mdc_fill_fn *fill, vo
     }
     sti_command_snapshot_put(
         header, &(struct sti_command_snapshot){.index = index,
-                                               .payload_len = w->pos - MDC_SNAPSHOT_HEADER_LEN,
+                                               .payload_len = w->pos - METALOG_SNAPSHOT_HEADER_LEN,
                                                .payload_crc = w->crc});
     int error = STI_FAULT("metadata.snapshot.before_header");
     if (error == 0) {
-        error = mdc_write_all(w->fd, header, sizeof header, 0);
+        error = metalog_write_all(w->fd, header, sizeof header, 0);
     }
     if (error == 0 && (error = STI_FAULT("metadata.snapshot.before_sync")) == 0 &&
         fdatasync(w->fd) != 0) {
         error = errno;
     }
-    return error == 0 ? STI_OK : mdc_io_error(w->path, err, "closing it", error);
+    return error == 0 ? STI_OK : metalog_io_error(w->path, err, "closing it", error);
 }
 
 static int file_write(int dir_fd, const char *dir_path, const char *name, uint64_t index,
-                      mdc_fill_fn *fill, void *fill_ctx, uint64_t *len, struct sti_err *err)
+                      metalog_fill_fn *fill, void *fill_ctx, uint64_t *len, struct sti_err *err)
 {
     char tmp[STI_METADATA_NOTE_MAX + 16];
     (void)snprintf(tmp, sizeof tmp, "%s.tmp", name);
-    char *path = mdc_path_join(dir_path, name);
+    char *path = metalog_path_join(dir_path, name);
     struct writer w = {
-        .fd = -1, .pos = MDC_SNAPSHOT_HEADER_LEN, .buffer = malloc(BUFFER_LEN), .path = path};
+        .fd = -1, .pos = METALOG_SNAPSHOT_HEADER_LEN, .buffer = malloc(BUFFER_LEN), .path = path};
     int rc = STI_OK;
     *len = 0;
     if (path == NULL || w.buffer == NULL) {
@@ -106,20 +106,20 @@ static int file_write(int dir_fd, const char *dir_path, const char *name, uint64
     }
     w.fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
     if (w.fd < 0) {
-        rc = mdc_io_error(path, err, "creating it", errno);
+        rc = metalog_io_error(path, err, "creating it", errno);
         goto free_writer;
     }
     rc = snapshot_fill(&w, index, fill, fill_ctx, err);
     (void)close(w.fd);
     STI_CRASH_POINT("metadata.snapshot.before_rename");
     if (rc == STI_OK && renameat(dir_fd, tmp, dir_fd, name) != 0) {
-        rc = mdc_io_error(path, err, "renaming it", errno);
+        rc = metalog_io_error(path, err, "renaming it", errno);
     }
     STI_CRASH_POINT("metadata.snapshot.after_rename");
     if (rc != STI_OK) {
         (void)unlinkat(dir_fd, tmp, 0);
     } else if (fsync(dir_fd) != 0) {
-        rc = mdc_io_error(path, err, "syncing its folder", errno);
+        rc = metalog_io_error(path, err, "syncing its folder", errno);
     } else {
         *len = w.pos;
     }
@@ -137,21 +137,22 @@ static int snapshot_check(const char *path, const uint8_t *file, uint64_t len, u
     size_t pos;
     int rc = sti_command_snapshot_get(file, (size_t)len, &header, &pos, &cause);
     if (rc == STI_E_UNSUPPORTED) {
-        return sti_err_set(err, rc, "%s: %s", mdc_path_tail(path), cause.msg);
+        return sti_err_set(err, rc, "%s: %s", metalog_path_tail(path), cause.msg);
     }
     if (rc != STI_OK) {
-        return mdc_corruption(path, err, pos, cause.msg);
+        return metalog_corruption(path, err, pos, cause.msg);
     }
     if (header.index != index) {
-        return mdc_corruption(path, err, 16, "the header belongs to another file");
+        return metalog_corruption(path, err, 16, "the header belongs to another file");
     }
-    if (header.payload_len != len - MDC_SNAPSHOT_HEADER_LEN) {
-        return mdc_corruption(path, err, len, "the file has another length than its header says");
+    if (header.payload_len != len - METALOG_SNAPSHOT_HEADER_LEN) {
+        return metalog_corruption(path, err, len,
+                                  "the file has another length than its header says");
     }
-    if (header.payload_crc !=
-        sti_crc32c(0, file + MDC_SNAPSHOT_HEADER_LEN, (size_t)(len - MDC_SNAPSHOT_HEADER_LEN))) {
-        return mdc_corruption(path, err, MDC_SNAPSHOT_HEADER_LEN,
-                              "the payload's checksum is wrong");
+    if (header.payload_crc != sti_crc32c(0, file + METALOG_SNAPSHOT_HEADER_LEN,
+                                         (size_t)(len - METALOG_SNAPSHOT_HEADER_LEN))) {
+        return metalog_corruption(path, err, METALOG_SNAPSHOT_HEADER_LEN,
+                                  "the payload's checksum is wrong");
     }
     return STI_OK;
 }
@@ -165,23 +166,23 @@ static int file_read(int dir_fd, const char *dir_path, const char *name, uint64_
     int rc;
     *file = NULL;
     *len = 0;
-    char *path = mdc_path_join(dir_path, name);
+    char *path = metalog_path_join(dir_path, name);
     if (path == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to read %s", name);
     }
     int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC);
     if (fd < 0 || fstat(fd, &st) != 0) {
-        rc = mdc_io_error(path, err, "opening it", errno);
+        rc = metalog_io_error(path, err, "opening it", errno);
         goto close_fd;
     }
     bytes = malloc((size_t)st.st_size + 1);
     if (bytes == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory for its %" PRIu64 " bytes",
-                         mdc_path_tail(path), (uint64_t)st.st_size);
+                         metalog_path_tail(path), (uint64_t)st.st_size);
         goto close_fd;
     }
-    int error = mdc_read_upto(fd, bytes, (size_t)st.st_size, 0, &got);
-    rc = error != 0 ? mdc_io_error(path, err, "reading it", error)
+    int error = metalog_read_upto(fd, bytes, (size_t)st.st_size, 0, &got);
+    rc = error != 0 ? metalog_io_error(path, err, "reading it", error)
                     : snapshot_check(path, bytes, got, index, err);
 close_fd:
     if (fd >= 0) {
@@ -197,19 +198,19 @@ close_fd:
     return rc;
 }
 
-int mdc_snapshot_write(int dir_fd, const char *dir_path, uint64_t index, mdc_fill_fn *fill,
-                       void *fill_ctx, uint64_t *len, struct sti_err *err)
+int metalog_snapshot_write(int dir_fd, const char *dir_path, uint64_t index, metalog_fill_fn *fill,
+                           void *fill_ctx, uint64_t *len, struct sti_err *err)
 {
     char name[32];
-    mdc_snapshot_name(name, index);
+    metalog_snapshot_name(name, index);
     return file_write(dir_fd, dir_path, name, index, fill, fill_ctx, len, err);
 }
 
-int mdc_snapshot_read(int dir_fd, const char *dir_path, uint64_t index, uint8_t **file,
-                      uint64_t *len, struct sti_err *err)
+int metalog_snapshot_read(int dir_fd, const char *dir_path, uint64_t index, uint8_t **file,
+                          uint64_t *len, struct sti_err *err)
 {
     char name[32];
-    mdc_snapshot_name(name, index);
+    metalog_snapshot_name(name, index);
     return file_read(dir_fd, dir_path, name, index, file, len, err);
 }
 
@@ -226,8 +227,8 @@ static int note_fill(void *ctx, const struct sti_metadata_sink *sink, struct sti
     return sink->write(sink->ctx, note->data, note->len, err);
 }
 
-int mdc_note_write(int dir_fd, const char *dir_path, const char *name, const void *data, size_t len,
-                   struct sti_err *err)
+int metalog_note_write(int dir_fd, const char *dir_path, const char *name, const void *data,
+                       size_t len, struct sti_err *err)
 {
     struct note note = {.data = data, .len = len};
     char file[STI_METADATA_NOTE_MAX + 8];
@@ -236,8 +237,8 @@ int mdc_note_write(int dir_fd, const char *dir_path, const char *name, const voi
     return file_write(dir_fd, dir_path, file, 0, note_fill, &note, &written, err);
 }
 
-int mdc_note_read(int dir_fd, const char *dir_path, const char *name, void **data, size_t *len,
-                  struct sti_err *err)
+int metalog_note_read(int dir_fd, const char *dir_path, const char *name, void **data, size_t *len,
+                      struct sti_err *err)
 {
     char file[STI_METADATA_NOTE_MAX + 8];
     uint8_t *bytes = NULL;
@@ -250,8 +251,8 @@ int mdc_note_read(int dir_fd, const char *dir_path, const char *name, void **dat
     }
     int rc = file_read(dir_fd, dir_path, file, 0, &bytes, &size, err);
     if (rc == STI_OK && bytes != NULL) {
-        *len = (size_t)size - MDC_SNAPSHOT_HEADER_LEN;
-        memmove(bytes, bytes + MDC_SNAPSHOT_HEADER_LEN, *len);
+        *len = (size_t)size - METALOG_SNAPSHOT_HEADER_LEN;
+        memmove(bytes, bytes + METALOG_SNAPSHOT_HEADER_LEN, *len);
         *data = bytes;
     }
     return rc;

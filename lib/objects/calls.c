@@ -6,12 +6,12 @@
 /* No object is this large. Below it, a position plus a length fits into an off_t. */
 #define BYTES_MAX (UINT64_C(1) << 60)
 
-static const char *const op_names[OBJ_OPS] = {"get", "put", "list", "remove"};
+static const char *const op_names[OBJECT_OPS] = {"get", "put", "list", "remove"};
 
 /* ---- the end of a job ----------------------------------------------------------------------- */
 
 /* Run `done`, unless it has run. @locks mu held, and released on return */
-static void deliver(struct obj_job *job, int status, const struct sti_err *cause)
+static void deliver(struct object_job *job, int status, const struct sti_err *cause)
 {
     struct sti_objects_call *call = job->call;
     struct sti_err err;
@@ -22,7 +22,7 @@ static void deliver(struct obj_job *job, int status, const struct sti_err *cause
         return;
     }
     if (status == STI_OK) {
-        if (job->op == OBJ_GET) {
+        if (job->op == OBJECT_GET) {
             call->object_len = job->object_len;
         }
         call->done(call, STI_OK, NULL);
@@ -42,9 +42,9 @@ static void deliver(struct obj_job *job, int status, const struct sti_err *cause
     call->done(call, status, &err);
 }
 
-static void unref(struct obj_job *job)
+static void unref(struct object_job *job)
 {
-    struct obj_calls *calls = job->calls;
+    struct object_calls *calls = job->calls;
     pthread_mutex_lock(&calls->mu);
     bool is_last = --job->refs == 0;
     pthread_mutex_unlock(&calls->mu);
@@ -57,10 +57,10 @@ static void unref(struct obj_job *job)
 /* The task of the timer. It also runs after a cancellation. */
 static void abort_job(struct sti_task *task)
 {
-    struct obj_job *job = STI_CONTAINER_OF(task, struct obj_job, timer.task);
-    struct obj_calls *calls = job->calls;
+    struct object_job *job = STI_CONTAINER_OF(task, struct object_job, timer.task);
+    struct object_calls *calls = job->calls;
     pthread_mutex_lock(&calls->mu);
-    if (!obj_job_is_aborted(job)) {
+    if (!object_job_is_aborted(job)) {
         job->aborted = STI_E_TIMED_OUT;
     }
     if (list_is_linked(&job->queued)) {
@@ -79,7 +79,7 @@ static void abort_job(struct sti_task *task)
 }
 
 /* @locks mu held */
-static void cancel_job(struct obj_job *job)
+static void cancel_job(struct object_job *job)
 {
     const struct sti_host *host = job->calls->host;
     if (host->timer_cancel(host->ctx, &job->timer)) {
@@ -88,9 +88,9 @@ static void cancel_job(struct obj_job *job)
     }
 }
 
-void obj_job_finish(struct obj_job *job, int status, const struct sti_err *cause)
+void object_job_finish(struct object_job *job, int status, const struct sti_err *cause)
 {
-    struct obj_calls *calls = job->calls;
+    struct object_calls *calls = job->calls;
     pthread_mutex_lock(&calls->mu);
     calls->running[job->op]--;
     if (calls->host->timer_cancel(calls->host->ctx, &job->timer)) {
@@ -103,21 +103,21 @@ void obj_job_finish(struct obj_job *job, int status, const struct sti_err *cause
 /* ---- the caller's memory -------------------------------------------------------------------- */
 
 /* Delay `done` until `release`. @return the call; NULL if the job is aborted */
-static struct sti_objects_call *hold(struct obj_job *job)
+static struct sti_objects_call *hold(struct object_job *job)
 {
     pthread_mutex_lock(&job->calls->mu);
-    struct sti_objects_call *call = obj_job_is_aborted(job) ? NULL : job->call;
+    struct sti_objects_call *call = object_job_is_aborted(job) ? NULL : job->call;
     job->held = call != NULL;
     pthread_mutex_unlock(&job->calls->mu);
     return call;
 }
 
 /* @return false if the job is aborted */
-static bool release(struct obj_job *job)
+static bool release(struct object_job *job)
 {
     pthread_mutex_lock(&job->calls->mu);
     job->held = false;
-    if (obj_job_is_aborted(job)) {
+    if (object_job_is_aborted(job)) {
         deliver(job, job->aborted, NULL);
         return false;
     }
@@ -125,9 +125,9 @@ static bool release(struct obj_job *job)
     return true;
 }
 
-bool obj_job_read(struct obj_job *job, uint64_t pos, void *to, size_t len)
+bool object_job_read(struct object_job *job, uint64_t pos, void *to, size_t len)
 {
-    STI_ASSERT(job->op == OBJ_PUT && pos + len <= job->len);
+    STI_ASSERT(job->op == OBJECT_PUT && pos + len <= job->len);
     const struct sti_objects_call *call = hold(job);
     if (pos < job->slice_pos) {
         job->slice = 0;
@@ -148,9 +148,9 @@ bool obj_job_read(struct obj_job *job, uint64_t pos, void *to, size_t len)
     return release(job);
 }
 
-bool obj_job_write(struct obj_job *job, uint64_t pos, const void *from, size_t len)
+bool object_job_write(struct object_job *job, uint64_t pos, const void *from, size_t len)
 {
-    STI_ASSERT(job->op == OBJ_GET && pos + len <= job->len);
+    STI_ASSERT(job->op == OBJECT_GET && pos + len <= job->len);
     const struct sti_objects_call *call = hold(job);
     if (call != NULL) {
         memcpy((char *)call->buffer + pos, from, len);
@@ -158,7 +158,7 @@ bool obj_job_write(struct obj_job *job, uint64_t pos, const void *from, size_t l
     return release(job);
 }
 
-bool obj_job_visit(struct obj_job *job, const char *key, uint64_t len)
+bool object_job_visit(struct object_job *job, const char *key, uint64_t len)
 {
     struct sti_objects_call *call = hold(job);
     if (call != NULL) {
@@ -170,20 +170,20 @@ bool obj_job_visit(struct obj_job *job, const char *key, uint64_t len)
 /* ---- the vtable ----------------------------------------------------------------------------- */
 
 /* @return what is wrong with a call, or NULL */
-static const char *flaw_of(enum obj_op op, const struct sti_objects_call *call)
+static const char *flaw_of(enum object_op op, const struct sti_objects_call *call)
 {
-    if (call->key == NULL || !sti_objects_key_ok(call->key, op == OBJ_LIST)) {
-        return op == OBJ_LIST ? "the folder is not a valid key with a slash"
-                              : "the key is not valid";
+    if (call->key == NULL || !sti_objects_key_ok(call->key, op == OBJECT_LIST)) {
+        return op == OBJECT_LIST ? "the folder is not a valid key with a slash"
+                                 : "the key is not valid";
     }
     if (call->timeout_ms == 0) {
         return "the timeout is 0";
     }
-    if ((op == OBJ_GET && call->len == 0) ||
-        (op == OBJ_PUT && sti_slices_len(call->slices, call->slice_count) == 0)) {
+    if ((op == OBJECT_GET && call->len == 0) ||
+        (op == OBJECT_PUT && sti_slices_len(call->slices, call->slice_count) == 0)) {
         return "the length is 0";
     }
-    for (uint32_t i = 0; op == OBJ_PUT && i < call->slice_count; i++) {
+    for (uint32_t i = 0; op == OBJECT_PUT && i < call->slice_count; i++) {
         if (call->slices[i].len > 0 && call->slices[i].data == NULL) {
             return "a slice is not in memory";
         }
@@ -192,7 +192,7 @@ static const char *flaw_of(enum obj_op op, const struct sti_objects_call *call)
 }
 
 /* @locks mu held */
-static int enqueue(struct obj_calls *calls, struct obj_job *job, struct sti_err *err)
+static int enqueue(struct object_calls *calls, struct object_job *job, struct sti_err *err)
 {
     const struct sti_host *host = calls->host;
     if (calls->stopping) {
@@ -211,7 +211,7 @@ static int enqueue(struct obj_calls *calls, struct obj_job *job, struct sti_err 
     return STI_OK;
 }
 
-static int submit(struct obj_calls *calls, enum obj_op op, struct sti_objects_call *call,
+static int submit(struct object_calls *calls, enum object_op op, struct sti_objects_call *call,
                   struct sti_err *err)
 {
     const char *flaw = flaw_of(op, call);
@@ -219,17 +219,17 @@ static int submit(struct obj_calls *calls, enum obj_op op, struct sti_objects_ca
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s (%s \"%s\")", flaw, op_names[op],
                            call->key == NULL ? "" : call->key);
     }
-    struct obj_job *job = malloc(sizeof *job);
+    struct object_job *job = malloc(sizeof *job);
     if (job == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", calls->location);
     }
-    *job = (struct obj_job){
+    *job = (struct object_job){
         .op = op, .calls = calls, .call = call, .timer.task.run = abort_job, .refs = 2};
     memcpy(job->key, call->key, strlen(call->key));
-    if (op == OBJ_GET) {
+    if (op == OBJECT_GET) {
         job->pos = call->pos < BYTES_MAX ? call->pos : BYTES_MAX;
         job->len = call->len < BYTES_MAX ? call->len : BYTES_MAX;
-    } else if (op == OBJ_PUT) {
+    } else if (op == OBJECT_PUT) {
         job->len = sti_slices_len(call->slices, call->slice_count);
     }
     pthread_mutex_lock(&calls->mu);
@@ -243,29 +243,29 @@ static int submit(struct obj_calls *calls, enum obj_op op, struct sti_objects_ca
 
 static int start_put(void *self, struct sti_objects_call *call, struct sti_err *err)
 {
-    return submit(self, OBJ_PUT, call, err);
+    return submit(self, OBJECT_PUT, call, err);
 }
 
 static int start_get(void *self, struct sti_objects_call *call, struct sti_err *err)
 {
-    return submit(self, OBJ_GET, call, err);
+    return submit(self, OBJECT_GET, call, err);
 }
 
 static int start_list(void *self, struct sti_objects_call *call, struct sti_err *err)
 {
-    return submit(self, OBJ_LIST, call, err);
+    return submit(self, OBJECT_LIST, call, err);
 }
 
 static int start_remove(void *self, struct sti_objects_call *call, struct sti_err *err)
 {
-    return submit(self, OBJ_REMOVE, call, err);
+    return submit(self, OBJECT_REMOVE, call, err);
 }
 
 static void cancel(void *self, const struct sti_objects_call *call)
 {
-    struct obj_calls *calls = self;
+    struct object_calls *calls = self;
     pthread_mutex_lock(&calls->mu);
-    LIST_FOR_EACH (job, &calls->live, struct obj_job, live) {
+    LIST_FOR_EACH (job, &calls->live, struct object_job, live) {
         if (job->call == call) {
             cancel_job(job);
             break;
@@ -276,41 +276,41 @@ static void cancel(void *self, const struct sti_objects_call *call)
 
 static const char *location(void *self)
 {
-    const struct obj_calls *calls = self;
+    const struct object_calls *calls = self;
     return calls->location;
 }
 
-const struct sti_objects obj_vtable = {.iface = {.struct_size = sizeof(struct sti_objects),
-                                                 .major = STI_OBJECTS_MAJOR,
-                                                 .minor = STI_OBJECTS_MINOR,
-                                                 .id = STI_OBJECTS_ID},
-                                       .put = start_put,
-                                       .get = start_get,
-                                       .list = start_list,
-                                       .remove = start_remove,
-                                       .cancel = cancel,
-                                       .location = location};
+const struct sti_objects object_vtable = {.iface = {.struct_size = sizeof(struct sti_objects),
+                                                    .major = STI_OBJECTS_MAJOR,
+                                                    .minor = STI_OBJECTS_MINOR,
+                                                    .id = STI_OBJECTS_ID},
+                                          .put = start_put,
+                                          .get = start_get,
+                                          .list = start_list,
+                                          .remove = start_remove,
+                                          .cancel = cancel,
+                                          .location = location};
 
 /* ---- for the plugin ------------------------------------------------------------------------- */
 
-int obj_calls_init(struct obj_calls *calls, struct sti_err *err)
+int object_calls_init(struct object_calls *calls, struct sti_err *err)
 {
     pthread_mutex_init(&calls->mu, NULL);
     calls->work = sti_work_new();
     return calls->work != NULL ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
 }
 
-void obj_calls_fini(struct obj_calls *calls)
+void object_calls_fini(struct object_calls *calls)
 {
     sti_work_free(calls->work);
     pthread_mutex_destroy(&calls->mu);
 }
 
-int obj_calls_stop(struct obj_calls *calls, uint32_t deadline_ms, struct sti_err *err)
+int object_calls_stop(struct object_calls *calls, uint32_t deadline_ms, struct sti_err *err)
 {
     pthread_mutex_lock(&calls->mu);
     calls->stopping = true;
-    LIST_FOR_EACH (job, &calls->live, struct obj_job, live) {
+    LIST_FOR_EACH (job, &calls->live, struct object_job, live) {
         cancel_job(job);
     }
     (void)calls->wake(calls);
@@ -319,13 +319,13 @@ int obj_calls_stop(struct obj_calls *calls, uint32_t deadline_ms, struct sti_err
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s does not respond", calls->location);
 }
 
-struct obj_job *obj_calls_take(struct obj_calls *calls)
+struct object_job *object_calls_take(struct object_calls *calls)
 {
-    for (int op = 0; op < OBJ_OPS && !calls->stopping; op++) {
+    for (int op = 0; op < OBJECT_OPS && !calls->stopping; op++) {
         if (calls->queued[op] > 0 && calls->running[op] < calls->running_max) {
             calls->queued[op]--;
             calls->running[op]++;
-            return LIST_OBJECT(list_pop_front(&calls->queues[op]), struct obj_job, queued);
+            return LIST_OBJECT(list_pop_front(&calls->queues[op]), struct object_job, queued);
         }
     }
     return NULL;

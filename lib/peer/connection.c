@@ -28,7 +28,7 @@ struct entry {
 };
 
 struct sti_peer_connection {
-    struct pco *core;
+    struct peerconn *core;
     struct list_node node; /* core->mu: in core->connections */
     int32_t node_id;
     char *address;
@@ -42,17 +42,17 @@ struct sti_peer_connection {
     pthread_cond_t idle; /* signaled when `running` decreases */
     enum phase phase;
     bool hung_up, armed;
-    struct pco_link *link; /* the current link, with a reference; or NULL */
-    struct sti_err reason; /* why the last attempt has failed, or is about to fail */
-    unsigned attempts;     /* consecutive failed attempts */
-    uint64_t attempt_us;   /* the deadline of this attempt, or the start of the next */
-    uint64_t up_us;        /* when the last attempt succeeded */
+    struct peerconn_link *link; /* the current link, with a reference; or NULL */
+    struct sti_err reason;      /* why the last attempt has failed, or is about to fail */
+    unsigned attempts;          /* consecutive failed attempts */
+    uint64_t attempt_us;        /* the deadline of this attempt, or the start of the next */
+    uint64_t up_us;             /* when the last attempt succeeded */
     struct sti_timer timer;
     uint64_t next_id, bytes;
     uint32_t count, bucket_count;
     struct entry **buckets;
     struct list calls;
-    struct pco_message *waiting, **waiting_end;
+    struct peerconn_message *waiting, **waiting_end;
 };
 
 /* ---- the table of calls ---------------------------------------------------------------------- */
@@ -105,7 +105,7 @@ static void finish(struct sti_peer_connection *c, struct entry *e, const struct 
     free(e);
     call->response = response;
     call->response_count = response_count;
-    pco_call_ended(c->core, PCO_OUT, status);
+    peerconn_call_ended(c->core, PEERCONN_OUT, status);
     call->done(call, status, err);
 }
 
@@ -135,9 +135,9 @@ static void drop_waiting(struct sti_peer_connection *c)
 {
     STI_ASSERT_LOCKED(&c->mu);
     while (c->waiting != NULL) {
-        struct pco_message *message = c->waiting;
+        struct peerconn_message *message = c->waiting;
         c->waiting = message->next;
-        pco_message_free(message);
+        peerconn_message_free(message);
     }
     c->waiting_end = &c->waiting;
 }
@@ -147,14 +147,14 @@ static void drop_waiting(struct sti_peer_connection *c)
 static void prune_waiting(struct sti_peer_connection *c)
 {
     STI_ASSERT_LOCKED(&c->mu);
-    struct pco_message **at = &c->waiting;
+    struct peerconn_message **at = &c->waiting;
     while (*at != NULL) {
-        struct pco_message *message = *at;
+        struct peerconn_message *message = *at;
         if (lookup(c, message->id) != NULL) {
             at = &message->next;
         } else {
             *at = message->next;
-            pco_message_free(message);
+            peerconn_message_free(message);
         }
     }
     c->waiting_end = at;
@@ -163,7 +163,7 @@ static void prune_waiting(struct sti_peer_connection *c)
 /* ---- callbacks and the timer ---------------------------------------------------------------- */
 
 /* Return the link's connection, which stays valid until callback_end; NULL after hang_up. */
-static struct sti_peer_connection *callback_begin(struct pco_link *link)
+static struct sti_peer_connection *callback_begin(struct peerconn_link *link)
 {
     pthread_mutex_lock(&link->mu);
     struct sti_peer_connection *c = link->connection;
@@ -221,13 +221,13 @@ static uint64_t next_due_us(const struct sti_peer_connection *c)
 /* Start to connect. The caller is counted in `running`. @locks none */
 static void connect_attempt(struct sti_peer_connection *c)
 {
-    struct pco *core = c->core;
-    struct pco_link *link = core->ops->new_link(core->engine, c->address);
+    struct peerconn *core = c->core;
+    struct peerconn_link *link = core->ops->new_link(core->engine, c->address);
     pthread_mutex_lock(&c->mu);
     bool hung_up = c->hung_up;
     uint64_t now_us = sti_now_us(core->host);
     if (link != NULL) {
-        pco_link_ref(link);
+        peerconn_link_ref(link);
         link->urgent = c->urgent;
         link->connection = hung_up ? NULL : c;
     }
@@ -237,7 +237,7 @@ static void connect_attempt(struct sti_peer_connection *c)
         c->attempt_us = now_us + (uint64_t)core->conf->reconnect_max_ms * 1000u;
         schedule_timer(c, c->attempt_us);
     } else if (!hung_up) {
-        pco_link_ref(link);
+        peerconn_link_ref(link);
         c->link = link;
         c->phase = CONNECTING;
         sti_err_clear(&c->reason);
@@ -251,17 +251,17 @@ static void connect_attempt(struct sti_peer_connection *c)
     core->ops->open(link);
     if (hung_up) {
         core->ops->close(link);
-    } else if (!pco_link_hello(link, c->node_id, STI_OK, "")) {
+    } else if (!peerconn_link_hello(link, c->node_id, STI_OK, "")) {
         core->ops->close(link);
     }
-    pco_link_unref(link);
+    peerconn_link_unref(link);
 }
 
 static void on_timer(struct sti_task *task)
 {
     struct sti_peer_connection *c = STI_CONTAINER_OF(task, struct sti_peer_connection, timer.task);
     struct sti_err err;
-    struct pco_link *timed_out = NULL;
+    struct peerconn_link *timed_out = NULL;
     bool begin = false;
     uint64_t now_us = sti_now_us(c->core->host);
     pthread_mutex_lock(&c->mu);
@@ -279,7 +279,7 @@ static void on_timer(struct sti_task *task)
         c->attempt_us = UINT64_MAX;
     }
     if (timed_out != NULL) {
-        pco_link_ref(timed_out);
+        peerconn_link_ref(timed_out);
         (void)sti_err_set(&c->reason, STI_E_UNAVAILABLE, "%s did not answer within %lld ms",
                           c->address, (long long)c->core->conf->connect_timeout_ms);
     }
@@ -290,7 +290,7 @@ static void on_timer(struct sti_task *task)
     finish_all(c, &expired, &err);
     if (timed_out != NULL) {
         c->core->ops->close(timed_out);
-        pco_link_unref(timed_out);
+        peerconn_link_unref(timed_out);
     }
     if (begin) {
         connect_attempt(c);
@@ -308,19 +308,19 @@ static void notify_state(struct sti_peer_connection *c, const struct sti_peer_ev
 }
 
 /* Send the queued messages. Calls above the remote limit move to `too_large`. @locks c->mu held */
-static void send_waiting(struct sti_peer_connection *c, struct pco_link *link,
+static void send_waiting(struct sti_peer_connection *c, struct peerconn_link *link,
                          struct list *too_large)
 {
     STI_ASSERT_LOCKED(&c->mu);
     while (c->waiting != NULL) {
-        struct pco_message *message = c->waiting;
+        struct peerconn_message *message = c->waiting;
         struct entry *e = lookup(c, message->id);
         c->waiting = message->next;
         if (e != NULL && message->payload_len <= link->payload_max) {
-            (void)pco_link_send(link, message);
+            (void)peerconn_link_send(link, message);
             continue;
         }
-        pco_message_free(message);
+        peerconn_message_free(message);
         if (e != NULL) {
             remove_call(c, e, STI_E_MESSAGE_TOO_LARGE);
             list_push_back(too_large, &e->node);
@@ -329,10 +329,10 @@ static void send_waiting(struct sti_peer_connection *c, struct pco_link *link,
     c->waiting_end = &c->waiting;
 }
 
-void pco_connection_on_hello(struct pco_link *link, const struct pco_frame *hello)
+void peerconn_connection_on_hello(struct peerconn_link *link, const struct peerconn_frame *hello)
 {
     struct sti_peer_connection *c = callback_begin(link);
-    struct pco *core = link->core;
+    struct peerconn *core = link->core;
     struct sti_err err;
     struct list refused = {0};
     int rc = hello->status;
@@ -342,16 +342,16 @@ void pco_connection_on_hello(struct pco_link *link, const struct pco_frame *hell
     sti_err_clear(&err);
     if (rc != STI_OK) {
         (void)sti_err_set(&err, rc, "%s refused the connection: %.180s", c->address, hello->text);
-    } else if ((rc = pco_cluster_check(core->host, hello->hello.cluster_id, &err)) != STI_OK) {
+    } else if ((rc = peerconn_cluster_check(core->host, hello->hello.cluster_id, &err)) != STI_OK) {
         (void)sti_err_wrap(&err, rc, "%s", c->address);
     } else if (c->node_id != -1 && link->node_id != c->node_id) {
         rc = sti_err_set(&err, STI_E_PRECONDITION, "%s is node %d, not node %d", c->address,
                          (int)link->node_id, (int)c->node_id);
     } else {
-        rc = pco_certificate_check(link, &err);
+        rc = peerconn_certificate_check(link, &err);
     }
     if (rc != hello->status) {
-        pco_report_refusal(core, c->address, &err);
+        peerconn_report_refusal(core, c->address, &err);
     }
     pthread_mutex_lock(&c->mu);
     bool up = rc == STI_OK && c->link == link;
@@ -367,7 +367,7 @@ void pco_connection_on_hello(struct pco_link *link, const struct pco_frame *hell
     if (up) {
         core->ops->flush(link);
         sti_metric_add(core->connects, 1);
-        sti_metric_add(core->metrics[PCO_OUT].links, 1);
+        sti_metric_add(core->metrics[PEERCONN_OUT].links, 1);
         sti_log(core->host, STI_LOG_INFO, "peer_connected", "connected to another node",
                 STI_F_INT("node_id", link->node_id), STI_F_STR("address", c->address));
         notify_state(c, &(struct sti_peer_event){.struct_size = sizeof(struct sti_peer_event),
@@ -385,8 +385,8 @@ void pco_connection_on_hello(struct pco_link *link, const struct pco_frame *hell
     callback_end(c);
 }
 
-void pco_connection_on_response(struct pco_link *link, const struct pco_frame *frame,
-                                struct cursor *cursor)
+void peerconn_connection_on_response(struct peerconn_link *link, const struct peerconn_frame *frame,
+                                     struct cursor *cursor)
 {
     struct sti_slice inline_slices[PIECES_INLINE], *slices = inline_slices;
     struct sti_err err;
@@ -419,7 +419,7 @@ void pco_connection_on_response(struct pco_link *link, const struct pco_frame *f
         if (e->status != STI_OK) {
             (void)sti_err_set(&err, e->status, "node %d: %.200s", (int)link->node_id, frame->text);
         }
-        sti_metric_add(link->core->metrics[PCO_IN].bytes, frame->payload_len);
+        sti_metric_add(link->core->metrics[PEERCONN_IN].bytes, frame->payload_len);
         finish(c, e, &err, slices, pieces);
     }
     for (uint32_t i = 0; i < pieces; i++) {
@@ -436,17 +436,17 @@ void pco_connection_on_response(struct pco_link *link, const struct pco_frame *f
 /* Return the delay before the next attempt: exponential backoff, with jitter in its upper half. */
 static uint64_t backoff_us(struct sti_peer_connection *c)
 {
-    const struct pco_conf *conf = c->core->conf;
+    const struct peerconn_conf *conf = c->core->conf;
     uint64_t ms = (uint64_t)conf->reconnect_min_ms << MIN(c->attempts, 20);
     ms = MIN(ms, (uint64_t)conf->reconnect_max_ms);
     c->attempts++;
     return ms * 500u + c->core->ops->random(c->core->engine) % (ms * 500u + 1u);
 }
 
-void pco_connection_on_closed(struct pco_link *link, const struct sti_err *reason)
+void peerconn_connection_on_closed(struct peerconn_link *link, const struct sti_err *reason)
 {
     struct sti_peer_connection *c = callback_begin(link);
-    struct pco *core = link->core;
+    struct peerconn *core = link->core;
     struct sti_err err = *reason;
     if (c == NULL) {
         return;
@@ -476,7 +476,7 @@ void pco_connection_on_closed(struct pco_link *link, const struct sti_err *reaso
     drop_waiting(c);
     pthread_mutex_unlock(&c->mu);
     if (was_up) {
-        sti_metric_sub(core->metrics[PCO_OUT].links, 1);
+        sti_metric_sub(core->metrics[PEERCONN_OUT].links, 1);
     } else {
         sti_metric_add(core->connect_failures, 1);
     }
@@ -503,7 +503,7 @@ void pco_connection_on_closed(struct pco_link *link, const struct sti_err *reaso
     }
     pthread_mutex_unlock(&c->mu);
     if (ours) {
-        pco_link_unref(link);
+        peerconn_link_unref(link);
     }
     callback_end(c);
 }
@@ -519,10 +519,10 @@ static void connection_free(struct sti_peer_connection *c)
     free(c);
 }
 
-int pco_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_connection **out,
-             struct sti_err *err)
+int peerconn_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_connection **out,
+                  struct sti_err *err)
 {
-    struct pco *core = self;
+    struct peerconn *core = self;
     uint32_t buckets = BUCKETS_MIN;
     *out = NULL;
     if (args->address == NULL || args->address[0] == '\0' ||
@@ -579,8 +579,8 @@ int pco_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_conne
 static int check_call(const struct sti_peer_connection *c, const struct sti_peer_call *call,
                       uint64_t len, struct sti_err *err)
 {
-    const struct pco_conf *conf = c->core->conf;
-    if (!pco_name_is_valid(call->service) || !pco_name_is_valid(call->method)) {
+    const struct peerconn_conf *conf = c->core->conf;
+    if (!peerconn_name_is_valid(call->service) || !peerconn_name_is_valid(call->method)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a name of a service or method must have 1 to %u printable characters",
                            STI_PEER_NAME_MAX);
@@ -601,7 +601,7 @@ static int check_call(const struct sti_peer_connection *c, const struct sti_peer
 static int admit(const struct sti_peer_connection *c, uint64_t len, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&c->mu);
-    const struct pco_conf *conf = c->core->conf;
+    const struct peerconn_conf *conf = c->core->conf;
     uint64_t bytes_max = (uint64_t)conf->bytes_in_flight_max;
     if (atomic_load(&c->core->draining) || c->hung_up) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "this node is stopping");
@@ -634,13 +634,13 @@ static int admit(const struct sti_peer_connection *c, uint64_t len, struct sti_e
     return STI_OK;
 }
 
-int pco_call(struct sti_peer_connection *c, struct sti_peer_call *call, struct sti_err *err)
+int peerconn_call(struct sti_peer_connection *c, struct sti_peer_call *call, struct sti_err *err)
 {
-    struct pco *core = c->core;
-    struct pco_frame frame = {.kind = PCO_CALL, .timeout_ms = call->timeout_ms};
+    struct peerconn *core = c->core;
+    struct peerconn_frame frame = {.kind = PEERCONN_CALL, .timeout_ms = call->timeout_ms};
     uint64_t now_us = sti_now_us(core->host);
     uint64_t len = sti_slices_len(call->request, call->request_count);
-    struct pco_link *link = NULL;
+    struct peerconn_link *link = NULL;
     call->response = NULL;
     call->response_count = 0;
     int rc = check_call(c, call, len, err);
@@ -650,7 +650,8 @@ int pco_call(struct sti_peer_connection *c, struct sti_peer_call *call, struct s
     (void)snprintf(frame.service, sizeof frame.service, "%s", call->service);
     (void)snprintf(frame.method, sizeof frame.method, "%s", call->method);
     struct entry *e = malloc(sizeof *e);
-    struct pco_message *message = pco_message_new(&frame, call->request, call->request_count);
+    struct peerconn_message *message =
+        peerconn_message_new(&frame, call->request, call->request_count);
     if (e == NULL || message == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call of %s", call->method);
         goto undo;
@@ -668,14 +669,14 @@ int pco_call(struct sti_peer_connection *c, struct sti_peer_call *call, struct s
         goto undo;
     }
     e->id = ++c->next_id;
-    pco_message_set_id(message, e->id);
-    pco_call_started(core, PCO_OUT);
+    peerconn_message_set_id(message, e->id);
+    peerconn_call_started(core, PEERCONN_OUT);
     schedule_timer(c, e->due_us);
     insert(c, e);
     if (c->phase == UP) {
         link = c->link;
-        pco_link_ref(link);
-        (void)pco_link_send(link, message); /* if the link is closed, its end fails the call */
+        peerconn_link_ref(link);
+        (void)peerconn_link_send(link, message); /* if the link is closed, its end fails the call */
     } else {
         message->next = NULL;
         *c->waiting_end = message;
@@ -684,18 +685,18 @@ int pco_call(struct sti_peer_connection *c, struct sti_peer_call *call, struct s
     pthread_mutex_unlock(&c->mu);
     if (link != NULL) {
         core->ops->flush(link);
-        pco_link_unref(link);
+        peerconn_link_unref(link);
     }
     return STI_OK;
 undo:
     if (message != NULL) {
-        pco_message_free(message);
+        peerconn_message_free(message);
     }
     free(e);
     return rc;
 }
 
-bool pco_cancel(struct sti_peer_connection *c, const struct sti_peer_call *call)
+bool peerconn_cancel(struct sti_peer_connection *c, const struct sti_peer_call *call)
 {
     struct sti_err err;
     pthread_mutex_lock(&c->mu);
@@ -716,32 +717,32 @@ bool pco_cancel(struct sti_peer_connection *c, const struct sti_peer_call *call)
     return true;
 }
 
-void pco_sever(struct sti_peer_connection *c)
+void peerconn_sever(struct sti_peer_connection *c)
 {
     pthread_mutex_lock(&c->mu);
-    struct pco_link *link = c->link;
+    struct peerconn_link *link = c->link;
     c->attempts = 0;
     if (c->phase == WAITING && !c->hung_up) {
         c->attempt_us = sti_now_us(c->core->host);
         schedule_timer(c, c->attempt_us);
     }
     if (link != NULL) {
-        pco_link_ref(link);
+        peerconn_link_ref(link);
     }
     pthread_mutex_unlock(&c->mu);
     if (link != NULL) {
         c->core->ops->close(link);
-        pco_link_unref(link);
+        peerconn_link_unref(link);
     }
 }
 
-void pco_hang_up(struct sti_peer_connection *c)
+void peerconn_hang_up(struct sti_peer_connection *c)
 {
-    struct pco *core = c->core;
+    struct peerconn *core = c->core;
     struct sti_err err;
     pthread_mutex_lock(&c->mu);
     c->hung_up = true;
-    struct pco_link *link = c->link;
+    struct peerconn_link *link = c->link;
     bool was_up = c->phase == UP;
     c->phase = WAITING;
     c->link = NULL;
@@ -762,10 +763,10 @@ void pco_hang_up(struct sti_peer_connection *c)
     finish_all(c, &left, &err);
     if (link != NULL) {
         if (was_up) {
-            sti_metric_sub(core->metrics[PCO_OUT].links, 1);
+            sti_metric_sub(core->metrics[PEERCONN_OUT].links, 1);
         }
         core->ops->close(link);
-        pco_link_unref(link);
+        peerconn_link_unref(link);
     }
     pthread_mutex_lock(&c->mu);
     while (atomic_load(&c->running) > 0 || c->armed) {
@@ -778,11 +779,12 @@ void pco_hang_up(struct sti_peer_connection *c)
     connection_free(c);
 }
 
-void pco_hang_up_all(struct pco *core)
+void peerconn_hang_up_all(struct peerconn *core)
 {
     while (!list_is_empty(&core->connections)) {
         sti_log(core->host, STI_LOG_WARN, "peer_not_hung_up",
                 "a connection to another node is still in use while its plugin stops");
-        pco_hang_up(LIST_OBJECT(list_first(&core->connections), struct sti_peer_connection, node));
+        peerconn_hang_up(
+            LIST_OBJECT(list_first(&core->connections), struct sti_peer_connection, node));
     }
 }

@@ -16,8 +16,8 @@ enum { WAIT_SLICE_MS = 20, GRACEFUL_CLOSE_MS = 3000 };
 
 static const char *const direction_names[] = {"in", "out"};
 
-static struct sti_metric *metric(struct pco *core, int type, const char *name, const char *more,
-                                 const char *help)
+static struct sti_metric *metric(struct peerconn *core, int type, const char *name,
+                                 const char *more, const char *help)
 {
     char labels[192];
     (void)snprintf(labels, sizeof labels, "peer=\"%.64s\"%s%s", core->host->instance,
@@ -25,10 +25,12 @@ static struct sti_metric *metric(struct pco *core, int type, const char *name, c
     return core->host->metric(core->host->ctx, type, name, labels, help);
 }
 
-static struct sti_metric *calls_metric(struct pco *core, enum pco_direction direction, int status)
+static struct sti_metric *calls_metric(struct peerconn *core, enum peerconn_direction direction,
+                                       int status)
 {
-    struct pco_metrics *f = &core->metrics[direction];
-    unsigned at = status <= 0 && status > -PCO_STATUS_MAX ? (unsigned)-status : PCO_STATUS_MAX - 1;
+    struct peerconn_metrics *f = &core->metrics[direction];
+    unsigned at =
+        status <= 0 && status > -PEERCONN_STATUS_MAX ? (unsigned)-status : PEERCONN_STATUS_MAX - 1;
     struct sti_metric *calls = atomic_load_explicit(&f->calls[at], memory_order_acquire);
     if (calls == NULL) {
         char label[128];
@@ -41,11 +43,11 @@ static struct sti_metric *calls_metric(struct pco *core, enum pco_direction dire
     return calls;
 }
 
-static void metrics_init(struct pco *core)
+static void metrics_init(struct peerconn *core)
 {
     char label[128];
-    for (int i = PCO_IN; i <= PCO_OUT; i++) {
-        struct pco_metrics *f = &core->metrics[i];
+    for (int i = PEERCONN_IN; i <= PEERCONN_OUT; i++) {
+        struct peerconn_metrics *f = &core->metrics[i];
         (void)snprintf(label, sizeof label, "direction=\"%s\"", direction_names[i]);
         f->bytes = metric(core, STI_METRIC_COUNTER, "streamit_peer_bytes_total", label,
                           "Bytes of requests and responses between nodes, by direction.");
@@ -53,7 +55,7 @@ static void metrics_init(struct pco *core)
                               "Calls between nodes in flight, by direction.");
         f->links = metric(core, STI_METRIC_GAUGE, "streamit_peer_connections", label,
                           "Open connections between nodes, by direction.");
-        (void)calls_metric(core, (enum pco_direction)i, STI_OK);
+        (void)calls_metric(core, (enum peerconn_direction)i, STI_OK);
     }
     core->connects =
         metric(core, STI_METRIC_COUNTER, "streamit_peer_connects_total", "",
@@ -72,24 +74,24 @@ static void metrics_init(struct pco *core)
                                           "Time from a call to another node to its response.");
 }
 
-void pco_call_started(struct pco *core, enum pco_direction direction)
+void peerconn_call_started(struct peerconn *core, enum peerconn_direction direction)
 {
     (void)atomic_fetch_add(&core->in_flight, 1);
     sti_metric_add(core->metrics[direction].in_flight, 1);
 }
 
-void pco_call_ended(struct pco *core, enum pco_direction direction, int status)
+void peerconn_call_ended(struct peerconn *core, enum peerconn_direction direction, int status)
 {
     sti_metric_add(calls_metric(core, direction, status), 1);
     sti_metric_sub(core->metrics[direction].in_flight, 1);
     STI_ASSERT(atomic_load(&core->in_flight) > 0);
     (void)atomic_fetch_sub(&core->in_flight, 1);
-    pco_wake_waiters(core);
+    peerconn_wake_waiters(core);
 }
 
 /* ---- waiting -------------------------------------------------------------------------------- */
 
-void pco_wake_waiters(struct pco *core)
+void peerconn_wake_waiters(struct peerconn *core)
 {
     if (atomic_load(&core->waiting)) {
         pthread_mutex_lock(&core->mu);
@@ -98,19 +100,19 @@ void pco_wake_waiters(struct pco *core)
     }
 }
 
-static bool calls_ended(const struct pco *core)
+static bool calls_ended(const struct peerconn *core)
 {
     return atomic_load(&core->in_flight) == 0;
 }
 
-static bool all_ended(const struct pco *core)
+static bool all_ended(const struct peerconn *core)
 {
     return core->link_count == 0 && calls_ended(core);
 }
 
 /* Wait until `reached` is true. It is also polled, in case a wakeup was missed.
  * @return false at the deadline */
-static bool wait_for(struct pco *core, bool (*reached)(const struct pco *core),
+static bool wait_for(struct peerconn *core, bool (*reached)(const struct peerconn *core),
                      uint32_t deadline_ms)
 {
     struct timespec now, until = timespec_in_ms(CLOCK_MONOTONIC, deadline_ms);
@@ -133,10 +135,10 @@ static bool wait_for(struct pco *core, bool (*reached)(const struct pco *core),
 /* ---- services ------------------------------------------------------------------------------- */
 
 /* Return the service with this name, or NULL. @locks core->mu held */
-static struct pco_service *find(struct pco *core, const char *name)
+static struct peerconn_service *find(struct peerconn *core, const char *name)
 {
     STI_ASSERT_LOCKED(&core->mu);
-    for (unsigned i = 0; i < PCO_SERVICES_MAX; i++) {
+    for (unsigned i = 0; i < PEERCONN_SERVICES_MAX; i++) {
         if (core->services[i].used && strcmp(core->services[i].name, name) == 0) {
             return &core->services[i];
         }
@@ -144,18 +146,18 @@ static struct pco_service *find(struct pco *core, const char *name)
     return NULL;
 }
 
-int pco_serve(void *self, const struct sti_peer_service *service, struct sti_err *err)
+int peerconn_serve(void *self, const struct sti_peer_service *service, struct sti_err *err)
 {
-    struct pco *core = self;
+    struct peerconn *core = self;
     int rc = STI_OK;
-    if (!pco_name_is_valid(service->name)) {
+    if (!peerconn_name_is_valid(service->name)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "the name of a service must have 1 to %u printable characters",
                            STI_PEER_NAME_MAX);
     }
     pthread_mutex_lock(&core->mu);
-    struct pco_service *slot = NULL;
-    for (unsigned i = 0; i < PCO_SERVICES_MAX && slot == NULL; i++) {
+    struct peerconn_service *slot = NULL;
+    for (unsigned i = 0; i < PEERCONN_SERVICES_MAX && slot == NULL; i++) {
         if (!core->services[i].used) {
             slot = &core->services[i];
         }
@@ -165,7 +167,7 @@ int pco_serve(void *self, const struct sti_peer_service *service, struct sti_err
                          core->host->instance, service->name);
     } else if (slot == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "%s: too many services; the limit is %d",
-                         core->host->instance, PCO_SERVICES_MAX);
+                         core->host->instance, PEERCONN_SERVICES_MAX);
     } else {
         slot->used = true;
         slot->handle = service->handle;
@@ -177,11 +179,11 @@ int pco_serve(void *self, const struct sti_peer_service *service, struct sti_err
     return rc;
 }
 
-int pco_withdraw(void *self, const char *name, struct sti_err *err)
+int peerconn_withdraw(void *self, const char *name, struct sti_err *err)
 {
-    struct pco *core = self;
+    struct peerconn *core = self;
     pthread_mutex_lock(&core->mu);
-    struct pco_service *service = find(core, name);
+    struct peerconn_service *service = find(core, name);
     if (service == NULL || !atomic_load(&service->serving)) {
         pthread_mutex_unlock(&core->mu);
         return sti_err_set(err, STI_E_NOT_FOUND, "%s: there is no service %s", core->host->instance,
@@ -198,7 +200,7 @@ int pco_withdraw(void *self, const char *name, struct sti_err *err)
 }
 
 /* Run the handler if the slot has the service of this call. @param service  may be NULL */
-static bool try_handle(struct pco *core, struct pco_service *service,
+static bool try_handle(struct peerconn *core, struct peerconn_service *service,
                        struct sti_peer_incoming *incoming)
 {
     if (service == NULL) {
@@ -212,7 +214,7 @@ static bool try_handle(struct pco *core, struct pco_service *service,
     }
     (void)atomic_fetch_sub(&service->running, 1);
 
-    if (!atomic_load(&service->serving)) { /* pco_withdraw may be waiting */
+    if (!atomic_load(&service->serving)) { /* peerconn_withdraw may be waiting */
         pthread_mutex_lock(&core->mu);
         pthread_cond_broadcast(&core->changed);
         pthread_mutex_unlock(&core->mu);
@@ -220,10 +222,10 @@ static bool try_handle(struct pco *core, struct pco_service *service,
     return matches;
 }
 
-bool pco_handle(struct pco_link *link, struct sti_peer_incoming *incoming)
+bool peerconn_handle(struct peerconn_link *link, struct sti_peer_incoming *incoming)
 {
     /* Most links call only one service, so they do not need the lock that all threads share. */
-    struct pco *core = link->core;
+    struct peerconn *core = link->core;
     if (try_handle(core, link->service, incoming)) {
         return true;
     }
@@ -235,9 +237,9 @@ bool pco_handle(struct pco_link *link, struct sti_peer_incoming *incoming)
     return try_handle(core, link->service, incoming);
 }
 
-int pco_info(void *self, struct sti_peer_info *out, struct sti_err *err)
+int peerconn_info(void *self, struct sti_peer_info *out, struct sti_err *err)
 {
-    struct pco *core = self;
+    struct peerconn *core = self;
     if (!atomic_load(&core->started)) {
         return sti_err_set(err, STI_E_PRECONDITION, "%s has not started", core->host->instance);
     }
@@ -252,7 +254,7 @@ int pco_info(void *self, struct sti_peer_info *out, struct sti_err *err)
     return STI_OK;
 }
 
-uint32_t pco_incoming_max(const struct sti_host *host, const struct pco_conf *conf)
+uint32_t peerconn_incoming_max(const struct sti_host *host, const struct peerconn_conf *conf)
 {
     enum { LEAST = 256, MOST = 1 << 16, BYTES_EACH = 512 << 10, FILES_PART = 16 };
 
@@ -271,34 +273,34 @@ uint32_t pco_incoming_max(const struct sti_host *host, const struct pco_conf *co
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */
 
-void pco_init(struct pco *core, const struct sti_host *host, const struct pco_conf *conf,
-              const struct pco_ops *ops, void *engine)
+void peerconn_init(struct peerconn *core, const struct sti_host *host,
+                   const struct peerconn_conf *conf, const struct peerconn_ops *ops, void *engine)
 {
     core->host = host;
     core->conf = conf;
     core->ops = ops;
     core->engine = engine;
-    core->incoming_max = pco_incoming_max(host, conf);
+    core->incoming_max = peerconn_incoming_max(host, conf);
     pthread_mutex_init(&core->mu, NULL);
     pthread_cond_init(&core->changed, NULL);
 }
 
-void pco_fini(struct pco *core)
+void peerconn_fini(struct peerconn *core)
 {
     pthread_cond_destroy(&core->changed);
     pthread_mutex_destroy(&core->mu);
 }
 
-void pco_start(struct pco *core, const char *address)
+void peerconn_start(struct peerconn *core, const char *address)
 {
     (void)snprintf(core->address, sizeof core->address, "%s", address);
     metrics_init(core);
     atomic_store(&core->started, true);
 }
 
-int pco_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
+int peerconn_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct pco *core = self;
+    struct peerconn *core = self;
     atomic_store(&core->draining, true);
     if (!wait_for(core, calls_ended, deadline_ms)) {
         return sti_err_set(err, STI_E_TIMED_OUT, "%u calls between nodes did not end within %u ms",
@@ -308,29 +310,29 @@ int pco_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 }
 
 /* Call `end` for each link, with a reference and without a lock. */
-static void end_links(struct pco *core, void (*end)(struct pco_link *link))
+static void end_links(struct peerconn *core, void (*end)(struct peerconn_link *link))
 {
     pthread_mutex_lock(&core->mu);
-    struct pco_link **links = calloc(core->link_count + 1, sizeof(struct pco_link *));
+    struct peerconn_link **links = calloc(core->link_count + 1, sizeof(struct peerconn_link *));
     unsigned count = 0;
-    LIST_FOR_EACH (link, &core->links, struct pco_link, node) {
-        if (links != NULL && pco_link_try_ref(link)) {
+    LIST_FOR_EACH (link, &core->links, struct peerconn_link, node) {
+        if (links != NULL && peerconn_link_try_ref(link)) {
             links[count++] = link;
         }
     }
     pthread_mutex_unlock(&core->mu);
     for (unsigned i = 0; i < count; i++) {
         end(links[i]);
-        pco_link_unref(links[i]);
+        peerconn_link_unref(links[i]);
     }
     free(links);
 }
 
-int pco_stop(struct pco *core, uint32_t deadline_ms, struct sti_err *err)
+int peerconn_stop(struct peerconn *core, uint32_t deadline_ms, struct sti_err *err)
 {
     atomic_store(&core->draining, true);
     atomic_store(&core->stopping, true);
-    pco_hang_up_all(core);
+    peerconn_hang_up_all(core);
     end_links(core, core->ops->finish); /* queued responses are still sent */
     if (!wait_for(core, all_ended, MIN(deadline_ms / 2, GRACEFUL_CLOSE_MS))) {
         end_links(core, core->ops->close);

@@ -21,7 +21,7 @@ static bool is_printable(const char *text, size_t len)
     return len > 0;
 }
 
-bool pco_name_is_valid(const char *name)
+bool peerconn_name_is_valid(const char *name)
 {
     size_t len = name == NULL ? 0 : strnlen(name, STI_PEER_NAME_MAX + 1);
     return len <= STI_PEER_NAME_MAX && is_printable(name, len);
@@ -32,9 +32,9 @@ static int malformed(struct sti_err *err, const char *what)
     return sti_err_set(err, STI_E_CORRUPT_BATCH, "a malformed frame: %s", what);
 }
 
-static int read_hello(struct cursor *cursor, struct pco_frame *out, struct sti_err *err)
+static int read_hello(struct cursor *cursor, struct peerconn_frame *out, struct sti_err *err)
 {
-    uint8_t at[PCO_HELLO_BYTES];
+    uint8_t at[PEERCONN_HELLO_BYTES];
     if (!cursor_copy(cursor, at, sizeof at)) {
         return malformed(err, "a short hello");
     }
@@ -46,15 +46,15 @@ static int read_hello(struct cursor *cursor, struct pco_frame *out, struct sti_e
     out->hello.node_id = (int32_t)load_le32(at + 8);
     out->hello.expected_id = (int32_t)load_le32(at + 12);
     out->hello.incarnation = load_le64(at + 48);
-    memcpy(out->hello.cluster_id, at + 16, PCO_CLUSTER_ID_MAX);
-    out->hello.cluster_id[PCO_CLUSTER_ID_MAX] = '\0';
+    memcpy(out->hello.cluster_id, at + 16, PEERCONN_CLUSTER_ID_MAX);
+    out->hello.cluster_id[PEERCONN_CLUSTER_ID_MAX] = '\0';
     size_t len = strlen(out->hello.cluster_id);
     return len == 0 || is_printable(out->hello.cluster_id, len) ? STI_OK
                                                                 : malformed(err, "its cluster id");
 }
 
 static int read_names(struct cursor *cursor, uint8_t service_len, uint8_t method_len,
-                      struct pco_frame *out, struct sti_err *err)
+                      struct peerconn_frame *out, struct sti_err *err)
 {
     if (service_len == 0 || service_len > STI_PEER_NAME_MAX || method_len == 0 ||
         method_len > STI_PEER_NAME_MAX) {
@@ -72,10 +72,10 @@ static int read_names(struct cursor *cursor, uint8_t service_len, uint8_t method
 }
 
 /* Read the error text. It goes into logs, so unprintable characters are replaced by '?'. */
-static int read_text(struct cursor *cursor, uint32_t len, struct pco_frame *out,
+static int read_text(struct cursor *cursor, uint32_t len, struct peerconn_frame *out,
                      struct sti_err *err)
 {
-    if (len > PCO_TEXT_MAX || !cursor_copy(cursor, out->text, len)) {
+    if (len > PEERCONN_TEXT_MAX || !cursor_copy(cursor, out->text, len)) {
         return malformed(err, "the length of its sentence");
     }
     out->text[len] = '\0';
@@ -87,12 +87,12 @@ static int read_text(struct cursor *cursor, uint32_t len, struct pco_frame *out,
     return STI_OK;
 }
 
-int pco_frame_read(struct cursor *cursor, uint64_t payload_max, struct pco_frame *out,
-                   struct sti_err *err)
+int peerconn_frame_read(struct cursor *cursor, uint64_t payload_max, struct peerconn_frame *out,
+                        struct sti_err *err)
 {
-    uint8_t at[PCO_FIXED_BYTES];
+    uint8_t at[PEERCONN_FIXED_BYTES];
     uint64_t all = cursor->left;
-    memset(out, 0, offsetof(struct pco_frame, service));
+    memset(out, 0, offsetof(struct peerconn_frame, service));
     out->service[0] = out->method[0] = out->text[0] = '\0';
     out->payload_len = 0;
     if (!cursor_copy(cursor, at, sizeof at)) {
@@ -100,20 +100,20 @@ int pco_frame_read(struct cursor *cursor, uint64_t payload_max, struct pco_frame
     }
     uint64_t len = load_le32(at);
     uint32_t text_len = load_le32(at + 20);
-    if (len < PCO_FIXED_BYTES || len > all) {
+    if (len < PEERCONN_FIXED_BYTES || len > all) {
         return malformed(err, "its length");
     }
     out->kind = at[4];
     out->id = load_le64(at + 8);
-    bool call = out->kind == PCO_CALL;
+    bool call = out->kind == PEERCONN_CALL;
     if (at[7] != 0 || (!call && (at[5] != 0 || at[6] != 0)) || (call && text_len != 0)) {
         return malformed(err, "a field that should be zero");
     }
     *(call ? (int32_t *)&out->timeout_ms : &out->status) = (int32_t)load_le32(at + 16);
-    int rc = call                        ? read_names(cursor, at[5], at[6], out, err)
-             : out->kind == PCO_HELLO    ? read_hello(cursor, out, err)
-             : out->kind == PCO_RESPONSE ? STI_OK
-                                         : malformed(err, "its kind");
+    int rc = call                             ? read_names(cursor, at[5], at[6], out, err)
+             : out->kind == PEERCONN_HELLO    ? read_hello(cursor, out, err)
+             : out->kind == PEERCONN_RESPONSE ? STI_OK
+                                              : malformed(err, "its kind");
     if (rc == STI_OK && !call) {
         rc = read_text(cursor, text_len, out, err);
     }
@@ -126,7 +126,7 @@ int pco_frame_read(struct cursor *cursor, uint64_t payload_max, struct pco_frame
     }
     out->payload_len = len - used;
     if (out->payload_len > payload_max ||
-        (out->payload_len > 0 && (out->kind == PCO_HELLO || out->status != 0))) {
+        (out->payload_len > 0 && (out->kind == PEERCONN_HELLO || out->status != 0))) {
         return malformed(err, "the length of its payload");
     }
     return STI_OK;
@@ -140,22 +140,22 @@ static void message_destroy(struct sti_shared *shared)
 }
 
 /* Write everything before the payload, except the frame length. @return the number of bytes */
-static size_t write_head(uint8_t *at, const struct pco_frame *frame)
+static size_t write_head(uint8_t *at, const struct peerconn_frame *frame)
 {
-    size_t text_len = frame->kind == PCO_CALL ? 0 : strnlen(frame->text, PCO_TEXT_MAX);
-    size_t len = PCO_FIXED_BYTES;
-    memset(at, 0, PCO_FIXED_BYTES + PCO_HELLO_BYTES);
+    size_t text_len = frame->kind == PEERCONN_CALL ? 0 : strnlen(frame->text, PEERCONN_TEXT_MAX);
+    size_t len = PEERCONN_FIXED_BYTES;
+    memset(at, 0, PEERCONN_FIXED_BYTES + PEERCONN_HELLO_BYTES);
     at[4] = (uint8_t)frame->kind;
     store_le64(at + 8, frame->id);
-    store_le32(at + 16, frame->kind == PCO_CALL ? frame->timeout_ms : (uint32_t)frame->status);
+    store_le32(at + 16, frame->kind == PEERCONN_CALL ? frame->timeout_ms : (uint32_t)frame->status);
     store_le32(at + 20, (uint32_t)text_len);
-    if (frame->kind == PCO_CALL) {
+    if (frame->kind == PEERCONN_CALL) {
         at[5] = (uint8_t)strlen(frame->service);
         at[6] = (uint8_t)strlen(frame->method);
         memcpy(at + len, frame->service, at[5]);
         memcpy(at + len + at[5], frame->method, at[6]);
         len += (size_t)at[5] + at[6];
-    } else if (frame->kind == PCO_HELLO) {
+    } else if (frame->kind == PEERCONN_HELLO) {
         store_le32(at + len, MAGIC);
         store_le16(at + len + 4, frame->hello.major);
         store_le16(at + len + 6, frame->hello.minor);
@@ -163,16 +163,17 @@ static size_t write_head(uint8_t *at, const struct pco_frame *frame)
         store_le32(at + len + 12, (uint32_t)frame->hello.expected_id);
         memcpy(at + len + 16, frame->hello.cluster_id, strlen(frame->hello.cluster_id));
         store_le64(at + len + 48, frame->hello.incarnation);
-        len += PCO_HELLO_BYTES;
+        len += PEERCONN_HELLO_BYTES;
     }
     memcpy(at + len, frame->text, text_len);
     return len + text_len;
 }
 
-struct pco_message *pco_message_new(const struct pco_frame *frame, const struct sti_slice *payload,
-                                    uint32_t payload_count)
+struct peerconn_message *peerconn_message_new(const struct peerconn_frame *frame,
+                                              const struct sti_slice *payload,
+                                              uint32_t payload_count)
 {
-    uint8_t head[PCO_HEAD_MAX];
+    uint8_t head[PEERCONN_HEAD_MAX];
     size_t head_len = write_head(head, frame);
     uint64_t copied = 0, len = head_len;
     for (uint32_t i = 0; i < payload_count; i++) {
@@ -181,15 +182,15 @@ struct pco_message *pco_message_new(const struct pco_frame *frame, const struct 
     }
     store_le32(head, (uint32_t)len);
     size_t slices_len = ((size_t)payload_count + 1) * sizeof(struct sti_slice);
-    struct pco_message *m = malloc(sizeof *m + slices_len + head_len + (size_t)copied);
+    struct peerconn_message *m = malloc(sizeof *m + slices_len + head_len + (size_t)copied);
     if (m == NULL) {
         return NULL;
     }
-    *m = (struct pco_message){.id = frame->id,
-                              .len = len,
-                              .payload_len = len - head_len,
-                              .copied = copied,
-                              .slices = (struct sti_slice *)(void *)(m + 1)};
+    *m = (struct peerconn_message){.id = frame->id,
+                                   .len = len,
+                                   .payload_len = len - head_len,
+                                   .copied = copied,
+                                   .slices = (struct sti_slice *)(void *)(m + 1)};
     uint8_t *at = (uint8_t *)(m + 1) + slices_len;
     sti_shared_init(&m->shared, message_destroy);
     memcpy(at, head, head_len);
@@ -216,13 +217,13 @@ struct pco_message *pco_message_new(const struct pco_frame *frame, const struct 
     return m;
 }
 
-void pco_message_set_id(struct pco_message *message, uint64_t id)
+void peerconn_message_set_id(struct peerconn_message *message, uint64_t id)
 {
     message->id = id;
     store_le64((uint8_t *)(uintptr_t)message->slices[0].data + 8, id);
 }
 
-void pco_message_free(struct pco_message *message)
+void peerconn_message_free(struct peerconn_message *message)
 {
     for (uint32_t i = 0; i < message->slice_count; i++) {
         sti_slice_release(&message->slices[i]);

@@ -34,65 +34,66 @@
 #include "streamit/engine.h"
 #include "streamit/peer.h"
 
-enum pco_kind { PCO_HELLO = 1, PCO_CALL = 2, PCO_RESPONSE = 3 };
+enum peerconn_kind { PEERCONN_HELLO = 1, PEERCONN_CALL = 2, PEERCONN_RESPONSE = 3 };
 
 /* The version of the protocol between nodes. It does not follow that of the plugin interface: nodes
  * with different majors refuse each other, which would stop a rolling upgrade. */
-enum { PCO_MAJOR = 0, PCO_MINOR = 4 };
+enum { PEERCONN_MAJOR = 0, PEERCONN_MINOR = 4 };
 
 enum {
-    PCO_FIXED_BYTES = 24,
-    PCO_HELLO_BYTES = 56,
-    PCO_CLUSTER_ID_MAX = 32,
-    PCO_TEXT_MAX = 247,
+    PEERCONN_FIXED_BYTES = 24,
+    PEERCONN_HELLO_BYTES = 56,
+    PEERCONN_CLUSTER_ID_MAX = 32,
+    PEERCONN_TEXT_MAX = 247,
     /* The largest number of bytes before a payload. */
-    PCO_HEAD_MAX = PCO_FIXED_BYTES + PCO_HELLO_BYTES + PCO_TEXT_MAX
+    PEERCONN_HEAD_MAX = PEERCONN_FIXED_BYTES + PEERCONN_HELLO_BYTES + PEERCONN_TEXT_MAX
 };
 
-struct pco_hello {
+struct peerconn_hello {
     uint16_t major, minor;
     int32_t node_id, expected_id;
     uint64_t incarnation;
-    char cluster_id[PCO_CLUSTER_ID_MAX + 1];
+    char cluster_id[PEERCONN_CLUSTER_ID_MAX + 1];
 };
 
-struct pco_frame {
-    enum pco_kind kind;
+struct peerconn_frame {
+    enum peerconn_kind kind;
     int32_t status;
     uint64_t id;
     uint32_t timeout_ms;
     char service[STI_PEER_NAME_MAX + 1], method[STI_PEER_NAME_MAX + 1];
-    char text[PCO_TEXT_MAX + 1];
-    struct pco_hello hello;
+    char text[PEERCONN_TEXT_MAX + 1];
+    struct peerconn_hello hello;
     uint64_t payload_len;
 };
 
 /* Read the next frame up to its payload. The cursor then has at least `payload_len` bytes left.
  * @return STI_OK, STI_E_CORRUPT_BATCH (malformed, or a payload above `payload_max`) */
-int pco_frame_read(struct cursor *cursor, uint64_t payload_max, struct pco_frame *out,
-                   struct sti_err *err);
+int peerconn_frame_read(struct cursor *cursor, uint64_t payload_max, struct peerconn_frame *out,
+                        struct sti_err *err);
 
 /* An outgoing frame. It is reference counted, and owns the slices that point into it. */
-struct pco_message {
-    struct sti_shared shared; /* must be first */
-    struct pco_message *next; /* for a queue */
-    uint64_t id;              /* the id of the call */
-    uint64_t len;             /* the length of the frame */
-    uint64_t payload_len;     /* the length of its payload */
-    uint64_t copied;          /* payload bytes that were copied */
+struct peerconn_message {
+    struct sti_shared shared;      /* must be first */
+    struct peerconn_message *next; /* for a queue */
+    uint64_t id;                   /* the id of the call */
+    uint64_t len;                  /* the length of the frame */
+    uint64_t payload_len;          /* the length of its payload */
+    uint64_t copied;               /* payload bytes that were copied */
     uint32_t slice_count;
     struct sti_slice *slices; /* the header, then the payload; each holds a reference */
 };
 
 /* Build a frame. Payload slices with an owner are referenced; the others are copied.
  * @return NULL if memory has run out */
-struct pco_message *pco_message_new(const struct pco_frame *frame, const struct sti_slice *payload,
-                                    uint32_t payload_count);
+struct peerconn_message *peerconn_message_new(const struct peerconn_frame *frame,
+                                              const struct sti_slice *payload,
+                                              uint32_t payload_count);
 /* Set the call id in a frame that has been built already. */
-void pco_message_set_id(struct pco_message *message, uint64_t id);
+void peerconn_message_set_id(struct peerconn_message *message, uint64_t id);
 /* Release a message, and the references of its slices. */
-void pco_message_free(struct pco_message *message);
+void peerconn_message_free(struct peerconn_message *message);
 /* True if `name` has 1 to STI_PEER_NAME_MAX printable ASCII characters, and no space. */
-bool pco_name_is_valid(const char *name);
+bool peerconn_name_is_valid(const char *name);
 
 #endif /* STREAMIT_LIB_PEER_FRAME_H */

@@ -8,7 +8,7 @@
 /* An incoming call, from its arrival until its response. */
 struct incoming {
     struct sti_peer_incoming pub; /* must be first */
-    struct pco_link *link;
+    struct peerconn_link *link;
     uint64_t id, bytes;
     char service[STI_PEER_NAME_MAX + 1], method[STI_PEER_NAME_MAX + 1];
     struct sti_slice slices[];
@@ -16,16 +16,16 @@ struct incoming {
 
 /* ---- the link ------------------------------------------------------------------------------- */
 
-static void register_link(struct pco_link *link)
+static void register_link(struct peerconn_link *link)
 {
     STI_ASSERT_LOCKED(&link->core->mu);
-    struct pco *core = link->core;
+    struct peerconn *core = link->core;
     list_push_front(&core->links, &link->node);
     link->listed = true;
     core->link_count++;
 }
 
-void pco_link_init(struct pco_link *link, struct pco *core, bool incoming)
+void peerconn_link_init(struct peerconn_link *link, struct peerconn *core, bool incoming)
 {
     link->core = core;
     link->incoming = incoming;
@@ -39,12 +39,12 @@ void pco_link_init(struct pco_link *link, struct pco *core, bool incoming)
     }
 }
 
-void pco_link_ref(struct pco_link *link)
+void peerconn_link_ref(struct peerconn_link *link)
 {
     (void)atomic_fetch_add_explicit(&link->refs, 1, memory_order_relaxed);
 }
 
-bool pco_link_try_ref(struct pco_link *link)
+bool peerconn_link_try_ref(struct peerconn_link *link)
 {
     STI_ASSERT_LOCKED(&link->core->mu);
     unsigned refs = atomic_load(&link->refs);
@@ -53,15 +53,15 @@ bool pco_link_try_ref(struct pco_link *link)
     return refs > 0;
 }
 
-void pco_link_unref(struct pco_link *link)
+void peerconn_link_unref(struct peerconn_link *link)
 {
     STI_ASSERT(atomic_load(&link->refs) > 0);
     if (atomic_fetch_sub_explicit(&link->refs, 1, memory_order_acq_rel) != 1) {
         return;
     }
-    struct pco *core = link->core;
+    struct peerconn *core = link->core;
     pthread_mutex_destroy(&link->mu);
-    if (!link->listed) { /* pco_link_accept has not accepted it */
+    if (!link->listed) { /* peerconn_link_accept has not accepted it */
         core->ops->free(link);
         return;
     }
@@ -79,26 +79,26 @@ void pco_link_unref(struct pco_link *link)
 
 /* Return the oldest incoming link without a handshake, with a reference; or NULL.
  * @locks core->mu held */
-static struct pco_link *find_evictable(struct pco *core)
+static struct peerconn_link *find_evictable(struct peerconn *core)
 {
     STI_ASSERT_LOCKED(&core->mu);
-    struct pco_link *found = NULL;
-    LIST_FOR_EACH (link, &core->links, struct pco_link, node) {
+    struct peerconn_link *found = NULL;
+    LIST_FOR_EACH (link, &core->links, struct peerconn_link, node) {
         if (link->incoming && !link->evicted && !atomic_load(&link->handshake_done)) {
             found = link;
         }
     }
-    if (found == NULL || !pco_link_try_ref(found)) {
+    if (found == NULL || !peerconn_link_try_ref(found)) {
         return NULL;
     }
     found->evicted = true;
     return found;
 }
 
-bool pco_link_accept(struct pco_link *link)
+bool peerconn_link_accept(struct peerconn_link *link)
 {
-    struct pco *core = link->core;
-    struct pco_link *victim = NULL;
+    struct peerconn *core = link->core;
+    struct peerconn_link *victim = NULL;
     if (!atomic_load(&core->started)) {
         return false;
     }
@@ -113,18 +113,18 @@ bool pco_link_accept(struct pco_link *link)
         core->incoming_count++;
     }
     pthread_mutex_unlock(&core->mu);
-    sti_metric_add(accepted ? core->metrics[PCO_IN].links : core->refused, 1);
+    sti_metric_add(accepted ? core->metrics[PEERCONN_IN].links : core->refused, 1);
     if (victim != NULL) {
         sti_metric_add(core->refused, 1);
         core->ops->close(victim);
-        pco_link_unref(victim);
+        peerconn_link_unref(victim);
     }
     return accepted;
 }
 
-bool pco_link_send(struct pco_link *link, struct pco_message *message)
+bool peerconn_link_send(struct peerconn_link *link, struct peerconn_message *message)
 {
-    struct pco *core = link->core;
+    struct peerconn *core = link->core;
     uint64_t payload_len = message->payload_len, copied = message->copied;
     pthread_mutex_lock(&link->mu);
     bool closed = link->closed;
@@ -134,25 +134,25 @@ bool pco_link_send(struct pco_link *link, struct pco_message *message)
     }
     pthread_mutex_unlock(&link->mu);
     if (closed) {
-        pco_message_free(message);
+        peerconn_message_free(message);
         return false;
     }
-    sti_metric_add(core->metrics[link->incoming ? PCO_IN : PCO_OUT].bytes, payload_len);
+    sti_metric_add(core->metrics[link->incoming ? PEERCONN_IN : PEERCONN_OUT].bytes, payload_len);
     sti_metric_add(core->copied_bytes, copied);
     return true;
 }
 
 /* True if the link may receive another call. @locks link->mu held */
-static bool is_below_limits(const struct pco_link *link)
+static bool is_below_limits(const struct peerconn_link *link)
 {
     STI_ASSERT_LOCKED(&link->mu);
-    const struct pco_conf *conf = link->core->conf;
+    const struct peerconn_conf *conf = link->core->conf;
     return link->open_calls < (uint64_t)conf->calls_in_flight_max &&
            link->open_bytes < (uint64_t)conf->bytes_in_flight_max &&
            link->unsent < (uint64_t)conf->bytes_in_flight_max;
 }
 
-bool pco_link_can_read(struct pco_link *link)
+bool peerconn_link_can_read(struct peerconn_link *link)
 {
     if (!link->incoming) {
         return true; /* responses are bounded by this node's own calls */
@@ -165,7 +165,7 @@ bool pco_link_can_read(struct pco_link *link)
 }
 
 /* Resume reading if it was paused and the link is below its limits again. */
-static void maybe_resume(struct pco_link *link)
+static void maybe_resume(struct peerconn_link *link)
 {
     pthread_mutex_lock(&link->mu);
     bool resumes = link->paused && !link->closed && is_below_limits(link);
@@ -176,7 +176,7 @@ static void maybe_resume(struct pco_link *link)
     }
 }
 
-void pco_link_sent(struct pco_link *link, uint64_t len)
+void peerconn_link_sent(struct peerconn_link *link, uint64_t len)
 {
     pthread_mutex_lock(&link->mu);
     STI_ASSERT(link->unsent >= len);
@@ -187,47 +187,48 @@ void pco_link_sent(struct pco_link *link, uint64_t len)
     }
 }
 
-void pco_link_closed(struct pco_link *link, const struct sti_err *reason)
+void peerconn_link_closed(struct peerconn_link *link, const struct sti_err *reason)
 {
-    struct pco *core = link->core;
+    struct peerconn *core = link->core;
     pthread_mutex_lock(&link->mu);
     STI_ASSERT(!link->closed);
     link->closed = true;
     pthread_mutex_unlock(&link->mu);
     if (link->incoming) {
-        sti_metric_sub(core->metrics[PCO_IN].links, 1);
+        sti_metric_sub(core->metrics[PEERCONN_IN].links, 1);
         sti_log(core->host, STI_LOG_DEBUG, "peer_left", "a connection from another node ended",
                 STI_F_INT("node_id", link->node_id), STI_F_STR("reason", reason->msg));
     } else {
-        pco_connection_on_closed(link, reason);
+        peerconn_connection_on_closed(link, reason);
     }
-    pco_link_unref(link);
+    peerconn_link_unref(link);
 }
 
 /* ---- the handshake --------------------------------------------------------------------------- */
 
-bool pco_link_hello(struct pco_link *link, int32_t expected_id, int status, const char *text)
+bool peerconn_link_hello(struct peerconn_link *link, int32_t expected_id, int status,
+                         const char *text)
 {
     const struct sti_node *node = link->core->host->node;
-    struct pco_frame frame = {.kind = PCO_HELLO,
-                              .status = status,
-                              .id = (uint64_t)link->core->conf->message_bytes_max,
-                              .hello = {.major = PCO_MAJOR,
-                                        .minor = PCO_MINOR,
-                                        .node_id = node->node_id,
-                                        .expected_id = expected_id,
-                                        .incarnation = node->incarnation}};
+    struct peerconn_frame frame = {.kind = PEERCONN_HELLO,
+                                   .status = status,
+                                   .id = (uint64_t)link->core->conf->message_bytes_max,
+                                   .hello = {.major = PEERCONN_MAJOR,
+                                             .minor = PEERCONN_MINOR,
+                                             .node_id = node->node_id,
+                                             .expected_id = expected_id,
+                                             .incarnation = node->incarnation}};
     link->core->host->cluster_id(link->core->host->ctx, frame.hello.cluster_id);
     (void)snprintf(frame.text, sizeof frame.text, "%s", text);
-    struct pco_message *message = pco_message_new(&frame, NULL, 0);
-    if (message == NULL || !pco_link_send(link, message)) {
+    struct peerconn_message *message = peerconn_message_new(&frame, NULL, 0);
+    if (message == NULL || !peerconn_link_send(link, message)) {
         return false;
     }
     link->core->ops->flush(link);
     return true;
 }
 
-int pco_cluster_check(const struct sti_host *host, const char *other, struct sti_err *err)
+int peerconn_cluster_check(const struct sti_host *host, const char *other, struct sti_err *err)
 {
     char own[STI_CLUSTER_ID_LEN + 1];
     host->cluster_id(host->ctx, own);
@@ -238,7 +239,7 @@ int pco_cluster_check(const struct sti_host *host, const char *other, struct sti
                              (int)host->node->node_id, own);
 }
 
-int pco_certificate_check(const struct pco_link *link, struct sti_err *err)
+int peerconn_certificate_check(const struct peerconn_link *link, struct sti_err *err)
 {
     return link->certified_id < 0 || link->certified_id == link->node_id
                ? STI_OK
@@ -247,7 +248,8 @@ int pco_certificate_check(const struct pco_link *link, struct sti_err *err)
                              (int)link->certified_id, (int)link->node_id);
 }
 
-void pco_report_refusal(struct pco *core, const char *address, const struct sti_err *reason)
+void peerconn_report_refusal(struct peerconn *core, const char *address,
+                             const struct sti_err *reason)
 {
     const struct sti_host *host = core->host;
     sti_metric_add(core->refused, 1);
@@ -264,17 +266,17 @@ void pco_report_refusal(struct pco *core, const char *address, const struct sti_
 }
 
 /* Check the version, the cluster and the expected node id in the hello of an incoming link. */
-static int check_hello(const struct sti_host *host, const struct pco_hello *hello,
+static int check_hello(const struct sti_host *host, const struct peerconn_hello *hello,
                        struct sti_err *err)
 {
     const struct sti_node *node = host->node;
-    if (hello->major != PCO_MAJOR) {
+    if (hello->major != PEERCONN_MAJOR) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "node %d uses the peer protocol %u.%u, but node %d uses %d.%d",
                            (int)hello->node_id, hello->major, hello->minor, (int)node->node_id,
-                           PCO_MAJOR, PCO_MINOR);
+                           PEERCONN_MAJOR, PEERCONN_MINOR);
     }
-    if (pco_cluster_check(host, hello->cluster_id, err) != STI_OK) {
+    if (peerconn_cluster_check(host, hello->cluster_id, err) != STI_OK) {
         return sti_err_wrap(err, STI_E_PERMISSION_DENIED, "node %d", (int)hello->node_id);
     }
     if (hello->expected_id != -1 && hello->expected_id != node->node_id) {
@@ -284,20 +286,20 @@ static int check_hello(const struct sti_host *host, const struct pco_hello *hell
     return STI_OK;
 }
 
-static bool on_hello(struct pco_link *link, const struct pco_frame *frame)
+static bool on_hello(struct peerconn_link *link, const struct peerconn_frame *frame)
 {
     struct sti_err err;
-    struct pco *core = link->core;
+    struct peerconn *core = link->core;
     uint64_t own_max = (uint64_t)core->conf->message_bytes_max;
     link->node_id = frame->hello.node_id;
     link->payload_max = MIN(frame->id, own_max);
     if (!link->incoming) {
         link->handshake_done = true;
-        pco_connection_on_hello(link, frame);
+        peerconn_connection_on_hello(link, frame);
         return true;
     }
     sti_err_clear(&err);
-    int rc = pco_certificate_check(link, &err);
+    int rc = peerconn_certificate_check(link, &err);
     if (rc == STI_OK) {
         rc = check_hello(core->host, &frame->hello, &err);
     }
@@ -307,9 +309,9 @@ static bool on_hello(struct pco_link *link, const struct pco_frame *frame)
     link->handshake_done = rc == STI_OK;
     link->refused = rc != STI_OK;
     if (rc != STI_OK) {
-        pco_report_refusal(core, link->from, &err);
+        peerconn_report_refusal(core, link->from, &err);
     }
-    return pco_link_hello(link, frame->hello.node_id, rc, err.msg);
+    return peerconn_link_hello(link, frame->hello.node_id, rc, err.msg);
 }
 
 /* ---- incoming calls -------------------------------------------------------------------------- */
@@ -321,9 +323,10 @@ static void release_slices(struct sti_slice *slices, uint32_t count)
     }
 }
 
-static bool on_call(struct pco_link *link, const struct pco_frame *frame, struct cursor *cursor)
+static bool on_call(struct peerconn_link *link, const struct peerconn_frame *frame,
+                    struct cursor *cursor)
 {
-    struct pco *core = link->core;
+    struct peerconn *core = link->core;
     struct sti_err err;
     uint32_t pieces = (uint32_t)cursor_count_slices(cursor, frame->payload_len);
     struct incoming *call = malloc(sizeof *call + pieces * sizeof(struct sti_slice));
@@ -344,32 +347,32 @@ static bool on_call(struct pco_link *link, const struct pco_frame *frame, struct
     call->pub.method = call->method;
     call->pub.request = call->slices;
     (void)cursor_get_slices(cursor, frame->payload_len, true, call->slices, pieces);
-    pco_link_ref(link);
+    peerconn_link_ref(link);
     pthread_mutex_lock(&link->mu);
     link->open_calls++;
     link->open_bytes += call->bytes;
     pthread_mutex_unlock(&link->mu);
-    pco_call_started(core, PCO_IN);
+    peerconn_call_started(core, PEERCONN_IN);
     if (atomic_load(&core->draining)) {
         (void)sti_err_set(&err, STI_E_UNAVAILABLE, "node %d is stopping",
                           (int)core->host->node->node_id);
-        pco_respond(&call->pub, STI_E_UNAVAILABLE, &err, NULL, 0);
-    } else if (!pco_handle(link, &call->pub)) {
+        peerconn_respond(&call->pub, STI_E_UNAVAILABLE, &err, NULL, 0);
+    } else if (!peerconn_handle(link, &call->pub)) {
         (void)sti_err_set(&err, STI_E_UNAVAILABLE, "node %d has no service %s",
                           (int)core->host->node->node_id, frame->service);
-        pco_respond(&call->pub, STI_E_UNAVAILABLE, &err, NULL, 0);
+        peerconn_respond(&call->pub, STI_E_UNAVAILABLE, &err, NULL, 0);
     }
     return true;
 }
 
-void pco_respond(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
-                 const struct sti_slice *response, uint32_t response_count)
+void peerconn_respond(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
+                      const struct sti_slice *response, uint32_t response_count)
 {
     struct incoming *call = (struct incoming *)(void *)incoming;
-    struct pco_link *link = call->link;
-    struct pco *core = link->core;
-    struct pco_frame frame = {
-        .kind = PCO_RESPONSE, .id = call->id, .status = status < 0 ? status : STI_OK};
+    struct peerconn_link *link = call->link;
+    struct peerconn *core = link->core;
+    struct peerconn_frame frame = {
+        .kind = PEERCONN_RESPONSE, .id = call->id, .status = status < 0 ? status : STI_OK};
     if (status < 0) {
         (void)snprintf(frame.text, sizeof frame.text, "%s", err == NULL ? "" : err->msg);
         response_count = 0;
@@ -382,10 +385,10 @@ void pco_respond(struct sti_peer_incoming *incoming, int status, const struct st
                        response_count, (unsigned long long)link->payload_max, STI_PEER_SLICE_MAX);
         response_count = 0;
     }
-    struct pco_message *message = pco_message_new(&frame, response, response_count);
+    struct peerconn_message *message = peerconn_message_new(&frame, response, response_count);
     if (message == NULL) {
         core->ops->close(link); /* closing the link fails the call */
-    } else if (pco_link_send(link, message)) {
+    } else if (peerconn_link_send(link, message)) {
         core->ops->flush(link);
     }
     release_slices(call->slices, call->pub.request_count);
@@ -396,38 +399,39 @@ void pco_respond(struct sti_peer_incoming *incoming, int status, const struct st
     pthread_mutex_unlock(&link->mu);
     maybe_resume(link);
     free(call);
-    pco_call_ended(core, PCO_IN, frame.status);
-    pco_link_unref(link);
+    peerconn_call_ended(core, PEERCONN_IN, frame.status);
+    peerconn_link_unref(link);
 }
 
 /* ---- received messages ----------------------------------------------------------------------- */
 
-void pco_link_arriving(struct pco_link *link)
+void peerconn_link_arriving(struct peerconn_link *link)
 {
     atomic_store(&link->arriving_us, sti_now_us(link->core->host));
 }
 
-bool pco_link_received(struct pco_link *link, const struct sti_slice *slices, uint32_t count)
+bool peerconn_link_received(struct peerconn_link *link, const struct sti_slice *slices,
+                            uint32_t count)
 {
-    struct pco_frame frame;
+    struct peerconn_frame frame;
     struct sti_err err;
     bool ok = true;
     struct cursor cursor = cursor_of_slices(slices, count);
     while (ok && cursor.left > 0) {
-        ok = pco_frame_read(&cursor, (uint64_t)link->core->conf->message_bytes_max, &frame, &err) ==
-             STI_OK;
+        ok = peerconn_frame_read(&cursor, (uint64_t)link->core->conf->message_bytes_max, &frame,
+                                 &err) == STI_OK;
         if (!ok) {
             sti_log(link->core->host, STI_LOG_WARN, "peer_malformed",
                     "another node sent a malformed message; closed the connection",
                     STI_F_INT("node_id", link->node_id), STI_F_STR("reason", err.msg));
-        } else if (frame.kind == PCO_HELLO) {
+        } else if (frame.kind == PEERCONN_HELLO) {
             ok = !link->handshake_done && !link->refused && on_hello(link, &frame);
-        } else if (!link->handshake_done || (frame.kind == PCO_CALL) != link->incoming) {
+        } else if (!link->handshake_done || (frame.kind == PEERCONN_CALL) != link->incoming) {
             ok = false;
         } else if (link->incoming) {
             ok = on_call(link, &frame, &cursor);
         } else {
-            pco_connection_on_response(link, &frame, &cursor);
+            peerconn_connection_on_response(link, &frame, &cursor);
         }
     }
     return ok;

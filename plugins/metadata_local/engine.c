@@ -28,9 +28,9 @@ struct engine_metrics {
     struct sti_histogram *commit_us;
 };
 
-struct mdl_engine {
+struct localmeta_engine {
     const struct sti_host *host;
-    struct mdl_conf conf;
+    struct localmeta_conf conf;
     struct engine_metrics metrics;
     struct sti_strand strand;
     struct sti_task commit_task, strand_end_task;
@@ -45,11 +45,11 @@ struct mdl_engine {
     struct sti_err cause; /* the error that broke the engine */
 
     /* Only the strand uses the remaining fields while the engine is open. */
-    struct mdl_store store;
+    struct localmeta_store store;
     const struct sti_metadata_fsm *fsm;
     void *fsm_ctx;
-    struct sti_proposal *group[MDC_GROUP_COUNT_MAX];
-    struct mdc_command commands[MDC_GROUP_COUNT_MAX];
+    struct sti_proposal *group[METALOG_GROUP_COUNT_MAX];
+    struct metalog_command commands[METALOG_GROUP_COUNT_MAX];
     uint64_t snapshot_retry_pos; /* after a failed snapshot, the log length for the retry */
     bool broken;
     bool disk_low; /* the disk state that was last reported as health */
@@ -58,7 +58,7 @@ struct mdl_engine {
 static void commit_run(struct sti_task *task);
 static void strand_end_run(struct sti_task *task);
 
-static void metrics_init(struct mdl_engine *engine)
+static void metrics_init(struct localmeta_engine *engine)
 {
     const struct sti_host *host = engine->host;
     struct engine_metrics *m = &engine->metrics;
@@ -90,10 +90,10 @@ static void metrics_init(struct mdl_engine *engine)
                                    "Time to write and sync one group of cluster commands.");
 }
 
-int mdl_engine_new(struct mdl_engine **out, const struct sti_host *host,
-                   const struct mdl_conf *conf, struct sti_err *err)
+int localmeta_engine_new(struct localmeta_engine **out, const struct sti_host *host,
+                         const struct localmeta_conf *conf, struct sti_err *err)
 {
-    struct mdl_engine *engine = calloc(1, sizeof *engine);
+    struct localmeta_engine *engine = calloc(1, sizeof *engine);
     *out = NULL;
     if (engine != NULL) {
         engine->ring = calloc((size_t)conf->proposals_max, sizeof(struct sti_proposal *));
@@ -115,16 +115,16 @@ int mdl_engine_new(struct mdl_engine **out, const struct sti_host *host,
     return STI_OK;
 }
 
-void mdl_engine_free(void *self)
+void localmeta_engine_free(void *self)
 {
-    struct mdl_engine *engine = self;
+    struct localmeta_engine *engine = self;
     (void)pthread_cond_destroy(&engine->idle);
     (void)pthread_mutex_destroy(&engine->mu);
     free(engine->ring);
     free(engine);
 }
 
-static void report_log(struct mdl_engine *engine)
+static void report_log(struct localmeta_engine *engine)
 {
     const struct sti_host *host = engine->host;
     bool space_low = engine->store.log.space_low;
@@ -141,7 +141,7 @@ static void report_log(struct mdl_engine *engine)
 }
 
 /* Refuse all proposals until a restart, with `err` as the cause. */
-static void engine_set_broken(struct mdl_engine *engine, const struct sti_err *err)
+static void engine_set_broken(struct localmeta_engine *engine, const struct sti_err *err)
 {
     const struct sti_host *host = engine->host;
     engine->broken = true;
@@ -161,10 +161,10 @@ static void engine_set_broken(struct mdl_engine *engine, const struct sti_err *e
 
 /* Store a snapshot if the log has exceeded its limits, or if `force` is set. The byte limit is at
  * least the size of the last snapshot, so that snapshots cost no more than the log they replace. */
-static void engine_snapshot(struct mdl_engine *engine, bool force)
+static void engine_snapshot(struct localmeta_engine *engine, bool force)
 {
     const struct sti_host *host = engine->host;
-    struct mdl_store *store = &engine->store;
+    struct localmeta_store *store = &engine->store;
     uint64_t bytes_max = (uint64_t)engine->conf.snapshot_log_bytes;
     struct sti_err err;
     bool uncertain;
@@ -177,7 +177,7 @@ static void engine_snapshot(struct mdl_engine *engine, bool force)
         return;
     }
     sti_err_clear(&err);
-    int rc = mdl_store_snapshot(store, &uncertain, &err);
+    int rc = localmeta_store_snapshot(store, &uncertain, &err);
     engine->snapshot_retry_pos = 0;
     if (rc == STI_OK) {
         sti_metric_add(engine->metrics.snapshots, 1);
@@ -196,10 +196,10 @@ static void engine_snapshot(struct mdl_engine *engine, bool force)
     }
 }
 
-static void report_recovery(struct mdl_engine *engine)
+static void report_recovery(struct localmeta_engine *engine)
 {
     const struct sti_host *host = engine->host;
-    const struct mdl_recovery *recovery = &engine->store.recovery;
+    const struct localmeta_recovery *recovery = &engine->store.recovery;
     if (recovery->snapshots_damaged > 0) {
         sti_metric_add(engine->metrics.snapshots_damaged, recovery->snapshots_damaged);
         sti_log(host, STI_LOG_WARN, "metadata_snapshot_damaged",
@@ -219,10 +219,10 @@ static void report_recovery(struct mdl_engine *engine)
             STI_F_UINT("index", engine->store.log.end_index));
 }
 
-int mdl_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
-                    struct sti_err *err)
+int localmeta_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
+                          struct sti_err *err)
 {
-    struct mdl_engine *engine = self;
+    struct localmeta_engine *engine = self;
     const struct sti_host *host = engine->host;
     pthread_mutex_lock(&engine->mu);
     bool was_opened = engine->state != ENGINE_NEW;
@@ -232,8 +232,8 @@ int mdl_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ct
     }
     struct sti_err local;
     sti_err_clear(&local);
-    int rc = mdl_store_open(&engine->store, host->node->data_dir, host->instance,
-                            (uint64_t)engine->conf.log_reserve_bytes, fsm, fsm_ctx, &local);
+    int rc = localmeta_store_open(&engine->store, host->node->data_dir, host->instance,
+                                  (uint64_t)engine->conf.log_reserve_bytes, fsm, fsm_ctx, &local);
     if (rc != STI_OK) {
         if (err != NULL) {
             *err = local;
@@ -261,9 +261,9 @@ int mdl_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ct
     return STI_OK;
 }
 
-int mdl_engine_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
+int localmeta_engine_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
 {
-    struct mdl_engine *engine = self;
+    struct localmeta_engine *engine = self;
     const struct sti_host *host = engine->host;
     bool post = false;
     int rc = STI_OK;
@@ -303,20 +303,20 @@ int mdl_engine_propose(void *self, struct sti_proposal *proposal, struct sti_err
 }
 
 /* Move the next group of proposals from the ring to engine->group. @return their number */
-static size_t group_take(struct mdl_engine *engine)
+static size_t group_take(struct localmeta_engine *engine)
 {
     STI_ASSERT_ON_STRAND(&engine->strand);
     size_t count = 0, bytes = 0;
     pthread_mutex_lock(&engine->mu);
-    while (engine->ring_count > 0 && count < MDC_GROUP_COUNT_MAX) {
+    while (engine->ring_count > 0 && count < METALOG_GROUP_COUNT_MAX) {
         struct sti_proposal *proposal = engine->ring[engine->ring_first];
-        if (count > 0 && bytes + proposal->len > MDC_GROUP_BYTES_MAX) {
+        if (count > 0 && bytes + proposal->len > METALOG_GROUP_BYTES_MAX) {
             break;
         }
         bytes += proposal->len;
         engine->group[count] = proposal;
         engine->commands[count] =
-            (struct mdc_command){.data = proposal->command, .len = (size_t)proposal->len};
+            (struct metalog_command){.data = proposal->command, .len = (size_t)proposal->len};
         count++;
         engine->ring_first = (engine->ring_first + 1) % (size_t)engine->conf.proposals_max;
         engine->ring_count--;
@@ -325,7 +325,7 @@ static size_t group_take(struct mdl_engine *engine)
     return count;
 }
 
-static void group_refuse(struct mdl_engine *engine, size_t from, size_t count, int status,
+static void group_refuse(struct localmeta_engine *engine, size_t from, size_t count, int status,
                          const struct sti_err *err)
 {
     sti_metric_add(engine->metrics.refused, count);
@@ -336,12 +336,12 @@ static void group_refuse(struct mdl_engine *engine, size_t from, size_t count, i
 
 /* On a full disk, refuse the proposals that do not free space; the reserve is kept for the others.
  * @return the number of proposals that remain at the front of the group */
-static size_t group_filter_on_full_disk(struct mdl_engine *engine, size_t count)
+static size_t group_filter_on_full_disk(struct localmeta_engine *engine, size_t count)
 {
     size_t kept = 0;
     struct sti_err err;
     if (!engine->broken) {
-        mdc_log_reserve(&engine->store.log);
+        metalog_log_reserve(&engine->store.log);
     }
     if (!engine->store.log.space_low) {
         return count;
@@ -363,7 +363,8 @@ static size_t group_filter_on_full_disk(struct mdl_engine *engine, size_t count)
 }
 
 /* Apply and complete the durable proposals [from, from + count) of the group, in order. */
-static void group_apply(struct mdl_engine *engine, size_t from, size_t count, uint64_t first_index)
+static void group_apply(struct localmeta_engine *engine, size_t from, size_t count,
+                        uint64_t first_index)
 {
     STI_ASSERT(first_index + count - 1 == engine->store.log.end_index);
     for (size_t i = 0; i < count; i++) {
@@ -381,7 +382,8 @@ static void group_apply(struct mdl_engine *engine, size_t from, size_t count, ui
 }
 
 /* Make a part of the group durable. @return STI_OK, or the status for its proposals */
-static int group_append(struct mdl_engine *engine, size_t from, size_t count, struct sti_err *err)
+static int group_append(struct localmeta_engine *engine, size_t from, size_t count,
+                        struct sti_err *err)
 {
     bool uncertain = false;
     sti_err_clear(err);
@@ -390,7 +392,8 @@ static int group_append(struct mdl_engine *engine, size_t from, size_t count, st
                            engine->host->instance);
     }
     uint64_t start_us = sti_now_us(engine->host);
-    int rc = mdc_log_append(&engine->store.log, engine->commands + from, count, &uncertain, err);
+    int rc =
+        metalog_log_append(&engine->store.log, engine->commands + from, count, &uncertain, err);
     if (rc == STI_OK) {
         sti_histogram_record(engine->metrics.commit_us, sti_now_us(engine->host) - start_us);
         sti_metric_add(engine->metrics.syncs, 1);
@@ -405,7 +408,7 @@ static int group_append(struct mdl_engine *engine, size_t from, size_t count, st
 
 /* Commit the proposals [from, from + count) of the group, and complete them. With `may_split`, a
  * full disk leaves them uncompleted, so that the caller can retry them singly. */
-static int group_commit(struct mdl_engine *engine, size_t from, size_t count, bool may_split)
+static int group_commit(struct localmeta_engine *engine, size_t from, size_t count, bool may_split)
 {
     STI_ASSERT_ON_STRAND(&engine->strand);
     struct sti_err err;
@@ -424,14 +427,14 @@ static int group_commit(struct mdl_engine *engine, size_t from, size_t count, bo
 }
 
 /* Create the first log if the folder has none. @return STI_OK, or the status for the proposals */
-static int ensure_log(struct mdl_engine *engine, struct sti_err *err)
+static int ensure_log(struct localmeta_engine *engine, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&engine->strand);
     bool uncertain;
     if (engine->broken || !engine->store.needs_log) {
         return STI_OK;
     }
-    int rc = mdl_store_create_log(&engine->store, &uncertain, err);
+    int rc = localmeta_store_create_log(&engine->store, &uncertain, err);
     if (rc != STI_OK) {
         sti_log(engine->host, STI_LOG_WARN, "metadata_log_not_begun",
                 "the first command log could not be created; the next cluster command tries again",
@@ -448,7 +451,7 @@ static int ensure_log(struct mdl_engine *engine, struct sti_err *err)
 
 static void commit_run(struct sti_task *task)
 {
-    struct mdl_engine *engine = STI_CONTAINER_OF(task, struct mdl_engine, commit_task);
+    struct localmeta_engine *engine = STI_CONTAINER_OF(task, struct localmeta_engine, commit_task);
     const struct sti_host *host = engine->host;
     struct sti_err err;
     sti_err_clear(&err);
@@ -483,9 +486,9 @@ static void commit_run(struct sti_task *task)
     }
 }
 
-bool mdl_engine_is_leader(void *self, uint64_t *term, int32_t *leader_id)
+bool localmeta_engine_is_leader(void *self, uint64_t *term, int32_t *leader_id)
 {
-    struct mdl_engine *engine = self;
+    struct localmeta_engine *engine = self;
     pthread_mutex_lock(&engine->mu);
     bool open = engine->state == ENGINE_OPEN || engine->state == ENGINE_BROKEN;
     pthread_mutex_unlock(&engine->mu);
@@ -499,22 +502,24 @@ bool mdl_engine_is_leader(void *self, uint64_t *term, int32_t *leader_id)
 }
 
 /* Notes need no lock: they have their own files, which the strand never touches. */
-int mdl_engine_note_put(void *self, const char *name, const void *data, size_t len,
-                        struct sti_err *err)
+int localmeta_engine_note_put(void *self, const char *name, const void *data, size_t len,
+                              struct sti_err *err)
 {
-    struct mdl_engine *engine = self;
-    return mdc_note_write(engine->store.dir_fd, engine->store.path, name, data, len, err);
+    struct localmeta_engine *engine = self;
+    return metalog_note_write(engine->store.dir_fd, engine->store.path, name, data, len, err);
 }
 
-int mdl_engine_note_get(void *self, const char *name, void **data, size_t *len, struct sti_err *err)
+int localmeta_engine_note_get(void *self, const char *name, void **data, size_t *len,
+                              struct sti_err *err)
 {
-    struct mdl_engine *engine = self;
-    return mdc_note_read(engine->store.dir_fd, engine->store.path, name, data, len, err);
+    struct localmeta_engine *engine = self;
+    return metalog_note_read(engine->store.dir_fd, engine->store.path, name, data, len, err);
 }
 
 static void strand_end_run(struct sti_task *task)
 {
-    struct mdl_engine *engine = STI_CONTAINER_OF(task, struct mdl_engine, strand_end_task);
+    struct localmeta_engine *engine =
+        STI_CONTAINER_OF(task, struct localmeta_engine, strand_end_task);
     engine->host->strand_fini(engine->host->ctx, &engine->strand);
     pthread_mutex_lock(&engine->mu);
     engine->strand_ended = true;
@@ -522,9 +527,9 @@ static void strand_end_run(struct sti_task *task)
     pthread_mutex_unlock(&engine->mu);
 }
 
-void mdl_engine_close(void *self)
+void localmeta_engine_close(void *self)
 {
-    struct mdl_engine *engine = self;
+    struct localmeta_engine *engine = self;
     const struct sti_host *host = engine->host;
     pthread_mutex_lock(&engine->mu);
     bool was_open = engine->state == ENGINE_OPEN || engine->state == ENGINE_BROKEN;
@@ -546,5 +551,5 @@ void mdl_engine_close(void *self)
     STI_ASSERT(engine->ring_count == 0);
     engine->state = ENGINE_CLOSED;
     pthread_mutex_unlock(&engine->mu);
-    mdl_store_close(&engine->store);
+    localmeta_store_close(&engine->store);
 }

@@ -12,15 +12,15 @@
  * The store belongs to the strand between open and close. `mu` protects the ring and the state, and
  * is never held during I/O or a callback. `self` is always the engine.
  */
-#ifndef MDL_ENGINE_H
-#define MDL_ENGINE_H
+#ifndef LOCALMETA_ENGINE_H
+#define LOCALMETA_ENGINE_H
 
 #include "streamit/metadata.h"
 
-struct mdl_engine;
+struct localmeta_engine;
 
 /* The options of the instance. */
-struct mdl_conf {
+struct localmeta_conf {
     int64_t snapshot_log_bytes;
     int64_t snapshot_log_commands;
     int64_t log_reserve_bytes;
@@ -29,28 +29,28 @@ struct mdl_conf {
 
 /* Allocate an engine and register its metrics. No file is opened. `host` must outlive the engine.
  * @return STI_OK, STI_E_NO_MEMORY */
-int mdl_engine_new(struct mdl_engine **out, const struct sti_host *host,
-                   const struct mdl_conf *conf, struct sti_err *err);
+int localmeta_engine_new(struct localmeta_engine **out, const struct sti_host *host,
+                         const struct localmeta_conf *conf, struct sti_err *err);
 /* Free an engine that is not open. */
-void mdl_engine_free(void *self);
+void localmeta_engine_free(void *self);
 
 /* Restore the state machine from the folder, and start to accept proposals.
- * @return STI_E_PRECONDITION (it was opened before), or as mdl_store_open */
-int mdl_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
-                    struct sti_err *err);
+ * @return STI_E_PRECONDITION (it was opened before), or as localmeta_store_open */
+int localmeta_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
+                          struct sti_err *err);
 /* Queue a proposal. Its `done` runs only after STI_OK.
  * @return STI_OK, STI_E_INVALID_ARGUMENT (empty command), STI_E_MESSAGE_TOO_LARGE,
  * STI_E_UNAVAILABLE (not open, or broken), STI_E_THROTTLED (proposals_max) */
-int mdl_engine_propose(void *self, struct sti_proposal *proposal, struct sti_err *err);
+int localmeta_engine_propose(void *self, struct sti_proposal *proposal, struct sti_err *err);
 /* True while the engine is open. `term` and `leader_id` may be NULL. */
-bool mdl_engine_is_leader(void *self, uint64_t *term, int32_t *leader_id);
-/* Store a note. @return as mdc_note_write */
-int mdl_engine_note_put(void *self, const char *name, const void *data, size_t len,
-                        struct sti_err *err);
-/* Read a note. @return as mdc_note_read */
-int mdl_engine_note_get(void *self, const char *name, void **data, size_t *len,
-                        struct sti_err *err);
+bool localmeta_engine_is_leader(void *self, uint64_t *term, int32_t *leader_id);
+/* Store a note. @return as metalog_note_write */
+int localmeta_engine_note_put(void *self, const char *name, const void *data, size_t len,
+                              struct sti_err *err);
+/* Read a note. @return as metalog_note_read */
+int localmeta_engine_note_get(void *self, const char *name, void **data, size_t *len,
+                              struct sti_err *err);
 /* Finish the queued proposals, and close. Waits for the strand: never call it on the executor. */
-void mdl_engine_close(void *self);
+void localmeta_engine_close(void *self);
 
-#endif /* MDL_ENGINE_H */
+#endif /* LOCALMETA_ENGINE_H */

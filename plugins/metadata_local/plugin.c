@@ -9,18 +9,18 @@ static const struct sti_metadata local_metadata = {
               .major = STI_METADATA_MAJOR,
               .minor = STI_METADATA_MINOR,
               .id = STI_METADATA_ID},
-    .open = mdl_engine_open,
-    .propose = mdl_engine_propose,
-    .is_leader = mdl_engine_is_leader,
-    .close = mdl_engine_close,
-    .note_put = mdl_engine_note_put,
-    .note_get = mdl_engine_note_get};
+    .open = localmeta_engine_open,
+    .propose = localmeta_engine_propose,
+    .is_leader = localmeta_engine_is_leader,
+    .close = localmeta_engine_close,
+    .note_put = localmeta_engine_note_put,
+    .note_get = localmeta_engine_note_get};
 
 static int local_create(const struct sti_host *host, const void *conf, void **self,
                         struct sti_err *err)
 {
-    struct mdl_engine *engine;
-    int rc = mdl_engine_new(&engine, host, conf, err);
+    struct localmeta_engine *engine;
+    int rc = localmeta_engine_new(&engine, host, conf, err);
     *self = engine;
     return rc;
 }
@@ -37,11 +37,11 @@ static int local_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     (void)deadline_ms;
     (void)err;
-    mdl_engine_close(self);
+    localmeta_engine_close(self);
     return STI_OK;
 }
 
-#define CONF struct mdl_conf
+#define CONF struct localmeta_conf
 static const struct sti_option *const local_options[] = {
     OPTION_INT(CONF, "snapshot_log_bytes", snapshot_log_bytes, "1M", 4096, INT64_C(1) << 32,
                "bytes",
@@ -63,7 +63,7 @@ static const struct sti_lifecycle local_life = {.struct_size = sizeof(struct sti
                                                 .create = local_create,
                                                 .start = local_start,
                                                 .stop = local_stop,
-                                                .destroy = mdl_engine_free};
+                                                .destroy = localmeta_engine_free};
 
 STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
@@ -75,6 +75,6 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .license = "Apache-2.0",
     .summary = "Cluster metadata of a standalone node: a log and snapshots on local disk.",
     .options = local_options,
-    .conf_size = sizeof(struct mdl_conf),
+    .conf_size = sizeof(struct localmeta_conf),
     .provides = local_provides,
     .life = &local_life};

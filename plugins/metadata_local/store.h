@@ -4,8 +4,8 @@
  * kept, so that one corrupted snapshot loses nothing. Recovery restores the newest intact snapshot,
  * and replays all later commands. A store belongs to one thread at a time.
  */
-#ifndef MDL_STORE_H
-#define MDL_STORE_H
+#ifndef LOCALMETA_STORE_H
+#define LOCALMETA_STORE_H
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -14,7 +14,7 @@
 #include "streamit/metadata.h"
 
 /* The result of a recovery, for log events and metrics. */
-struct mdl_recovery {
+struct localmeta_recovery {
     uint64_t snapshot_index;    /* the restored snapshot; 0: none */
     uint64_t commands;          /* commands that were replayed after it */
     uint64_t cut_bytes;         /* length of the truncated tail */
@@ -22,37 +22,37 @@ struct mdl_recovery {
     struct sti_err damage;      /* the error of the newest corrupted snapshot */
 };
 
-struct mdl_store {
+struct localmeta_store {
     int dir_fd; /* -1: not open */
     char *path; /* of the folder; owned */
-    struct mdc_log log;
+    struct metalog_log log;
     const struct sti_metadata_fsm *fsm;
     void *fsm_ctx;
     uint64_t snapshot_index; /* the newest intact snapshot; 0: none */
     uint64_t snapshot_len;   /* the size of its file */
     uint64_t reserve_bytes;
     bool needs_log; /* the folder is new, and has no log yet */
-    struct mdl_recovery recovery;
+    struct localmeta_recovery recovery;
 };
 
 /* Open or create the folder `<data_dir>/<instance>`, and recover the state machine from it. After a
  * failure, the store is closed.
  * @return STI_OK, STI_E_DATA_LOSS (with file and position), STI_E_UNSUPPORTED (format version),
  * STI_E_IN_USE, an I/O status (log.h), an error of fsm->restore or fsm->apply */
-int mdl_store_open(struct mdl_store *store, const char *data_dir, const char *instance,
-                   uint64_t reserve_bytes, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
-                   struct sti_err *err);
+int localmeta_store_open(struct localmeta_store *store, const char *data_dir, const char *instance,
+                         uint64_t reserve_bytes, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
+                         struct sti_err *err);
 /* Create the first log of a store that `needs_log`, before the first command. This takes several
  * syncs, and is separate from open so that it does not delay startup. It may be retried.
- * @param uncertain  out: as mdc_log_create
+ * @param uncertain  out: as metalog_log_create
  * @return STI_OK, an I/O status */
-int mdl_store_create_log(struct mdl_store *store, bool *uncertain, struct sti_err *err);
+int localmeta_store_create_log(struct localmeta_store *store, bool *uncertain, struct sti_err *err);
 /* Store a snapshot, start a new log, and delete obsolete files. After a failure, the current log
  * stays in use.
- * @param uncertain  out: as mdc_log_create
+ * @param uncertain  out: as metalog_log_create
  * @return STI_OK, an I/O status, an error of fsm->snapshot */
-int mdl_store_snapshot(struct mdl_store *store, bool *uncertain, struct sti_err *err);
+int localmeta_store_snapshot(struct localmeta_store *store, bool *uncertain, struct sti_err *err);
 /* Close the store. It may be closed already. */
-void mdl_store_close(struct mdl_store *store);
+void localmeta_store_close(struct localmeta_store *store);
 
-#endif /* MDL_STORE_H */
+#endif /* LOCALMETA_STORE_H */

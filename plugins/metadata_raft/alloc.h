@@ -12,7 +12,7 @@
 #include "lib/base/buffer.h"
 
 /* Allocate zeroed memory. Never returns NULL. Free it with raft_free. */
-static inline void *mra_alloc(size_t len)
+static inline void *quorum_alloc(size_t len)
 {
     void *memory = raft_calloc(1, len == 0 ? 1 : len);
     if (memory == NULL) {
@@ -22,7 +22,7 @@ static inline void *mra_alloc(size_t len)
 }
 
 /* Resize memory like realloc. Never returns NULL. */
-static inline void *mra_realloc(void *memory, size_t len)
+static inline void *quorum_realloc(void *memory, size_t len)
 {
     memory = raft_realloc(memory, len);
     if (memory == NULL) {
@@ -32,14 +32,14 @@ static inline void *mra_realloc(void *memory, size_t len)
 }
 
 /* An empty buffer that never fails. Every buffer of this plugin must start with this value. */
-#define MRA_BUFFER ((struct buffer){.resize = mra_realloc})
+#define QUORUM_BUFFER ((struct buffer){.resize = quorum_realloc})
 
 /* Free the bytes of a buffer. The buffer is empty afterwards, and can be used again. */
-static inline void mra_buffer_fini(struct buffer *buf)
+static inline void quorum_buffer_fini(struct buffer *buf)
 {
     STI_ASSERT(buf->data == NULL || buf->resize != NULL);
     raft_free(buf->data);
-    *buf = MRA_BUFFER;
+    *buf = QUORUM_BUFFER;
 }
 
 #endif /* STREAMIT_METADATA_RAFT_ALLOC_H */

@@ -23,14 +23,14 @@ enum {
 
 struct creation {
     struct sti_task task; /* runs on the disk strand */
-    struct mra_event event;
+    struct quorum_event event;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
     bool new_cluster;
     int status;
     struct sti_err err;
 };
 
-uint64_t mra_new_raft_id(const struct sti_host *host)
+uint64_t quorum_new_raft_id(const struct sti_host *host)
 {
     uint64_t id = 0;
     while (id == 0) {
@@ -41,41 +41,41 @@ uint64_t mra_new_raft_id(const struct sti_host *host)
 }
 
 /* Write the first records of a member.
- * @param uncertain  out: as mra_journal_write
+ * @param uncertain  out: as quorum_journal_write
  * @thread the disk strand, or the caller of open */
-static int create_journal(struct mra *mra, const char *cluster_id, bool new_cluster,
+static int create_journal(struct quorum *quorum, const char *cluster_id, bool new_cluster,
                           bool *uncertain, struct sti_err *err)
 {
-    const struct sti_host *host = mra->host;
-    struct mra_records records = {.bytes = MRA_BUFFER};
-    uint64_t raft_id = mra_new_raft_id(host);
+    const struct sti_host *host = quorum->host;
+    struct quorum_records records = {.bytes = QUORUM_BUFFER};
+    uint64_t raft_id = quorum_new_raft_id(host);
     if (new_cluster) {
-        mra_record_vote(&records, 1, 0);
-        mra_record_only_voter(&records, 1, 1, raft_id);
+        quorum_record_vote(&records, 1, 0);
+        quorum_record_only_voter(&records, 1, 1, raft_id);
     }
-    int rc = mra_journal_begin(&mra->journal, cluster_id, raft_id, false, &records, &mra->stored,
-                               uncertain, err);
+    int rc = quorum_journal_begin(&quorum->journal, cluster_id, raft_id, false, &records,
+                                  &quorum->stored, uncertain, err);
     if (rc == STI_OK) {
         rc = host->cluster_join(host->ctx, cluster_id, err);
     }
-    mra_buffer_fini(&records.bytes);
+    quorum_buffer_fini(&records.bytes);
     return rc;
 }
 
-int mra_bootstrap_single(struct mra *mra, const char *cluster_id, struct sti_err *err)
+int quorum_bootstrap_single(struct quorum *quorum, const char *cluster_id, struct sti_err *err)
 {
     bool uncertain; /* any error fails the start */
-    return create_journal(mra, cluster_id, true, &uncertain, err);
+    return create_journal(quorum, cluster_id, true, &uncertain, err);
 }
 
-static void on_journal_created(struct mra *mra, struct mra_event *event)
+static void on_journal_created(struct quorum *quorum, struct quorum_event *event)
 {
     struct creation *creation = STI_CONTAINER_OF(event, struct creation, event);
-    const struct sti_host *host = mra->host;
-    if (creation->status == STI_OK && !mra->closing) {
-        creation->status = mra_start_raft(mra, &creation->err);
+    const struct sti_host *host = quorum->host;
+    if (creation->status == STI_OK && !quorum->closing) {
+        creation->status = quorum_start_raft(quorum, &creation->err);
     }
-    mra->creating = false;
+    quorum->creating = false;
     if (creation->status != STI_OK) {
         sti_log(host, STI_LOG_ERROR, "metadata_not_begun",
                 "the node could not join the cluster; it tries again",
@@ -85,9 +85,9 @@ static void on_journal_created(struct mra *mra, struct mra_event *event)
                 creation->new_cluster ? "this node created a new cluster"
                                       : "this node is now a member of the cluster",
                 STI_F_STR("cluster_id", creation->cluster_id),
-                STI_F_UINT("raft_id", mra->self.raft_id));
-        mra_links_announce(mra);
-        mra->fast_join_us = sti_now_us(host) + FAST_JOIN_US;
+                STI_F_UINT("raft_id", quorum->self.raft_id));
+        quorum_links_announce(quorum);
+        quorum->fast_join_us = sti_now_us(host) + FAST_JOIN_US;
     }
     free(creation);
 }
@@ -95,149 +95,151 @@ static void on_journal_created(struct mra *mra, struct mra_event *event)
 static void create_journal_run(struct sti_task *task)
 {
     struct creation *creation = (struct creation *)(void *)task;
-    struct mra *mra = creation->event.mra;
+    struct quorum *quorum = creation->event.quorum;
     bool uncertain;
-    STI_ASSERT_ON_STRAND(&mra->disk);
+    STI_ASSERT_ON_STRAND(&quorum->disk);
     sti_err_clear(&creation->err);
-    creation->status = create_journal(mra, creation->cluster_id, creation->new_cluster, &uncertain,
-                                      &creation->err);
+    creation->status = create_journal(quorum, creation->cluster_id, creation->new_cluster,
+                                      &uncertain, &creation->err);
     if (uncertain) {
-        mra_io_die(mra->host, &creation->err); /* a retry would append to an unknown tail */
+        quorum_io_die(quorum->host, &creation->err); /* a retry would append to an unknown tail */
     }
-    mra_post(mra, &creation->event, on_journal_created);
-    mra_work_end(mra);
+    quorum_post(quorum, &creation->event, on_journal_created);
+    quorum_work_end(quorum);
 }
 
-static void schedule_creation(struct mra *mra, const char *cluster_id, bool new_cluster)
+static void schedule_creation(struct quorum *quorum, const char *cluster_id, bool new_cluster)
 {
     struct creation *creation = calloc(1, sizeof *creation);
     if (creation == NULL) {
         return;
     }
     creation->task.run = create_journal_run;
-    creation->event.mra = mra;
+    creation->event.quorum = quorum;
     creation->new_cluster = new_cluster;
     (void)snprintf(creation->cluster_id, sizeof creation->cluster_id, "%s", cluster_id);
-    mra->creating = true;
-    mra_work_begin(mra);
-    mra->host->strand_post(mra->host->ctx, &mra->disk, &creation->task);
+    quorum->creating = true;
+    quorum_work_begin(quorum);
+    quorum->host->strand_post(quorum->host->ctx, &quorum->disk, &creation->task);
 }
 
 /* True if this node is listed, and all listed nodes have answered and have no smaller node id.
  * @param missing  out: the address of a node that has not answered, or NULL */
-static bool can_create_cluster(const struct mra *mra, const char **missing)
+static bool can_create_cluster(const struct quorum *quorum, const char **missing)
 {
-    bool allowed = mra->listed;
+    bool allowed = quorum->listed;
     *missing = NULL;
-    for (const struct mra_link *link = mra->links; link != NULL; link = link->next) {
+    for (const struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         if (link->configured && (link->state != STI_PEER_UP || !link->identified)) {
             *missing = link->address;
         }
-        allowed = allowed && (!link->configured || link->identity.node_id >= mra->self.node_id);
+        allowed = allowed && (!link->configured || link->identity.node_id >= quorum->self.node_id);
     }
     return allowed && *missing == NULL;
 }
 
-static void log_missing_node(struct mra *mra, const char *missing)
+static void log_missing_node(struct quorum *quorum, const char *missing)
 {
-    uint64_t now_us = sti_now_us(mra->host);
-    if (missing != NULL && now_us >= mra->warn_us) {
-        if (mra->warn_us != 0) {
-            sti_log(mra->host, STI_LOG_WARN, "cluster_not_formed",
+    uint64_t now_us = sti_now_us(quorum->host);
+    if (missing != NULL && now_us >= quorum->warn_us) {
+        if (quorum->warn_us != 0) {
+            sti_log(quorum->host, STI_LOG_WARN, "cluster_not_formed",
                     "waiting for all nodes of node.cluster, because one of them may belong to a "
                     "cluster already; start the others, or correct the list",
                     STI_F_STR("no_answer_from", missing));
         }
-        mra->warn_us = now_us + WARN_INTERVAL_US;
+        quorum->warn_us = now_us + WARN_INTERVAL_US;
     }
 }
 
-static void discover_cluster(struct mra *mra)
+static void discover_cluster(struct quorum *quorum)
 {
     const char *missing;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
-    for (const struct mra_link *link = mra->links; link != NULL; link = link->next) {
+    for (const struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         if (link->identified && link->identity.raft_id != 0) {
-            schedule_creation(mra, link->identity.cluster_id, false);
+            schedule_creation(quorum, link->identity.cluster_id, false);
             return;
         }
     }
-    mra->host->cluster_id(mra->host->ctx, cluster_id);
+    quorum->host->cluster_id(quorum->host->ctx, cluster_id);
     /* A node that has a cluster id but has lost its metadata waits until it finds that cluster. */
-    bool allowed = can_create_cluster(mra, &missing);
-    log_missing_node(mra, missing);
+    bool allowed = can_create_cluster(quorum, &missing);
+    log_missing_node(quorum, missing);
     if (cluster_id[0] == '\0' && allowed) {
         uint8_t bytes[STI_CLUSTER_ID_LEN / 2];
-        mra->host->random(mra->host->ctx, bytes, sizeof bytes);
+        quorum->host->random(quorum->host->ctx, bytes, sizeof bytes);
         for (size_t i = 0; i < sizeof bytes; i++) {
             (void)snprintf(cluster_id + 2 * i, 3, "%02x", bytes[i]);
         }
-        schedule_creation(mra, cluster_id, true);
+        schedule_creation(quorum, cluster_id, true);
     }
 }
 
-static void on_join_response(struct mra *mra, struct mra_event *event)
+static void on_join_response(struct quorum *quorum, struct quorum_event *event)
 {
-    struct mra_call *call = mra_call_of(event);
-    if (call->status == STI_E_PRECONDITION && !mra->closing && !mra->removed) {
-        mra->removed = true;
+    struct quorum_call *call = quorum_call_of(event);
+    if (call->status == STI_E_PRECONDITION && !quorum->closing && !quorum->removed) {
+        quorum->removed = true;
         const char *reason =
             "this node was removed from the cluster; to add it again, stop it, remove "
             "its data folder and start it";
-        mra->host->health(mra->host->ctx, "membership", STI_HEALTH_NOT_READY, reason);
-        sti_log(mra->host, STI_LOG_ERROR, "metadata_removed", reason);
+        quorum->host->health(quorum->host->ctx, "membership", STI_HEALTH_NOT_READY, reason);
+        sti_log(quorum->host, STI_LOG_ERROR, "metadata_removed", reason);
     }
-    mra_call_free(call);
+    quorum_call_free(call);
 }
 
 /* True if no leader has been heard for a while. A removed node notices its removal only this way.
  * C-Raft's election timer cannot tell, because it restarts by itself on a node without a vote. */
-static bool has_lost_leader(struct mra *mra, uint64_t now_us)
+static bool has_lost_leader(struct quorum *quorum, uint64_t now_us)
 {
-    int state = (int)raft_state(&mra->raft);
-    return state == RAFT_CANDIDATE || (mra->io.trust != MRA_TRUSTED && mra->leader_id == 0) ||
-           (state == RAFT_FOLLOWER && now_us >= mra->heard_us + LEADER_LOST_US);
+    int state = (int)raft_state(&quorum->raft);
+    return state == RAFT_CANDIDATE ||
+           (quorum->io.trust != QUORUM_TRUSTED && quorum->leader_id == 0) ||
+           (state == RAFT_FOLLOWER && now_us >= quorum->heard_us + LEADER_LOST_US);
 }
 
 /* Ask to join, unless the cluster has this node as a member with its current address. */
-static void ensure_membership(struct mra *mra, uint64_t now_us)
+static void ensure_membership(struct quorum *quorum, uint64_t now_us)
 {
-    const struct mra_member *member = mra_member_of(&mra->members, mra->self.raft_id);
-    bool leaderless = has_lost_leader(mra, now_us);
-    if ((!leaderless && member != NULL && member->identity.node_id == mra->self.node_id &&
-         strcmp(member->identity.address, mra->self.address) == 0) ||
-        now_us < mra->join_us || mra->removed) {
+    const struct quorum_member *member = quorum_member_of(&quorum->members, quorum->self.raft_id);
+    bool leaderless = has_lost_leader(quorum, now_us);
+    if ((!leaderless && member != NULL && member->identity.node_id == quorum->self.node_id &&
+         strcmp(member->identity.address, quorum->self.address) == 0) ||
+        now_us < quorum->join_us || quorum->removed) {
         return;
     }
-    mra->join_us = now_us + JOIN_RETRY_US;
-    struct buffer out = MRA_BUFFER;
-    mra_identity_put(&out, &mra->self);
-    if ((member != NULL && !leaderless) || mra_leads(mra)) {
-        mra_propose_internal(mra, MRA_JOIN, out.data, out.len);
-        mra_buffer_fini(&out);
+    quorum->join_us = now_us + JOIN_RETRY_US;
+    struct buffer out = QUORUM_BUFFER;
+    quorum_identity_put(&out, &quorum->self);
+    if ((member != NULL && !leaderless) || quorum_leads(quorum)) {
+        quorum_propose_internal(quorum, QUORUM_JOIN, out.data, out.len);
+        quorum_buffer_fini(&out);
         return;
     }
-    for (struct mra_link *link = mra->links; link != NULL; link = link->next) {
+    for (struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         if (link->state == STI_PEER_UP && link->identified && link->identity.raft_id != 0 &&
-            link->identity.raft_id != mra->self.raft_id) {
-            struct buffer copy = MRA_BUFFER;
+            link->identity.raft_id != quorum->self.raft_id) {
+            struct buffer copy = QUORUM_BUFFER;
             buffer_put(&copy, out.data, out.len);
-            (void)mra_call(mra, link, "join", &copy, mra_alloc(sizeof(struct mra_call)),
-                           on_join_response);
+            (void)quorum_call(quorum, link, "join", &copy, quorum_alloc(sizeof(struct quorum_call)),
+                              on_join_response);
         }
     }
-    mra_buffer_fini(&out);
+    quorum_buffer_fini(&out);
     /* Retry soon at first: the other nodes may not be members yet either. */
-    mra->join_us = now_us + (now_us < mra->fast_join_us ? MRA_FAST_STEP_US : JOIN_RETRY_US);
-    mra->step_us = MIN(mra->step_us, mra->join_us);
+    quorum->join_us =
+        now_us + (now_us < quorum->fast_join_us ? QUORUM_FAST_STEP_US : JOIN_RETRY_US);
+    quorum->step_us = MIN(quorum->step_us, quorum->join_us);
 }
 
-void mra_bootstrap_step(struct mra *mra, uint64_t now_us)
+void quorum_bootstrap_step(struct quorum *quorum, uint64_t now_us)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
-    if (mra->running) {
-        ensure_membership(mra, now_us);
-    } else if (!mra->creating) {
-        discover_cluster(mra);
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
+    if (quorum->running) {
+        ensure_membership(quorum, now_us);
+    } else if (!quorum->creating) {
+        discover_cluster(quorum);
     }
 }

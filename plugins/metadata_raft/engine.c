@@ -15,51 +15,51 @@ enum { CLOSE_MS = 10000, INFLIGHT_MAX = 1024 };
 
 /* ---- events ---------------------------------------------------------------------------------- */
 
-void mra_work_begin(struct mra *mra)
+void quorum_work_begin(struct quorum *quorum)
 {
-    pthread_mutex_lock(&mra->mu);
-    mra->in_flight++;
-    pthread_mutex_unlock(&mra->mu);
+    pthread_mutex_lock(&quorum->mu);
+    quorum->in_flight++;
+    pthread_mutex_unlock(&quorum->mu);
 }
 
-void mra_work_end(struct mra *mra)
+void quorum_work_end(struct quorum *quorum)
 {
-    pthread_mutex_lock(&mra->mu);
-    STI_ASSERT(mra->in_flight > 0);
-    mra->in_flight--;
-    if (mra->phase == MRA_CLOSING) {
-        pthread_cond_broadcast(&mra->changed);
+    pthread_mutex_lock(&quorum->mu);
+    STI_ASSERT(quorum->in_flight > 0);
+    quorum->in_flight--;
+    if (quorum->phase == QUORUM_CLOSING) {
+        pthread_cond_broadcast(&quorum->changed);
     }
-    pthread_mutex_unlock(&mra->mu);
+    pthread_mutex_unlock(&quorum->mu);
 }
 
 static void event_run(struct sti_task *task)
 {
-    struct mra_event *event = (struct mra_event *)(void *)task;
-    struct mra *mra = event->mra;
-    event->run(mra, event);
-    mra_run_due_work(mra);
-    mra_work_end(mra);
+    struct quorum_event *event = (struct quorum_event *)(void *)task;
+    struct quorum *quorum = event->quorum;
+    event->run(quorum, event);
+    quorum_run_due_work(quorum);
+    quorum_work_end(quorum);
 }
 
-void mra_post(struct mra *mra, struct mra_event *event,
-              void (*run)(struct mra *mra, struct mra_event *event))
+void quorum_post(struct quorum *quorum, struct quorum_event *event,
+                 void (*run)(struct quorum *quorum, struct quorum_event *event))
 {
-    *event = (struct mra_event){.task = {.run = event_run}, .mra = mra, .run = run};
-    mra_work_begin(mra);
-    mra->host->strand_post(mra->host->ctx, mra->host->urgent, &event->task);
+    *event = (struct quorum_event){.task = {.run = event_run}, .quorum = quorum, .run = run};
+    quorum_work_begin(quorum);
+    quorum->host->strand_post(quorum->host->ctx, quorum->host->urgent, &event->task);
 }
 
 /* ---- leadership ------------------------------------------------------------------------------ */
 
-bool mra_leads(struct mra *mra)
+bool quorum_leads(struct quorum *quorum)
 {
-    return mra->running && raft_state(&mra->raft) == RAFT_LEADER;
+    return quorum->running && raft_state(&quorum->raft) == RAFT_LEADER;
 }
 
 struct append_request {
     struct raft_apply req;
-    struct mra *mra;
+    struct quorum *quorum;
     uint64_t start_us;
 };
 
@@ -69,21 +69,21 @@ static void on_committed(struct raft_apply *req, int status, void *result)
     struct append_request *append_request = (struct append_request *)(void *)req;
     (void)result;
     if (status == 0) {
-        sti_histogram_record(append_request->mra->metrics.commit_us,
-                             sti_now_us(append_request->mra->host) - append_request->start_us);
+        sti_histogram_record(append_request->quorum->metrics.commit_us,
+                             sti_now_us(append_request->quorum->host) - append_request->start_us);
     }
     raft_free(append_request);
 }
 
-int mra_append(struct mra *mra, struct buffer *entry)
+int quorum_append(struct quorum *quorum, struct buffer *entry)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
-    struct append_request *append_request = mra_alloc(sizeof *append_request);
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
+    struct append_request *append_request = quorum_alloc(sizeof *append_request);
     struct raft_buffer buf = {.base = entry->data, .len = entry->len};
-    append_request->mra = mra;
-    append_request->start_us = sti_now_us(mra->host);
-    *entry = MRA_BUFFER;
-    int rv = raft_apply(&mra->raft, &append_request->req, &buf, 1, on_committed);
+    append_request->quorum = quorum;
+    append_request->start_us = sti_now_us(quorum->host);
+    *entry = QUORUM_BUFFER;
+    int rv = raft_apply(&quorum->raft, &append_request->req, &buf, 1, on_committed);
     if (rv != 0) {
         raft_free(buf.base);
         raft_free(append_request);
@@ -94,90 +94,90 @@ int mra_append(struct mra *mra, struct buffer *entry)
 
 /* Append the first entry of a term. When it is applied, the leader has applied all earlier entries,
  * and every node can resend the proposals that the previous leader did not commit. */
-static void propose_lead(struct mra *mra, uint64_t term)
+static void propose_lead(struct quorum *quorum, uint64_t term)
 {
-    struct buffer entry = MRA_BUFFER, id = MRA_BUFFER;
-    buffer_put64(&id, mra->self.raft_id);
-    mra_entry_put(&entry, term, 0, 1);
-    mra_item_put(&entry, MRA_LEAD, 0, id.data, id.len);
-    mra_buffer_fini(&id);
-    if (mra_append(mra, &entry) == STI_OK) {
-        mra->lead_term = term;
+    struct buffer entry = QUORUM_BUFFER, id = QUORUM_BUFFER;
+    buffer_put64(&id, quorum->self.raft_id);
+    quorum_entry_put(&entry, term, 0, 1);
+    quorum_item_put(&entry, QUORUM_LEAD, 0, id.data, id.len);
+    quorum_buffer_fini(&id);
+    if (quorum_append(quorum, &entry) == STI_OK) {
+        quorum->lead_term = term;
     }
 }
 
 /* True if a role differs from the published one. C-Raft has no callback for the changes of the
  * configuration that a follower receives. */
-static bool roles_changed(const struct mra *mra)
+static bool roles_changed(const struct quorum *quorum)
 {
-    for (size_t i = 0; i < mra->members.count; i++) {
-        const struct mra_member *member = &mra->members.items[i];
-        if (member->role != mra_role_of(mra, member->identity.raft_id)) {
+    for (size_t i = 0; i < quorum->members.count; i++) {
+        const struct quorum_member *member = &quorum->members.items[i];
+        if (member->role != quorum_role_of(quorum, member->identity.raft_id)) {
             return true;
         }
     }
     return false;
 }
 
-static void check_leadership(struct mra *mra)
+static void check_leadership(struct quorum *quorum)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
-    const struct sti_metadata_fsm *fsm = mra->fsm;
-    uint64_t term = raft_current_term(&mra->raft), reported = mra->reported_term;
-    bool leads = mra_leads(mra);
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
+    const struct sti_metadata_fsm *fsm = quorum->fsm;
+    uint64_t term = raft_current_term(&quorum->raft), reported = quorum->reported_term;
+    bool leads = quorum_leads(quorum);
     raft_id leader;
     const char *address;
     if (reported != 0 && (!leads || reported != term)) {
-        mra->reported_term = 0;
-        mra->changing = false; /* C-Raft has abandoned the change */
-        mra_publish(mra);
-        sti_log(mra->host, STI_LOG_INFO, "metadata_leader_lost",
+        quorum->reported_term = 0;
+        quorum->changing = false; /* C-Raft has abandoned the change */
+        quorum_publish(quorum);
+        sti_log(quorum->host, STI_LOG_INFO, "metadata_leader_lost",
                 "this node is no longer the leader of the cluster's metadata",
                 STI_F_UINT("term", reported));
         if (fsm->leadership != NULL) {
-            fsm->leadership(mra->fsm_ctx, false, reported);
+            fsm->leadership(quorum->fsm_ctx, false, reported);
         }
     }
-    if (leads && mra->lead_term != term) {
-        propose_lead(mra, term);
+    if (leads && quorum->lead_term != term) {
+        propose_lead(quorum, term);
     }
-    if (leads && mra->reported_term == 0 && mra->ready_term == term) {
-        mra->reported_term = term;
-        mra_publish(mra);
-        sti_metric_add(mra->metrics.elections, 1);
-        sti_log(mra->host, STI_LOG_INFO, "metadata_leader",
+    if (leads && quorum->reported_term == 0 && quorum->ready_term == term) {
+        quorum->reported_term = term;
+        quorum_publish(quorum);
+        sti_metric_add(quorum->metrics.elections, 1);
+        sti_log(quorum->host, STI_LOG_INFO, "metadata_leader",
                 "this node is now the leader of the cluster's metadata", STI_F_UINT("term", term));
         if (fsm->leadership != NULL) {
-            fsm->leadership(mra->fsm_ctx, true, term);
+            fsm->leadership(quorum->fsm_ctx, true, term);
         }
     }
-    raft_leader(&mra->raft, &leader, &address);
-    if (leader != mra->leader_id || roles_changed(mra)) {
-        mra->leader_id = leader;
-        mra_publish(mra);
+    raft_leader(&quorum->raft, &leader, &address);
+    if (leader != quorum->leader_id || roles_changed(quorum)) {
+        quorum->leader_id = leader;
+        quorum_publish(quorum);
     }
 }
 
 /* Send a heartbeat to each member that has stored a newly committed entry. C-Raft would tell it only
  * with the next regular one, and the client of a change waits until all nodes have applied it. */
-static void announce_commit(struct mra *mra)
+static void announce_commit(struct quorum *quorum)
 {
-    if (!mra_leads(mra)) {
+    if (!quorum_leads(quorum)) {
         return;
     }
 
-    raft_term term = raft_current_term(&mra->raft);
-    for (size_t i = 0; i < mra->members.count; i++) {
-        raft_id id = mra->members.items[i].identity.raft_id;
-        struct mra_link *link = id == mra->self.raft_id ? NULL : mra_link_of(mra, id);
+    raft_term term = raft_current_term(&quorum->raft);
+    for (size_t i = 0; i < quorum->members.count; i++) {
+        raft_id id = quorum->members.items[i].identity.raft_id;
+        struct quorum_link *link = id == quorum->self.raft_id ? NULL : quorum_link_of(quorum, id);
         raft_index match;
-        if (link == NULL || raft_match_index(&mra->raft, id, &match) != 0) {
+        if (link == NULL || raft_match_index(&quorum->raft, id, &match) != 0) {
             continue;
         }
 
         /* Behind an entry of this term, the member has no entries of another leader. */
-        raft_index commit = MIN(match, raft_commit_index(&mra->raft));
-        if (commit <= link->announced_commit || mra_io_term_of(&mra->io, match) != term) {
+        raft_index commit = MIN(match, raft_commit_index(&quorum->raft));
+        if (commit <= link->announced_commit || quorum_io_term_of(&quorum->io, match) != term) {
             continue;
         }
 
@@ -186,184 +186,186 @@ static void announce_commit(struct mra *mra)
                                                                   .prev_log_index = match,
                                                                   .prev_log_term = term,
                                                                   .leader_commit = commit}};
-        struct buffer out = MRA_BUFFER;
+        struct buffer out = QUORUM_BUFFER;
         link->announced_commit = commit;
-        mra_message_put(&mra->io, &heartbeat, &out);
-        mra_send(mra, id, &out);
-        mra_buffer_fini(&out);
+        quorum_message_put(&quorum->io, &heartbeat, &out);
+        quorum_send(quorum, id, &out);
+        quorum_buffer_fini(&out);
     }
 }
 
 /* ---- time ------------------------------------------------------------------------------------ */
 
-static void step(struct mra *mra, uint64_t now_us)
+static void step(struct quorum *quorum, uint64_t now_us)
 {
-    mra->step_us = now_us + MRA_STEP_US;
-    mra_links_step(mra, now_us);
-    mra_bootstrap_step(mra, now_us);
-    mra_proposals_step(mra, now_us);
-    if (mra->running) {
-        mra_restored_step(mra, now_us);
-        mra_voters_step(mra);
-        sti_metric_set(mra->metrics.term, raft_current_term(&mra->raft));
-        sti_metric_set(mra->metrics.log_bytes, mra->io.log_bytes);
+    quorum->step_us = now_us + QUORUM_STEP_US;
+    quorum_links_step(quorum, now_us);
+    quorum_bootstrap_step(quorum, now_us);
+    quorum_proposals_step(quorum, now_us);
+    if (quorum->running) {
+        quorum_restored_step(quorum, now_us);
+        quorum_voters_step(quorum);
+        sti_metric_set(quorum->metrics.term, raft_current_term(&quorum->raft));
+        sti_metric_set(quorum->metrics.log_bytes, quorum->io.log_bytes);
     }
 }
 
-static void arm_timer(struct mra *mra)
+static void arm_timer(struct quorum *quorum)
 {
-    const struct sti_host *host = mra->host;
-    uint64_t due_us = mra->step_us;
-    if (mra->running) {
-        uint64_t raft_us = mra_io_due_ms(&mra->io) * 1000u;
+    const struct sti_host *host = quorum->host;
+    uint64_t due_us = quorum->step_us;
+    if (quorum->running) {
+        uint64_t raft_us = quorum_io_due_ms(&quorum->io) * 1000u;
         due_us = MIN(due_us, raft_us);
     }
-    if (mra->election_us != 0 && mra->election_us < due_us) {
-        due_us = mra->election_us;
+    if (quorum->election_us != 0 && quorum->election_us < due_us) {
+        due_us = quorum->election_us;
     }
-    if (mra->armed &&
-        (mra->timer.due_us <= due_us || !host->timer_cancel(host->ctx, &mra->timer))) {
+    if (quorum->armed &&
+        (quorum->timer.due_us <= due_us || !host->timer_cancel(host->ctx, &quorum->timer))) {
         return;
     }
-    if (!mra->armed) {
-        mra->armed = true;
-        mra_work_begin(mra);
+    if (!quorum->armed) {
+        quorum->armed = true;
+        quorum_work_begin(quorum);
     }
-    host->timer_arm(host->ctx, &mra->timer, due_us);
+    host->timer_arm(host->ctx, &quorum->timer, due_us);
 }
 
 static void on_timer(struct sti_task *task)
 {
-    struct mra *mra = STI_CONTAINER_OF(task, struct mra, timer.task);
-    uint64_t now_us = sti_now_us(mra->host);
-    mra->armed = false;
-    if (!mra->closing) {
-        if (mra->election_us != 0 && mra->election_us <= now_us) {
-            mra->election_us = 0;
-            mra_io_leader_gone(&mra->io, mra->lost_leader);
+    struct quorum *quorum = STI_CONTAINER_OF(task, struct quorum, timer.task);
+    uint64_t now_us = sti_now_us(quorum->host);
+    quorum->armed = false;
+    if (!quorum->closing) {
+        if (quorum->election_us != 0 && quorum->election_us <= now_us) {
+            quorum->election_us = 0;
+            quorum_io_leader_gone(&quorum->io, quorum->lost_leader);
         }
-        if (mra->running && now_us / 1000u >= mra_io_due_ms(&mra->io)) {
-            mra_io_tick(&mra->io);
+        if (quorum->running && now_us / 1000u >= quorum_io_due_ms(&quorum->io)) {
+            quorum_io_tick(&quorum->io);
         }
-        if (now_us >= mra->step_us) {
-            step(mra, now_us);
+        if (now_us >= quorum->step_us) {
+            step(quorum, now_us);
         }
     }
-    mra_run_due_work(mra);
-    mra_work_end(mra);
+    quorum_run_due_work(quorum);
+    quorum_work_end(quorum);
 }
 
-void mra_run_due_work(struct mra *mra)
+void quorum_run_due_work(struct quorum *quorum)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
-    if (mra->running) {
-        mra_io_run_callbacks(&mra->raft);
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
+    if (quorum->running) {
+        quorum_io_run_callbacks(&quorum->raft);
     }
-    if (mra->running && !mra->closing) {
-        check_leadership(mra);
-        announce_commit(mra);
-        mra_proposals_flush(mra, sti_now_us(mra->host));
+    if (quorum->running && !quorum->closing) {
+        check_leadership(quorum);
+        announce_commit(quorum);
+        quorum_proposals_flush(quorum, sti_now_us(quorum->host));
     }
-    if (mra->running) {
-        mra_io_start(&mra->io);
+    if (quorum->running) {
+        quorum_io_start(&quorum->io);
     }
-    if (!mra->closing) {
-        arm_timer(mra);
+    if (!quorum->closing) {
+        arm_timer(quorum);
     }
 }
 
 /* ---- opening --------------------------------------------------------------------------------- */
 
-static void io_event_run(struct mra *mra, struct mra_event *event)
+static void io_event_run(struct quorum *quorum, struct quorum_event *event)
 {
     (void)event;
-    mra_io_done(&mra->io);
+    quorum_io_done(&quorum->io);
 }
 
 /* @thread disk strand */
 static void io_done(void *ctx)
 {
-    struct mra *mra = ctx;
-    mra_post(mra, &mra->io_event, io_event_run);
+    struct quorum *quorum = ctx;
+    quorum_post(quorum, &quorum->io_event, io_event_run);
 }
 
-int mra_start_raft(struct mra *mra, struct sti_err *err)
+int quorum_start_raft(struct quorum *quorum, struct sti_err *err)
 {
-    STI_ASSERT(!mra->running);
-    const struct mra_conf *conf = mra->conf;
+    STI_ASSERT(!quorum->running);
+    const struct quorum_conf *conf = quorum->conf;
     char address[24];
-    mra->self.raft_id = mra->stored.raft_id;
-    memcpy(mra->self.cluster_id, mra->stored.cluster_id, sizeof mra->self.cluster_id);
-    mra_io_init(&mra->io, mra->host, &mra->journal, &mra->disk, &mra->stored);
-    mra->io.send = mra_send;
-    mra->io.done = io_done;
-    mra->io.ctx = mra;
-    mra_fsm_init(mra);
-    (void)snprintf(address, sizeof address, "%" PRIu64, mra->self.raft_id);
-    int rv = raft_init(&mra->raft, &mra->io.base, &mra->raft_fsm, mra->self.raft_id, address);
+    quorum->self.raft_id = quorum->stored.raft_id;
+    memcpy(quorum->self.cluster_id, quorum->stored.cluster_id, sizeof quorum->self.cluster_id);
+    quorum_io_init(&quorum->io, quorum->host, &quorum->journal, &quorum->disk, &quorum->stored);
+    quorum->io.send = quorum_send;
+    quorum->io.done = io_done;
+    quorum->io.ctx = quorum;
+    quorum_fsm_init(quorum);
+    (void)snprintf(address, sizeof address, "%" PRIu64, quorum->self.raft_id);
+    int rv = raft_init(&quorum->raft, &quorum->io.base, &quorum->raft_fsm, quorum->self.raft_id,
+                       address);
     if (rv == 0) {
-        raft_set_election_timeout(&mra->raft, (unsigned)conf->election_timeout_ms);
-        raft_set_heartbeat_timeout(&mra->raft, (unsigned)conf->heartbeat_ms);
-        raft_set_install_snapshot_timeout(&mra->raft, 10u * (unsigned)conf->election_timeout_ms);
-        raft_set_pre_vote(&mra->raft, true);
-        raft_set_capacity_threshold(&mra->raft, 0);
-        raft_set_max_inflight_entries(&mra->raft, INFLIGHT_MAX);
-        raft_set_snapshot_threshold(&mra->raft, (unsigned)conf->snapshot_log_entries);
-        raft_set_snapshot_trailing(&mra->raft, INFLIGHT_MAX);
-        rv = raft_start(&mra->raft);
+        raft_set_election_timeout(&quorum->raft, (unsigned)conf->election_timeout_ms);
+        raft_set_heartbeat_timeout(&quorum->raft, (unsigned)conf->heartbeat_ms);
+        raft_set_install_snapshot_timeout(&quorum->raft, 10u * (unsigned)conf->election_timeout_ms);
+        raft_set_pre_vote(&quorum->raft, true);
+        raft_set_capacity_threshold(&quorum->raft, 0);
+        raft_set_max_inflight_entries(&quorum->raft, INFLIGHT_MAX);
+        raft_set_snapshot_threshold(&quorum->raft, (unsigned)conf->snapshot_log_entries);
+        raft_set_snapshot_trailing(&quorum->raft, INFLIGHT_MAX);
+        rv = raft_start(&quorum->raft);
     }
-    mra_stored_fini(&mra->stored);
-    mra->io.stored = NULL;
+    quorum_stored_fini(&quorum->stored);
+    quorum->io.stored = NULL;
     if (rv == 0) {
-        mra->running = true;
-        mra->heard_us = sti_now_us(mra->host);
-        mra_publish(mra);
+        quorum->running = true;
+        quorum->heard_us = sti_now_us(quorum->host);
+        quorum_publish(quorum);
         return STI_OK;
     }
-    if (mra->failure.code != STI_OK) {
-        *err = mra->failure;
-        return mra->failure.code;
+    if (quorum->failure.code != STI_OK) {
+        *err = quorum->failure;
+        return quorum->failure.code;
     }
     return sti_err_set(err, rv == RAFT_NOMEM ? STI_E_NO_MEMORY : STI_E_DATA_LOSS,
-                       "%s: cannot start C-Raft: %s", mra->host->instance, raft_errmsg(&mra->raft));
+                       "%s: cannot start C-Raft: %s", quorum->host->instance,
+                       raft_errmsg(&quorum->raft));
 }
 
-static void on_opened(struct mra *mra, struct mra_event *event)
+static void on_opened(struct quorum *quorum, struct quorum_event *event)
 {
-    const struct sti_node *node = mra->host->node;
+    const struct sti_node *node = quorum->host->node;
     (void)event;
     for (uint32_t i = 0; i < node->cluster_count; i++) {
-        (void)mra_link_connect(mra, node->cluster[i], true);
+        (void)quorum_link_connect(quorum, node->cluster[i], true);
     }
-    mra->step_us = sti_now_us(mra->host);
+    quorum->step_us = sti_now_us(quorum->host);
 }
 
 /* Start C-Raft if the folder belongs to a member. With an empty folder, create a cluster now if
  * node.cluster is empty; otherwise bootstrap.c finds one later. */
-static int start_member(struct mra *mra, struct sti_err *err)
+static int start_member(struct quorum *quorum, struct sti_err *err)
 {
-    const struct sti_host *host = mra->host;
+    const struct sti_host *host = quorum->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
-    if (mra->stored.raft_id == 0) {
+    if (quorum->stored.raft_id == 0) {
         host->cluster_id(host->ctx, cluster_id);
-        int rc =
-            host->node->cluster_count > 0 ? STI_OK : mra_bootstrap_single(mra, cluster_id, err);
+        int rc = host->node->cluster_count > 0 ? STI_OK
+                                               : quorum_bootstrap_single(quorum, cluster_id, err);
         if (rc != STI_OK || host->node->cluster_count > 0) {
             return rc;
         }
     }
-    int rc = host->cluster_join(host->ctx, mra->stored.cluster_id, err);
+    int rc = host->cluster_join(host->ctx, quorum->stored.cluster_id, err);
     if (rc != STI_OK) {
         return rc;
     }
-    uint64_t entries = mra->stored.count;
-    rc = mra_start_raft(mra, err);
+    uint64_t entries = quorum->stored.count;
+    rc = quorum_start_raft(quorum, err);
     if (rc == STI_OK) {
         sti_log(host, STI_LOG_INFO, "metadata_open", "read the cluster's metadata",
-                STI_F_STR("cluster_id", mra->self.cluster_id),
-                STI_F_UINT("raft_id", mra->self.raft_id), STI_F_UINT("snapshot_index", mra->index),
-                STI_F_UINT("entries", entries));
-        mra_restored_open(mra);
+                STI_F_STR("cluster_id", quorum->self.cluster_id),
+                STI_F_UINT("raft_id", quorum->self.raft_id),
+                STI_F_UINT("snapshot_index", quorum->index), STI_F_UINT("entries", entries));
+        quorum_restored_open(quorum);
     }
     return rc;
 }
@@ -372,15 +374,15 @@ static int start_member(struct mra *mra, struct sti_err *err)
  * id, as after a disk replacement, because it has lost its votes. It keeps its cluster id, so it
  * never creates another cluster.
  * @param err  in: describes the corruption */
-static int quarantine_folder(const struct mra *mra, struct sti_err *err)
+static int quarantine_folder(const struct quorum *quorum, struct sti_err *err)
 {
-    const struct sti_host *host = mra->host;
+    const struct sti_host *host = quorum->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1], *to = NULL;
     host->cluster_id(host->ctx, cluster_id);
     if (host->node->cluster_count < 2 || cluster_id[0] == '\0') {
         return STI_E_DATA_LOSS;
     }
-    char *from = mdc_path_join(host->node->data_dir, host->instance);
+    char *from = metalog_path_join(host->node->data_dir, host->instance);
     if (from == NULL || asprintf(&to, "%s.damaged-%" PRId64, from, (int64_t)sti_now_ms(host)) < 0) {
         free(from);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", host->instance);
@@ -397,31 +399,31 @@ static int quarantine_folder(const struct mra *mra, struct sti_err *err)
     return rc;
 }
 
-int mra_open_journal(struct mra *mra, struct sti_err *err)
+int quorum_open_journal(struct quorum *quorum, struct sti_err *err)
 {
-    const struct sti_host *host = mra->host;
-    return mra_journal_open(&mra->journal, host->node->data_dir, host->instance,
-                            (uint64_t)mra->conf->log_reserve_bytes, &mra->stored, err);
+    const struct sti_host *host = quorum->host;
+    return quorum_journal_open(&quorum->journal, host->node->data_dir, host->instance,
+                               (uint64_t)quorum->conf->log_reserve_bytes, &quorum->stored, err);
 }
 
-static int open_folder(struct mra *mra, struct sti_err *err)
+static int open_folder(struct quorum *quorum, struct sti_err *err)
 {
-    const struct sti_host *host = mra->host;
+    const struct sti_host *host = quorum->host;
     struct sti_peer_info info = {.struct_size = sizeof info};
-    int rc = sti_peer_of(&mra->peer)->info(mra->peer.self, &info, err);
+    int rc = sti_peer_of(&quorum->peer)->info(quorum->peer.self, &info, err);
     if (rc != STI_OK) {
         return rc;
     }
-    mra->self.node_id = host->node->node_id;
-    mra->listed = host->node->cluster_count == 0;
-    (void)snprintf(mra->self.disk_id, sizeof mra->self.disk_id, "%s", host->node->disk_id);
-    (void)snprintf(mra->self.address, sizeof mra->self.address, "%s", info.address);
-    rc = mra_open_journal(mra, err);
-    if (rc == STI_E_DATA_LOSS && (rc = quarantine_folder(mra, err)) == STI_OK) {
-        rc = mra_open_journal(mra, err);
+    quorum->self.node_id = host->node->node_id;
+    quorum->listed = host->node->cluster_count == 0;
+    (void)snprintf(quorum->self.disk_id, sizeof quorum->self.disk_id, "%s", host->node->disk_id);
+    (void)snprintf(quorum->self.address, sizeof quorum->self.address, "%s", info.address);
+    rc = quorum_open_journal(quorum, err);
+    if (rc == STI_E_DATA_LOSS && (rc = quarantine_folder(quorum, err)) == STI_OK) {
+        rc = quorum_open_journal(quorum, err);
     }
     if (rc == STI_OK) {
-        rc = mra_recover(mra, err);
+        rc = quorum_recover(quorum, err);
     }
     if (rc == STI_E_DATA_LOSS) {
         sti_log(host, STI_LOG_ERROR, "metadata_damaged",
@@ -432,113 +434,113 @@ static int open_folder(struct mra *mra, struct sti_err *err)
     return rc;
 }
 
-int mra_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, struct sti_err *err)
+int quorum_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, struct sti_err *err)
 {
-    struct mra *mra = self;
-    const struct sti_host *host = mra->host;
+    struct quorum *quorum = self;
+    const struct sti_host *host = quorum->host;
     struct sti_err local;
     sti_err_clear(&local);
-    pthread_mutex_lock(&mra->mu);
-    bool was_opened = mra->phase != MRA_NEW;
-    pthread_mutex_unlock(&mra->mu);
+    pthread_mutex_lock(&quorum->mu);
+    bool was_opened = quorum->phase != QUORUM_NEW;
+    pthread_mutex_unlock(&quorum->mu);
     if (was_opened) {
         return sti_err_set(err, STI_E_PRECONDITION, "%s: it is open already", host->instance);
     }
-    mra->fsm = fsm;
-    mra->fsm_ctx = fsm_ctx;
-    int rc = open_folder(mra, &local);
+    quorum->fsm = fsm;
+    quorum->fsm_ctx = fsm_ctx;
+    int rc = open_folder(quorum, &local);
     if (rc == STI_OK) {
-        host->strand_init(host->ctx, &mra->disk);
-        mra->timer.strand = host->urgent;
-        rc = start_member(mra, &local);
+        host->strand_init(host->ctx, &quorum->disk);
+        quorum->timer.strand = host->urgent;
+        rc = start_member(quorum, &local);
     }
     if (rc == STI_OK) {
-        rc = mra_serve(mra, &local);
+        rc = quorum_serve(quorum, &local);
     }
     if (rc != STI_OK) {
-        mra_stored_fini(&mra->stored);
-        mra_journal_close(&mra->journal);
+        quorum_stored_fini(&quorum->stored);
+        quorum_journal_close(&quorum->journal);
         if (err != NULL) {
             *err = local;
         }
         return rc;
     }
-    pthread_mutex_lock(&mra->mu);
-    mra->phase = MRA_OPEN;
-    pthread_mutex_unlock(&mra->mu);
-    mra_post(mra, &mra->opened_event, on_opened);
+    pthread_mutex_lock(&quorum->mu);
+    quorum->phase = QUORUM_OPEN;
+    pthread_mutex_unlock(&quorum->mu);
+    quorum_post(quorum, &quorum->opened_event, on_opened);
     return STI_OK;
 }
 
 /* ---- requests of the broker ------------------------------------------------------------------ */
 
 struct request {
-    struct mra_event event;
+    struct quorum_event event;
     uint64_t raft_id;
 };
 
-static void resign_run(struct mra *mra, struct mra_event *event)
+static void resign_run(struct quorum *quorum, struct quorum_event *event)
 {
-    if (!mra->closing && mra_leads(mra)) {
-        mra_transfer(mra);
+    if (!quorum->closing && quorum_leads(quorum)) {
+        quorum_transfer(quorum);
     }
     free(event);
 }
 
-void mra_resign(void *self)
+void quorum_resign(void *self)
 {
-    struct mra *mra = self;
+    struct quorum *quorum = self;
     struct request *request = malloc(sizeof *request);
-    pthread_mutex_lock(&mra->mu);
-    bool leads = mra->phase == MRA_OPEN && mra->leads;
-    mra->in_flight += leads;
-    pthread_mutex_unlock(&mra->mu);
+    pthread_mutex_lock(&quorum->mu);
+    bool leads = quorum->phase == QUORUM_OPEN && quorum->leads;
+    quorum->in_flight += leads;
+    pthread_mutex_unlock(&quorum->mu);
     if (leads && request != NULL) {
-        mra_post(mra, &request->event, resign_run);
+        quorum_post(quorum, &request->event, resign_run);
         request = NULL;
     }
     if (leads) {
-        mra_work_end(mra);
+        quorum_work_end(quorum);
     }
     free(request);
 }
 
-static void remove_run(struct mra *mra, struct mra_event *event)
+static void remove_run(struct quorum *quorum, struct quorum_event *event)
 {
     struct request *request = (struct request *)(void *)event;
-    struct buffer out = MRA_BUFFER;
+    struct buffer out = QUORUM_BUFFER;
     buffer_put64(&out, request->raft_id);
-    if (!mra->closing) {
-        mra_propose_internal(mra, MRA_LEAVE, out.data, out.len);
+    if (!quorum->closing) {
+        quorum_propose_internal(quorum, QUORUM_LEAVE, out.data, out.len);
     }
-    mra_buffer_fini(&out);
+    quorum_buffer_fini(&out);
     free(request);
 }
 
-int mra_remove(void *self, int32_t node_id, struct sti_err *err)
+int quorum_remove(void *self, int32_t node_id, struct sti_err *err)
 {
-    struct mra *mra = self;
+    struct quorum *quorum = self;
     struct request *request = malloc(sizeof *request);
     unsigned voters = 0;
-    const struct mra_member *target = NULL;
+    const struct quorum_member *target = NULL;
     int rc = STI_OK;
     if (request == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to remove node %d", (int)node_id);
     }
-    pthread_mutex_lock(&mra->mu);
-    for (size_t i = 0; i < mra->view.count; i++) {
-        const struct mra_member *member = &mra->view.items[i];
+    pthread_mutex_lock(&quorum->mu);
+    for (size_t i = 0; i < quorum->view.count; i++) {
+        const struct quorum_member *member = &quorum->view.items[i];
         voters += member->role == RAFT_VOTER && member->identity.node_id != node_id;
         if (member->identity.node_id == node_id) {
             target = member;
         }
     }
-    if (mra->phase != MRA_OPEN || !mra->leads) {
+    if (quorum->phase != QUORUM_OPEN || !quorum->leads) {
         rc = sti_err_set(err, STI_E_NOT_CONTROLLER, "this node does not lead the metadata");
     } else if (target == NULL) {
         rc = sti_err_set(err, STI_E_NOT_FOUND, "node %d is not a member of the cluster",
                          (int)node_id);
-    } else if (target->identity.raft_id == mra->self.raft_id) {
+    } else if (target->identity.raft_id == quorum->self.raft_id) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
                          "node %d leads the metadata; transfer the leadership first", (int)node_id);
     } else if (target->role == RAFT_VOTER && voters < 2) {
@@ -547,12 +549,12 @@ int mra_remove(void *self, int32_t node_id, struct sti_err *err)
                          (int)node_id);
     } else {
         request->raft_id = target->identity.raft_id;
-        mra->in_flight++;
+        quorum->in_flight++;
     }
-    pthread_mutex_unlock(&mra->mu);
+    pthread_mutex_unlock(&quorum->mu);
     if (rc == STI_OK) {
-        mra_post(mra, &request->event, remove_run);
-        mra_work_end(mra);
+        quorum_post(quorum, &request->event, remove_run);
+        quorum_work_end(quorum);
     } else {
         free(request);
     }
@@ -563,113 +565,113 @@ int mra_remove(void *self, int32_t node_id, struct sti_err *err)
 
 static void on_raft_closed(struct raft *raft)
 {
-    struct mra *mra = STI_CONTAINER_OF(raft, struct mra, raft);
-    mra->running = false;
-    pthread_mutex_lock(&mra->mu);
-    mra->ended = true;
-    pthread_cond_broadcast(&mra->changed);
-    pthread_mutex_unlock(&mra->mu);
+    struct quorum *quorum = STI_CONTAINER_OF(raft, struct quorum, raft);
+    quorum->running = false;
+    pthread_mutex_lock(&quorum->mu);
+    quorum->ended = true;
+    pthread_cond_broadcast(&quorum->changed);
+    pthread_mutex_unlock(&quorum->mu);
 }
 
-static void close_run(struct mra *mra, struct mra_event *event)
+static void close_run(struct quorum *quorum, struct quorum_event *event)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
-    const struct sti_host *host = mra->host;
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
+    const struct sti_host *host = quorum->host;
     (void)event;
-    mra->closing = true;
-    if (mra->armed && host->timer_cancel(host->ctx, &mra->timer)) {
-        mra->armed = false;
-        mra_work_end(mra);
+    quorum->closing = true;
+    if (quorum->armed && host->timer_cancel(host->ctx, &quorum->timer)) {
+        quorum->armed = false;
+        quorum_work_end(quorum);
     }
-    mra_proposals_fail_all(mra);
-    if (mra->running) {
-        raft_close(&mra->raft, on_raft_closed);
+    quorum_proposals_fail_all(quorum);
+    if (quorum->running) {
+        raft_close(&quorum->raft, on_raft_closed);
     } else {
-        on_raft_closed(&mra->raft);
+        on_raft_closed(&quorum->raft);
     }
 }
 
 static void strand_end_run(struct sti_task *task)
 {
-    struct mra *mra = STI_CONTAINER_OF(task, struct mra, strand_end_task);
-    mra->host->strand_fini(mra->host->ctx, &mra->disk);
-    mra_work_end(mra);
+    struct quorum *quorum = STI_CONTAINER_OF(task, struct quorum, strand_end_task);
+    quorum->host->strand_fini(quorum->host->ctx, &quorum->disk);
+    quorum_work_end(quorum);
 }
 
-static bool has_ended(const struct mra *mra)
+static bool has_ended(const struct quorum *quorum)
 {
-    STI_ASSERT_LOCKED(&mra->mu);
-    return mra->ended;
+    STI_ASSERT_LOCKED(&quorum->mu);
+    return quorum->ended;
 }
 
-static bool is_idle(const struct mra *mra)
+static bool is_idle(const struct quorum *quorum)
 {
-    STI_ASSERT_LOCKED(&mra->mu);
-    return mra->in_flight == 0;
+    STI_ASSERT_LOCKED(&quorum->mu);
+    return quorum->in_flight == 0;
 }
 
 /* Wait until `reached` is true. End the process after CLOSE_MS. */
-static void wait_for(struct mra *mra, bool (*reached)(const struct mra *mra))
+static void wait_for(struct quorum *quorum, bool (*reached)(const struct quorum *quorum))
 {
     struct timespec until;
     int rc = 0;
     (void)clock_gettime(CLOCK_MONOTONIC, &until);
     until.tv_sec += CLOSE_MS / 1000;
-    pthread_mutex_lock(&mra->mu);
-    while (!reached(mra) && rc == 0) {
-        rc = pthread_cond_clockwait(&mra->changed, &mra->mu, CLOCK_MONOTONIC, &until);
+    pthread_mutex_lock(&quorum->mu);
+    while (!reached(quorum) && rc == 0) {
+        rc = pthread_cond_clockwait(&quorum->changed, &quorum->mu, CLOCK_MONOTONIC, &until);
     }
-    bool ok = reached(mra);
-    pthread_mutex_unlock(&mra->mu);
+    bool ok = reached(quorum);
+    pthread_mutex_unlock(&quorum->mu);
     if (!ok) {
-        sti_log(mra->host, STI_LOG_ERROR, "metadata_not_closed",
+        sti_log(quorum->host, STI_LOG_ERROR, "metadata_not_closed",
                 "the disk does not respond; the process ends without waiting for it");
         _exit(EXIT_FAILURE);
     }
 }
 
-void mra_close(void *self)
+void quorum_close(void *self)
 {
-    struct mra *mra = self;
-    const struct sti_host *host = mra->host;
-    const struct sti_peer *peer = sti_peer_of(&mra->peer);
-    struct mra_event event;
-    pthread_mutex_lock(&mra->mu);
-    bool was_open = mra->phase == MRA_OPEN;
+    struct quorum *quorum = self;
+    const struct sti_host *host = quorum->host;
+    const struct sti_peer *peer = sti_peer_of(&quorum->peer);
+    struct quorum_event event;
+    pthread_mutex_lock(&quorum->mu);
+    bool was_open = quorum->phase == QUORUM_OPEN;
     if (was_open) {
-        mra->phase = MRA_CLOSING;
+        quorum->phase = QUORUM_CLOSING;
     }
-    pthread_mutex_unlock(&mra->mu);
+    pthread_mutex_unlock(&quorum->mu);
     if (!was_open) {
         return;
     }
-    (void)peer->withdraw(mra->peer.self, MRA_SERVICE, NULL);
-    mra_post(mra, &event, close_run);
-    wait_for(mra, has_ended);
-    for (struct mra_link *link = mra->links; link != NULL; link = link->next) {
+    (void)peer->withdraw(quorum->peer.self, QUORUM_SERVICE, NULL);
+    quorum_post(quorum, &event, close_run);
+    wait_for(quorum, has_ended);
+    for (struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         peer->hang_up(link->connection);
     }
-    mra_work_begin(mra);
-    host->strand_post(host->ctx, &mra->disk, &mra->strand_end_task);
-    wait_for(mra, is_idle);
-    pthread_mutex_lock(&mra->mu);
-    STI_ASSERT(mra->pending == 0 && list_is_empty(&mra->inbox));
-    mra->phase = MRA_CLOSED;
-    pthread_mutex_unlock(&mra->mu);
-    while (mra->links != NULL) {
-        struct mra_link *next = mra->links->next;
-        raft_free(mra->links);
-        mra->links = next;
+    quorum_work_begin(quorum);
+    host->strand_post(host->ctx, &quorum->disk, &quorum->strand_end_task);
+    wait_for(quorum, is_idle);
+    pthread_mutex_lock(&quorum->mu);
+    STI_ASSERT(quorum->pending == 0 && list_is_empty(&quorum->inbox));
+    quorum->phase = QUORUM_CLOSED;
+    pthread_mutex_unlock(&quorum->mu);
+    while (quorum->links != NULL) {
+        struct quorum_link *next = quorum->links->next;
+        raft_free(quorum->links);
+        quorum->links = next;
     }
-    mra_journal_close(&mra->journal);
+    quorum_journal_close(&quorum->journal);
 }
 
 /* ---- memory ---------------------------------------------------------------------------------- */
 
-static void metrics_init(struct mra *mra)
+static void metrics_init(struct quorum *quorum)
 {
-    const struct sti_host *host = mra->host;
-    struct mra_metrics *f = &mra->metrics;
+    const struct sti_host *host = quorum->host;
+    struct quorum_metrics *f = &quorum->metrics;
     f->commands = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_metadata_commands_total",
                                NULL, "Cluster commands committed.");
     f->refused = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_metadata_refused_total",
@@ -689,36 +691,36 @@ static void metrics_init(struct mra *mra)
                                    "Time to write and sync one group of cluster commands.");
 }
 
-int mra_new(struct mra **out, const struct sti_host *host, const struct mra_conf *conf,
-            struct sti_err *err)
+int quorum_new(struct quorum **out, const struct sti_host *host, const struct quorum_conf *conf,
+               struct sti_err *err)
 {
-    struct mra *mra = calloc(1, sizeof *mra);
-    *out = mra;
-    if (mra == NULL) {
+    struct quorum *quorum = calloc(1, sizeof *quorum);
+    *out = quorum;
+    if (quorum == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory to create it", host->instance);
     }
-    mra->host = host;
-    mra->conf = conf;
-    mra->leader = -1;
-    mra->parts = MRA_BUFFER;
-    mra->journal = (struct mra_journal){.dir_fd = -1, .log = {.fd = -1}};
-    mra->timer.task.run = on_timer;
-    mra->strand_end_task.run = strand_end_run;
-    (void)pthread_mutex_init(&mra->mu, NULL);
-    (void)pthread_cond_init(&mra->changed, NULL);
-    host->random(host->ctx, &mra->proposals.session, sizeof mra->proposals.session);
-    metrics_init(mra);
+    quorum->host = host;
+    quorum->conf = conf;
+    quorum->leader = -1;
+    quorum->parts = QUORUM_BUFFER;
+    quorum->journal = (struct quorum_journal){.dir_fd = -1, .log = {.fd = -1}};
+    quorum->timer.task.run = on_timer;
+    quorum->strand_end_task.run = strand_end_run;
+    (void)pthread_mutex_init(&quorum->mu, NULL);
+    (void)pthread_cond_init(&quorum->changed, NULL);
+    host->random(host->ctx, &quorum->proposals.session, sizeof quorum->proposals.session);
+    metrics_init(quorum);
     return STI_OK;
 }
 
-void mra_free(void *self)
+void quorum_free(void *self)
 {
-    struct mra *mra = self;
-    mra_members_fini(&mra->members);
-    mra_members_fini(&mra->view);
-    mra_buffer_fini(&mra->parts);
-    raft_free(mra->starts.others);
-    (void)pthread_cond_destroy(&mra->changed);
-    (void)pthread_mutex_destroy(&mra->mu);
-    free(mra);
+    struct quorum *quorum = self;
+    quorum_members_fini(&quorum->members);
+    quorum_members_fini(&quorum->view);
+    quorum_buffer_fini(&quorum->parts);
+    raft_free(quorum->starts.others);
+    (void)pthread_cond_destroy(&quorum->changed);
+    (void)pthread_mutex_destroy(&quorum->mu);
+    free(quorum);
 }

@@ -19,98 +19,98 @@ enum {
     TRAILING_BYTES = 4 * 1024 * 1024 /* log kept after a snapshot, for followers that lag */
 };
 
-static struct mra *mra_of(const struct raft_fsm *raft_fsm)
+static struct quorum *quorum_of(const struct raft_fsm *raft_fsm)
 {
     return raft_fsm->data;
 }
 
 /* Log the error and end the process, because the state would differ from the log. */
-static _Noreturn void die(struct mra *mra, const char *what, const struct sti_err *err)
+static _Noreturn void die(struct quorum *quorum, const char *what, const struct sti_err *err)
 {
-    sti_log(mra->host, STI_LOG_ERROR, "metadata_not_applied", what, STI_F_UINT("index", mra->index),
-            STI_F_STR("cause", err->msg));
+    sti_log(quorum->host, STI_LOG_ERROR, "metadata_not_applied", what,
+            STI_F_UINT("index", quorum->index), STI_F_STR("cause", err->msg));
     _exit(EXIT_FAILURE);
 }
 
-void mra_publish(struct mra *mra)
+void quorum_publish(struct quorum *quorum)
 {
     raft_id leader = 0;
     const char *address;
-    if (mra->running) {
-        raft_leader(&mra->raft, &leader, &address);
+    if (quorum->running) {
+        raft_leader(&quorum->raft, &leader, &address);
     }
-    for (size_t i = 0; i < mra->members.count; i++) {
-        struct mra_member *member = &mra->members.items[i];
-        member->role = mra_role_of(mra, member->identity.raft_id);
+    for (size_t i = 0; i < quorum->members.count; i++) {
+        struct quorum_member *member = &quorum->members.items[i];
+        member->role = quorum_role_of(quorum, member->identity.raft_id);
     }
-    const struct mra_member *leads = mra_member_of(&mra->members, leader);
-    pthread_mutex_lock(&mra->mu);
-    mra->leads = mra->reported_term != 0;
-    mra->term = mra->running ? raft_current_term(&mra->raft) : 0;
-    mra->leader = leader != 0 && leader == mra->self.raft_id ? mra->self.node_id
-                  : leads == NULL                            ? -1
-                                                             : leads->identity.node_id;
-    mra_members_copy(&mra->view, &mra->members);
-    pthread_mutex_unlock(&mra->mu);
+    const struct quorum_member *leads = quorum_member_of(&quorum->members, leader);
+    pthread_mutex_lock(&quorum->mu);
+    quorum->leads = quorum->reported_term != 0;
+    quorum->term = quorum->running ? raft_current_term(&quorum->raft) : 0;
+    quorum->leader = leader != 0 && leader == quorum->self.raft_id ? quorum->self.node_id
+                     : leads == NULL                               ? -1
+                                                                   : leads->identity.node_id;
+    quorum_members_copy(&quorum->view, &quorum->members);
+    pthread_mutex_unlock(&quorum->mu);
 }
 
 /* ---- entries --------------------------------------------------------------------------------- */
 
-static void notify_recovered(struct mra *mra)
+static void notify_recovered(struct quorum *quorum)
 {
     struct sti_err err;
-    mra->index++;
-    if (STI_HAS(mra->fsm, recovered) &&
-        mra->fsm->recovered(mra->fsm_ctx, mra->index, &err) != STI_OK) {
-        die(mra, "the recovery of the cluster could not be stored", &err);
+    quorum->index++;
+    if (STI_HAS(quorum->fsm, recovered) &&
+        quorum->fsm->recovered(quorum->fsm_ctx, quorum->index, &err) != STI_OK) {
+        die(quorum, "the recovery of the cluster could not be stored", &err);
     }
 }
 
-static void apply_internal(struct mra *mra, enum mra_item_kind kind, struct cursor *in,
+static void apply_internal(struct quorum *quorum, enum quorum_item_kind kind, struct cursor *in,
                            uint64_t term)
 {
-    struct mra_identity identity;
-    struct mra_member *member;
+    struct quorum_identity identity;
+    struct quorum_member *member;
     switch (kind) {
-    case MRA_LEAD:
-        if (cursor_get64(in) == mra->self.raft_id) {
-            mra->ready_term = term;
+    case QUORUM_LEAD:
+        if (cursor_get64(in) == quorum->self.raft_id) {
+            quorum->ready_term = term;
         }
         return;
-    case MRA_JOIN:
-        mra_identity_get(in, &identity);
+    case QUORUM_JOIN:
+        quorum_identity_get(in, &identity);
         if (!in->failed) {
-            mra_members_join(&mra->members, &identity);
+            quorum_members_join(&quorum->members, &identity);
         }
         break;
-    case MRA_LEAVE:
-        member = mra_member_of(&mra->members, cursor_get64(in));
+    case QUORUM_LEAVE:
+        member = quorum_member_of(&quorum->members, cursor_get64(in));
         if (member != NULL) {
             member->leaving = true;
         }
         break;
-    case MRA_REMOVE:
-        mra_members_remove(&mra->members, cursor_get64(in));
+    case QUORUM_REMOVE:
+        quorum_members_remove(&quorum->members, cursor_get64(in));
         break;
-    case MRA_SOLE_MEMBER:
-        mra_identity_get(in, &identity);
-        mra->members.count = 0;
-        mra_members_join(&mra->members, &identity);
-        notify_recovered(mra);
+    case QUORUM_SOLE_MEMBER:
+        quorum_identity_get(in, &identity);
+        quorum->members.count = 0;
+        quorum_members_join(&quorum->members, &identity);
+        notify_recovered(quorum);
         break;
     default: {
         struct sti_err err;
         (void)sti_err_set(&err, STI_E_UNSUPPORTED, "an entry of kind %d", (int)kind);
-        die(mra, "an entry of a newer version; upgrade this node", &err);
+        die(quorum, "an entry of a newer version; upgrade this node", &err);
     }
     }
-    mra->step_us = 0; /* run the periodic work now: the members have changed */
-    mra_publish(mra);
+    quorum->step_us = 0; /* run the periodic work now: the members have changed */
+    quorum_publish(quorum);
 }
 
-static void apply_item(struct mra *mra, struct cursor *in, uint64_t term, uint64_t session)
+static void apply_item(struct quorum *quorum, struct cursor *in, uint64_t term, uint64_t session)
 {
-    enum mra_item_kind kind = (enum mra_item_kind)cursor_get8(in);
+    enum quorum_item_kind kind = (enum quorum_item_kind)cursor_get8(in);
     uint64_t number = cursor_get64(in);
     size_t len = cursor_get32(in);
     const uint8_t *data = cursor_get_bytes(in, len);
@@ -120,45 +120,47 @@ static void apply_item(struct mra *mra, struct cursor *in, uint64_t term, uint64
         return;
     }
     sti_err_clear(&err);
-    if (kind != MRA_COMMAND) {
+    if (kind != QUORUM_COMMAND) {
         struct cursor own = cursor_of_bytes(data, len);
-        apply_internal(mra, kind, &own, term);
-    } else if (mra->fsm->apply(mra->fsm_ctx, ++mra->index, data, len, &verdict, &err) != STI_OK) {
-        die(mra, "the broker could not apply a command of the cluster", &err);
+        apply_internal(quorum, kind, &own, term);
+    } else if (quorum->fsm->apply(quorum->fsm_ctx, ++quorum->index, data, len, &verdict, &err) !=
+               STI_OK) {
+        die(quorum, "the broker could not apply a command of the cluster", &err);
     }
-    if (session == mra->proposals.session) {
-        mra_proposals_applied(mra, number, mra->index, verdict, &err);
+    if (session == quorum->proposals.session) {
+        quorum_proposals_applied(quorum, number, quorum->index, verdict, &err);
     }
 }
 
 static int fsm_apply(struct raft_fsm *raft_fsm, const struct raft_buffer *buf, void **result)
 {
-    struct mra *mra = mra_of(raft_fsm);
+    struct quorum *quorum = quorum_of(raft_fsm);
     struct cursor in = cursor_of_bytes(buf->base, buf->len);
     uint8_t version = cursor_get8(&in);
     uint64_t term = cursor_get64(&in), session = cursor_get64(&in);
     uint32_t count = cursor_get32(&in);
     *result = NULL;
-    if (term > mra->applied_term) {
-        mra->applied_term = term;
-        mra_proposals_term(mra, term);
+    if (term > quorum->applied_term) {
+        quorum->applied_term = term;
+        quorum_proposals_term(quorum, term);
     }
     for (uint32_t i = 0; i < count && !in.failed; i++) {
-        apply_item(mra, &in, term, session);
+        apply_item(quorum, &in, term, session);
     }
     if (in.failed || version != 1) {
         struct sti_err err;
         (void)sti_err_set(&err, STI_E_DATA_LOSS, "an entry of version %u is malformed", version);
-        die(mra, "an entry of the cluster's log cannot be read", &err);
+        die(quorum, "an entry of the cluster's log cannot be read", &err);
     }
-    sti_metric_add(mra->metrics.commands, count);
-    sti_metric_set(mra->metrics.index, mra->index);
-    mra->applied_bytes += buf->len;
-    mra->applied_commands += count;
+    sti_metric_add(quorum->metrics.commands, count);
+    sti_metric_set(quorum->metrics.index, quorum->index);
+    quorum->applied_bytes += buf->len;
+    quorum->applied_commands += count;
     /* The time of a replay depends on the commands, and one entry can have many. */
-    if (mra->applied_bytes > (uint64_t)mra->conf->snapshot_log_bytes ||
-        mra->applied_commands > (uint64_t)MAX(mra->conf->snapshot_log_entries, MRA_GROUP_COUNT)) {
-        raft_set_snapshot_threshold(&mra->raft, 1); /* take a snapshot now */
+    if (quorum->applied_bytes > (uint64_t)quorum->conf->snapshot_log_bytes ||
+        quorum->applied_commands >
+            (uint64_t)MAX(quorum->conf->snapshot_log_entries, QUORUM_GROUP_COUNT)) {
+        raft_set_snapshot_threshold(&quorum->raft, 1); /* take a snapshot now */
     }
     return 0;
 }
@@ -172,92 +174,92 @@ static int sink_write(void *ctx, const void *data, size_t len, struct sti_err *e
     return STI_OK;
 }
 
-void mra_state_put(struct buffer *out, uint64_t index, uint64_t term,
-                   const struct mra_members *members)
+void quorum_state_put(struct buffer *out, uint64_t index, uint64_t term,
+                      const struct quorum_members *members)
 {
     buffer_put8(out, SNAPSHOT_VERSION);
     buffer_put64(out, index);
     buffer_put64(out, term);
-    mra_members_put(members, out);
+    quorum_members_put(members, out);
 }
 
 /* Return the number of entries to keep after a snapshot: fewer if they are large. */
-static unsigned trailing_count(const struct mra *mra)
+static unsigned trailing_count(const struct quorum *quorum)
 {
-    const struct raft *raft = &mra->raft;
+    const struct raft *raft = &quorum->raft;
     uint64_t count = raft->last_applied - raft->trail.snapshot.index + 1;
-    uint64_t fit = TRAILING_BYTES / (mra->applied_bytes / count + 1);
+    uint64_t fit = TRAILING_BYTES / (quorum->applied_bytes / count + 1);
     return (unsigned)MIN(MAX(fit, TRAILING_MIN), TRAILING_MAX);
 }
 
 static int fsm_snapshot(struct raft_fsm *raft_fsm, struct raft_buffer **bufs, unsigned *count)
 {
-    struct mra *mra = mra_of(raft_fsm);
-    const struct sti_host *host = mra->host;
-    struct buffer out = MRA_BUFFER;
+    struct quorum *quorum = quorum_of(raft_fsm);
+    const struct sti_host *host = quorum->host;
+    struct buffer out = QUORUM_BUFFER;
     const struct sti_metadata_sink sink = {.write = sink_write, .ctx = &out};
     struct sti_err err;
     uint64_t now_us = sti_now_us(host);
     /* Guard: the library may request a snapshot after it has applied a configuration change, but
      * before it marks it as committed. The old configuration in it could lead to two majorities. */
-    const struct raft *raft = &mra->raft;
+    const struct raft *raft = &quorum->raft;
     bool changes = raft->configuration_uncommitted_index != 0 &&
                    raft->configuration_uncommitted_index <= raft->last_applied;
-    if (changes || now_us < mra->snapshot_us) {
+    if (changes || now_us < quorum->snapshot_us) {
         return RAFT_BUSY; /* the library retries */
     }
-    mra->snapshot_us = now_us + SNAPSHOT_PAUSE_US;
-    mra_state_put(&out, mra->index, mra->applied_term, &mra->members);
-    int rc = mra->fsm->snapshot(mra->fsm_ctx, &sink, &err);
+    quorum->snapshot_us = now_us + SNAPSHOT_PAUSE_US;
+    quorum_state_put(&out, quorum->index, quorum->applied_term, &quorum->members);
+    int rc = quorum->fsm->snapshot(quorum->fsm_ctx, &sink, &err);
     if (rc != STI_OK) {
         sti_log(host, STI_LOG_WARN, "metadata_snapshot_failed",
                 "no snapshot of the cluster could be stored; the log keeps growing",
                 STI_F_STR("cause", err.msg));
-        mra_buffer_fini(&out);
+        quorum_buffer_fini(&out);
         return RAFT_INVALID;
     }
-    raft_set_snapshot_trailing(&mra->raft, trailing_count(mra));
-    raft_set_snapshot_threshold(&mra->raft, (unsigned)mra->conf->snapshot_log_entries);
-    mra->applied_bytes = mra->applied_commands = 0;
-    sti_metric_add(mra->metrics.snapshots, 1);
+    raft_set_snapshot_trailing(&quorum->raft, trailing_count(quorum));
+    raft_set_snapshot_threshold(&quorum->raft, (unsigned)quorum->conf->snapshot_log_entries);
+    quorum->applied_bytes = quorum->applied_commands = 0;
+    sti_metric_add(quorum->metrics.snapshots, 1);
     *count = 1;
-    *bufs = mra_alloc(sizeof **bufs);
+    *bufs = quorum_alloc(sizeof **bufs);
     **bufs = (struct raft_buffer){.base = out.data, .len = out.len};
     return 0;
 }
 
 static int fsm_restore(struct raft_fsm *raft_fsm, struct raft_buffer *buf)
 {
-    struct mra *mra = mra_of(raft_fsm);
+    struct quorum *quorum = quorum_of(raft_fsm);
     struct cursor in = cursor_of_bytes(buf->base, buf->len);
     struct sti_err err;
     sti_err_clear(&err);
     uint8_t version = cursor_get8(&in);
-    mra->index = cursor_get64(&in);
-    mra->applied_term = cursor_get64(&in);
-    mra_members_get(&mra->members, &in);
+    quorum->index = cursor_get64(&in);
+    quorum->applied_term = cursor_get64(&in);
+    quorum_members_get(&quorum->members, &in);
     int rc = in.failed || version != SNAPSHOT_VERSION
                  ? sti_err_set(&err, STI_E_UNSUPPORTED, "a snapshot of version %u", version)
-                 : mra->fsm->restore(mra->fsm_ctx, mra->index, in.at, in.left, &err);
-    if (rc != STI_OK && !mra->running) {
-        mra->failure = err; /* open returns this error */
+                 : quorum->fsm->restore(quorum->fsm_ctx, quorum->index, in.at, in.left, &err);
+    if (rc != STI_OK && !quorum->running) {
+        quorum->failure = err; /* open returns this error */
         return RAFT_INVALID;
     }
     if (rc != STI_OK) {
-        die(mra, "a snapshot of the cluster could not be restored", &err);
+        die(quorum, "a snapshot of the cluster could not be restored", &err);
     }
     raft_free(buf->base);
-    mra->applied_bytes = mra->applied_commands = 0;
-    mra_proposals_restored(mra, mra->applied_term);
-    mra_publish(mra);
+    quorum->applied_bytes = quorum->applied_commands = 0;
+    quorum_proposals_restored(quorum, quorum->applied_term);
+    quorum_publish(quorum);
     return 0;
 }
 
-void mra_fsm_init(struct mra *mra)
+void quorum_fsm_init(struct quorum *quorum)
 {
-    mra->raft_fsm = (struct raft_fsm){.version = 1,
-                                      .data = mra,
-                                      .apply = fsm_apply,
-                                      .snapshot = fsm_snapshot,
-                                      .restore = fsm_restore};
+    quorum->raft_fsm = (struct raft_fsm){.version = 1,
+                                         .data = quorum,
+                                         .apply = fsm_apply,
+                                         .snapshot = fsm_snapshot,
+                                         .restore = fsm_restore};
 }

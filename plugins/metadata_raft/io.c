@@ -15,15 +15,15 @@ enum { BATCH_BYTES = 256 * 1024, RETRY_US = 200000, CAPACITY_KB = UINT16_MAX, HE
 enum op_kind { OP_WRITE, OP_PUT, OP_GET };
 
 /* One operation for the disk strand. */
-struct mra_op {
-    struct mra_op *next;
+struct quorum_op {
+    struct quorum_op *next;
     enum op_kind kind;
     struct request { /* the library's requests, in order */
         void *req;
         void (*callback)(void);
     } * requests;
     size_t request_count, request_capacity;
-    struct mra_records records;           /* OP_WRITE */
+    struct quorum_records records;        /* OP_WRITE */
     uint64_t vote;                        /* number of its last vote record; 0: none */
     const struct raft_snapshot *snapshot; /* OP_PUT: borrowed until the callback */
     unsigned trailing;                    /* entries to keep; 0: a leader's snapshot */
@@ -34,19 +34,19 @@ struct mra_op {
 };
 
 /* A message that waits until a vote is durable. */
-struct mra_held {
-    struct mra_held *next;
+struct quorum_held {
+    struct quorum_held *next;
     raft_id to;
     uint64_t vote;
     struct buffer message;
 };
 
-static struct mra_io *io_of(const struct raft_io *base)
+static struct quorum_io *io_of(const struct raft_io *base)
 {
     return base->impl;
 }
 
-_Noreturn void mra_io_die(const struct sti_host *host, const struct sti_err *err)
+_Noreturn void quorum_io_die(const struct sti_host *host, const struct sti_err *err)
 {
     sti_log(host, STI_LOG_ERROR, "metadata_failed",
             "the cluster's metadata could not be synced: the process ends, and a restart reads it "
@@ -57,37 +57,37 @@ _Noreturn void mra_io_die(const struct sti_host *host, const struct sti_err *err
 
 /* ---- operations ------------------------------------------------------------------------------ */
 
-static struct mra_op *op_add(struct mra_io *io, enum op_kind kind)
+static struct quorum_op *op_add(struct quorum_io *io, enum op_kind kind)
 {
-    struct mra_op *op = mra_alloc(sizeof *op);
+    struct quorum_op *op = quorum_alloc(sizeof *op);
     op->kind = kind;
-    op->records.bytes = MRA_BUFFER;
+    op->records.bytes = QUORUM_BUFFER;
     *(io->waiting == NULL ? &io->waiting : &io->last->next) = op;
     io->last = op;
     return op;
 }
 
 /* Return the operation for the next write. Consecutive queued writes share one operation. */
-static struct mra_op *op_write(struct mra_io *io)
+static struct quorum_op *op_write(struct quorum_io *io)
 {
     return io->waiting != NULL && io->last->kind == OP_WRITE ? io->last : op_add(io, OP_WRITE);
 }
 
-static void op_request(struct mra_op *op, void *req, void (*callback)(void))
+static void op_request(struct quorum_op *op, void *req, void (*callback)(void))
 {
     if (op->request_count == op->request_capacity) {
         op->request_capacity = 2 * op->request_capacity + 4;
-        op->requests = mra_realloc(op->requests, op->request_capacity * sizeof *op->requests);
+        op->requests = quorum_realloc(op->requests, op->request_capacity * sizeof *op->requests);
     }
     op->requests[op->request_count++] = (struct request){.req = req, .callback = callback};
 }
 
 /* Queue a changed term or vote, so that it is written before any later record. */
-static void queue_vote(struct mra_io *io)
+static void queue_vote(struct quorum_io *io)
 {
     if (io->vote_changed) {
-        struct mra_op *op = op_write(io);
-        mra_record_vote(&op->records, io->term, io->vote);
+        struct quorum_op *op = op_write(io);
+        quorum_record_vote(&op->records, io->term, io->vote);
         op->vote = ++io->votes_queued;
         io->vote_ms = io->base.time(&io->base);
         io->vote_changed = false;
@@ -97,7 +97,7 @@ static void queue_vote(struct mra_io *io)
 static int snapshot_fill(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
 {
     const struct raft_snapshot *s = ctx;
-    struct buffer head = MRA_BUFFER;
+    struct buffer head = QUORUM_BUFFER;
     struct raft_buffer conf;
     if (raft_configuration_encode(&s->configuration, &conf) != 0) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a snapshot");
@@ -111,7 +111,7 @@ static int snapshot_fill(void *ctx, const struct sti_metadata_sink *sink, struct
         rc = sink->write(sink->ctx, s->bufs[i].base, s->bufs[i].len, err);
     }
     raft_free(conf.base);
-    mra_buffer_fini(&head);
+    quorum_buffer_fini(&head);
     return rc;
 }
 
@@ -119,22 +119,22 @@ static int snapshot_fill(void *ctx, const struct sti_metadata_sink *sink, struct
  * @thread disk strand */
 static void op_run(struct sti_task *task)
 {
-    struct mra_io *io = STI_CONTAINER_OF(task, struct mra_io, task);
-    struct mra_op *op = io->current;
+    struct quorum_io *io = STI_CONTAINER_OF(task, struct quorum_io, task);
+    struct quorum_op *op = io->current;
     const struct raft_snapshot *s = op->snapshot;
     bool uncertain = false;
     STI_ASSERT_ON_STRAND(io->disk);
     sti_err_clear(&op->err);
     if (op->kind == OP_WRITE) {
-        op->status = mra_journal_write(io->journal, &op->records, &uncertain, &op->err);
+        op->status = quorum_journal_write(io->journal, &op->records, &uncertain, &op->err);
     } else if (op->kind == OP_PUT) {
         uint64_t keep = s->index > op->trailing ? s->index - op->trailing + 1 : 1;
         op->status =
-            mra_journal_snapshot(io->journal, s->index, op->trailing == 0 ? 0 : keep, snapshot_fill,
-                                 (void *)(uintptr_t)s, &uncertain, &op->err);
+            quorum_journal_snapshot(io->journal, s->index, op->trailing == 0 ? 0 : keep,
+                                    snapshot_fill, (void *)(uintptr_t)s, &uncertain, &op->err);
     } else {
         op->status =
-            mra_journal_read_snapshot(io->journal, &op->index, &op->file, &op->len, &op->err);
+            quorum_journal_read_snapshot(io->journal, &op->index, &op->file, &op->len, &op->err);
     }
     bool full = op->status == STI_E_DISK_FULL && !uncertain;
     io->disk_low = full || io->journal->log.space_low;
@@ -144,18 +144,18 @@ static void op_run(struct sti_task *task)
         return;
     }
     if (op->status != STI_OK && !(full && op->kind == OP_PUT)) {
-        mra_io_die(io->host, &op->err);
+        quorum_io_die(io->host, &op->err);
     }
     io->done(io->ctx);
 }
 
 static void op_retry(struct sti_task *task)
 {
-    struct mra_io *io = STI_CONTAINER_OF(task, struct mra_io, retry.task);
+    struct quorum_io *io = STI_CONTAINER_OF(task, struct quorum_io, retry.task);
     op_run(&io->task);
 }
 
-void mra_io_start(struct mra_io *io)
+void quorum_io_start(struct quorum_io *io)
 {
     STI_ASSERT_ON_STRAND(io->host->urgent);
     queue_vote(io);
@@ -169,9 +169,9 @@ void mra_io_start(struct mra_io *io)
 /* Convert a snapshot file for the library, in memory from raft_malloc. @return NULL if malformed */
 static struct raft_snapshot *snapshot_parse(const uint8_t *file, uint64_t len, uint64_t index)
 {
-    struct cursor in =
-        cursor_of_bytes(file + MDC_SNAPSHOT_HEADER_LEN, (size_t)len - MDC_SNAPSHOT_HEADER_LEN);
-    struct raft_snapshot *s = mra_alloc(sizeof *s);
+    struct cursor in = cursor_of_bytes(file + METALOG_SNAPSHOT_HEADER_LEN,
+                                       (size_t)len - METALOG_SNAPSHOT_HEADER_LEN);
+    struct raft_snapshot *s = quorum_alloc(sizeof *s);
     s->index = index;
     s->term = cursor_get64(&in);
     s->configuration_index = cursor_get64(&in);
@@ -183,13 +183,13 @@ static struct raft_snapshot *snapshot_parse(const uint8_t *file, uint64_t len, u
         return NULL;
     }
     s->n_bufs = 1;
-    s->bufs = mra_alloc(sizeof *s->bufs);
-    s->bufs[0] = (struct raft_buffer){.base = mra_alloc(in.left), .len = in.left};
+    s->bufs = quorum_alloc(sizeof *s->bufs);
+    s->bufs[0] = (struct raft_buffer){.base = quorum_alloc(in.left), .len = in.left};
     memcpy(s->bufs[0].base, in.at, in.left);
     return s;
 }
 
-static void op_finish(struct mra_io *io, struct mra_op *op, int status)
+static void op_finish(struct quorum_io *io, struct quorum_op *op, int status)
 {
     for (size_t i = 0; op->kind == OP_WRITE && i < op->request_count; i++) {
         ((raft_io_append_cb)op->requests[i].callback)(op->requests[i].req, status);
@@ -208,14 +208,14 @@ static void op_finish(struct mra_io *io, struct mra_op *op, int status)
         ((raft_io_snapshot_get_cb)op->requests[0].callback)(op->requests[0].req, s, 0);
     }
     raft_free(op->requests);
-    mra_buffer_fini(&op->records.bytes);
+    quorum_buffer_fini(&op->records.bytes);
     free(op->file);
     raft_free(op);
 }
 
 /* With a slow disk, a candidate would time out before its requests are sent. Restart the timer when
  * they are sent, and allow the voters as much time for their disks as this node needed. */
-static void restart_election_timer(struct mra_io *io)
+static void restart_election_timer(struct quorum_io *io)
 {
     struct raft *raft = io->base.data;
     raft_time now = io->base.time(&io->base);
@@ -224,27 +224,27 @@ static void restart_election_timer(struct mra_io *io)
     }
 }
 
-static void release_held(struct mra_io *io)
+static void release_held(struct quorum_io *io)
 {
     if (io->held != NULL && io->held->vote <= io->votes_durable && !io->closing) {
         restart_election_timer(io);
     }
     while (io->held != NULL && io->held->vote <= io->votes_durable) {
-        struct mra_held *held = io->held;
+        struct quorum_held *held = io->held;
         io->held = held->next;
         if (io->held == NULL) {
             io->held_end = &io->held;
         }
         io->send(io->ctx, held->to, &held->message);
-        mra_buffer_fini(&held->message);
+        quorum_buffer_fini(&held->message);
         raft_free(held);
     }
 }
 
-static void finish_close(struct mra_io *io)
+static void finish_close(struct quorum_io *io)
 {
     while (io->waiting != NULL) {
-        struct mra_op *op = io->waiting;
+        struct quorum_op *op = io->waiting;
         io->waiting = op->next;
         op_finish(io, op, RAFT_CANCELED);
     }
@@ -255,10 +255,10 @@ static void finish_close(struct mra_io *io)
     closed(&io->base);
 }
 
-void mra_io_done(struct mra_io *io)
+void quorum_io_done(struct quorum_io *io)
 {
     STI_ASSERT_ON_STRAND(io->host->urgent);
-    struct mra_op *op = io->current;
+    struct quorum_op *op = io->current;
     STI_ASSERT(op != NULL && op->vote <= io->votes_queued);
     io->current = NULL;
     if (op->vote > 0) {
@@ -275,7 +275,7 @@ void mra_io_done(struct mra_io *io)
 
 static int io_init(struct raft_io *base, raft_id id, const char *address)
 {
-    struct mra_io *io = io_of(base);
+    struct quorum_io *io = io_of(base);
     (void)address;
     io->id = id;
     io->term = io->stored->term;
@@ -285,7 +285,7 @@ static int io_init(struct raft_io *base, raft_id id, const char *address)
 
 static void io_close(struct raft_io *base, raft_io_close_cb callback)
 {
-    struct mra_io *io = io_of(base);
+    struct quorum_io *io = io_of(base);
     io->closing = true;
     io->closed = callback;
     if (io->current == NULL) {
@@ -307,7 +307,7 @@ static bool is_sole_voter(const struct raft_configuration *conf, raft_id id)
 }
 
 /* True if `id` is the only voter in the last stored configuration. */
-static bool stored_is_sole_voter(const struct mra_stored *stored,
+static bool stored_is_sole_voter(const struct quorum_stored *stored,
                                  const struct raft_snapshot *snapshot, raft_id id)
 {
     for (size_t i = stored->count; i-- > 0;) {
@@ -324,17 +324,17 @@ static bool stored_is_sole_voter(const struct mra_stored *stored,
 }
 
 /* Copy the stored entries for the library, in batches. It frees a batch with its last entry. */
-static struct raft_entry *load_entries(const struct mra_stored *stored)
+static struct raft_entry *load_entries(const struct quorum_stored *stored)
 {
-    struct raft_entry *entries = mra_alloc(stored->count * sizeof *entries);
+    struct raft_entry *entries = quorum_alloc(stored->count * sizeof *entries);
     for (size_t i = 0, end = 0; i < stored->count; i = end) {
         size_t size = 0;
         for (; end < stored->count && (end == i || size < BATCH_BYTES); end++) {
             size += stored->entries[end].len;
         }
-        uint8_t *batch = mra_alloc(size), *at = batch;
+        uint8_t *batch = quorum_alloc(size), *at = batch;
         for (size_t k = i; k < end; k++) {
-            const struct mra_stored_entry *entry = &stored->entries[k];
+            const struct quorum_stored_entry *entry = &stored->entries[k];
             entries[k] = (struct raft_entry){.term = entry->term,
                                              .type = (enum raft_entry_type)entry->type,
                                              .buf = {.base = at, .len = entry->len},
@@ -352,8 +352,8 @@ static int io_load(struct raft_io *base, raft_term *term, raft_id *vote,
                    struct raft_snapshot **snapshot, raft_index *start_index,
                    struct raft_entry **entries, size_t *count)
 {
-    struct mra_io *io = io_of(base);
-    const struct mra_stored *stored = io->stored;
+    struct quorum_io *io = io_of(base);
+    const struct quorum_stored *stored = io->stored;
     *snapshot = NULL;
     if (stored->snapshot != NULL) {
         *snapshot = snapshot_parse(stored->snapshot, stored->snapshot_len, stored->snapshot_index);
@@ -383,8 +383,8 @@ static int io_load(struct raft_io *base, raft_term *term, raft_id *vote,
 static int io_start(struct raft_io *base, unsigned msecs, raft_io_tick_cb tick,
                     raft_io_recv_cb receive)
 {
-    struct mra_io *io = io_of(base);
-    (void)msecs; /* mra_io_due_ms schedules the ticks */
+    struct quorum_io *io = io_of(base);
+    (void)msecs; /* quorum_io_due_ms schedules the ticks */
     io->tick = tick;
     io->receive = receive;
     return 0;
@@ -400,7 +400,7 @@ static int io_unsupported(struct raft_io *base, const struct raft_configuration 
 
 static int io_set_term(struct raft_io *base, raft_term term)
 {
-    struct mra_io *io = io_of(base);
+    struct quorum_io *io = io_of(base);
     io->term = term;
     io->vote = 0;
     io->vote_changed = true;
@@ -409,7 +409,7 @@ static int io_set_term(struct raft_io *base, raft_term term)
 
 static int io_set_vote(struct raft_io *base, raft_id id)
 {
-    struct mra_io *io = io_of(base);
+    struct quorum_io *io = io_of(base);
     io->vote = id;
     io->vote_changed = true;
     return 0;
@@ -418,17 +418,17 @@ static int io_set_vote(struct raft_io *base, raft_id id)
 static int io_send(struct raft_io *base, struct raft_io_send *req,
                    const struct raft_message *message, raft_io_send_cb callback)
 {
-    struct mra_io *io = io_of(base);
+    struct quorum_io *io = io_of(base);
     queue_vote(io);
-    if (message->server_id != io->id) { /* drop the reply to mra_io_tick's own request */
-        struct buffer out = MRA_BUFFER;
-        mra_message_put(io, message, &out);
+    if (message->server_id != io->id) { /* drop the reply to quorum_io_tick's own request */
+        struct buffer out = QUORUM_BUFFER;
+        quorum_message_put(io, message, &out);
         if (io->votes_durable >= io->votes_queued) {
             io->send(io->ctx, message->server_id, &out);
-            mra_buffer_fini(&out);
+            quorum_buffer_fini(&out);
         } else {
-            struct mra_held *held = mra_alloc(sizeof *held);
-            *held = (struct mra_held){
+            struct quorum_held *held = quorum_alloc(sizeof *held);
+            *held = (struct quorum_held){
                 .to = message->server_id, .vote = io->votes_queued, .message = out};
             *io->held_end = held;
             io->held_end = &held->next;
@@ -441,13 +441,13 @@ static int io_send(struct raft_io *base, struct raft_io_send *req,
 static int io_append(struct raft_io *base, struct raft_io_append *req,
                      const struct raft_entry entries[], unsigned count, raft_io_append_cb callback)
 {
-    struct mra_io *io = io_of(base);
+    struct quorum_io *io = io_of(base);
     queue_vote(io);
-    struct mra_op *op = op_write(io);
+    struct quorum_op *op = op_write(io);
     op_request(op, req, (void (*)(void))callback);
     for (unsigned i = 0; i < count; i++) {
-        mra_record_entry(&op->records, io->next++, entries[i].term, (int)entries[i].type,
-                         entries[i].buf.base, entries[i].buf.len);
+        quorum_record_entry(&op->records, io->next++, entries[i].term, (int)entries[i].type,
+                            entries[i].buf.base, entries[i].buf.len);
     }
     io->last_term = entries[count - 1].term;
     return 0;
@@ -464,9 +464,9 @@ static int io_snapshot_put(struct raft_io *base, unsigned trailing,
                            struct raft_io_snapshot_put *req, const struct raft_snapshot *snapshot,
                            raft_io_snapshot_put_cb callback)
 {
-    struct mra_io *io = io_of(base);
+    struct quorum_io *io = io_of(base);
     queue_vote(io);
-    struct mra_op *op = op_add(io, OP_PUT);
+    struct quorum_op *op = op_add(io, OP_PUT);
     op_request(op, req, (void (*)(void))callback);
     op->snapshot = snapshot;
     op->trailing = trailing;
@@ -499,16 +499,17 @@ static int io_random(struct raft_io *base, int min, int max)
     return min + (int)(number % (uint32_t)(max - min));
 }
 
-void mra_io_init(struct mra_io *io, const struct sti_host *host, struct mra_journal *journal,
-                 struct sti_strand *disk, struct mra_stored *stored)
+void quorum_io_init(struct quorum_io *io, const struct sti_host *host,
+                    struct quorum_journal *journal, struct sti_strand *disk,
+                    struct quorum_stored *stored)
 {
-    *io = (struct mra_io){.host = host,
-                          .journal = journal,
-                          .disk = disk,
-                          .stored = stored,
-                          .held_end = &io->held,
-                          .task = {.run = op_run},
-                          .retry = {.task = {.run = op_retry}, .strand = disk}};
+    *io = (struct quorum_io){.host = host,
+                             .journal = journal,
+                             .disk = disk,
+                             .stored = stored,
+                             .held_end = &io->held,
+                             .task = {.run = op_run},
+                             .retry = {.task = {.run = op_retry}, .strand = disk}};
     io->base = (struct raft_io){.version = 2,
                                 .capacity = CAPACITY_KB, /* disk_low is used instead */
                                 .impl = io,
@@ -532,19 +533,19 @@ void mra_io_init(struct mra_io *io, const struct sti_host *host, struct mra_jour
 /* ---- time and callbacks ---------------------------------------------------------------------- */
 
 /* Deliver a vote request to this node. The library refuses the vote, but adopts the term. */
-static void adopt_term(struct mra_io *io, raft_term term)
+static void adopt_term(struct quorum_io *io, raft_term term)
 {
     struct raft_message m = {.type = RAFT_REQUEST_VOTE, .server_id = io->id, .server_address = "0"};
     m.request_vote = (struct raft_request_vote){.version = 2, .term = term, .disrupt_leader = true};
     io->receive(&io->base, &m);
 }
 
-void mra_io_tick(struct mra_io *io)
+void quorum_io_tick(struct quorum_io *io)
 {
     STI_ASSERT_ON_STRAND(io->host->urgent);
     struct raft *raft = io->base.data;
     io->last_tick = io_time(&io->base);
-    if (raft->state == RAFT_FOLLOWER && io->trust != MRA_TRUSTED) {
+    if (raft->state == RAFT_FOLLOWER && io->trust != QUORUM_TRUSTED) {
         raft->election_timer_start = io->last_tick; /* it must not stand for election */
         return;
     }
@@ -555,7 +556,7 @@ void mra_io_tick(struct mra_io *io)
     io->tick(&io->base);
 }
 
-raft_time mra_io_due_ms(const struct mra_io *io)
+raft_time quorum_io_due_ms(const struct quorum_io *io)
 {
     const struct raft *raft = io->base.data;
     if (raft->state == RAFT_CANDIDATE && io->held != NULL) {
@@ -570,19 +571,19 @@ raft_time mra_io_due_ms(const struct mra_io *io)
 /* Deliver the message with which a leader transfers leadership. The library ignores it unless this
  * node is a voter, follows that leader and has stored all its entries. An election is always
  * safe. */
-void mra_io_leader_gone(struct mra_io *io, raft_id leader)
+void quorum_io_leader_gone(struct quorum_io *io, raft_id leader)
 {
     struct raft_message m = {.type = RAFT_TIMEOUT_NOW, .server_id = leader, .server_address = "0"};
     m.timeout_now = (struct raft_timeout_now){.version = 1,
                                               .term = raft_current_term(io->base.data),
                                               .last_log_index = io->next - 1,
                                               .last_log_term = io->last_term};
-    if (io->trust == MRA_TRUSTED && !io->contradicted) {
+    if (io->trust == QUORUM_TRUSTED && !io->contradicted) {
         io->receive(&io->base, &m);
     }
 }
 
-void mra_io_rejoin(struct mra_io *io, raft_term term, struct mra_position goal)
+void quorum_io_rejoin(struct quorum_io *io, raft_term term, struct quorum_position goal)
 {
     struct raft *raft = io->base.data;
     if (raft->state != RAFT_FOLLOWER) {
@@ -595,21 +596,21 @@ void mra_io_rejoin(struct mra_io *io, raft_term term, struct mra_position goal)
         raft->voted_for = io->id;
         (void)io_set_vote(&io->base, io->id);
     }
-    io->trust = MRA_BEHIND;
+    io->trust = QUORUM_BEHIND;
     io->goal = goal;
 }
 
-bool mra_io_has_caught_up(const struct mra_io *io)
+bool quorum_io_has_caught_up(const struct quorum_io *io)
 {
     const struct raft *raft = io->base.data;
-    struct mra_position stored = {mra_io_term_of(io, raft->last_stored), raft->last_stored};
+    struct quorum_position stored = {quorum_io_term_of(io, raft->last_stored), raft->last_stored};
     return !io->vote_changed && io->votes_durable >= io->votes_queued &&
-           !mra_is_before(stored, io->goal);
+           !quorum_is_before(stored, io->goal);
 }
 
 /* This repeats a function that the library does not export. Its trail is a ring with the last index
  * of each term. */
-raft_term mra_io_term_of(const struct mra_io *io, raft_index index)
+raft_term quorum_io_term_of(const struct quorum_io *io, raft_index index)
 {
     const struct raft_trail *trail = &((const struct raft *)io->base.data)->trail;
     for (unsigned i = trail->front; index > trail->offset && i != trail->back;
@@ -622,7 +623,7 @@ raft_term mra_io_term_of(const struct mra_io *io, raft_index index)
 }
 
 /* This repeats a function of the library's own event loop, which it does not export. */
-void mra_io_run_callbacks(struct raft *raft)
+void quorum_io_run_callbacks(struct raft *raft)
 {
     void **queue = raft->legacy.requests;
     while (queue[0] != (void *)queue) {

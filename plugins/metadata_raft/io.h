@@ -10,12 +10,12 @@
  * docs/internals/decisions/metadata.md#raft. The library also has rules that it does not check:
  *
  *   - append and send never fail. Callbacks of append run later, in order; that of send at once.
- *   - mra_io_run_callbacks must run after every call into the library.
- *   - A leader must not be ticked before mra_io_due_ms.
+ *   - quorum_io_run_callbacks must run after every call into the library.
+ *   - A leader must not be ticked before quorum_io_due_ms.
  *   - raft_apply gets exactly one buffer, and snapshot_trailing is not 0.
  */
-#ifndef MRA_IO_H
-#define MRA_IO_H
+#ifndef QUORUM_IO_H
+#define QUORUM_IO_H
 
 #include <raft.h>
 
@@ -26,33 +26,33 @@
 #error "C-Raft before 0.22.1 loses data in clusters"
 #endif
 
-struct mra_op;
-struct mra_held;
+struct quorum_op;
+struct quorum_held;
 
 /* The position of an entry in a log. */
-struct mra_position {
+struct quorum_position {
     raft_term term;
     raft_index index;
 };
 
 /* True if a log that ends at `a` is less recent than one that ends at `b`. */
-static inline bool mra_is_before(struct mra_position a, struct mra_position b)
+static inline bool quorum_is_before(struct quorum_position a, struct quorum_position b)
 {
     return a.term != b.term ? a.term < b.term : a.index < b.index;
 }
 
 /* The rights of a member. restored.c explains them. */
-enum mra_trust { MRA_TRUSTED, MRA_ASKING, MRA_BEHIND };
+enum quorum_trust { QUORUM_TRUSTED, QUORUM_ASKING, QUORUM_BEHIND };
 
-struct mra_io {
+struct quorum_io {
     struct raft_io base; /* base.data is the struct raft */
     const struct sti_host *host;
-    struct mra_journal *journal; /* only the disk strand uses it */
+    struct quorum_journal *journal; /* only the disk strand uses it */
     struct sti_strand *disk;
-    struct mra_stored *stored; /* NULL after raft_start has returned */
+    struct quorum_stored *stored; /* NULL after raft_start has returned */
     /* Sends a message to a member, or drops it. */
     void (*send)(void *ctx, raft_id to, const struct buffer *message);
-    /* Runs on the disk strand when an operation has ended, and must post a call of mra_io_done. */
+    /* Runs on the disk strand when an operation has ended, and must post a call of quorum_io_done. */
     void (*done)(void *ctx);
     void *ctx;
 
@@ -70,15 +70,15 @@ struct mra_io {
     raft_term read_term;
     bool vote_changed; /* term or vote has changed, and is not queued yet */
     bool stale;        /* the message that is being delivered has an old term */
-    enum mra_trust trust;
-    struct mra_position goal; /* with MRA_BEHIND: the end of the best log of the others */
+    enum quorum_trust trust;
+    struct quorum_position goal; /* with QUORUM_BEHIND: the end of the best log of the others */
     bool contradicted; /* a leader has contradicted a committed entry; all messages are dropped */
     bool writing_snapshot;
     bool closing;
     uint64_t votes_queued, votes_durable; /* counts of vote records */
-    struct mra_held *held, **held_end;    /* messages that wait for a vote record */
-    struct mra_op *waiting, *last;        /* the queue of operations */
-    struct mra_op *current;               /* the operation on the disk strand, or NULL */
+    struct quorum_held *held, **held_end; /* messages that wait for a vote record */
+    struct quorum_op *waiting, *last;     /* the queue of operations */
+    struct quorum_op *current;            /* the operation on the disk strand, or NULL */
     struct sti_task task;                 /* runs `current` */
     struct sti_timer retry;               /* runs `current` again after a full disk */
     _Atomic bool disk_low;                /* only commands that free space are accepted */
@@ -86,34 +86,36 @@ struct mra_io {
 };
 
 /* Initialize `io`. The caller then sets `send`, `done` and `ctx`. */
-void mra_io_init(struct mra_io *io, const struct sti_host *host, struct mra_journal *journal,
-                 struct sti_strand *disk, struct mra_stored *stored);
+void quorum_io_init(struct quorum_io *io, const struct sti_host *host,
+                    struct quorum_journal *journal, struct sti_strand *disk,
+                    struct quorum_stored *stored);
 /* Deliver a message from member `from` to C-Raft. A malformed message is dropped. */
-void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t len);
+void quorum_io_receive(struct quorum_io *io, raft_id from, const uint8_t *data, size_t len);
 /* Let C-Raft check its timeouts. */
-void mra_io_tick(struct mra_io *io);
-/* Return the time for the next mra_io_tick. Any call into the library may change it. */
-raft_time mra_io_due_ms(const struct mra_io *io);
+void quorum_io_tick(struct quorum_io *io);
+/* Return the time for the next quorum_io_tick. Any call into the library may change it. */
+raft_time quorum_io_due_ms(const struct quorum_io *io);
 /* Start an election now, because the process of `leader` has ended. */
-void mra_io_leader_gone(struct mra_io *io, raft_id leader);
-/* Enter MRA_BEHIND: follow in `term` or a later one, and give up the vote of that term. */
-void mra_io_rejoin(struct mra_io *io, raft_term term, struct mra_position goal);
+void quorum_io_leader_gone(struct quorum_io *io, raft_id leader);
+/* Enter QUORUM_BEHIND: follow in `term` or a later one, and give up the vote of that term. */
+void quorum_io_rejoin(struct quorum_io *io, raft_term term, struct quorum_position goal);
 /* True if that term and a log that reaches the goal are durable. */
-bool mra_io_has_caught_up(const struct mra_io *io);
+bool quorum_io_has_caught_up(const struct quorum_io *io);
 /* Return the term of an entry; 0 if the log does not have it. */
-raft_term mra_io_term_of(const struct mra_io *io, raft_index index);
+raft_term quorum_io_term_of(const struct quorum_io *io, raft_index index);
 /* Run the callbacks of C-Raft's finished requests. */
-void mra_io_run_callbacks(struct raft *raft);
+void quorum_io_run_callbacks(struct raft *raft);
 /* Post the next operation to the disk strand, unless one is running. */
-void mra_io_start(struct mra_io *io);
+void quorum_io_start(struct quorum_io *io);
 /* Finish the current operation: send the messages that waited for it, and run its callbacks. */
-void mra_io_done(struct mra_io *io);
+void quorum_io_done(struct quorum_io *io);
 
 /* Log a disk error and exit with status 1: the library can neither undo a write nor step down.
  * @thread any */
-_Noreturn void mra_io_die(const struct sti_host *host, const struct sti_err *err);
+_Noreturn void quorum_io_die(const struct sti_host *host, const struct sti_err *err);
 
 /* Encode a message of C-Raft (message.c). */
-void mra_message_put(struct mra_io *io, const struct raft_message *message, struct buffer *out);
+void quorum_message_put(struct quorum_io *io, const struct raft_message *message,
+                        struct buffer *out);
 
-#endif /* MRA_IO_H */
+#endif /* QUORUM_IO_H */

@@ -18,8 +18,8 @@
  *
  * A journal belongs to one thread at a time.
  */
-#ifndef MRA_JOURNAL_H
-#define MRA_JOURNAL_H
+#ifndef QUORUM_JOURNAL_H
+#define QUORUM_JOURNAL_H
 
 #include "alloc.h"
 #include "lib/base/cursor.h"
@@ -28,36 +28,36 @@
 #include "streamit/plugin.h"
 
 /* Records to write. Each starts with its length in 4 bytes. */
-struct mra_records {
+struct quorum_records {
     struct buffer bytes;
     size_t written; /* the number of these bytes that are durable */
 };
 
 /* Add a record of the current term, and of the Raft id voted for (0: none). */
-void mra_record_vote(struct mra_records *records, uint64_t term, uint64_t vote);
+void quorum_record_vote(struct quorum_records *records, uint64_t term, uint64_t vote);
 /* Add a record of a Raft entry. `type` is an enum raft_entry_type. */
-void mra_record_entry(struct mra_records *records, uint64_t index, uint64_t term, int type,
-                      const void *data, size_t len);
+void quorum_record_entry(struct quorum_records *records, uint64_t index, uint64_t term, int type,
+                         const void *data, size_t len);
 
 /* Add an entry with a configuration in which `raft_id` is the only server, and a voter. */
-void mra_record_only_voter(struct mra_records *records, uint64_t index, uint64_t term,
-                           uint64_t raft_id);
+void quorum_record_only_voter(struct quorum_records *records, uint64_t index, uint64_t term,
+                              uint64_t raft_id);
 
-enum { MRA_ENTRY_HEAD = 22 }; /* bytes before the payload of an entry record, with its length */
+enum { QUORUM_ENTRY_HEAD = 22 }; /* bytes before the payload of an entry record, with its length */
 
-struct mra_stored_entry {
+struct quorum_stored_entry {
     uint64_t term;
-    size_t at, len; /* position and length of the payload in `bytes` of struct mra_stored */
+    size_t at, len; /* position and length of the payload in `bytes` of struct quorum_stored */
     int type;
 };
 
 /* The state that was read from the folder. */
-struct mra_stored {
+struct quorum_stored {
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
     uint64_t raft_id; /* 0: the folder is empty */
     uint64_t term, vote;
     uint64_t first; /* index of entries[0] */
-    struct mra_stored_entry *entries;
+    struct quorum_stored_entry *entries;
     size_t count, capacity;
     struct buffer bytes;
     uint64_t snapshot_index; /* 0: there is none */
@@ -67,50 +67,51 @@ struct mra_stored {
 };
 
 /* Free the entries and the snapshot, and clear `stored`. */
-void mra_stored_fini(struct mra_stored *stored);
+void quorum_stored_fini(struct quorum_stored *stored);
 
-struct mra_log_file {
+struct quorum_log_file {
     uint64_t base;
     uint64_t last; /* the highest entry index in the file */
 };
 
-struct mra_journal {
+struct quorum_journal {
     int dir_fd; /* -1: not open */
     char *path;
-    struct mdc_log log;
+    struct metalog_log log;
     uint64_t reserve_bytes, snapshot_len;
-    struct mra_stored head;     /* the last written cluster_id, raft_id, term and vote */
-    struct mra_log_file *files; /* the log files, oldest first; the last one is `log` */
+    struct quorum_stored head;     /* the last written cluster_id, raft_id, term and vote */
+    struct quorum_log_file *files; /* the log files, oldest first; the last one is `log` */
     size_t file_count, file_capacity;
 };
 
 /* Open or create the folder, and read its state into `stored`.
  * @return STI_OK, STI_E_DATA_LOSS (with file and position), STI_E_UNSUPPORTED (format version),
  * STI_E_IN_USE, an I/O status (lib/metadata_log/log.h) */
-int mra_journal_open(struct mra_journal *journal, const char *data_dir, const char *instance,
-                     uint64_t reserve_bytes, struct mra_stored *stored, struct sti_err *err);
+int quorum_journal_open(struct quorum_journal *journal, const char *data_dir, const char *instance,
+                        uint64_t reserve_bytes, struct quorum_stored *stored, struct sti_err *err);
 /* Record that this node is a member of a cluster, atomically with `records`.
  * @param keep_entries  false: discard the entries that the journal has
- * @param stored  updated to what mra_journal_open would read now
- * @return as mra_journal_write */
-int mra_journal_begin(struct mra_journal *journal, const char *cluster_id, uint64_t raft_id,
-                      bool keep_entries, struct mra_records *records, struct mra_stored *stored,
-                      bool *uncertain, struct sti_err *err);
+ * @param stored  updated to what quorum_journal_open would read now
+ * @return as quorum_journal_write */
+int quorum_journal_begin(struct quorum_journal *journal, const char *cluster_id, uint64_t raft_id,
+                         bool keep_entries, struct quorum_records *records,
+                         struct quorum_stored *stored, bool *uncertain, struct sti_err *err);
 /* Make records durable. After STI_E_DISK_FULL, the call may be repeated with the same records.
  * @param uncertain  out: no write is allowed until a restart has read the log
  * @return STI_OK, STI_E_MESSAGE_TOO_LARGE (a record exceeds a frame), an I/O status */
-int mra_journal_write(struct mra_journal *journal, struct mra_records *records, bool *uncertain,
-                      struct sti_err *err);
+int quorum_journal_write(struct quorum_journal *journal, struct quorum_records *records,
+                         bool *uncertain, struct sti_err *err);
 /* Store a snapshot, start a new log file, and delete obsolete files.
  * @param keep  the first entry to keep; 0: none, because a leader's snapshot replaces the log
- * @return an error of `fill`, or as mra_journal_write */
-int mra_journal_snapshot(struct mra_journal *journal, uint64_t index, uint64_t keep,
-                         mdc_fill_fn *fill, void *fill_ctx, bool *uncertain, struct sti_err *err);
+ * @return an error of `fill`, or as quorum_journal_write */
+int quorum_journal_snapshot(struct quorum_journal *journal, uint64_t index, uint64_t keep,
+                            metalog_fill_fn *fill, void *fill_ctx, bool *uncertain,
+                            struct sti_err *err);
 /* Read the newest snapshot. The caller frees `*file`, which is NULL if there is no snapshot.
- * @return as mdc_snapshot_read */
-int mra_journal_read_snapshot(const struct mra_journal *journal, uint64_t *index, uint8_t **file,
-                              uint64_t *len, struct sti_err *err);
+ * @return as metalog_snapshot_read */
+int quorum_journal_read_snapshot(const struct quorum_journal *journal, uint64_t *index,
+                                 uint8_t **file, uint64_t *len, struct sti_err *err);
 /* Close the journal. It may be closed already. */
-void mra_journal_close(struct mra_journal *journal);
+void quorum_journal_close(struct quorum_journal *journal);
 
-#endif /* MRA_JOURNAL_H */
+#endif /* QUORUM_JOURNAL_H */

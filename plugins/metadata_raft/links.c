@@ -31,19 +31,19 @@ enum {
     MESSAGE_TIMEOUT_FACTOR = 10 /* a part of a snapshot may take long */
 };
 
-static const struct sti_peer *peer_of(const struct mra *mra)
+static const struct sti_peer *peer_of(const struct quorum *quorum)
 {
-    return sti_peer_of(&mra->peer);
+    return sti_peer_of(&quorum->peer);
 }
 
 /* ---- calls ----------------------------------------------------------------------------------- */
 
-struct mra_call *mra_call_of(struct mra_event *event)
+struct quorum_call *quorum_call_of(struct quorum_event *event)
 {
-    return STI_CONTAINER_OF(event, struct mra_call, event);
+    return STI_CONTAINER_OF(event, struct quorum_call, event);
 }
 
-void mra_call_free(struct mra_call *call)
+void quorum_call_free(struct quorum_call *call)
 {
     free(call->response);
     raft_free(call);
@@ -51,27 +51,27 @@ void mra_call_free(struct mra_call *call)
 
 /* Reconnect after a call has timed out. The remote end may have vanished without closing the
  * connection, as after a power failure, and the socket would take long to notice. */
-static void on_call_timeout(struct mra *mra, struct mra_event *event)
+static void on_call_timeout(struct quorum *quorum, struct quorum_event *event)
 {
-    struct mra_call *call = mra_call_of(event);
-    if (!mra->closing && call->link->state == STI_PEER_UP) {
-        peer_of(mra)->sever(call->link->connection);
+    struct quorum_call *call = quorum_call_of(event);
+    if (!quorum->closing && call->link->state == STI_PEER_UP) {
+        peer_of(quorum)->sever(call->link->connection);
     }
-    mra_call_free(call);
+    quorum_call_free(call);
 }
 
 /* Copy the response, and post the event of the call. @thread any */
 static void call_done(struct sti_peer_call *peer_call, int status, const struct sti_err *err)
 {
-    struct mra_call *call = (struct mra_call *)(void *)peer_call;
-    struct mra *mra = call->event.mra;
+    struct quorum_call *call = (struct quorum_call *)(void *)peer_call;
+    struct quorum *quorum = call->event.quorum;
     (void)err;
     if (call->event.run == NULL && status == STI_E_TIMED_OUT) {
         call->event.run = on_call_timeout;
     }
     if (call->event.run == NULL) {
-        mra_call_free(call);
-        mra_work_end(mra);
+        quorum_call_free(call);
+        quorum_work_end(quorum);
         return;
     }
     call->status = status;
@@ -83,46 +83,47 @@ static void call_done(struct sti_peer_call *peer_call, int status, const struct 
         call->status = STI_E_NO_MEMORY;
         call->response_len = 0;
     }
-    mra_post(mra, &call->event, call->event.run);
-    mra_work_end(mra);
+    quorum_post(quorum, &call->event, call->event.run);
+    quorum_work_end(quorum);
 }
 
-static bool call_slices(struct mra *mra, struct mra_link *link, const char *method,
-                        const struct sti_slice *slices, uint32_t count, struct mra_call *call,
-                        void (*run)(struct mra *mra, struct mra_event *event))
+static bool call_slices(struct quorum *quorum, struct quorum_link *link, const char *method,
+                        const struct sti_slice *slices, uint32_t count, struct quorum_call *call,
+                        void (*run)(struct quorum *quorum, struct quorum_event *event))
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
-    call->event = (struct mra_event){.mra = mra, .run = run};
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
+    call->event = (struct quorum_event){.quorum = quorum, .run = run};
     call->link = link;
     call->call = (struct sti_peer_call){.struct_size = sizeof call->call,
-                                        .timeout_ms = (uint32_t)mra->conf->election_timeout_ms *
+                                        .timeout_ms = (uint32_t)quorum->conf->election_timeout_ms *
                                                       (run == NULL ? MESSAGE_TIMEOUT_FACTOR : 1u),
-                                        .service = MRA_SERVICE,
+                                        .service = QUORUM_SERVICE,
                                         .method = method,
                                         .request = slices,
                                         .request_count = count,
                                         .done = call_done};
-    mra_work_begin(mra);
-    if (peer_of(mra)->call(link->connection, &call->call, NULL) == STI_OK) {
+    quorum_work_begin(quorum);
+    if (peer_of(quorum)->call(link->connection, &call->call, NULL) == STI_OK) {
         return true;
     }
-    mra_call_free(call);
-    mra_work_end(mra);
+    quorum_call_free(call);
+    quorum_work_end(quorum);
     return false;
 }
 
-bool mra_call(struct mra *mra, struct mra_link *link, const char *method, struct buffer *out,
-              struct mra_call *call, void (*run)(struct mra *mra, struct mra_event *event))
+bool quorum_call(struct quorum *quorum, struct quorum_link *link, const char *method,
+                 struct buffer *out, struct quorum_call *call,
+                 void (*run)(struct quorum *quorum, struct quorum_event *event))
 {
     struct sti_slice slice = sti_slice_borrow(out->data, out->len);
-    bool sent = call_slices(mra, link, method, &slice, 1, call, run);
-    mra_buffer_fini(out);
+    bool sent = call_slices(quorum, link, method, &slice, 1, call, run);
+    quorum_buffer_fini(out);
     return sent;
 }
 
-struct mra_link *mra_link_of(struct mra *mra, uint64_t raft_id)
+struct quorum_link *quorum_link_of(struct quorum *quorum, uint64_t raft_id)
 {
-    struct mra_link *link = mra->links;
+    struct quorum_link *link = quorum->links;
     while (link != NULL &&
            !(link->state == STI_PEER_UP && link->identified && link->identity.raft_id == raft_id)) {
         link = link->next;
@@ -131,28 +132,28 @@ struct mra_link *mra_link_of(struct mra *mra, uint64_t raft_id)
 }
 
 /* C-Raft retransmits lost messages. */
-void mra_send(void *ctx, raft_id to, const struct buffer *message)
+void quorum_send(void *ctx, raft_id to, const struct buffer *message)
 {
-    struct mra *mra = ctx;
+    struct quorum *quorum = ctx;
 
     /* A late response of a spare can make C-Raft send it entries: see `demote` in voters.c. */
-    if (mra_leads(mra) && mra_role_of(mra, to) == RAFT_SPARE) {
+    if (quorum_leads(quorum) && quorum_role_of(quorum, to) == RAFT_SPARE) {
         return;
     }
 
-    struct mra_link *link = mra_link_of(mra, to);
+    struct quorum_link *link = quorum_link_of(quorum, to);
     for (size_t at = 0, end = 0; link != NULL && end < message->len; at = end) {
-        struct buffer head = MRA_BUFFER;
+        struct buffer head = QUORUM_BUFFER;
         end = message->len - at > PART_BYTES ? at + PART_BYTES : message->len;
-        buffer_put64(&head, mra->self.raft_id);
+        buffer_put64(&head, quorum->self.raft_id);
         buffer_put64(&head, to);
         buffer_put8(&head,
                     (uint8_t)((at == 0 ? PART_FIRST : 0) | (end == message->len ? PART_LAST : 0)));
         struct sti_slice slices[] = {sti_slice_borrow(head.data, head.len),
                                      sti_slice_borrow(message->data + at, end - at)};
-        bool sent =
-            call_slices(mra, link, "message", slices, 2, mra_alloc(sizeof(struct mra_call)), NULL);
-        mra_buffer_fini(&head);
+        bool sent = call_slices(quorum, link, "message", slices, 2,
+                                quorum_alloc(sizeof(struct quorum_call)), NULL);
+        quorum_buffer_fini(&head);
         if (!sent) {
             return;
         }
@@ -162,7 +163,7 @@ void mra_send(void *ctx, raft_id to, const struct buffer *message)
 /* ---- incoming calls -------------------------------------------------------------------------- */
 
 struct incoming {
-    struct mra_event event;
+    struct quorum_event event;
     struct sti_peer_incoming *call; /* NULL: a Raft message, which is acknowledged already */
     int32_t from_node;
     size_t len;
@@ -171,17 +172,17 @@ struct incoming {
 
 /* True if `sender` may use this node id and Raft id; a refusal is audited. An unknown Raft id is
  * accepted, because this node may not have applied the entry that adds the member. */
-static bool is_sender(struct mra *mra, int32_t sender, int32_t node_id, uint64_t raft_id)
+static bool is_sender(struct quorum *quorum, int32_t sender, int32_t node_id, uint64_t raft_id)
 {
-    const struct sti_host *host = mra->host;
-    const struct mra_member *member = mra_member_of(&mra->members, raft_id);
+    const struct sti_host *host = quorum->host;
+    const struct quorum_member *member = quorum_member_of(&quorum->members, raft_id);
     int32_t claimed = node_id == sender && member != NULL ? member->identity.node_id : node_id;
     if (claimed != sender) {
         char reason[80];
         (void)snprintf(reason, sizeof reason, "node %d sent a Raft message as node %d", (int)sender,
                        (int)claimed);
         const struct sti_audit event = {.struct_size = sizeof event,
-                                        .listener = mra->peer.name,
+                                        .listener = quorum->peer.name,
                                         .action = "raft",
                                         .resource = "cluster",
                                         .reason = reason};
@@ -191,190 +192,190 @@ static bool is_sender(struct mra *mra, int32_t sender, int32_t node_id, uint64_t
 }
 
 /* Read an identity. The cursor fails unless it is the sender's own. */
-static void read_sender_identity(struct mra *mra, int32_t sender, struct cursor *in,
-                                 struct mra_identity *identity)
+static void read_sender_identity(struct quorum *quorum, int32_t sender, struct cursor *in,
+                                 struct quorum_identity *identity)
 {
-    mra_identity_get(in, identity);
-    in->failed = in->failed || !is_sender(mra, sender, identity->node_id, identity->raft_id);
+    quorum_identity_get(in, identity);
+    in->failed = in->failed || !is_sender(quorum, sender, identity->node_id, identity->raft_id);
 }
 
-static void on_message(struct mra *mra, int32_t sender, struct cursor *in)
+static void on_message(struct quorum *quorum, int32_t sender, struct cursor *in)
 {
     uint64_t from = cursor_get64(in), to = cursor_get64(in);
     uint8_t parts = cursor_get8(in);
-    if (in->failed || !mra->running || to != mra->self.raft_id) {
+    if (in->failed || !quorum->running || to != quorum->self.raft_id) {
         return; /* `to` may be this node's Raft id from before a disk replacement */
     }
-    if (!is_sender(mra, sender, sender, from)) {
+    if (!is_sender(quorum, sender, sender, from)) {
         return;
     }
 
-    struct mra_member *member = mra_member_of(&mra->members, from);
-    mra->heard_us = sti_now_us(mra->host);
+    struct quorum_member *member = quorum_member_of(&quorum->members, from);
+    quorum->heard_us = sti_now_us(quorum->host);
     if (member != NULL) {
-        member->heard_us = mra->heard_us;
+        member->heard_us = quorum->heard_us;
     }
 
     if (parts == (PART_FIRST | PART_LAST)) {
-        mra_io_receive(&mra->io, from, in->at, in->left);
+        quorum_io_receive(&quorum->io, from, in->at, in->left);
         return;
     }
     if ((parts & PART_FIRST) != 0) {
-        mra->parts.len = 0;
-        mra->parts_from = from;
+        quorum->parts.len = 0;
+        quorum->parts_from = from;
     }
-    if (from != mra->parts_from || mra->parts.len + in->left > PARTS_MAX) {
+    if (from != quorum->parts_from || quorum->parts.len + in->left > PARTS_MAX) {
         return;
     }
-    buffer_put(&mra->parts, in->at, in->left);
+    buffer_put(&quorum->parts, in->at, in->left);
     if ((parts & PART_LAST) != 0) {
-        mra_io_receive(&mra->io, from, mra->parts.data, mra->parts.len);
-        mra_buffer_fini(&mra->parts);
-        mra->parts_from = 0;
+        quorum_io_receive(&quorum->io, from, quorum->parts.data, quorum->parts.len);
+        quorum_buffer_fini(&quorum->parts);
+        quorum->parts_from = 0;
     }
 }
 
 /* True if this node and the other one have joined the same cluster. */
-static bool is_same_cluster(const struct mra *mra, const struct mra_identity *other)
+static bool is_same_cluster(const struct quorum *quorum, const struct quorum_identity *other)
 {
-    return mra->running && !mra->closing && other->raft_id != 0 &&
-           strcmp(other->cluster_id, mra->self.cluster_id) == 0;
+    return quorum->running && !quorum->closing && other->raft_id != 0 &&
+           strcmp(other->cluster_id, quorum->self.cluster_id) == 0;
 }
 
 /* Connect for a while to an address that another node has named. */
-static void connect_named(struct mra *mra, const char *address)
+static void connect_named(struct quorum *quorum, const char *address)
 {
-    if (strcmp(address, mra->self.address) != 0) {
-        struct mra_link *link = mra_link_connect(mra, address, false);
+    if (strcmp(address, quorum->self.address) != 0) {
+        struct quorum_link *link = quorum_link_connect(quorum, address, false);
         if (link != NULL) {
-            link->named_until_us = sti_now_us(mra->host) + NAMED_US;
+            link->named_until_us = sti_now_us(quorum->host) + NAMED_US;
         }
     }
 }
 
 /* Write the addresses of the members, and of connected nodes whose entry is not applied yet. An
  * empty address ends the list. */
-static void put_addresses(const struct mra *mra, struct buffer *out)
+static void put_addresses(const struct quorum *quorum, struct buffer *out)
 {
-    for (size_t i = 0; i < mra->members.count; i++) {
-        if (mra->members.items[i].identity.address[0] != '\0') {
-            mra_text_put(out, mra->members.items[i].identity.address);
+    for (size_t i = 0; i < quorum->members.count; i++) {
+        if (quorum->members.items[i].identity.address[0] != '\0') {
+            quorum_text_put(out, quorum->members.items[i].identity.address);
         }
     }
-    for (const struct mra_link *link = mra->links; link != NULL; link = link->next) {
-        const struct mra_identity *other = &link->identity;
-        if (link->identified && other->address[0] != '\0' && is_same_cluster(mra, other) &&
-            mra_member_of(&mra->members, other->raft_id) == NULL &&
-            !mra_was_removed(&mra->members, other->raft_id)) {
-            mra_text_put(out, other->address);
+    for (const struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
+        const struct quorum_identity *other = &link->identity;
+        if (link->identified && other->address[0] != '\0' && is_same_cluster(quorum, other) &&
+            quorum_member_of(&quorum->members, other->raft_id) == NULL &&
+            !quorum_was_removed(&quorum->members, other->raft_id)) {
+            quorum_text_put(out, other->address);
         }
     }
-    mra_text_put(out, "");
+    quorum_text_put(out, "");
 }
 
 /* Connect to each address of such a list. The response of an older version has none. */
-static void connect_addresses(struct mra *mra, struct cursor *in)
+static void connect_addresses(struct quorum *quorum, struct cursor *in)
 {
     while (in->left > 0) {
-        char address[MRA_ADDRESS_MAX + 1] = "";
-        mra_text_get(in, address, sizeof address);
+        char address[QUORUM_ADDRESS_MAX + 1] = "";
+        quorum_text_get(in, address, sizeof address);
         if (in->failed || address[0] == '\0') {
             return;
         }
-        connect_named(mra, address);
+        connect_named(quorum, address);
     }
 }
 
 /* Update the sender's identity on its links. The sender is reachable, so a link to it that waits
  * for its next attempt reconnects now. That happens once per outage, because it also ends an
  * attempt in progress, and a handshake can take longer than the interval between two hellos. */
-static void on_hello(struct mra *mra, int32_t sender, struct cursor *in, struct buffer *out)
+static void on_hello(struct quorum *quorum, int32_t sender, struct cursor *in, struct buffer *out)
 {
-    struct mra_identity identity;
-    read_sender_identity(mra, sender, in, &identity);
-    for (struct mra_link *link = mra->links; !in->failed && link != NULL; link = link->next) {
+    struct quorum_identity identity;
+    read_sender_identity(quorum, sender, in, &identity);
+    for (struct quorum_link *link = quorum->links; !in->failed && link != NULL; link = link->next) {
         if (link->identified && link->node_id == sender &&
             strcmp(link->identity.disk_id, identity.disk_id) == 0) {
             link->identity = identity;
-            mra->step_us = 0; /* run the periodic work now: the sender may have a cluster */
+            quorum->step_us = 0; /* run the periodic work now: the sender may have a cluster */
         } else if (link->state != STI_PEER_UP && !link->hurried &&
                    (strcmp(link->address, identity.address) == 0 ||
                     link->identity.node_id == identity.node_id)) {
             link->hurried = true;
-            peer_of(mra)->sever(link->connection);
+            peer_of(quorum)->sever(link->connection);
         }
     }
-    mra_identity_put(out, &mra->self);
-    if (!in->failed && is_same_cluster(mra, &identity)) {
-        if (mra_link_of(mra, identity.raft_id) == NULL &&
-            !mra_was_removed(&mra->members, identity.raft_id)) {
-            connect_named(mra, identity.address);
+    quorum_identity_put(out, &quorum->self);
+    if (!in->failed && is_same_cluster(quorum, &identity)) {
+        if (quorum_link_of(quorum, identity.raft_id) == NULL &&
+            !quorum_was_removed(&quorum->members, identity.raft_id)) {
+            connect_named(quorum, identity.address);
         }
-        put_addresses(mra, out);
-        mra_report_put(mra, identity.raft_id, in, out);
+        put_addresses(quorum, out);
+        quorum_report_put(quorum, identity.raft_id, in, out);
     }
 }
 
 /* Propose to add the sender as a member. Any member can do this. */
-static int on_join(struct mra *mra, int32_t sender, struct cursor *in)
+static int on_join(struct quorum *quorum, int32_t sender, struct cursor *in)
 {
-    struct mra_identity identity;
-    read_sender_identity(mra, sender, in, &identity);
+    struct quorum_identity identity;
+    read_sender_identity(quorum, sender, in, &identity);
     if (in->failed || identity.raft_id == 0) {
         return STI_E_INVALID_ARGUMENT;
     }
-    if (!mra->running || mra_member_of(&mra->members, mra->self.raft_id) == NULL) {
+    if (!quorum->running || quorum_member_of(&quorum->members, quorum->self.raft_id) == NULL) {
         return STI_E_UNAVAILABLE;
     }
-    if (mra_was_removed(&mra->members, identity.raft_id)) {
+    if (quorum_was_removed(&quorum->members, identity.raft_id)) {
         return STI_E_PRECONDITION;
     }
-    if (mra_member_of(&mra->members, identity.raft_id) == NULL) {
-        struct buffer out = MRA_BUFFER;
-        mra_identity_put(&out, &identity);
-        mra_propose_internal(mra, MRA_JOIN, out.data, out.len);
-        mra_buffer_fini(&out);
+    if (quorum_member_of(&quorum->members, identity.raft_id) == NULL) {
+        struct buffer out = QUORUM_BUFFER;
+        quorum_identity_put(&out, &identity);
+        quorum_propose_internal(quorum, QUORUM_JOIN, out.data, out.len);
+        quorum_buffer_fini(&out);
     }
     return STI_OK;
 }
 
-static void incoming_run(struct mra *mra, struct mra_event *event)
+static void incoming_run(struct quorum *quorum, struct quorum_event *event)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
     struct incoming *incoming = (struct incoming *)(void *)event;
     struct cursor in = cursor_of_bytes(incoming->bytes, incoming->len);
-    struct buffer out = MRA_BUFFER;
+    struct buffer out = QUORUM_BUFFER;
     int status = STI_OK;
-    if (mra->closing) {
+    if (quorum->closing) {
         status = STI_E_UNAVAILABLE;
     } else if (incoming->call == NULL) {
-        on_message(mra, incoming->from_node, &in);
+        on_message(quorum, incoming->from_node, &in);
     } else if (strcmp(incoming->call->method, "hello") == 0) {
-        on_hello(mra, incoming->from_node, &in, &out);
+        on_hello(quorum, incoming->from_node, &in, &out);
     } else if (strcmp(incoming->call->method, "join") == 0) {
-        status = on_join(mra, incoming->from_node, &in);
+        status = on_join(quorum, incoming->from_node, &in);
     } else if (strcmp(incoming->call->method, "propose") == 0) {
-        status = mra->running ? mra_proposals_accept(mra, &in) : STI_E_NOT_CONTROLLER;
+        status = quorum->running ? quorum_proposals_accept(quorum, &in) : STI_E_NOT_CONTROLLER;
     } else {
         status = STI_E_UNSUPPORTED;
     }
     if (incoming->call != NULL) {
         struct sti_slice slice = sti_slice_borrow(out.data, out.len);
-        peer_of(mra)->respond(incoming->call, status, NULL, &slice, out.len > 0 ? 1 : 0);
+        peer_of(quorum)->respond(incoming->call, status, NULL, &slice, out.len > 0 ? 1 : 0);
     }
-    mra_buffer_fini(&out);
+    quorum_buffer_fini(&out);
     free(incoming);
 }
 
 /* Copy an incoming call, and post it to the urgent strand. @thread any */
 static void handle(void *ctx, struct sti_peer_incoming *call)
 {
-    struct mra *mra = ctx;
+    struct quorum *quorum = ctx;
     struct cursor request = cursor_of_slices(call->request, call->request_count);
     size_t len = (size_t)request.left;
     struct incoming *incoming = malloc(sizeof *incoming + len);
     if (incoming == NULL) {
-        peer_of(mra)->respond(call, STI_E_NO_MEMORY, NULL, NULL, 0);
+        peer_of(quorum)->respond(call, STI_E_NO_MEMORY, NULL, NULL, 0);
         return;
     }
     incoming->call = call;
@@ -383,75 +384,75 @@ static void handle(void *ctx, struct sti_peer_incoming *call)
     (void)cursor_copy(&request, incoming->bytes, len);
     if (strcmp(call->method, "message") == 0) {
         incoming->call = NULL;
-        peer_of(mra)->respond(call, STI_OK, NULL, NULL, 0);
+        peer_of(quorum)->respond(call, STI_OK, NULL, NULL, 0);
     }
-    mra_post(mra, &incoming->event, incoming_run);
+    quorum_post(quorum, &incoming->event, incoming_run);
 }
 
-int mra_serve(struct mra *mra, struct sti_err *err)
+int quorum_serve(struct quorum *quorum, struct sti_err *err)
 {
     const struct sti_peer_service service = {
-        .struct_size = sizeof service, .name = MRA_SERVICE, .handle = handle, .ctx = mra};
-    return peer_of(mra)->serve(mra->peer.self, &service, err);
+        .struct_size = sizeof service, .name = QUORUM_SERVICE, .handle = handle, .ctx = quorum};
+    return peer_of(quorum)->serve(quorum->peer.self, &service, err);
 }
 
 /* ---- connections ----------------------------------------------------------------------------- */
 
-static void on_hello_response(struct mra *mra, struct mra_event *event)
+static void on_hello_response(struct quorum *quorum, struct quorum_event *event)
 {
-    struct mra_call *call = mra_call_of(event);
-    struct mra_link *link = call->link;
+    struct quorum_call *call = quorum_call_of(event);
+    struct quorum_link *link = call->link;
     struct cursor in = cursor_of_bytes(call->response, call->response_len);
-    struct mra_identity identity;
-    uint64_t now_us = sti_now_us(mra->host);
+    struct quorum_identity identity;
+    uint64_t now_us = sti_now_us(quorum->host);
     bool greeted = link->greeted; /* false if the hello was outdated while it was in flight */
     link->hello_pending = link->greeted = false;
-    link->hello_us = now_us + MRA_STEP_US;
-    if (call->status == STI_E_TIMED_OUT && !mra->closing) {
-        on_call_timeout(mra, event);
+    link->hello_us = now_us + QUORUM_STEP_US;
+    if (call->status == STI_E_TIMED_OUT && !quorum->closing) {
+        on_call_timeout(quorum, event);
         return;
     }
     if (call->status == STI_OK && link->state == STI_PEER_UP) {
-        read_sender_identity(mra, link->node_id, &in, &identity);
+        read_sender_identity(quorum, link->node_id, &in, &identity);
         if (!in.failed) {
             link->identity = identity;
             link->identified = true;
             link->greeted = greeted && identity.raft_id != 0;
-            if (is_same_cluster(mra, &identity)) {
-                connect_addresses(mra, &in);
-                mra_report_get(mra, link, &in);
+            if (is_same_cluster(quorum, &identity)) {
+                connect_addresses(quorum, &in);
+                quorum_report_get(quorum, link, &in);
             }
-            if (link->configured && strcmp(identity.disk_id, mra->self.disk_id) == 0) {
-                mra->listed = true;
+            if (link->configured && strcmp(identity.disk_id, quorum->self.disk_id) == 0) {
+                quorum->listed = true;
             }
-            mra->step_us = now_us; /* bootstrap may have waited for this node */
+            quorum->step_us = now_us; /* bootstrap may have waited for this node */
         }
     }
-    mra_call_free(call);
+    quorum_call_free(call);
 }
 
-static void send_hello(struct mra *mra, struct mra_link *link)
+static void send_hello(struct quorum *quorum, struct quorum_link *link)
 {
-    struct buffer out = MRA_BUFFER;
-    mra_identity_put(&out, &mra->self);
-    mra_start_put(mra, &out);
-    link->hello_pending =
-        mra_call(mra, link, "hello", &out, mra_alloc(sizeof(struct mra_call)), on_hello_response);
-    link->greeted = link->hello_pending && mra->self.raft_id != 0;
+    struct buffer out = QUORUM_BUFFER;
+    quorum_identity_put(&out, &quorum->self);
+    quorum_start_put(quorum, &out);
+    link->hello_pending = quorum_call(quorum, link, "hello", &out,
+                                      quorum_alloc(sizeof(struct quorum_call)), on_hello_response);
+    link->greeted = link->hello_pending && quorum->self.raft_id != 0;
 }
 
-void mra_links_announce(struct mra *mra)
+void quorum_links_announce(struct quorum *quorum)
 {
-    for (struct mra_link *link = mra->links; link != NULL; link = link->next) {
+    for (struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         link->greeted = false;
         link->hello_us = 0;
     }
-    mra->step_us = 0;
+    quorum->step_us = 0;
 }
 
 struct state_change {
-    struct mra_event event;
-    struct mra_link *link;
+    struct quorum_event event;
+    struct quorum_link *link;
     int state;
     int32_t node_id;
     uint64_t incarnation;
@@ -460,42 +461,42 @@ struct state_change {
 /* Schedule an election if the process that has ended at `link` was the leader. The voters start at
  * intervals of 50 ms, so that their votes do not split. The voter after the leader is first, so the
  * role does not return to a node that keeps failing while others have not had it. */
-static void schedule_election(struct mra *mra, const struct mra_link *link)
+static void schedule_election(struct quorum *quorum, const struct quorum_link *link)
 {
     raft_id leader = 0;
     const char *address;
     unsigned rank = 0;
-    if (!mra->running || mra->election_us != 0) {
+    if (!quorum->running || quorum->election_us != 0) {
         return;
     }
-    raft_leader(&mra->raft, &leader, &address);
-    if (leader == 0 || leader != link->identity.raft_id || leader == mra->self.raft_id) {
+    raft_leader(&quorum->raft, &leader, &address);
+    if (leader == 0 || leader != link->identity.raft_id || leader == quorum->self.raft_id) {
         return;
     }
-    const struct raft_configuration *conf = &mra->raft.configuration;
+    const struct raft_configuration *conf = &quorum->raft.configuration;
     unsigned at = 0;
     while (at < conf->n && conf->servers[at].id != leader) {
         at++;
     }
     for (unsigned i = 1; i <= conf->n; i++) {
         const struct raft_server *server = &conf->servers[(at + i) % conf->n];
-        if (server->id == mra->self.raft_id) {
+        if (server->id == quorum->self.raft_id) {
             break;
         }
         rank += server->role == RAFT_VOTER && server->id != leader;
     }
-    mra->lost_leader = leader;
-    mra->election_us = sti_now_us(mra->host) + 10000u + 50000u * rank;
+    quorum->lost_leader = leader;
+    quorum->election_us = sti_now_us(quorum->host) + 10000u + 50000u * rank;
 }
 
-static void state_change_run(struct mra *mra, struct mra_event *event)
+static void state_change_run(struct quorum *quorum, struct quorum_event *event)
 {
     struct state_change *state_change = (struct state_change *)(void *)event;
-    struct mra_link *link = state_change->link;
+    struct quorum_link *link = state_change->link;
     bool restarted =
         state_change->state == STI_PEER_UP && state_change->incarnation != link->incarnation;
-    if (!mra->closing && (state_change->state == STI_PEER_GONE || restarted)) {
-        schedule_election(mra, link);
+    if (!quorum->closing && (state_change->state == STI_PEER_GONE || restarted)) {
+        schedule_election(quorum, link);
     }
     link->state = state_change->state;
     link->hurried = link->hurried && link->state == STI_PEER_DOWN;
@@ -504,7 +505,7 @@ static void state_change_run(struct mra *mra, struct mra_event *event)
     if (state_change->state == STI_PEER_UP) {
         link->node_id = state_change->node_id;
         link->incarnation = state_change->incarnation;
-        mra->step_us = 0; /* run the periodic work now, to send hello */
+        quorum->step_us = 0; /* run the periodic work now, to send hello */
     }
     free(state_change);
 }
@@ -513,7 +514,7 @@ static void state_change_run(struct mra *mra, struct mra_event *event)
 static void on_state(void *ctx, struct sti_peer_connection *connection,
                      const struct sti_peer_event *event)
 {
-    struct mra_link *link = ctx;
+    struct quorum_link *link = ctx;
     struct state_change *state_change = malloc(sizeof *state_change);
     (void)connection;
     if (state_change == NULL) {
@@ -523,22 +524,22 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
     state_change->state = event->state;
     state_change->node_id = event->node_id;
     state_change->incarnation = event->incarnation;
-    mra_post(link->mra, &state_change->event, state_change_run);
+    quorum_post(link->quorum, &state_change->event, state_change_run);
 }
 
-struct mra_link *mra_link_connect(struct mra *mra, const char *address, bool configured)
+struct quorum_link *quorum_link_connect(struct quorum *quorum, const char *address, bool configured)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
     struct sti_err err;
-    struct mra_link *link = mra->links;
+    struct quorum_link *link = quorum->links;
     while (link != NULL && strcmp(link->address, address) != 0) {
         link = link->next;
     }
     if (link != NULL || address[0] == '\0') {
         return link;
     }
-    link = mra_alloc(sizeof *link);
-    link->mra = mra;
+    link = quorum_alloc(sizeof *link);
+    link->quorum = quorum;
     link->configured = configured;
     link->identity.node_id = -1;
     (void)snprintf(link->address, sizeof link->address, "%s", address);
@@ -548,73 +549,74 @@ struct mra_link *mra_link_connect(struct mra *mra, const char *address, bool con
                                        .state = on_state,
                                        .ctx = link,
                                        .flags = STI_PEER_DIAL_URGENT};
-    if (peer_of(mra)->dial(mra->peer.self, &dial, &link->connection, &err) != STI_OK) {
-        sti_log(mra->host, STI_LOG_WARN, "metadata_not_dialed",
+    if (peer_of(quorum)->dial(quorum->peer.self, &dial, &link->connection, &err) != STI_OK) {
+        sti_log(quorum->host, STI_LOG_WARN, "metadata_not_dialed",
                 "cannot connect to another node of the cluster", STI_F_STR("address", address),
                 STI_F_STR("cause", err.msg));
         raft_free(link); /* the address of a member is dialed again in the next step */
         return NULL;
     }
-    link->next = mra->links;
-    mra->links = link;
+    link->next = quorum->links;
+    quorum->links = link;
     return link;
 }
 
 /* Free a link. This is its last event, because hang_up has waited for all its callbacks. */
-static void dropped(struct mra *mra, struct mra_event *event)
+static void dropped(struct quorum *quorum, struct quorum_event *event)
 {
-    (void)mra;
-    raft_free(STI_CONTAINER_OF(event, struct mra_link, dropped));
+    (void)quorum;
+    raft_free(STI_CONTAINER_OF(event, struct quorum_link, dropped));
 }
 
 /* Hang up a link that is no longer needed. @thread executor, because hang_up waits */
 static void drop_run(struct sti_task *task)
 {
-    struct mra_link *link = STI_CONTAINER_OF(task, struct mra_link, drop);
-    struct mra *mra = link->mra;
-    peer_of(mra)->hang_up(link->connection);
-    mra_post(mra, &link->dropped, dropped);
-    mra_work_end(mra);
+    struct quorum_link *link = STI_CONTAINER_OF(task, struct quorum_link, drop);
+    struct quorum *quorum = link->quorum;
+    peer_of(quorum)->hang_up(link->connection);
+    quorum_post(quorum, &link->dropped, dropped);
+    quorum_work_end(quorum);
 }
 
 /* True if this node leads, or has a link to the leader. */
-static bool reaches_leader(struct mra *mra)
+static bool reaches_leader(struct quorum *quorum)
 {
-    return mra->leader_id != 0 &&
-           (mra->leader_id == mra->self.raft_id || mra_link_of(mra, mra->leader_id) != NULL);
+    return quorum->leader_id != 0 && (quorum->leader_id == quorum->self.raft_id ||
+                                      quorum_link_of(quorum, quorum->leader_id) != NULL);
 }
 
-static bool is_needed(struct mra *mra, const struct mra_link *link, uint64_t now_us)
+static bool is_needed(struct quorum *quorum, const struct quorum_link *link, uint64_t now_us)
 {
     bool needed = link->configured || now_us < link->named_until_us ||
-                  (mra->leader_id != 0 && link == mra_link_of(mra, mra->leader_id));
-    for (size_t i = 0; i < mra->members.count && !needed; i++) {
-        needed = strcmp(mra->members.items[i].identity.address, link->address) == 0;
+                  (quorum->leader_id != 0 && link == quorum_link_of(quorum, quorum->leader_id));
+    for (size_t i = 0; i < quorum->members.count && !needed; i++) {
+        needed = strcmp(quorum->members.items[i].identity.address, link->address) == 0;
     }
     return needed;
 }
 
-void mra_links_step(struct mra *mra, uint64_t now_us)
+void quorum_links_step(struct quorum *quorum, uint64_t now_us)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
-    for (size_t i = 0; i < mra->members.count; i++) {
-        if (mra->members.items[i].identity.raft_id != mra->self.raft_id) {
-            (void)mra_link_connect(mra, mra->members.items[i].identity.address, false);
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
+    for (size_t i = 0; i < quorum->members.count; i++) {
+        if (quorum->members.items[i].identity.raft_id != quorum->self.raft_id) {
+            (void)quorum_link_connect(quorum, quorum->members.items[i].identity.address, false);
         }
     }
-    bool searching = !mra->removed && (!reaches_leader(mra) || mra->io.trust == MRA_ASKING);
-    for (struct mra_link **at = &mra->links; *at != NULL;) {
-        struct mra_link *link = *at;
-        if (!is_needed(mra, link, now_us)) {
+    bool searching =
+        !quorum->removed && (!reaches_leader(quorum) || quorum->io.trust == QUORUM_ASKING);
+    for (struct quorum_link **at = &quorum->links; *at != NULL;) {
+        struct quorum_link *link = *at;
+        if (!is_needed(quorum, link, now_us)) {
             *at = link->next;
             link->drop.run = drop_run;
-            mra_work_begin(mra);
-            mra->host->post(mra->host->ctx, &link->drop);
+            quorum_work_begin(quorum);
+            quorum->host->post(quorum->host->ctx, &link->drop);
             continue;
         }
         if (link->state == STI_PEER_UP && !link->hello_pending && link->hello_us <= now_us &&
             (!link->greeted || searching)) {
-            send_hello(mra, link);
+            send_hello(quorum, link);
         }
         at = &link->next;
     }

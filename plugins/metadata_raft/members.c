@@ -4,40 +4,40 @@
 
 #include "internal.h"
 
-void mra_text_put(struct buffer *out, const char *text)
+void quorum_text_put(struct buffer *out, const char *text)
 {
     size_t len = strlen(text);
     buffer_put8(out, (uint8_t)len);
     buffer_put(out, text, len);
 }
 
-void mra_text_get(struct cursor *in, char *text, size_t size)
+void quorum_text_get(struct cursor *in, char *text, size_t size)
 {
     size_t len = cursor_get8(in);
     in->failed = in->failed || len >= size;
     (void)cursor_copy(in, text, len);
 }
 
-void mra_identity_put(struct buffer *out, const struct mra_identity *identity)
+void quorum_identity_put(struct buffer *out, const struct quorum_identity *identity)
 {
-    mra_text_put(out, identity->cluster_id);
+    quorum_text_put(out, identity->cluster_id);
     buffer_put64(out, identity->raft_id);
     buffer_put32(out, (uint32_t)identity->node_id);
-    mra_text_put(out, identity->disk_id);
-    mra_text_put(out, identity->address);
+    quorum_text_put(out, identity->disk_id);
+    quorum_text_put(out, identity->address);
 }
 
-void mra_identity_get(struct cursor *in, struct mra_identity *identity)
+void quorum_identity_get(struct cursor *in, struct quorum_identity *identity)
 {
-    *identity = (struct mra_identity){0};
-    mra_text_get(in, identity->cluster_id, sizeof identity->cluster_id);
+    *identity = (struct quorum_identity){0};
+    quorum_text_get(in, identity->cluster_id, sizeof identity->cluster_id);
     identity->raft_id = cursor_get64(in);
     identity->node_id = (int32_t)cursor_get32(in);
-    mra_text_get(in, identity->disk_id, sizeof identity->disk_id);
-    mra_text_get(in, identity->address, sizeof identity->address);
+    quorum_text_get(in, identity->disk_id, sizeof identity->disk_id);
+    quorum_text_get(in, identity->address, sizeof identity->address);
 }
 
-struct mra_member *mra_member_of(const struct mra_members *members, uint64_t raft_id)
+struct quorum_member *quorum_member_of(const struct quorum_members *members, uint64_t raft_id)
 {
     for (size_t i = 0; i < members->count; i++) {
         if (members->items[i].identity.raft_id == raft_id) {
@@ -47,9 +47,9 @@ struct mra_member *mra_member_of(const struct mra_members *members, uint64_t raf
     return NULL;
 }
 
-bool mra_was_removed(const struct mra_members *members, uint64_t raft_id)
+bool quorum_was_removed(const struct quorum_members *members, uint64_t raft_id)
 {
-    for (int i = 0; i < MRA_REMOVED_MAX; i++) {
+    for (int i = 0; i < QUORUM_REMOVED_MAX; i++) {
         if (members->removed_ids[i] == raft_id) {
             return true;
         }
@@ -57,28 +57,29 @@ bool mra_was_removed(const struct mra_members *members, uint64_t raft_id)
     return false;
 }
 
-static void reserve(struct mra_members *members, size_t count)
+static void reserve(struct quorum_members *members, size_t count)
 {
     if (count > members->capacity) {
         members->capacity = 2 * count + 4;
-        members->items = mra_realloc(members->items, members->capacity * sizeof *members->items);
+        members->items = quorum_realloc(members->items, members->capacity * sizeof *members->items);
     }
 }
 
-void mra_members_join(struct mra_members *members, const struct mra_identity *identity)
+void quorum_members_join(struct quorum_members *members, const struct quorum_identity *identity)
 {
-    struct mra_member *member = mra_member_of(members, identity->raft_id);
+    struct quorum_member *member = quorum_member_of(members, identity->raft_id);
     if (member != NULL) {
         member->identity = *identity;
-    } else if (!mra_was_removed(members, identity->raft_id)) {
+    } else if (!quorum_was_removed(members, identity->raft_id)) {
         reserve(members, members->count + 1);
-        members->items[members->count++] = (struct mra_member){.identity = *identity, .role = -1};
+        members->items[members->count++] =
+            (struct quorum_member){.identity = *identity, .role = -1};
     }
 }
 
-void mra_members_remove(struct mra_members *members, uint64_t raft_id)
+void quorum_members_remove(struct quorum_members *members, uint64_t raft_id)
 {
-    struct mra_member *member = mra_member_of(members, raft_id);
+    struct quorum_member *member = quorum_member_of(members, raft_id);
     if (member == NULL) {
         return;
     }
@@ -90,35 +91,35 @@ void mra_members_remove(struct mra_members *members, uint64_t raft_id)
     members->removed_ids[0] = raft_id;
 }
 
-void mra_members_put(const struct mra_members *members, struct buffer *out)
+void quorum_members_put(const struct quorum_members *members, struct buffer *out)
 {
     buffer_put32(out, (uint32_t)members->count);
     for (size_t i = 0; i < members->count; i++) {
-        mra_identity_put(out, &members->items[i].identity);
+        quorum_identity_put(out, &members->items[i].identity);
         buffer_put8(out, members->items[i].leaving);
     }
-    for (int i = 0; i < MRA_REMOVED_MAX; i++) {
+    for (int i = 0; i < QUORUM_REMOVED_MAX; i++) {
         buffer_put64(out, members->removed_ids[i]);
     }
 }
 
-void mra_members_get(struct mra_members *members, struct cursor *in)
+void quorum_members_get(struct quorum_members *members, struct cursor *in)
 {
     uint32_t count = cursor_get32(in);
     members->count = 0;
     for (uint32_t i = 0; i < count && !in->failed; i++) {
-        struct mra_member member = {.role = -1};
-        mra_identity_get(in, &member.identity);
+        struct quorum_member member = {.role = -1};
+        quorum_identity_get(in, &member.identity);
         member.leaving = cursor_get8(in) != 0;
         reserve(members, members->count + 1);
         members->items[members->count++] = member;
     }
-    for (int i = 0; i < MRA_REMOVED_MAX; i++) {
+    for (int i = 0; i < QUORUM_REMOVED_MAX; i++) {
         members->removed_ids[i] = cursor_get64(in);
     }
 }
 
-void mra_members_copy(struct mra_members *to, const struct mra_members *from)
+void quorum_members_copy(struct quorum_members *to, const struct quorum_members *from)
 {
     reserve(to, from->count);
     to->count = from->count;
@@ -128,8 +129,8 @@ void mra_members_copy(struct mra_members *to, const struct mra_members *from)
     memcpy(to->removed_ids, from->removed_ids, sizeof to->removed_ids);
 }
 
-void mra_members_fini(struct mra_members *members)
+void quorum_members_fini(struct quorum_members *members)
 {
     raft_free(members->items);
-    *members = (struct mra_members){0};
+    *members = (struct quorum_members){0};
 }

@@ -10,7 +10,7 @@
 
 #include "io.h"
 
-static struct raft *raft_of(const struct mra_io *io)
+static struct raft *raft_of(const struct quorum_io *io)
 {
     return io->base.data;
 }
@@ -29,7 +29,7 @@ static void put_entries(const struct raft_append_entries *a, struct buffer *out)
     }
 }
 
-static void put_snapshot(struct mra_io *io, const struct raft_install_snapshot *s,
+static void put_snapshot(struct quorum_io *io, const struct raft_install_snapshot *s,
                          struct buffer *out)
 {
     struct raft_buffer conf;
@@ -47,7 +47,7 @@ static void put_snapshot(struct mra_io *io, const struct raft_install_snapshot *
     raft_free(conf.base);
 }
 
-void mra_message_put(struct mra_io *io, const struct raft_message *m, struct buffer *out)
+void quorum_message_put(struct quorum_io *io, const struct raft_message *m, struct buffer *out)
 {
     buffer_put8(out, (uint8_t)m->type);
     switch (m->type) {
@@ -106,7 +106,7 @@ void mra_message_put(struct mra_io *io, const struct raft_message *m, struct buf
 
 /* ---- decoding -------------------------------------------------------------------------------- */
 
-static void deliver(struct mra_io *io, struct raft_message *message, raft_term term)
+static void deliver(struct quorum_io *io, struct raft_message *message, raft_term term)
 {
     if ((message->type == RAFT_APPEND_ENTRIES || message->type == RAFT_INSTALL_SNAPSHOT) &&
         term >= raft_current_term(raft_of(io))) {
@@ -118,10 +118,10 @@ static void deliver(struct mra_io *io, struct raft_message *message, raft_term t
 }
 
 /* True if a leader that has an entry at this position lacks one that this node has committed. */
-static bool contradicts(const struct mra_io *io, raft_index index, raft_term term)
+static bool contradicts(const struct quorum_io *io, raft_index index, raft_term term)
 {
     raft_index commit = raft_commit_index(raft_of(io));
-    raft_term commit_term = mra_io_term_of(io, commit), own = mra_io_term_of(io, index);
+    raft_term commit_term = quorum_io_term_of(io, commit), own = quorum_io_term_of(io, index);
     if (index > commit) {
         return term < commit_term;
     }
@@ -132,7 +132,8 @@ static bool contradicts(const struct mra_io *io, raft_index index, raft_term ter
  * term. That happens only after a member has forgotten entries without noticing it, and this node
  * may then have their only copy. It keeps its log, and restored.c raises an alarm.
  * @return false if the message that names this entry must be dropped */
-static bool check_leader(struct mra_io *io, raft_term leader_term, raft_index index, raft_term term)
+static bool check_leader(struct quorum_io *io, raft_term leader_term, raft_index index,
+                         raft_term term)
 {
     const struct raft *raft = raft_of(io);
     if (leader_term >= raft->current_term &&
@@ -151,7 +152,7 @@ struct parsed_entry {
     int type;
 };
 
-static void guard_append(const struct mra_io *io, struct raft_append_entries *a)
+static void guard_append(const struct quorum_io *io, struct raft_append_entries *a)
 {
     const struct raft_trail *trail = &raft_of(io)->trail;
     /* Guard: the library rejects entries that this node has compacted, or treats the first as new.
@@ -177,8 +178,8 @@ static void copy_entries(struct raft_append_entries *a, const struct parsed_entr
     for (unsigned i = 0; i < a->n_entries; i++) {
         size += parsed[i].len;
     }
-    uint8_t *batch = mra_alloc(size), *at = batch;
-    a->entries = mra_alloc(a->n_entries * sizeof *a->entries);
+    uint8_t *batch = quorum_alloc(size), *at = batch;
+    a->entries = quorum_alloc(a->n_entries * sizeof *a->entries);
     for (unsigned i = 0; i < a->n_entries; i++) {
         a->entries[i] = (struct raft_entry){.term = parsed[i].term,
                                             .type = (enum raft_entry_type)parsed[i].type,
@@ -193,7 +194,7 @@ static void copy_entries(struct raft_append_entries *a, const struct parsed_entr
  * message. If the change comes later, the follower never marks it as committed, and writes the old
  * configuration into its snapshots, which can lead to two majorities. So a message is delivered in
  * parts, and each change starts a part. */
-static void receive_append(struct mra_io *io, struct raft_message *m, struct cursor *in)
+static void receive_append(struct quorum_io *io, struct raft_message *m, struct cursor *in)
 {
     struct raft_append_entries all = {.version = cursor_get8(in)};
     all.term = cursor_get64(in);
@@ -204,7 +205,7 @@ static void receive_append(struct mra_io *io, struct raft_message *m, struct cur
     if (in->failed || count > in->left / 13) {
         return;
     }
-    struct parsed_entry *parsed = mra_alloc(count * sizeof *parsed);
+    struct parsed_entry *parsed = quorum_alloc(count * sizeof *parsed);
     for (unsigned i = 0; i < count; i++) {
         parsed[i].term = cursor_get64(in);
         parsed[i].type = cursor_get8(in);
@@ -238,7 +239,7 @@ static void receive_append(struct mra_io *io, struct raft_message *m, struct cur
     raft_free(parsed);
 }
 
-static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct cursor *in)
+static void receive_snapshot(struct quorum_io *io, struct raft_message *m, struct cursor *in)
 {
     struct raft_install_snapshot *s = &m->install_snapshot;
     *s = (struct raft_install_snapshot){.version = cursor_get8(in)};
@@ -257,7 +258,7 @@ static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct c
     struct raft_buffer conf = {.base = (void *)(uintptr_t)bytes, .len = len};
     if (raft_configuration_decode(&conf, &s->conf) == 0) {
         s->data.len = in->left;
-        s->data.base = mra_alloc(in->left);
+        s->data.base = quorum_alloc(in->left);
         memcpy(s->data.base, in->at, in->left);
         deliver(io, m, s->term);
     }
@@ -267,7 +268,7 @@ static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct c
  * never suspects its leader. If the leader dies before a new voter learns of its promotion, too few
  * voters remain. The candidate's configuration makes this node a voter, so act as one. A restored
  * member does not suspect its leader either. */
-static void receive_vote_request(struct mra_io *io, struct raft_message *m)
+static void receive_vote_request(struct quorum_io *io, struct raft_message *m)
 {
     struct raft *raft = raft_of(io);
     struct raft_server *self = NULL;
@@ -276,11 +277,11 @@ static void receive_vote_request(struct mra_io *io, struct raft_message *m)
             self = &raft->configuration.servers[i];
         }
     }
-    struct mra_position end = {m->request_vote.last_log_term, m->request_vote.last_log_index};
-    if (io->trust == MRA_BEHIND && mra_is_before(end, io->goal)) {
+    struct quorum_position end = {m->request_vote.last_log_term, m->request_vote.last_log_index};
+    if (io->trust == QUORUM_BEHIND && quorum_is_before(end, io->goal)) {
         return;
     }
-    if (self == NULL || (self->role == RAFT_VOTER && io->trust == MRA_TRUSTED)) {
+    if (self == NULL || (self->role == RAFT_VOTER && io->trust == QUORUM_TRUSTED)) {
         deliver(io, m, m->request_vote.term);
         return;
     }
@@ -304,7 +305,7 @@ struct raft_progress {
 
 /* Guard: a leader never resends entries that a follower has acknowledged, and aborts if it is asked
  * to. A follower that was restored from a copy needs them, so forget its acknowledgements. */
-static void guard_rejection(struct mra_io *io, raft_id from,
+static void guard_rejection(struct quorum_io *io, raft_id from,
                             const struct raft_append_entries_result *result)
 {
     struct raft *raft = raft_of(io);
@@ -322,7 +323,7 @@ static void guard_rejection(struct mra_io *io, raft_id from,
     }
 }
 
-void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t len)
+void quorum_io_receive(struct quorum_io *io, raft_id from, const uint8_t *data, size_t len)
 {
     STI_ASSERT_ON_STRAND(io->host->urgent);
     struct cursor in = cursor_of_bytes(data, len);
@@ -332,8 +333,8 @@ void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t
                              .server_id = from,
                              .server_address = address};
     raft_term term;
-    if (io->trust == MRA_ASKING || io->contradicted ||
-        (io->trust == MRA_BEHIND && m.type == RAFT_TIMEOUT_NOW)) {
+    if (io->trust == QUORUM_ASKING || io->contradicted ||
+        (io->trust == QUORUM_BEHIND && m.type == RAFT_TIMEOUT_NOW)) {
         return;
     }
     switch (m.type) {

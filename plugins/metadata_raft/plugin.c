@@ -6,16 +6,16 @@
 
 static bool raft_is_leader(void *self, uint64_t *term, int32_t *leader_id)
 {
-    struct mra *mra = self;
-    pthread_mutex_lock(&mra->mu);
-    bool leads = mra->leads;
+    struct quorum *quorum = self;
+    pthread_mutex_lock(&quorum->mu);
+    bool leads = quorum->leads;
     if (term != NULL) {
-        *term = mra->term;
+        *term = quorum->term;
     }
     if (leader_id != NULL) {
-        *leader_id = mra->leader;
+        *leader_id = quorum->leader;
     }
-    pthread_mutex_unlock(&mra->mu);
+    pthread_mutex_unlock(&quorum->mu);
     return leads;
 }
 
@@ -23,14 +23,14 @@ static int raft_members(void *self,
                         void (*visit)(void *arg, const struct sti_metadata_member *member),
                         void *arg)
 {
-    struct mra *mra = self;
-    struct mra_members copy = {0};
-    pthread_mutex_lock(&mra->mu);
-    mra_members_copy(&copy, &mra->view);
-    int32_t leader = mra->leader;
-    pthread_mutex_unlock(&mra->mu);
+    struct quorum *quorum = self;
+    struct quorum_members copy = {0};
+    pthread_mutex_lock(&quorum->mu);
+    quorum_members_copy(&copy, &quorum->view);
+    int32_t leader = quorum->leader;
+    pthread_mutex_unlock(&quorum->mu);
     for (size_t i = 0; i < copy.count; i++) {
-        const struct mra_member *member = &copy.items[i];
+        const struct quorum_member *member = &copy.items[i];
         const struct sti_metadata_member out = {.struct_size = sizeof out,
                                                 .node_id = member->identity.node_id,
                                                 .address = member->identity.address,
@@ -39,22 +39,22 @@ static int raft_members(void *self,
                                                           member->identity.node_id == leader};
         visit(arg, &out);
     }
-    mra_members_fini(&copy);
+    quorum_members_fini(&copy);
     return STI_OK;
 }
 
 static int raft_note_put(void *self, const char *name, const void *data, size_t len,
                          struct sti_err *err)
 {
-    struct mra *mra = self;
-    return mdc_note_write(mra->journal.dir_fd, mra->journal.path, name, data, len, err);
+    struct quorum *quorum = self;
+    return metalog_note_write(quorum->journal.dir_fd, quorum->journal.path, name, data, len, err);
 }
 
 static int raft_note_get(void *self, const char *name, void **data, size_t *len,
                          struct sti_err *err)
 {
-    struct mra *mra = self;
-    return mdc_note_read(mra->journal.dir_fd, mra->journal.path, name, data, len, err);
+    struct quorum *quorum = self;
+    return metalog_note_read(quorum->journal.dir_fd, quorum->journal.path, name, data, len, err);
 }
 
 static const struct sti_metadata raft_metadata = {
@@ -63,20 +63,20 @@ static const struct sti_metadata raft_metadata = {
               .minor = STI_METADATA_MINOR,
               .id = STI_METADATA_ID,
               .caps = STI_METADATA_REPLICATED},
-    .open = mra_open,
-    .propose = mra_propose,
+    .open = quorum_open,
+    .propose = quorum_propose,
     .is_leader = raft_is_leader,
-    .close = mra_close,
+    .close = quorum_close,
     .members = raft_members,
     .note_put = raft_note_put,
     .note_get = raft_note_get,
-    .resign = mra_resign,
-    .remove = mra_remove};
+    .resign = quorum_resign,
+    .remove = quorum_remove};
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    const struct mra_conf *options = conf;
-    struct mra *mra = NULL;
+    const struct quorum_conf *options = conf;
+    struct quorum *quorum = NULL;
     *self = NULL;
     if (options->heartbeat_ms * 3 > options->election_timeout_ms) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -88,27 +88,27 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     if (options->voters_max % 2 == 0) {
         return sti_err_set(err, STI_E_CONFIG, "voters_max must be 1, 3 or 5");
     }
-    int rc = mra_new(&mra, host, conf, err);
-    *self = mra;
+    int rc = quorum_new(&quorum, host, conf, err);
+    *self = quorum;
     return rc;
 }
 
 static int start(void *self, struct sti_err *err)
 {
-    struct mra *mra = self;
-    const struct sti_host *host = mra->host;
-    return host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &mra->peer, err);
+    struct quorum *quorum = self;
+    const struct sti_host *host = quorum->host;
+    return host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &quorum->peer, err);
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     (void)deadline_ms;
     (void)err;
-    mra_close(self);
+    quorum_close(self);
     return STI_OK;
 }
 
-#define CONF struct mra_conf
+#define CONF struct quorum_conf
 static const struct sti_option *const options[] = {
     OPTION_INT(CONF, "election_timeout_ms", election_timeout_ms, "500", 50, 60000, "ms",
                "The voters elect another leader after one to two times this long without a "
@@ -142,7 +142,7 @@ static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
                                           .start = start,
                                           .stop = stop,
-                                          .destroy = mra_free};
+                                          .destroy = quorum_free};
 
 extern const struct sti_plugin sti_plugin;
 STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
@@ -155,7 +155,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .license = "Apache-2.0",
     .summary = "Cluster metadata on several nodes, replicated with Raft.",
     .options = options,
-    .conf_size = sizeof(struct mra_conf),
+    .conf_size = sizeof(struct quorum_conf),
     .provides = provides,
     .needs = needs,
     .life = &life};

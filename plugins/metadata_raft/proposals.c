@@ -29,12 +29,12 @@ enum {
     STOPPING_ELECTIONS = 4 /* election timeouts that a stopping node waits for a leader */
 };
 
-struct mra_pending {
+struct quorum_pending {
     struct list_node node;
     struct sti_proposal *proposal; /* NULL: an item of the plugin itself */
     uint64_t number, term;         /* set when the proposal is sent */
     uint64_t due_us;
-    enum mra_item_kind kind;
+    enum quorum_item_kind kind;
     bool frees_space, in_doubt; /* in_doubt: the leader may or may not have it */
     size_t len;
     const void *data;
@@ -42,14 +42,14 @@ struct mra_pending {
 };
 
 /* The leader's record of a proposing process: the last number that it has appended. */
-struct mra_session {
-    struct mra_session *next;
+struct quorum_session {
+    struct quorum_session *next;
     uint64_t session, last;
 };
 
 /* ---- entries -------------------------------------------------------------------------------- */
 
-void mra_entry_put(struct buffer *out, uint64_t term, uint64_t session, uint32_t count)
+void quorum_entry_put(struct buffer *out, uint64_t term, uint64_t session, uint32_t count)
 {
     buffer_put8(out, ENTRY_VERSION);
     buffer_put64(out, term);
@@ -57,8 +57,8 @@ void mra_entry_put(struct buffer *out, uint64_t term, uint64_t session, uint32_t
     buffer_put32(out, count);
 }
 
-void mra_item_put(struct buffer *out, enum mra_item_kind kind, uint64_t number, const void *data,
-                  size_t len)
+void quorum_item_put(struct buffer *out, enum quorum_item_kind kind, uint64_t number,
+                     const void *data, size_t len)
 {
     buffer_put8(out, (uint8_t)kind);
     buffer_put64(out, number);
@@ -66,20 +66,20 @@ void mra_item_put(struct buffer *out, enum mra_item_kind kind, uint64_t number, 
     buffer_put(out, data, len);
 }
 
-static struct mra_pending *pending_of(struct list_node *node)
+static struct quorum_pending *pending_of(struct list_node *node)
 {
-    return LIST_OBJECT(node, struct mra_pending, node);
+    return LIST_OBJECT(node, struct quorum_pending, node);
 }
 
 /* Move a proposal from its list to the end of `list`. */
-static void move_to(struct list *list, struct mra_pending *pending)
+static void move_to(struct list *list, struct quorum_pending *pending)
 {
     list_remove(&pending->node);
     list_push_back(list, &pending->node);
 }
 
 /* Put the proposals of `again` at the front of `waiting`, in their order. */
-static void requeue(struct mra_proposals *p, struct list *resend)
+static void requeue(struct quorum_proposals *p, struct list *resend)
 {
     list_move_all(resend, &p->waiting);
     list_move_all(&p->waiting, resend);
@@ -87,25 +87,25 @@ static void requeue(struct mra_proposals *p, struct list *resend)
 
 /* ---- callers -------------------------------------------------------------------------------- */
 
-static uint64_t deadline_us(const struct mra *mra)
+static uint64_t deadline_us(const struct quorum *quorum)
 {
-    return sti_now_us(mra->host) + (uint64_t)mra->conf->proposal_timeout_ms * 1000u;
+    return sti_now_us(quorum->host) + (uint64_t)quorum->conf->proposal_timeout_ms * 1000u;
 }
 
-static void drain_inbox(struct mra *mra, struct mra_event *event)
+static void drain_inbox(struct quorum *quorum, struct quorum_event *event)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
     (void)event;
-    pthread_mutex_lock(&mra->mu);
-    list_move_all(&mra->proposals.waiting, &mra->inbox);
-    mra->inbox_posted = false;
-    pthread_mutex_unlock(&mra->mu);
+    pthread_mutex_lock(&quorum->mu);
+    list_move_all(&quorum->proposals.waiting, &quorum->inbox);
+    quorum->inbox_posted = false;
+    pthread_mutex_unlock(&quorum->mu);
 }
 
-int mra_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
+int quorum_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
 {
-    struct mra *mra = self;
-    const struct sti_host *host = mra->host;
+    struct quorum *quorum = self;
+    const struct sti_host *host = quorum->host;
     int rc = STI_OK;
     if (proposal->len == 0 || proposal->command == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "an empty cluster command");
@@ -115,107 +115,110 @@ int mra_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
                            "a cluster command of %" PRIu64 " bytes; the limit is %u", proposal->len,
                            STI_METADATA_COMMAND_MAX);
     }
-    struct mra_pending *pending = malloc(sizeof *pending);
+    struct quorum_pending *pending = malloc(sizeof *pending);
     if (pending == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a cluster command");
     }
     *pending =
-        (struct mra_pending){.proposal = proposal,
-                             .due_us = deadline_us(mra),
-                             .kind = MRA_COMMAND,
-                             .frees_space = (proposal->flags & STI_PROPOSAL_FREES_SPACE) != 0,
-                             .len = (size_t)proposal->len,
-                             .data = proposal->command};
-    pthread_mutex_lock(&mra->mu);
+        (struct quorum_pending){.proposal = proposal,
+                                .due_us = deadline_us(quorum),
+                                .kind = QUORUM_COMMAND,
+                                .frees_space = (proposal->flags & STI_PROPOSAL_FREES_SPACE) != 0,
+                                .len = (size_t)proposal->len,
+                                .data = proposal->command};
+    pthread_mutex_lock(&quorum->mu);
     bool post = false;
-    if (mra->phase != MRA_OPEN) {
+    if (quorum->phase != QUORUM_OPEN) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s is not open", host->instance);
-    } else if (mra->pending >= (size_t)mra->conf->proposals_max) {
+    } else if (quorum->pending >= (size_t)quorum->conf->proposals_max) {
         rc = sti_err_set(err, STI_E_THROTTLED,
                          "%s: too many commands are waiting: %zu (proposals_max = %" PRId64 ")",
-                         host->instance, mra->pending, mra->conf->proposals_max);
+                         host->instance, quorum->pending, quorum->conf->proposals_max);
     } else {
-        list_push_back(&mra->inbox, &pending->node);
-        mra->pending++;
-        post = !mra->inbox_posted;
-        mra->inbox_posted = true;
-        mra->in_flight += post;
+        list_push_back(&quorum->inbox, &pending->node);
+        quorum->pending++;
+        post = !quorum->inbox_posted;
+        quorum->inbox_posted = true;
+        quorum->in_flight += post;
     }
-    pthread_mutex_unlock(&mra->mu);
+    pthread_mutex_unlock(&quorum->mu);
     if (post) {
-        mra_post(mra, &mra->inbox_event, drain_inbox);
-        mra_work_end(mra);
+        quorum_post(quorum, &quorum->inbox_event, drain_inbox);
+        quorum_work_end(quorum);
     }
     if (rc != STI_OK) {
         free(pending);
-        sti_metric_add(mra->metrics.refused, 1);
+        sti_metric_add(quorum->metrics.refused, 1);
     }
     return rc;
 }
 
-void mra_propose_internal(struct mra *mra, enum mra_item_kind kind, const void *data, size_t len)
+void quorum_propose_internal(struct quorum *quorum, enum quorum_item_kind kind, const void *data,
+                             size_t len)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
-    struct mra_pending *pending = malloc(sizeof *pending + len);
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
+    struct quorum_pending *pending = malloc(sizeof *pending + len);
     if (pending == NULL) {
         abort(); /* as everywhere on this strand: see alloc.h */
     }
-    *pending = (struct mra_pending){.due_us = deadline_us(mra),
-                                    .kind = kind,
-                                    .frees_space = true,
-                                    .len = len,
-                                    .data = pending->payload};
+    *pending = (struct quorum_pending){.due_us = deadline_us(quorum),
+                                       .kind = kind,
+                                       .frees_space = true,
+                                       .len = len,
+                                       .data = pending->payload};
     memcpy(pending->payload, data, len);
-    list_push_back(&mra->proposals.waiting, &pending->node);
+    list_push_back(&quorum->proposals.waiting, &pending->node);
 }
 
-static void complete(struct mra *mra, struct mra_pending *pending, int status,
+static void complete(struct quorum *quorum, struct quorum_pending *pending, int status,
                      const struct sti_err *err)
 {
     struct sti_proposal *proposal = pending->proposal;
     list_remove(&pending->node);
     free(pending);
     if (proposal != NULL) {
-        pthread_mutex_lock(&mra->mu);
-        STI_ASSERT(mra->pending > 0);
-        mra->pending--;
-        pthread_mutex_unlock(&mra->mu);
+        pthread_mutex_lock(&quorum->mu);
+        STI_ASSERT(quorum->pending > 0);
+        quorum->pending--;
+        pthread_mutex_unlock(&quorum->mu);
         proposal->done(proposal, status, err);
     }
 }
 
-static void refuse(struct mra *mra, struct mra_pending *pending, int status, const char *reason)
+static void refuse(struct quorum *quorum, struct quorum_pending *pending, int status,
+                   const char *reason)
 {
     struct sti_err err;
-    if (pending->kind == MRA_LEAVE && !mra->closing) {
+    if (pending->kind == QUORUM_LEAVE && !quorum->closing) {
         /* No periodic work repeats this item, and applying it twice does no harm. */
-        pending->due_us = deadline_us(mra);
+        pending->due_us = deadline_us(quorum);
         pending->in_doubt = false;
-        move_to(&mra->proposals.waiting, pending);
+        move_to(&quorum->proposals.waiting, pending);
         return;
     }
-    (void)sti_err_set(&err, status, "%s: %s", mra->host->instance, reason);
-    sti_metric_add(mra->metrics.refused, 1);
-    complete(mra, pending, status, &err);
+    (void)sti_err_set(&err, status, "%s: %s", quorum->host->instance, reason);
+    sti_metric_add(quorum->metrics.refused, 1);
+    complete(quorum, pending, status, &err);
 }
 
 /* ---- sending -------------------------------------------------------------------------------- */
 
 /* Move the next group from `from` to `group`, and encode it as a request. From `sent`, only
  * proposals in doubt are taken, and they keep their numbers. */
-static void build_group(struct mra *mra, struct list *from, uint64_t term, struct list *group,
+static void build_group(struct quorum *quorum, struct list *from, uint64_t term, struct list *group,
                         struct buffer *entry)
 {
-    struct mra_proposals *p = &mra->proposals;
+    struct quorum_proposals *p = &quorum->proposals;
     size_t bytes = 0;
     uint32_t count = 0;
     bool frees_space = false;
-    LIST_FOR_EACH_SAFE (pending, from, struct mra_pending, node) {
+    LIST_FOR_EACH_SAFE (pending, from, struct quorum_pending, node) {
         if (from == &p->sent && !(pending->in_doubt && pending->term == term)) {
             continue;
         }
-        if (count > 0 && (count == MRA_GROUP_COUNT || bytes + pending->len > MRA_GROUP_BYTES ||
-                          pending->frees_space != frees_space)) {
+        if (count > 0 &&
+            (count == QUORUM_GROUP_COUNT || bytes + pending->len > QUORUM_GROUP_BYTES ||
+             pending->frees_space != frees_space)) {
             break;
         }
         move_to(group, pending);
@@ -227,14 +230,14 @@ static void build_group(struct mra *mra, struct list *from, uint64_t term, struc
         return;
     }
     buffer_put8(entry, frees_space);
-    mra_entry_put(entry, term, p->session, count);
-    LIST_FOR_EACH (pending, group, struct mra_pending, node) {
+    quorum_entry_put(entry, term, p->session, count);
+    LIST_FOR_EACH (pending, group, struct quorum_pending, node) {
         if (!pending->in_doubt) {
             pending->number = ++p->next_number;
         }
         pending->term = term;
         pending->in_doubt = false;
-        mra_item_put(entry, pending->kind, pending->number, pending->data, pending->len);
+        quorum_item_put(entry, pending->kind, pending->number, pending->data, pending->len);
     }
 }
 
@@ -253,11 +256,11 @@ static void add_sent(struct list *sent, struct list *group, bool fresh)
 }
 
 /* Requeue the proposals numbered `first` to `last`, which the leader has refused. */
-static void requeue_group(struct mra *mra, uint64_t first, uint64_t last, uint64_t term)
+static void requeue_group(struct quorum *quorum, uint64_t first, uint64_t last, uint64_t term)
 {
-    struct mra_proposals *p = &mra->proposals;
+    struct quorum_proposals *p = &quorum->proposals;
     struct list resend = {0};
-    LIST_FOR_EACH_SAFE (pending, &p->sent, struct mra_pending, node) {
+    LIST_FOR_EACH_SAFE (pending, &p->sent, struct quorum_pending, node) {
         if (pending->number >= first && pending->number <= last && pending->term == term) {
             move_to(&resend, pending);
         }
@@ -265,148 +268,149 @@ static void requeue_group(struct mra *mra, uint64_t first, uint64_t last, uint64
     requeue(p, &resend);
 }
 
-static void refuse_group(struct mra *mra, uint64_t first, uint64_t last, int status,
+static void refuse_group(struct quorum *quorum, uint64_t first, uint64_t last, int status,
                          const char *reason)
 {
-    LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
+    LIST_FOR_EACH_SAFE (pending, &quorum->proposals.sent, struct quorum_pending, node) {
         if (pending->number >= first && pending->number <= last) {
-            refuse(mra, pending, status, reason);
+            refuse(quorum, pending, status, reason);
         }
     }
 }
 
 /* Handle the leader's response to a group.
  * @param resend  the group was in doubt, so the leader may have it even if it refuses now */
-static void on_group_result(struct mra *mra, uint64_t first, uint64_t last, uint64_t term,
+static void on_group_result(struct quorum *quorum, uint64_t first, uint64_t last, uint64_t term,
                             bool resend, int status)
 {
     if (status == STI_OK) {
         return;
     }
     if (resend || (sti_status_traits(status) & STI_TRAIT_INDEFINITE) != 0) {
-        LIST_FOR_EACH (p, &mra->proposals.sent, struct mra_pending, node) {
+        LIST_FOR_EACH (p, &quorum->proposals.sent, struct quorum_pending, node) {
             p->in_doubt =
                 p->in_doubt || (p->number >= first && p->number <= last && p->term == term);
         }
     } else if (status == STI_E_DISK_FULL) {
-        refuse_group(mra, first, last, status,
+        refuse_group(quorum, first, last, status,
                      "the disk of the leader is full; only commands that free space are accepted");
         return;
     } else {
-        requeue_group(mra, first, last, term);
+        requeue_group(quorum, first, last, term);
     }
-    mra->proposals.retry_us = sti_now_us(mra->host) + RETRY_DELAY_US;
+    quorum->proposals.retry_us = sti_now_us(quorum->host) + RETRY_DELAY_US;
 }
 
-static void on_propose_response(struct mra *mra, struct mra_event *event)
+static void on_propose_response(struct quorum *quorum, struct quorum_event *event)
 {
-    struct mra_call *call = mra_call_of(event);
-    STI_ASSERT(mra->proposals.calls > 0);
-    mra->proposals.calls--;
-    if (!mra->closing) {
-        on_group_result(mra, call->first, call->last, call->term, call->resend, call->status);
+    struct quorum_call *call = quorum_call_of(event);
+    STI_ASSERT(quorum->proposals.calls > 0);
+    quorum->proposals.calls--;
+    if (!quorum->closing) {
+        on_group_result(quorum, call->first, call->last, call->term, call->resend, call->status);
     }
-    mra_call_free(call);
+    quorum_call_free(call);
 }
 
 /* Send one group. @param leader  NULL: this node leads @return false if no more can be sent now */
-static bool send_group(struct mra *mra, struct list *from, struct mra_link *leader, uint64_t term)
+static bool send_group(struct quorum *quorum, struct list *from, struct quorum_link *leader,
+                       uint64_t term)
 {
     struct list group = {0};
-    struct buffer entry = MRA_BUFFER;
-    if (leader == NULL || mra->proposals.calls < CALLS_MAX) {
-        build_group(mra, from, term, &group, &entry);
+    struct buffer entry = QUORUM_BUFFER;
+    if (leader == NULL || quorum->proposals.calls < CALLS_MAX) {
+        build_group(quorum, from, term, &group, &entry);
     }
     if (list_is_empty(&group)) {
         return false;
     }
-    bool resend = from == &mra->proposals.sent;
+    bool resend = from == &quorum->proposals.sent;
     uint64_t first = pending_of(list_first(&group))->number;
     uint64_t last = pending_of(list_last(&group))->number;
-    add_sent(&mra->proposals.sent, &group, !resend);
+    add_sent(&quorum->proposals.sent, &group, !resend);
     if (leader == NULL) {
         struct cursor in = cursor_of_bytes(entry.data, entry.len);
-        int rc = mra_proposals_accept(mra, &in);
-        on_group_result(mra, first, last, term, resend, rc);
-        mra_buffer_fini(&entry);
+        int rc = quorum_proposals_accept(quorum, &in);
+        on_group_result(quorum, first, last, term, resend, rc);
+        quorum_buffer_fini(&entry);
         return rc == STI_OK || rc == STI_E_DISK_FULL;
     }
-    struct mra_call *call = mra_alloc(sizeof *call);
+    struct quorum_call *call = quorum_alloc(sizeof *call);
     call->first = first;
     call->last = last;
     call->term = term;
     call->resend = resend;
-    if (!mra_call(mra, leader, "propose", &entry, call, on_propose_response)) {
-        on_group_result(mra, first, last, term, resend, STI_E_UNAVAILABLE);
+    if (!quorum_call(quorum, leader, "propose", &entry, call, on_propose_response)) {
+        on_group_result(quorum, first, last, term, resend, STI_E_UNAVAILABLE);
         return false;
     }
-    mra->proposals.link = leader;
-    mra->proposals.link_term = term;
-    mra->proposals.calls++;
+    quorum->proposals.link = leader;
+    quorum->proposals.link_term = term;
+    quorum->proposals.calls++;
     return true;
 }
 
-void mra_proposals_flush(struct mra *mra, uint64_t now_us)
+void quorum_proposals_flush(struct quorum *quorum, uint64_t now_us)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
-    struct mra_proposals *p = &mra->proposals;
-    struct mra_link *link = NULL;
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
+    struct quorum_proposals *p = &quorum->proposals;
+    struct quorum_link *link = NULL;
     raft_id leader;
     const char *address;
     if ((list_is_empty(&p->waiting) && list_is_empty(&p->sent)) || now_us < p->retry_us) {
         return;
     }
-    raft_leader(&mra->raft, &leader, &address);
-    if (leader != mra->self.raft_id) {
-        link = leader == 0 ? NULL : mra_link_of(mra, leader);
+    raft_leader(&quorum->raft, &leader, &address);
+    if (leader != quorum->self.raft_id) {
+        link = leader == 0 ? NULL : quorum_link_of(quorum, leader);
         if (link == NULL) {
             return;
         }
     }
-    uint64_t term = raft_current_term(&mra->raft);
+    uint64_t term = raft_current_term(&quorum->raft);
     if (p->calls > 0 && p->link_term == term && link != p->link) {
         return; /* a call on another link could overtake the earlier ones */
     }
     /* Resend the proposals in doubt first: the leader skips numbers below the last one it has. */
     bool more = true;
     while (more && !list_is_empty(&p->sent)) {
-        more = send_group(mra, &p->sent, link, term);
+        more = send_group(quorum, &p->sent, link, term);
     }
-    LIST_FOR_EACH (left, &p->sent, struct mra_pending, node) {
+    LIST_FOR_EACH (left, &p->sent, struct quorum_pending, node) {
         if (left->in_doubt && left->term == term) {
             return;
         }
     }
-    while (!list_is_empty(&p->waiting) && send_group(mra, &p->waiting, link, term)) {
+    while (!list_is_empty(&p->waiting) && send_group(quorum, &p->waiting, link, term)) {
     }
 }
 
 /* ---- at the leader -------------------------------------------------------------------------- */
 
-static struct mra_session *session_of(struct mra *mra, uint64_t session, uint64_t term)
+static struct quorum_session *session_of(struct quorum *quorum, uint64_t session, uint64_t term)
 {
-    struct mra_proposals *p = &mra->proposals;
+    struct quorum_proposals *p = &quorum->proposals;
     while (p->sessions != NULL && p->sessions_term != term) {
-        struct mra_session *next = p->sessions->next;
+        struct quorum_session *next = p->sessions->next;
         raft_free(p->sessions);
         p->sessions = next;
     }
     p->sessions_term = term;
-    struct mra_session *state = p->sessions;
+    struct quorum_session *state = p->sessions;
     while (state != NULL && state->session != session) {
         state = state->next;
     }
     if (state == NULL) {
-        state = mra_alloc(sizeof *state);
-        *state = (struct mra_session){.next = p->sessions, .session = session};
+        state = quorum_alloc(sizeof *state);
+        *state = (struct quorum_session){.next = p->sessions, .session = session};
         p->sessions = state;
     }
     return state;
 }
 
-int mra_proposals_accept(struct mra *mra, struct cursor *in)
+int quorum_proposals_accept(struct quorum *quorum, struct cursor *in)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
     bool frees_space = cursor_get8(in) != 0;
     uint8_t version = cursor_get8(in);
     uint64_t term = cursor_get64(in), session = cursor_get64(in);
@@ -414,74 +418,74 @@ int mra_proposals_accept(struct mra *mra, struct cursor *in)
     if (in->failed || version != ENTRY_VERSION) {
         return STI_E_UNSUPPORTED;
     }
-    if (!mra_leads(mra) || term != raft_current_term(&mra->raft)) {
+    if (!quorum_leads(quorum) || term != raft_current_term(&quorum->raft)) {
         return STI_E_NOT_CONTROLLER;
     }
-    if (mra->io.disk_low && !frees_space) {
+    if (quorum->io.disk_low && !frees_space) {
         return STI_E_DISK_FULL;
     }
-    struct mra_session *state = session_of(mra, session, term);
-    struct buffer items = MRA_BUFFER, entry = MRA_BUFFER;
+    struct quorum_session *state = session_of(quorum, session, term);
+    struct buffer items = QUORUM_BUFFER, entry = QUORUM_BUFFER;
     uint32_t taken = 0;
     uint64_t last = state->last;
     for (uint32_t i = 0; i < count && !in->failed; i++) {
-        enum mra_item_kind kind = (enum mra_item_kind)cursor_get8(in);
+        enum quorum_item_kind kind = (enum quorum_item_kind)cursor_get8(in);
         uint64_t number = cursor_get64(in);
         size_t len = cursor_get32(in);
         const uint8_t *data = cursor_get_bytes(in, len);
         if (data != NULL && number > last) {
-            mra_item_put(&items, kind, number, data, len);
+            quorum_item_put(&items, kind, number, data, len);
             last = number;
             taken++;
         }
     }
     int rc = in->failed ? STI_E_INVALID_ARGUMENT : STI_OK;
     if (rc == STI_OK && taken > 0) {
-        mra_entry_put(&entry, term, session, taken);
+        quorum_entry_put(&entry, term, session, taken);
         buffer_put(&entry, items.data, items.len);
-        rc = mra_append(mra, &entry);
+        rc = quorum_append(quorum, &entry);
     }
     if (rc == STI_OK) {
         state->last = last;
     }
-    mra_buffer_fini(&items);
+    quorum_buffer_fini(&items);
     return rc;
 }
 
 /* ---- outcomes ------------------------------------------------------------------------------- */
 
-void mra_proposals_applied(struct mra *mra, uint64_t number, uint64_t index, int verdict,
-                           const struct sti_err *err)
+void quorum_proposals_applied(struct quorum *quorum, uint64_t number, uint64_t index, int verdict,
+                              const struct sti_err *err)
 {
-    struct mra_pending *pending = pending_of(list_first(&mra->proposals.sent));
+    struct quorum_pending *pending = pending_of(list_first(&quorum->proposals.sent));
     while (pending != NULL && pending->number < number) {
-        pending = pending_of(list_next(&mra->proposals.sent, &pending->node));
+        pending = pending_of(list_next(&quorum->proposals.sent, &pending->node));
     }
     if (pending != NULL && pending->number == number) {
         if (pending->proposal != NULL) {
             pending->proposal->index = index;
         }
-        complete(mra, pending, verdict, err);
+        complete(quorum, pending, verdict, err);
     }
 }
 
-void mra_proposals_term(struct mra *mra, uint64_t term)
+void quorum_proposals_term(struct quorum *quorum, uint64_t term)
 {
     struct list resend = {0};
-    LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
+    LIST_FOR_EACH_SAFE (pending, &quorum->proposals.sent, struct quorum_pending, node) {
         if (pending->term < term) {
             pending->in_doubt = false;
             move_to(&resend, pending);
         }
     }
-    requeue(&mra->proposals, &resend);
+    requeue(&quorum->proposals, &resend);
 }
 
-void mra_proposals_restored(struct mra *mra, uint64_t term)
+void quorum_proposals_restored(struct quorum *quorum, uint64_t term)
 {
-    LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
+    LIST_FOR_EACH_SAFE (pending, &quorum->proposals.sent, struct quorum_pending, node) {
         if (pending->term <= term) {
-            refuse(mra, pending, STI_E_TIMED_OUT,
+            refuse(quorum, pending, STI_E_TIMED_OUT,
                    "this node was far behind, and cannot tell whether the command was applied");
         }
     }
@@ -489,46 +493,47 @@ void mra_proposals_restored(struct mra *mra, uint64_t term)
 
 /* The latest deadline of a proposal. A stopping node does not wait long for a leader, because it
  * must answer its clients before it can end. */
-static uint64_t latest_due_us(const struct mra *mra, uint64_t now_us)
+static uint64_t latest_due_us(const struct quorum *quorum, uint64_t now_us)
 {
-    const struct sti_host *host = mra->host;
-    return mra->leader_id == 0 && host->node_state(host->ctx) >= STI_NODE_DRAINING
-               ? now_us + STOPPING_ELECTIONS * (uint64_t)mra->conf->election_timeout_ms * 1000u
+    const struct sti_host *host = quorum->host;
+    return quorum->leader_id == 0 && host->node_state(host->ctx) >= STI_NODE_DRAINING
+               ? now_us + STOPPING_ELECTIONS * (uint64_t)quorum->conf->election_timeout_ms * 1000u
                : UINT64_MAX;
 }
 
-void mra_proposals_step(struct mra *mra, uint64_t now_us)
+void quorum_proposals_step(struct quorum *quorum, uint64_t now_us)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
-    uint64_t latest_us = latest_due_us(mra, now_us);
-    LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
+    uint64_t latest_us = latest_due_us(quorum, now_us);
+    LIST_FOR_EACH_SAFE (pending, &quorum->proposals.sent, struct quorum_pending, node) {
         pending->due_us = MIN(pending->due_us, latest_us);
         if (pending->due_us <= now_us) {
-            refuse(mra, pending, STI_E_TIMED_OUT,
+            refuse(quorum, pending, STI_E_TIMED_OUT,
                    "the command was not applied in time; it may still be applied later");
         }
     }
-    LIST_FOR_EACH_SAFE (pending, &mra->proposals.waiting, struct mra_pending, node) {
+    LIST_FOR_EACH_SAFE (pending, &quorum->proposals.waiting, struct quorum_pending, node) {
         pending->due_us = MIN(pending->due_us, latest_us);
         if (pending->due_us <= now_us) {
-            refuse(mra, pending, STI_E_NOT_CONTROLLER,
+            refuse(quorum, pending, STI_E_NOT_CONTROLLER,
                    "no node leads the cluster's metadata, or it cannot be reached");
         }
     }
 }
 
-void mra_proposals_fail_all(struct mra *mra)
+void quorum_proposals_fail_all(struct quorum *quorum)
 {
-    struct mra_proposals *p = &mra->proposals;
-    drain_inbox(mra, NULL);
+    struct quorum_proposals *p = &quorum->proposals;
+    drain_inbox(quorum, NULL);
     while (!list_is_empty(&p->sent)) {
-        refuse(mra, pending_of(list_first(&p->sent)), STI_E_TIMED_OUT,
+        refuse(quorum, pending_of(list_first(&p->sent)), STI_E_TIMED_OUT,
                "the node is stopping; the command may still be applied later");
     }
     while (!list_is_empty(&p->waiting)) {
-        refuse(mra, pending_of(list_first(&p->waiting)), STI_E_UNAVAILABLE, "the node is stopping");
+        refuse(quorum, pending_of(list_first(&p->waiting)), STI_E_UNAVAILABLE,
+               "the node is stopping");
     }
-    (void)session_of(mra, 0, UINT64_MAX); /* frees all sessions, and creates one */
+    (void)session_of(quorum, 0, UINT64_MAX); /* frees all sessions, and creates one */
     raft_free(p->sessions);
     p->sessions = NULL;
 }

@@ -32,7 +32,7 @@ enum {
 
 /* A voter or standby that is not leaving, as the leader sees it in one step. */
 struct seat {
-    const struct mra_member *member;
+    const struct quorum_member *member;
     struct sti_metadata_node node;
     bool registered; /* `node` is valid */
     bool votes, listed;
@@ -47,10 +47,10 @@ struct survey {
     bool standby_lags; /* a reachable standby is not ready */
 };
 
-int mra_role_of(const struct mra *mra, uint64_t raft_id)
+int quorum_role_of(const struct quorum *quorum, uint64_t raft_id)
 {
-    const struct raft_configuration *conf = &mra->raft.configuration;
-    for (unsigned i = 0; mra->running && i < conf->n; i++) {
+    const struct raft_configuration *conf = &quorum->raft.configuration;
+    for (unsigned i = 0; quorum->running && i < conf->n; i++) {
         if (conf->servers[i].id == raft_id) {
             return conf->servers[i].role;
         }
@@ -58,58 +58,58 @@ int mra_role_of(const struct mra *mra, uint64_t raft_id)
     return -1;
 }
 
-static bool is_reachable(struct mra *mra, uint64_t raft_id)
+static bool is_reachable(struct quorum *quorum, uint64_t raft_id)
 {
-    return raft_id == mra->self.raft_id || mra_link_of(mra, raft_id) != NULL;
+    return raft_id == quorum->self.raft_id || quorum_link_of(quorum, raft_id) != NULL;
 }
 
 /* True if the member was removed, or its node has rejoined with another disk. In the second case
  * the member stays while it is reachable, because two machines then use the same node id. It also
  * stays while the later member is unreachable: a join can commit long after its sender has died. */
-static bool is_leaving(struct mra *mra, const struct mra_member *member)
+static bool is_leaving(struct quorum *quorum, const struct quorum_member *member)
 {
     if (member->leaving) {
         return true;
     }
-    for (size_t i = (size_t)(member - mra->members.items) + 1; i < mra->members.count; i++) {
-        const struct mra_identity *later = &mra->members.items[i].identity;
-        if (later->node_id == member->identity.node_id && is_reachable(mra, later->raft_id)) {
-            return !is_reachable(mra, member->identity.raft_id);
+    for (size_t i = (size_t)(member - quorum->members.items) + 1; i < quorum->members.count; i++) {
+        const struct quorum_identity *later = &quorum->members.items[i].identity;
+        if (later->node_id == member->identity.node_id && is_reachable(quorum, later->raft_id)) {
+            return !is_reachable(quorum, member->identity.raft_id);
         }
     }
     return false;
 }
 
-static bool has_caught_up(struct mra *mra, uint64_t raft_id)
+static bool has_caught_up(struct quorum *quorum, uint64_t raft_id)
 {
     raft_index match;
-    return raft_match_index(&mra->raft, raft_id, &match) == 0 &&
-           match >= raft_commit_index(&mra->raft);
+    return raft_match_index(&quorum->raft, raft_id, &match) == 0 &&
+           match >= raft_commit_index(&quorum->raft);
 }
 
-static bool can_remove_voter(struct mra *mra, uint64_t raft_id)
+static bool can_remove_voter(struct quorum *quorum, uint64_t raft_id)
 {
-    const struct raft_configuration *conf = &mra->raft.configuration;
+    const struct raft_configuration *conf = &quorum->raft.configuration;
     unsigned rest = 0, ready = 0;
     for (unsigned i = 0; i < conf->n; i++) {
         uint64_t id = conf->servers[i].id;
         if (conf->servers[i].role == RAFT_VOTER && id != raft_id) {
-            ready += is_reachable(mra, id) && has_caught_up(mra, id);
+            ready += is_reachable(quorum, id) && has_caught_up(quorum, id);
             rest++;
         }
     }
-    unsigned needed = is_reachable(mra, raft_id) ? rest : rest / 2 + 1;
-    return rest >= 2 && ready >= needed && raft_id != mra->self.raft_id;
+    unsigned needed = is_reachable(quorum, raft_id) ? rest : rest / 2 + 1;
+    return rest >= 2 && ready >= needed && raft_id != quorum->self.raft_id;
 }
 
 /* True if a leaving member has a vote, but cannot use it. */
-static bool has_dead_voter(struct mra *mra)
+static bool has_dead_voter(struct quorum *quorum)
 {
-    for (size_t i = 0; i < mra->members.count; i++) {
-        const struct mra_member *member = &mra->members.items[i];
+    for (size_t i = 0; i < quorum->members.count; i++) {
+        const struct quorum_member *member = &quorum->members.items[i];
         uint64_t id = member->identity.raft_id;
-        if (mra_role_of(mra, id) == RAFT_VOTER && is_leaving(mra, member) &&
-            !is_reachable(mra, id)) {
+        if (quorum_role_of(quorum, id) == RAFT_VOTER && is_leaving(quorum, member) &&
+            !is_reachable(quorum, id)) {
             return true;
         }
     }
@@ -119,9 +119,9 @@ static bool has_dead_voter(struct mra *mra)
 /* ---- choosing -------------------------------------------------------------------------------- */
 
 /* True if the member has an address of node.cluster. */
-static bool is_listed(const struct mra *mra, uint64_t raft_id)
+static bool is_listed(const struct quorum *quorum, uint64_t raft_id)
 {
-    const struct mra_link *link = mra->links;
+    const struct quorum_link *link = quorum->links;
     while (link != NULL && !(link->configured && link->identity.raft_id == raft_id)) {
         link = link->next;
     }
@@ -129,26 +129,26 @@ static bool is_listed(const struct mra *mra, uint64_t raft_id)
 }
 
 /* Describe a member, and note since when it is not ready. */
-static struct seat observe(struct mra *mra, struct mra_member *member)
+static struct seat observe(struct quorum *quorum, struct quorum_member *member)
 {
     uint64_t id = member->identity.raft_id;
-    uint64_t now_us = sti_now_us(mra->host);
-    uint64_t timeout_us = (uint64_t)mra->conf->election_timeout_ms * 1000u;
+    uint64_t now_us = sti_now_us(quorum->host);
+    uint64_t timeout_us = (uint64_t)quorum->conf->election_timeout_ms * 1000u;
     struct seat seat = {.member = member,
                         .node.struct_size = sizeof seat.node,
-                        .votes = mra_role_of(mra, id) == RAFT_VOTER,
-                        .listed = is_listed(mra, id)};
+                        .votes = quorum_role_of(quorum, id) == RAFT_VOTER,
+                        .listed = is_listed(quorum, id)};
 
-    if (STI_HAS(mra->fsm, describe_node)) {
+    if (STI_HAS(quorum->fsm, describe_node)) {
         seat.registered =
-            mra->fsm->describe_node(mra->fsm_ctx, member->identity.node_id, &seat.node);
+            quorum->fsm->describe_node(quorum->fsm_ctx, member->identity.node_id, &seat.node);
     }
 
     /* A connection stays up for some seconds after its machine has lost power. */
-    bool responds = is_reachable(mra, id) && now_us < member->heard_us + timeout_us;
-    seat.ready = (responds || id == mra->self.raft_id) && has_caught_up(mra, id);
+    bool responds = is_reachable(quorum, id) && now_us < member->heard_us + timeout_us;
+    seat.ready = (responds || id == quorum->self.raft_id) && has_caught_up(quorum, id);
 
-    if (seat.ready || id == mra->self.raft_id) {
+    if (seat.ready || id == quorum->self.raft_id) {
         member->unready_us = 0;
     } else if (member->unready_us == 0) {
         member->unready_us = now_us;
@@ -160,23 +160,23 @@ static struct seat observe(struct mra *mra, struct mra_member *member)
 }
 
 /* The caller frees `seats` with raft_free. */
-static struct survey survey_members(struct mra *mra)
+static struct survey survey_members(struct quorum *quorum)
 {
-    struct seat *seats = mra_alloc(mra->members.count * sizeof *seats);
+    struct seat *seats = quorum_alloc(quorum->members.count * sizeof *seats);
     struct survey survey = {.seats = seats, .end = seats};
 
-    for (size_t i = 0; i < mra->members.count; i++) {
-        struct mra_member *member = &mra->members.items[i];
+    for (size_t i = 0; i < quorum->members.count; i++) {
+        struct quorum_member *member = &quorum->members.items[i];
         uint64_t id = member->identity.raft_id;
-        int role = mra_role_of(mra, id);
+        int role = quorum_role_of(quorum, id);
 
-        if (is_leaving(mra, member)) {
+        if (is_leaving(quorum, member)) {
             survey.voter_leaves |= role == RAFT_VOTER;
         } else if (role == RAFT_VOTER || role == RAFT_STANDBY) {
-            struct seat seat = observe(mra, member);
+            struct seat seat = observe(quorum, member);
             survey.voters += seat.votes;
             survey.ready_voters += seat.votes && seat.ready;
-            survey.standby_lags |= !seat.votes && !seat.ready && is_reachable(mra, id);
+            survey.standby_lags |= !seat.votes && !seat.ready && is_reachable(quorum, id);
             *survey.end++ = seat;
         }
     }
@@ -239,13 +239,13 @@ static const struct seat *best_candidate(const struct survey *survey, unsigned *
 
 /* Return the voter to demote first. There must be one besides the leader.
  * @param added  as for cost_of */
-static const struct seat *worst_voter(const struct mra *mra, const struct survey *survey,
+static const struct seat *worst_voter(const struct quorum *quorum, const struct survey *survey,
                                       const struct seat *added)
 {
     const struct seat *worst = NULL;
 
     for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
-        bool follows = seat->votes && seat->member->identity.raft_id != mra->self.raft_id;
+        bool follows = seat->votes && seat->member->identity.raft_id != quorum->self.raft_id;
         if (follows && (worst == NULL || !is_better(survey, seat, worst, added))) {
             worst = seat;
         }
@@ -259,81 +259,82 @@ static const struct seat *worst_voter(const struct mra *mra, const struct survey
 
 static void on_change_done(struct raft_change *req, int status)
 {
-    struct mra *mra = STI_CONTAINER_OF(req, struct mra, change);
+    struct quorum *quorum = STI_CONTAINER_OF(req, struct quorum, change);
     (void)status; /* the next step checks the configuration */
-    mra->changing = false;
-    mra->step_us = 0;
-    mra_publish(mra);
+    quorum->changing = false;
+    quorum->step_us = 0;
+    quorum_publish(quorum);
 }
 
-static void assign_role(struct mra *mra, uint64_t raft_id, int role)
+static void assign_role(struct quorum *quorum, uint64_t raft_id, int role)
 {
-    STI_ASSERT(!mra->changing);
-    mra->changing = raft_assign(&mra->raft, &mra->change, raft_id, role, on_change_done) == 0;
+    STI_ASSERT(!quorum->changing);
+    quorum->changing =
+        raft_assign(&quorum->raft, &quorum->change, raft_id, role, on_change_done) == 0;
 }
 
 /* Start to add a new member to C-Raft, or to make it a standby. @return false if there is none */
-static bool add_standby(struct mra *mra)
+static bool add_standby(struct quorum *quorum)
 {
-    for (size_t i = 0; i < mra->members.count; i++) {
-        const struct mra_member *member = &mra->members.items[i];
-        int role = mra_role_of(mra, member->identity.raft_id);
+    for (size_t i = 0; i < quorum->members.count; i++) {
+        const struct quorum_member *member = &quorum->members.items[i];
+        int role = quorum_role_of(quorum, member->identity.raft_id);
         char address[24]; /* C-Raft only needs a unique address; links.c has the real one */
-        if ((role != -1 && role != RAFT_SPARE) || is_leaving(mra, member)) {
+        if ((role != -1 && role != RAFT_SPARE) || is_leaving(quorum, member)) {
             continue;
         }
         if (role == -1) {
             (void)snprintf(address, sizeof address, "%" PRIu64, member->identity.raft_id);
-            mra->changing = raft_add(&mra->raft, &mra->change, member->identity.raft_id, address,
-                                     on_change_done) == 0;
+            quorum->changing = raft_add(&quorum->raft, &quorum->change, member->identity.raft_id,
+                                        address, on_change_done) == 0;
             return true;
         }
-        assign_role(mra, member->identity.raft_id, RAFT_STANDBY);
+        assign_role(quorum, member->identity.raft_id, RAFT_STANDBY);
         return true;
     }
     return false;
 }
 
-static void log_change(struct mra *mra, const char *event, const char *reason,
+static void log_change(struct quorum *quorum, const char *event, const char *reason,
                        const struct seat *seat)
 {
-    if (mra->changing) {
-        sti_log(mra->host, STI_LOG_INFO, event, reason,
+    if (quorum->changing) {
+        sti_log(quorum->host, STI_LOG_INFO, event, reason,
                 STI_F_INT("node_id", seat->member->identity.node_id),
                 STI_F_STR("rack", seat->node.rack));
     }
 }
 
-static void promote(struct mra *mra, const struct seat *seat, const char *reason)
+static void promote(struct quorum *quorum, const struct seat *seat, const char *reason)
 {
     STI_ASSERT(seat->ready && !seat->votes);
-    assign_role(mra, seat->member->identity.raft_id, RAFT_VOTER);
-    log_change(mra, "voter_promoted", reason, seat);
+    assign_role(quorum, seat->member->identity.raft_id, RAFT_VOTER);
+    log_change(quorum, "voter_promoted", reason, seat);
 }
 
 /* The voter becomes a spare, which gets no entries, and a standby only after that is committed.
  * Otherwise it could be the only one with this change when the leader dies. It would then neither
  * stand for election, nor give the others the vote that they still need. */
-static void demote(struct mra *mra, const struct seat *seat, const char *reason)
+static void demote(struct quorum *quorum, const struct seat *seat, const char *reason)
 {
-    STI_ASSERT(seat->votes && seat->member->identity.raft_id != mra->self.raft_id);
-    assign_role(mra, seat->member->identity.raft_id, RAFT_SPARE);
-    log_change(mra, "voter_demoted", reason, seat);
+    STI_ASSERT(seat->votes && seat->member->identity.raft_id != quorum->self.raft_id);
+    assign_role(quorum, seat->member->identity.raft_id, RAFT_SPARE);
+    log_change(quorum, "voter_demoted", reason, seat);
 }
 
-static bool lacks_voters(const struct mra *mra, const struct survey *survey)
+static bool lacks_voters(const struct quorum *quorum, const struct survey *survey)
 {
-    return survey->voters < (unsigned)mra->conf->voters_max || survey->voters == 2;
+    return survey->voters < (unsigned)quorum->conf->voters_max || survey->voters == 2;
 }
 
 /* Promote a standby if there are too few voters. @return false if none is promoted */
-static bool add_voter(struct mra *mra, const struct survey *survey)
+static bool add_voter(struct quorum *quorum, const struct survey *survey)
 {
-    if (!lacks_voters(mra, survey) || has_dead_voter(mra)) {
+    if (!lacks_voters(quorum, survey) || has_dead_voter(quorum)) {
         return false;
     }
     if (survey->standby_lags) {
-        mra->step_us = sti_now_us(mra->host) + MRA_FAST_STEP_US; /* check again soon */
+        quorum->step_us = sti_now_us(quorum->host) + QUORUM_FAST_STEP_US; /* check again soon */
     }
 
     /* An even number of voters tolerates no more failures than one voter fewer. */
@@ -343,22 +344,23 @@ static bool add_voter(struct mra *mra, const struct survey *survey)
         return false;
     }
 
-    promote(mra, best, "a node gets a vote, because the cluster has too few voters");
+    promote(quorum, best, "a node gets a vote, because the cluster has too few voters");
     return true;
 }
 
 /* Demote a dead voter, so that add_voter replaces it. @return false if none is demoted */
-static bool demote_dead_voter(struct mra *mra, const struct survey *survey)
+static bool demote_dead_voter(struct quorum *quorum, const struct survey *survey)
 {
     unsigned count;
     bool majority_ready = survey->ready_voters >= 2 && 2 * survey->ready_voters > survey->voters;
-    if (!majority_ready || has_dead_voter(mra) || best_candidate(survey, &count) == NULL) {
+    if (!majority_ready || has_dead_voter(quorum) || best_candidate(survey, &count) == NULL) {
         return false;
     }
 
     for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
         if (seat->votes && seat->dead) {
-            demote(mra, seat, "a node loses its vote, because it has been down or behind for long");
+            demote(quorum, seat,
+                   "a node loses its vote, because it has been down or behind for long");
             return true;
         }
     }
@@ -366,7 +368,7 @@ static bool demote_dead_voter(struct mra *mra, const struct survey *survey)
 }
 
 /* With an odd number of voters: promote a standby that is a better place than a voter. */
-static void begin_move(struct mra *mra, const struct survey *survey)
+static void begin_move(struct quorum *quorum, const struct survey *survey)
 {
     for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
         if (seat->votes && !(seat->ready && seat->registered)) {
@@ -380,7 +382,7 @@ static void begin_move(struct mra *mra, const struct survey *survey)
             continue;
         }
 
-        const struct seat *replaced = worst_voter(mra, survey, seat);
+        const struct seat *replaced = worst_voter(quorum, survey, seat);
         bool improves = cost_of(survey, seat, seat) < cost_of(survey, replaced, seat);
         if (improves && (best == NULL || is_better(survey, seat, best, NULL))) {
             best = seat;
@@ -388,47 +390,48 @@ static void begin_move(struct mra *mra, const struct survey *survey)
     }
 
     if (best != NULL) {
-        promote(mra, best, "a node gets a vote, because of its rack or as a dedicated controller");
+        promote(quorum, best,
+                "a node gets a vote, because of its rack or as a dedicated controller");
     }
 }
 
 /* With an even number of voters: demote the worst, unless another voter is about to be added. */
-static void finish_move(struct mra *mra, const struct survey *survey)
+static void finish_move(struct quorum *quorum, const struct survey *survey)
 {
-    if (lacks_voters(mra, survey) && survey->standby_lags) {
+    if (lacks_voters(quorum, survey) && survey->standby_lags) {
         return;
     }
 
-    const struct seat *worst = worst_voter(mra, survey, NULL);
+    const struct seat *worst = worst_voter(quorum, survey, NULL);
     unsigned rest = survey->voters - 1;
     unsigned needed = worst->failing ? rest / 2 + 1 : rest;
     if (survey->ready_voters - worst->ready < needed) {
-        mra->step_us = sti_now_us(mra->host) + MRA_FAST_STEP_US;
+        quorum->step_us = sti_now_us(quorum->host) + QUORUM_FAST_STEP_US;
         return;
     }
 
-    demote(mra, worst, "a node loses its vote, because the cluster has a voter too many");
+    demote(quorum, worst, "a node loses its vote, because the cluster has a voter too many");
 }
 
 /* Take the next step in the removal of a leaving member. @return false if none is possible */
-static bool remove_leaving(struct mra *mra)
+static bool remove_leaving(struct quorum *quorum)
 {
-    for (size_t i = 0; i < mra->members.count; i++) {
-        const struct mra_member *member = &mra->members.items[i];
+    for (size_t i = 0; i < quorum->members.count; i++) {
+        const struct quorum_member *member = &quorum->members.items[i];
         uint64_t id = member->identity.raft_id;
-        int role = mra_role_of(mra, id);
-        if (!is_leaving(mra, member)) {
+        int role = quorum_role_of(quorum, id);
+        if (!is_leaving(quorum, member)) {
             continue;
         }
         if (role == -1) {
-            struct buffer out = MRA_BUFFER;
+            struct buffer out = QUORUM_BUFFER;
             buffer_put64(&out, id);
-            mra_propose_internal(mra, MRA_REMOVE, out.data, out.len);
-            mra_buffer_fini(&out);
+            quorum_propose_internal(quorum, QUORUM_REMOVE, out.data, out.len);
+            quorum_buffer_fini(&out);
             return true;
         }
-        if (role != RAFT_VOTER || can_remove_voter(mra, id)) {
-            mra->changing = raft_remove(&mra->raft, &mra->change, id, on_change_done) == 0;
+        if (role != RAFT_VOTER || can_remove_voter(quorum, id)) {
+            quorum->changing = raft_remove(&quorum->raft, &quorum->change, id, on_change_done) == 0;
             return true;
         }
     }
@@ -436,18 +439,18 @@ static bool remove_leaving(struct mra *mra)
 }
 
 /* Start the most urgent change, if any is due. */
-static void start_change(struct mra *mra, const struct survey *survey)
+static void start_change(struct quorum *quorum, const struct survey *survey)
 {
-    if (add_standby(mra)) {
+    if (add_standby(quorum)) {
         return;
     }
-    if (add_voter(mra, survey)) {
+    if (add_voter(quorum, survey)) {
         return;
     }
-    if (remove_leaving(mra)) {
+    if (remove_leaving(quorum)) {
         return;
     }
-    if (demote_dead_voter(mra, survey)) {
+    if (demote_dead_voter(quorum, survey)) {
         return;
     }
 
@@ -455,28 +458,28 @@ static void start_change(struct mra *mra, const struct survey *survey)
         return;
     }
     if (survey->voters % 2 == 1) {
-        begin_move(mra, survey);
+        begin_move(quorum, survey);
     } else {
-        finish_move(mra, survey);
+        finish_move(quorum, survey);
     }
 }
 
-void mra_voters_step(struct mra *mra)
+void quorum_voters_step(struct quorum *quorum)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
 
-    if (mra->reported_term == 0) { /* only a leader can tell who is ready */
-        for (size_t i = 0; i < mra->members.count; i++) {
-            mra->members.items[i].unready_us = 0;
+    if (quorum->reported_term == 0) { /* only a leader can tell who is ready */
+        for (size_t i = 0; i < quorum->members.count; i++) {
+            quorum->members.items[i].unready_us = 0;
         }
         return;
     }
-    if (mra->changing || mra->transferring) {
+    if (quorum->changing || quorum->transferring) {
         return;
     }
 
-    struct survey survey = survey_members(mra);
-    start_change(mra, &survey);
+    struct survey survey = survey_members(quorum);
+    start_change(quorum, &survey);
     raft_free(survey.seats);
 }
 
@@ -484,26 +487,27 @@ void mra_voters_step(struct mra *mra)
 
 static void on_transfer_done(struct raft_transfer *req)
 {
-    struct mra *mra = STI_CONTAINER_OF(req, struct mra, transfer);
-    mra->transferring = false;
+    struct quorum *quorum = STI_CONTAINER_OF(req, struct quorum, transfer);
+    quorum->transferring = false;
 }
 
-void mra_transfer(struct mra *mra)
+void quorum_transfer(struct quorum *quorum)
 {
-    STI_ASSERT_ON_STRAND(mra->host->urgent);
-    const struct raft_configuration *conf = &mra->raft.configuration;
+    STI_ASSERT_ON_STRAND(quorum->host->urgent);
+    const struct raft_configuration *conf = &quorum->raft.configuration;
     raft_id best = 0;
     raft_index best_match = 0, match;
     for (unsigned i = 0; i < conf->n; i++) {
         raft_id id = conf->servers[i].id;
-        if (conf->servers[i].role == RAFT_VOTER && id != mra->self.raft_id &&
-            mra_link_of(mra, id) != NULL && raft_match_index(&mra->raft, id, &match) == 0 &&
-            match >= best_match) {
+        if (conf->servers[i].role == RAFT_VOTER && id != quorum->self.raft_id &&
+            quorum_link_of(quorum, id) != NULL &&
+            raft_match_index(&quorum->raft, id, &match) == 0 && match >= best_match) {
             best = id;
             best_match = match;
         }
     }
-    if (best != 0 && !mra->transferring) {
-        mra->transferring = raft_transfer(&mra->raft, &mra->transfer, best, on_transfer_done) == 0;
+    if (best != 0 && !quorum->transferring) {
+        quorum->transferring =
+            raft_transfer(&quorum->raft, &quorum->transfer, best, on_transfer_done) == 0;
     }
 }

@@ -32,7 +32,7 @@ struct exporter {
     pthread_cond_t idle;
     bool stopping, busy; /* @locks mu */
     struct sti_timer timer;
-    struct mlg_stats stats; /* used by the task, and by the stop when no task runs */
+    struct logexport_stats stats; /* used by the task, and by the stop when no task runs */
     uint64_t last_us;
 };
 
@@ -44,7 +44,7 @@ static bool is_whole(double value)
     return fabs(value) <= 9007199254740992.0 && fabs(value - trunc(value)) <= 0;
 }
 
-static struct sti_field field_of(const struct mlg_stat *entry)
+static struct sti_field field_of(const struct logexport_stat *entry)
 {
     struct sti_field field = {
         .key = entry->key, .type = STI_FIELD_DOUBLE, .value.d = entry->change};
@@ -56,7 +56,7 @@ static struct sti_field field_of(const struct mlg_stat *entry)
 }
 
 /* Log one line with `count` metrics. */
-static void line(struct exporter *exporter, const struct mlg_stat *const *list, size_t count,
+static void line(struct exporter *exporter, const struct logexport_stat *const *list, size_t count,
                  uint64_t took_us, size_t part)
 {
     const struct sti_host *host = exporter->host;
@@ -78,14 +78,14 @@ static void line(struct exporter *exporter, const struct mlg_stat *const *list, 
 
 static void write_lines(struct exporter *exporter)
 {
-    struct mlg_stats *stats = &exporter->stats;
-    const struct mlg_stat *list[LINE_METRICS];
+    struct logexport_stats *stats = &exporter->stats;
+    const struct logexport_stat *list[LINE_METRICS];
     uint64_t now = sti_now_us(exporter->host), took = now - exporter->last_us;
     size_t count = 0, part = 0;
     exporter->last_us = now;
-    mlg_stats_visit(stats, exporter->host);
+    logexport_stats_visit(stats, exporter->host);
     for (size_t i = 0; i < stats->now.count; i++) {
-        const struct mlg_stat *entry = &stats->now.rows[i];
+        const struct logexport_stat *entry = &stats->now.rows[i];
         if (entry->changed && part < LINES_MAX) {
             list[count++] = entry;
         }
@@ -121,17 +121,17 @@ static int export_now(void *self, void (*write)(void *arg, const char *text, siz
 {
     static const char *const all[] = {"*"};
     const struct exporter *exporter = self;
-    struct mlg_stats stats = {.match = all, .match_count = 1, .series_max = SIZE_MAX};
-    mlg_stats_visit(&stats, exporter->host);
+    struct logexport_stats stats = {.match = all, .match_count = 1, .series_max = SIZE_MAX};
+    logexport_stats_visit(&stats, exporter->host);
     for (size_t i = 0; i < stats.now.count; i++) {
-        const struct mlg_stat *entry = &stats.now.rows[i];
+        const struct logexport_stat *entry = &stats.now.rows[i];
         char number[40];
         int len = snprintf(number, sizeof number, is_whole(entry->value) ? " %.0f\n" : " %.17g\n",
                            entry->value);
         write(arg, entry->key, strlen(entry->key));
         write(arg, number, (size_t)len);
     }
-    mlg_stats_fini(&stats);
+    logexport_stats_fini(&stats);
     return stats.left_out == 0
                ? STI_OK
                : sti_err_set(err, STI_E_NO_MEMORY, "out of memory for the export of metrics");
@@ -155,9 +155,9 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     }
     exporter->host = host;
     exporter->conf = options;
-    exporter->stats = (struct mlg_stats){.match = options->match.items,
-                                         .match_count = options->match.count,
-                                         .series_max = (size_t)options->series_max};
+    exporter->stats = (struct logexport_stats){.match = options->match.items,
+                                               .match_count = options->match.count,
+                                               .series_max = (size_t)options->series_max};
     exporter->timer.task.run = run;
     pthread_mutex_init(&exporter->mu, NULL);
     pthread_cond_init(&exporter->idle, NULL);
@@ -206,7 +206,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 static void destroy(void *self)
 {
     struct exporter *exporter = self;
-    mlg_stats_fini(&exporter->stats);
+    logexport_stats_fini(&exporter->stats);
     pthread_cond_destroy(&exporter->idle);
     pthread_mutex_destroy(&exporter->mu);
     free(exporter);

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-static void list_clear(struct mlg_list *list)
+static void list_clear(struct logexport_list *list)
 {
     for (size_t i = 0; i < list->count; i++) {
         free(list->rows[i].key);
@@ -15,7 +15,7 @@ static void list_clear(struct mlg_list *list)
     list->count = 0;
 }
 
-void mlg_stats_fini(struct mlg_stats *stats)
+void logexport_stats_fini(struct logexport_stats *stats)
 {
     list_clear(&stats->now);
     list_clear(&stats->before);
@@ -25,13 +25,13 @@ void mlg_stats_fini(struct mlg_stats *stats)
 
 static int by_key(const void *a, const void *b)
 {
-    return strcmp(((const struct mlg_stat *)a)->key, ((const struct mlg_stat *)b)->key);
+    return strcmp(((const struct logexport_stat *)a)->key, ((const struct logexport_stat *)b)->key);
 }
 
-static bool list_grow(struct mlg_list *list)
+static bool list_grow(struct logexport_list *list)
 {
     size_t capacity = list->capacity == 0 ? 256 : list->capacity * 2;
-    struct mlg_stat *rows = realloc(list->rows, capacity * sizeof *rows);
+    struct logexport_stat *rows = realloc(list->rows, capacity * sizeof *rows);
     if (rows != NULL) {
         list->rows = rows;
         list->capacity = capacity;
@@ -39,9 +39,9 @@ static bool list_grow(struct mlg_list *list)
     return rows != NULL;
 }
 
-static void compare(const struct mlg_list *before, struct mlg_stat *entry, bool grows)
+static void compare(const struct logexport_list *before, struct logexport_stat *entry, bool grows)
 {
-    const struct mlg_stat *old =
+    const struct logexport_stat *old =
         before->count == 0 ? NULL
                            : bsearch(entry, before->rows, before->count, sizeof *entry, by_key);
     double was = old == NULL ? 0 : old->value;
@@ -49,11 +49,11 @@ static void compare(const struct mlg_list *before, struct mlg_stat *entry, bool 
     entry->changed = fpclassify(entry->change) != FP_ZERO || (!grows && fpclassify(was) != FP_ZERO);
 }
 
-static void add(struct mlg_stats *stats, bool grows, const char *name, const char *suffix,
+static void add(struct logexport_stats *stats, bool grows, const char *name, const char *suffix,
                 const char *labels, double value)
 {
-    struct mlg_list *list = &stats->now;
-    struct mlg_stat entry = {.value = value};
+    struct logexport_list *list = &stats->now;
+    struct logexport_stat entry = {.value = value};
     bool wanted = false, some = labels != NULL && labels[0] != '\0';
     for (size_t i = 0; i < stats->match_count && !wanted; i++) {
         wanted = fnmatch(stats->match[i], name, 0) == 0;
@@ -88,11 +88,11 @@ static void visit_histogram(void *arg, const char *name, const char *labels, con
     add(arg, true, name, "_sum", labels, (double)totals->sum / (seconds ? 1e6 : 1));
 }
 
-void mlg_stats_visit(struct mlg_stats *stats, const struct sti_host *host)
+void logexport_stats_visit(struct logexport_stats *stats, const struct sti_host *host)
 {
     const struct sti_metrics_visitor visitor = {
         .struct_size = sizeof visitor, .value = visit_value, .histogram = visit_histogram};
-    struct mlg_list spare = stats->before;
+    struct logexport_list spare = stats->before;
     stats->before = stats->now;
     stats->now = spare;
     stats->left_out = 0;

@@ -12,26 +12,26 @@
 
 #include "streamit/plugin.h"
 
-struct mlg_stat {
+struct logexport_stat {
     char *key; /* name{labels} */
     double value, change;
     bool changed;
 };
 
-struct mlg_list {
-    struct mlg_stat *rows;
+struct logexport_list {
+    struct logexport_stat *rows;
     size_t count, capacity;
 };
 
-struct mlg_stats {
+struct logexport_stats {
     const char *const *match; /* patterns of fnmatch(3): other metrics are skipped */
     size_t match_count, series_max;
-    struct mlg_list now, before; /* `before` is sorted by key */
-    uint64_t left_out;           /* series beyond series_max, or without memory */
+    struct logexport_list now, before; /* `before` is sorted by key */
+    uint64_t left_out;                 /* series beyond series_max, or without memory */
 };
 
 /* Visit the metrics of the node. `now` is valid until the next visit. */
-void mlg_stats_visit(struct mlg_stats *stats, const struct sti_host *host);
-void mlg_stats_fini(struct mlg_stats *stats);
+void logexport_stats_visit(struct logexport_stats *stats, const struct sti_host *host);
+void logexport_stats_fini(struct logexport_stats *stats);
 
 #endif /* STREAMIT_METRICS_LOG_STATS_H */

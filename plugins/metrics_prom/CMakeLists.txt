@@ -3,7 +3,7 @@ if(metrics_prom IN_LIST STREAMIT_LEFT_OUT)
 endif()
 
 set(console_dir "${PROJECT_SOURCE_DIR}/lib/console")
-set_source_files_properties(pages.c PROPERTIES COMPILE_DEFINITIONS "MPR_CONSOLE_DIR=\"${console_dir}\""
+set_source_files_properties(pages.c PROPERTIES COMPILE_DEFINITIONS "PROM_CONSOLE_DIR=\"${console_dir}\""
   OBJECT_DEPENDS "${console_dir}/console.html;${console_dir}/console.css;${console_dir}/console.js;\
 ${console_dir}/cluster.js;${console_dir}/records.js;${console_dir}/pages.js")
 streamit_plugin(metrics_prom plugin.c server.c console_http.c connections.c host_names.c renderer.c

@@ -11,7 +11,7 @@
 
 enum { FEW_PART = 8 }; /* up to this fraction of the connections, all holders are equal */
 
-struct mpr_connection {
+struct prom_connection {
     struct list_node node;
     uint64_t since_us; /* time of its last progress */
     int fd;
@@ -20,36 +20,36 @@ struct mpr_connection {
     struct origin origin;
     bool known;              /* a user has authenticated from its address */
     struct tls_session *tls; /* NULL: plain */
-    char peer[MPR_PEER_SIZE];
+    char peer[PROM_PEER_SIZE];
 };
 
 /* ---- the list. @locks mu held -------------------------------------------------------------- */
 
-static struct mpr_connection *longest_idle(const struct mpr_connections *all)
+static struct prom_connection *longest_idle(const struct prom_connections *all)
 {
-    return LIST_OBJECT(list_first(&all->list), struct mpr_connection, node);
+    return LIST_OBJECT(list_first(&all->list), struct prom_connection, node);
 }
 
-static void track(struct mpr_connections *all, struct mpr_connection *connection)
+static void track(struct prom_connections *all, struct prom_connection *connection)
 {
     connection->since_us = sti_now_us(all->host);
     list_push_back(&all->list, &connection->node);
     pool_force(connection->address, 1);
     all->count++;
     all->known_count += connection->known;
-    all->networks[connection->origin.network % MPR_NETWORKS]++;
+    all->networks[connection->origin.network % PROM_NETWORKS]++;
 }
 
-static void untrack(struct mpr_connections *all, struct mpr_connection *connection)
+static void untrack(struct prom_connections *all, struct prom_connection *connection)
 {
     list_remove(&connection->node);
     pool_give(connection->address, 1);
     all->count--;
     all->known_count -= connection->known;
-    all->networks[connection->origin.network % MPR_NETWORKS]--;
+    all->networks[connection->origin.network % PROM_NETWORKS]--;
 }
 
-static void cut(struct mpr_connections *all, struct mpr_connection *connection)
+static void cut(struct prom_connections *all, struct prom_connection *connection)
 {
     untrack(all, connection);
     connection->cut = true;
@@ -58,10 +58,11 @@ static void cut(struct mpr_connections *all, struct mpr_connection *connection)
 }
 
 /* The connection with the highest rank is cut when the server has too many. */
-static uint64_t rank_of(const struct mpr_connections *all, const struct mpr_connection *connection)
+static uint64_t rank_of(const struct prom_connections *all,
+                        const struct prom_connection *connection)
 {
     uint64_t total = all->pool.limits.total, few = total / FEW_PART;
-    uint64_t network = all->networks[connection->origin.network % MPR_NETWORKS];
+    uint64_t network = all->networks[connection->origin.network % PROM_NETWORKS];
     uint64_t address = pool_held(connection->address);
     if (connection->known && all->known_count <= total / 2) {
         return 0;
@@ -70,15 +71,15 @@ static uint64_t rank_of(const struct mpr_connections *all, const struct mpr_conn
 }
 
 /* If a limit is exceeded, cut the longest idle connection of those with the highest rank. */
-static void enforce_limits(struct mpr_connections *all, const struct mpr_connection *newest)
+static void enforce_limits(struct prom_connections *all, const struct prom_connection *newest)
 {
     bool over_client = pool_held(newest->address) > all->pool.limits.per_client;
     if (!over_client && all->count <= all->pool.limits.total) {
         return;
     }
-    struct mpr_connection *victim = longest_idle(all);
+    struct prom_connection *victim = longest_idle(all);
     uint64_t highest = 0;
-    LIST_FOR_EACH (at, &all->list, struct mpr_connection, node) {
+    LIST_FOR_EACH (at, &all->list, struct prom_connection, node) {
         uint64_t rank = over_client ? at->address == newest->address : rank_of(all, at);
         if (rank > highest) {
             victim = at;
@@ -92,7 +93,7 @@ static void enforce_limits(struct mpr_connections *all, const struct mpr_connect
 /* ---- time ---------------------------------------------------------------------------------- */
 
 /* Arm the timer for the timeout of the first connection. @locks mu held */
-static void arm(struct mpr_connections *all)
+static void arm(struct prom_connections *all)
 {
     all->armed = longest_idle(all) != NULL && !all->stopping;
     if (all->armed) {
@@ -103,7 +104,7 @@ static void arm(struct mpr_connections *all)
 
 static void timer_run(struct sti_task *task)
 {
-    struct mpr_connections *all = STI_CONTAINER_OF(task, struct mpr_connections, timer.task);
+    struct prom_connections *all = STI_CONTAINER_OF(task, struct prom_connections, timer.task);
     pthread_mutex_lock(&all->mu);
     uint64_t now = sti_now_us(all->host), timeout_us = (uint64_t)all->conf->timeout_ms * 1000u;
     while (longest_idle(all) != NULL && longest_idle(all)->since_us + timeout_us <= now) {
@@ -116,27 +117,27 @@ static void timer_run(struct sti_task *task)
 
 /* ---- connections --------------------------------------------------------------------------- */
 
-void mpr_peer_format(const struct sockaddr *from, char out[MPR_PEER_SIZE])
+void prom_peer_format(const struct sockaddr *from, char out[PROM_PEER_SIZE])
 {
     char host[INET6_ADDRSTRLEN] = "?";
     if (from->sa_family == AF_INET6) {
         const struct sockaddr_in6 *in6 = (const struct sockaddr_in6 *)(const void *)from;
         (void)inet_ntop(AF_INET6, &in6->sin6_addr, host, sizeof host);
-        (void)snprintf(out, MPR_PEER_SIZE, "[%s]:%u", host, ntohs(in6->sin6_port));
+        (void)snprintf(out, PROM_PEER_SIZE, "[%s]:%u", host, ntohs(in6->sin6_port));
     } else {
         const struct sockaddr_in *in = (const struct sockaddr_in *)(const void *)from;
         (void)inet_ntop(AF_INET, &in->sin_addr, host, sizeof host);
-        (void)snprintf(out, MPR_PEER_SIZE, "%s:%u", host, ntohs(in->sin_port));
+        (void)snprintf(out, PROM_PEER_SIZE, "%s:%u", host, ntohs(in->sin_port));
     }
 }
 
-struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
-                                           const struct sockaddr *from)
+struct prom_connection *prom_connection_open(struct prom_connections *all, int fd,
+                                             const struct sockaddr *from)
 {
-    char peer[MPR_PEER_SIZE], owner[CLIENT_NAME_SIZE];
-    mpr_peer_format(from, peer);
+    char peer[PROM_PEER_SIZE], owner[CLIENT_NAME_SIZE];
+    prom_peer_format(from, peer);
     client_name_of(&(struct sti_request){.peer = peer}, owner);
-    struct mpr_connection *connection = calloc(1, sizeof *connection);
+    struct prom_connection *connection = calloc(1, sizeof *connection);
     if (connection == NULL || (connection->address = pool_open(&all->pool, owner)) == NULL) {
         free(connection);
         (void)shutdown(fd, SHUT_RDWR);
@@ -156,7 +157,7 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
     return connection;
 }
 
-void mpr_connection_encrypt(struct mpr_connection *connection, struct tls *tls, void *gnutls)
+void prom_connection_encrypt(struct prom_connection *connection, struct tls *tls, void *gnutls)
 {
     static const char refusal[] = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\n"
                                   "Content-Type: text/plain\r\nContent-Length: 37\r\n\r\n"
@@ -169,23 +170,23 @@ void mpr_connection_encrypt(struct mpr_connection *connection, struct tls *tls, 
     }
 }
 
-struct tls_session *mpr_connection_tls(const struct mpr_connection *connection)
+struct tls_session *prom_connection_tls(const struct prom_connection *connection)
 {
     return connection == NULL ? NULL : connection->tls;
 }
 
-const char *mpr_connection_address(const struct mpr_connection *connection)
+const char *prom_connection_address(const struct prom_connection *connection)
 {
     return connection == NULL ? "" : connection->address->owner;
 }
 
-bool mpr_connection_is_gone(const struct mpr_connection *connection)
+bool prom_connection_is_gone(const struct prom_connection *connection)
 {
     struct pollfd watch = {.fd = connection == NULL ? -1 : connection->fd, .events = POLLRDHUP};
     return connection == NULL || poll(&watch, 1, 0) > 0;
 }
 
-void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection *connection)
+void prom_connection_progress(struct prom_connections *all, struct prom_connection *connection)
 {
     pthread_mutex_lock(&all->mu);
     if (connection != NULL && !connection->cut) {
@@ -195,8 +196,8 @@ void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection 
     pthread_mutex_unlock(&all->mu);
 }
 
-void mpr_connection_authenticated(struct mpr_connections *all, struct mpr_connection *connection,
-                                  const char *principal)
+void prom_connection_authenticated(struct prom_connections *all, struct prom_connection *connection,
+                                   const char *principal)
 {
     uint64_t user = trusted_user_of(principal);
     pthread_mutex_lock(&all->mu);
@@ -208,22 +209,22 @@ void mpr_connection_authenticated(struct mpr_connections *all, struct mpr_connec
     pthread_mutex_unlock(&all->mu);
 }
 
-void mpr_connection_close(struct mpr_connections *all, struct mpr_connection *connection)
+void prom_connection_close(struct prom_connections *all, struct prom_connection *connection)
 {
     pthread_mutex_lock(&all->mu);
     if (connection != NULL && !connection->cut) {
         untrack(all, connection);
     }
     pthread_mutex_unlock(&all->mu);
-    tls_session_free(mpr_connection_tls(connection));
+    tls_session_free(prom_connection_tls(connection));
     pool_close(connection == NULL ? NULL : connection->address);
     free(connection);
 }
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
-void mpr_connections_init(struct mpr_connections *all, const struct sti_host *host,
-                          const struct mpr_conf *conf)
+void prom_connections_init(struct prom_connections *all, const struct sti_host *host,
+                           const struct prom_conf *conf)
 {
     all->host = host;
     all->conf = conf;
@@ -243,7 +244,7 @@ void mpr_connections_init(struct mpr_connections *all, const struct sti_host *ho
     pthread_cond_init(&all->idle, NULL);
 }
 
-void mpr_connections_fini(struct mpr_connections *all)
+void prom_connections_fini(struct prom_connections *all)
 {
     pthread_mutex_lock(&all->mu);
     all->stopping = true;

@@ -11,8 +11,8 @@
  * Threads. Connections open and close on the thread of libmicrohttpd. A timer cuts them on the
  * executor. To cut a connection is to shut its socket down; libmicrohttpd then closes it.
  */
-#ifndef MPR_CONNECTIONS_H
-#define MPR_CONNECTIONS_H
+#ifndef PROM_CONNECTIONS_H
+#define PROM_CONNECTIONS_H
 
 #include <pthread.h>
 #include <stdbool.h>
@@ -24,19 +24,19 @@
 #include "lib/limits/trusted_addresses.h"
 #include "server.h"
 
-enum { MPR_PEER_SIZE = 56, MPR_NETWORKS = 1024 };
+enum { PROM_PEER_SIZE = 56, PROM_NETWORKS = 1024 };
 
-struct mpr_connection;
+struct prom_connection;
 
-struct mpr_connections {
+struct prom_connections {
     const struct sti_host *host;
-    const struct mpr_conf *conf;
+    const struct prom_conf *conf;
     struct sti_metric *cut;
     pthread_mutex_t mu; /* held while the timer is armed; otherwise a leaf */
     pthread_cond_t idle;
     struct list list; /* the connection that has been idle longest comes first */
     uint32_t count, known_count;
-    uint32_t networks[MPR_NETWORKS]; /* connections, by the hash of their network */
+    uint32_t networks[PROM_NETWORKS]; /* connections, by the hash of their network */
     struct trusted_addresses known;
     struct resource_pool pool; /* by address */
     struct sti_timer timer;
@@ -44,32 +44,32 @@ struct mpr_connections {
 };
 
 /* `all` must be all zero. */
-void mpr_connections_init(struct mpr_connections *all, const struct sti_host *host,
-                          const struct mpr_conf *conf);
+void prom_connections_init(struct prom_connections *all, const struct sti_host *host,
+                           const struct prom_conf *conf);
 /* Wait for the timer, and free the lock. All connections must be closed. */
-void mpr_connections_fini(struct mpr_connections *all);
+void prom_connections_fini(struct prom_connections *all);
 
 /* Format the address of a client: "127.0.0.1:60838" or "[::1]:60838". */
-void mpr_peer_format(const struct sockaddr *from, char out[MPR_PEER_SIZE]);
+void prom_peer_format(const struct sockaddr *from, char out[PROM_PEER_SIZE]);
 
 /* Add a new connection. @return NULL if memory has run out; the connection is then cut */
-struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
-                                           const struct sockaddr *from);
+struct prom_connection *prom_connection_open(struct prom_connections *all, int fd,
+                                             const struct sockaddr *from);
 /* Set up the gnutls_session_t of a new connection. If memory has run out, the connection is cut. */
-void mpr_connection_encrypt(struct mpr_connection *connection, struct tls *tls, void *gnutls);
+void prom_connection_encrypt(struct prom_connection *connection, struct tls *tls, void *gnutls);
 /* Its TLS session, valid while it is open; NULL if it is plain. `connection` may be NULL. */
-struct tls_session *mpr_connection_tls(const struct mpr_connection *connection);
+struct tls_session *prom_connection_tls(const struct prom_connection *connection);
 /* The client's address as the owner in a pool. `connection` may be NULL. */
-const char *mpr_connection_address(const struct mpr_connection *connection);
+const char *prom_connection_address(const struct prom_connection *connection);
 
 /* True if the connection was cut, or the client has closed its side. Any thread. */
-bool mpr_connection_is_gone(const struct mpr_connection *connection);
+bool prom_connection_is_gone(const struct prom_connection *connection);
 /* Restart the timeout: the client has sent a request or read a response. NULL is ignored. */
-void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection *connection);
+void prom_connection_progress(struct prom_connections *all, struct prom_connection *connection);
 /* Note that a request of the connection has authenticated. `connection` may be NULL. */
-void mpr_connection_authenticated(struct mpr_connections *all, struct mpr_connection *connection,
-                                  const char *principal);
+void prom_connection_authenticated(struct prom_connections *all, struct prom_connection *connection,
+                                   const char *principal);
 /* Remove and free a connection, before its socket is closed. NULL is ignored. */
-void mpr_connection_close(struct mpr_connections *all, struct mpr_connection *connection);
+void prom_connection_close(struct prom_connections *all, struct prom_connection *connection);
 
-#endif /* MPR_CONNECTIONS_H */
+#endif /* PROM_CONNECTIONS_H */

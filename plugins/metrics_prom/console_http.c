@@ -13,21 +13,21 @@
 #include "host_names.h"
 #include "pages.h"
 
-struct mpr_query {
-    struct con_query console; /* first */
+struct prom_query {
+    struct console_query console; /* first */
     struct MHD_Connection *connection;
-    const struct mpr_connection *client;
+    const struct prom_connection *client;
     char *user, *password; /* allocated by libmicrohttpd */
-    char peer[MPR_PEER_SIZE];
+    char peer[PROM_PEER_SIZE];
 };
 
 /* ---- who asks ------------------------------------------------------------------------------ */
 
-bool mpr_is_local(const struct sockaddr *from, const char *host, bool forwarded)
+bool prom_is_local(const struct sockaddr *from, const char *host, bool forwarded)
 {
     char name[64] = "";
     struct in_addr in;
-    if (!mpr_is_loopback(from) || host == NULL || forwarded) {
+    if (!prom_is_loopback(from) || host == NULL || forwarded) {
         return false;
     }
     size_t len = host[0] == '[' ? strcspn(host, "]") + 1 : strcspn(host, ":");
@@ -43,7 +43,7 @@ static const char *header_of(struct MHD_Connection *connection, const char *name
     return MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
 }
 
-static void credentials_fill(struct mpr_query *q, const char *url)
+static void credentials_fill(struct prom_query *q, const char *url)
 {
     static const char scheme[] = "Bearer ";
     const char *header = header_of(q->connection, MHD_HTTP_HEADER_AUTHORIZATION);
@@ -53,7 +53,7 @@ static void credentials_fill(struct mpr_query *q, const char *url)
                                      .identity = "",
                                      .peer = q->peer,
                                      .target = url};
-    const struct tls_session *tls = mpr_connection_tls(q->client);
+    const struct tls_session *tls = prom_connection_tls(q->client);
     from->encrypted = tls != NULL;
     q->user = MHD_basic_auth_get_username_password(q->connection, &q->password);
     if (q->user != NULL && q->password != NULL) {
@@ -83,20 +83,20 @@ static enum MHD_Result on_argument(void *arg, enum MHD_ValueKind kind, const cha
     return MHD_YES;
 }
 
-static bool is_gone(const struct con_query *console)
+static bool is_gone(const struct console_query *console)
 {
-    return mpr_connection_is_gone(((const struct mpr_query *)(const void *)console)->client);
+    return prom_connection_is_gone(((const struct prom_query *)(const void *)console)->client);
 }
 
-static void on_done(struct con_query *console)
+static void on_done(struct console_query *console)
 {
-    MHD_resume_connection(((struct mpr_query *)(void *)console)->connection);
+    MHD_resume_connection(((struct prom_query *)(void *)console)->connection);
 }
 
-struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connection,
-                                  const char *url, bool foreign, bool as_local)
+struct prom_query *prom_query_start(struct console *console, struct MHD_Connection *connection,
+                                    const char *url, bool foreign, bool as_local)
 {
-    struct mpr_query *q = calloc(1, sizeof *q);
+    struct prom_query *q = calloc(1, sizeof *q);
     if (q == NULL) {
         return NULL;
     }
@@ -107,45 +107,45 @@ struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connec
     q->connection = connection;
     q->client =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
-    mpr_peer_format(from, q->peer);
+    prom_peer_format(from, q->peer);
     credentials_fill(q, url);
-    q->console.what = mpr_page_is_private(url) ? "access" : strrchr(url, '/') + 1;
+    q->console.what = prom_page_is_private(url) ? "access" : strrchr(url, '/') + 1;
     q->console.args = json_object();
     q->console.local =
-        as_local || mpr_is_local(from, header_of(connection, MHD_HTTP_HEADER_HOST), forwarded);
+        as_local || prom_is_local(from, header_of(connection, MHD_HTTP_HEADER_HOST), forwarded);
     q->console.foreign = foreign;
     q->console.is_gone = is_gone;
     q->console.done = on_done;
     (void)MHD_get_connection_values(connection, MHD_GET_ARGUMENT_KIND, on_argument,
                                     q->console.args);
     MHD_suspend_connection(connection);
-    con_query_start(con, &q->console);
+    console_query_start(console, &q->console);
     return q;
 }
 
-bool mpr_query_succeeded(const struct mpr_query *query)
+bool prom_query_succeeded(const struct prom_query *query)
 {
     return query->console.status == STI_OK;
 }
 
-size_t mpr_query_size(const struct mpr_query *query)
+size_t prom_query_size(const struct prom_query *query)
 {
     return query->console.len;
 }
 
-const char *mpr_query_principal(const struct mpr_query *query)
+const char *prom_query_principal(const struct prom_query *query)
 {
     const char *principal = query->console.principal;
     return principal[0] == '\0' || strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0 ? NULL
                                                                                    : principal;
 }
 
-void mpr_query_owner(const struct mpr_query *query, char owner[CLIENT_NAME_SIZE])
+void prom_query_owner(const struct prom_query *query, char owner[CLIENT_NAME_SIZE])
 {
     client_name_of(&query->console.request, owner);
 }
 
-void mpr_query_refuse(struct mpr_query *query, const struct sti_err *err)
+void prom_query_refuse(struct prom_query *query, const struct sti_err *err)
 {
     free(query->console.body);
     query->console.body = NULL;
@@ -175,14 +175,14 @@ static unsigned http_status(int status)
     }
 }
 
-struct MHD_Response *mpr_query_response(struct mpr_query *query, unsigned *status)
+struct MHD_Response *prom_query_response(struct prom_query *query, unsigned *status)
 {
-    struct con_query *q = &query->console;
+    struct console_query *q = &query->console;
     *status = http_status(q->status);
     if (q->status != STI_OK) {
         json_t *error =
-            json_pack("{s:o,s:b}", "error", con_text(q->err.msg), "login", (int)q->login);
-        q->body = con_dump(error);
+            json_pack("{s:o,s:b}", "error", console_text(q->err.msg), "login", (int)q->login);
+        q->body = console_dump(error);
         q->len = q->body == NULL ? 0 : strlen(q->body);
     }
     struct MHD_Response *response =
@@ -205,7 +205,7 @@ struct MHD_Response *mpr_query_response(struct mpr_query *query, unsigned *statu
     return response;
 }
 
-void mpr_query_free(struct mpr_query *q)
+void prom_query_free(struct prom_query *q)
 {
     if (q != NULL) {
         MHD_free(q->user);

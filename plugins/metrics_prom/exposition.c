@@ -100,7 +100,7 @@ static void visit_value(void *arg, int type, const char *name, const char *label
     const char *suffix = type == STI_METRIC_COUNTER && !ends_with(name, "_total") ? "_total" : "";
     family_begin(walk, name, suffix, help, type);
     line_begin(walk->out, name, suffix, labels, NULL);
-    mpr_put_number(walk->out, value);
+    prom_put_number(walk->out, value);
     (void)fputc('\n', walk->out);
 }
 
@@ -123,18 +123,18 @@ static void visit_histogram(void *arg, const char *name, const char *labels, con
         (void)fprintf(walk->out, "%" PRIu64 "\n", below);
     }
     line_begin(walk->out, name, "_sum", labels, NULL);
-    mpr_put_number(walk->out, (double)totals->sum / (seconds ? 1e6 : 1));
+    prom_put_number(walk->out, (double)totals->sum / (seconds ? 1e6 : 1));
     (void)fputc('\n', walk->out);
     line_begin(walk->out, name, "_count", labels, NULL);
     (void)fprintf(walk->out, "%" PRIu64 "\n", below);
 }
 
-void mpr_exposition(FILE *out, const struct sti_host *host)
+void prom_exposition(FILE *out, const struct sti_host *host)
 {
     struct walk walk = {.out = out};
     (void)__fsetlocking(out, FSETLOCKING_BYCALLER); /* one thread writes */
     const struct sti_metrics_visitor visitor = {
         .struct_size = sizeof visitor, .value = visit_value, .histogram = visit_histogram};
     host->metrics_visit(host->ctx, &visitor, &walk);
-    mpr_process(out, host);
+    prom_process(out, host);
 }

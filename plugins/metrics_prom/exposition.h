@@ -6,17 +6,17 @@
  * numbers below 2^i, so its upper bound is 2^i - 1. For seconds it is 2^i / 10^6, because a time
  * recorded as n microseconds was less than n + 1.
  */
-#ifndef MPR_EXPOSITION_H
-#define MPR_EXPOSITION_H
+#ifndef PROM_EXPOSITION_H
+#define PROM_EXPOSITION_H
 
 #include "streamit/plugin.h"
 #include "text.h"
 
 /* Write every metric of the node. Any thread. */
-void mpr_exposition(FILE *out, const struct sti_host *host);
+void prom_exposition(FILE *out, const struct sti_host *host);
 
 /* Write the metrics of this process, under the names that Prometheus clients use. Values that
  * cannot be read are left out. Any thread. */
-void mpr_process(FILE *out, const struct sti_host *host);
+void prom_process(FILE *out, const struct sti_host *host);
 
-#endif /* MPR_EXPOSITION_H */
+#endif /* PROM_EXPOSITION_H */

@@ -6,7 +6,7 @@
 #include <string.h>
 #include <strings.h>
 
-bool mpr_is_loopback(const struct sockaddr *address)
+bool prom_is_loopback(const struct sockaddr *address)
 {
     if (address->sa_family == AF_INET6) {
         const struct in6_addr *in6 =
@@ -18,12 +18,12 @@ bool mpr_is_loopback(const struct sockaddr *address)
 }
 
 /* Copy a Host header without its port and its final dot. @return false if it is malformed */
-static bool name_of(const char *host, char name[MPR_NAME_SIZE])
+static bool name_of(const char *host, char name[PROM_NAME_SIZE])
 {
     static const char allowed[] =
         "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.";
     size_t len = host[0] == '[' ? strcspn(host, "]") + 1 : strspn(host, allowed);
-    if (len == 0 || len >= MPR_NAME_SIZE || len > strlen(host)) {
+    if (len == 0 || len >= PROM_NAME_SIZE || len > strlen(host)) {
         return false;
     }
     const char *rest = host + len;
@@ -39,7 +39,7 @@ static bool name_of(const char *host, char name[MPR_NAME_SIZE])
 static bool is_ip_address(const char *name)
 {
     struct in6_addr address;
-    char inner[MPR_NAME_SIZE] = "";
+    char inner[PROM_NAME_SIZE] = "";
     if (name[0] != '[') {
         return inet_pton(AF_INET, name, &address) == 1;
     }
@@ -63,9 +63,9 @@ static bool is_private(const char *name)
            matches(name, "*.svc") || matches(name, "*.home.arpa");
 }
 
-bool mpr_names_accept(const struct mpr_names *names, const char *host, bool remote_program)
+bool prom_names_accept(const struct prom_names *names, const char *host, bool remote_program)
 {
-    char name[MPR_NAME_SIZE];
+    char name[PROM_NAME_SIZE];
     bool lenient = !names->loopback && names->more.count == 0;
     if (lenient && remote_program) {
         return true;

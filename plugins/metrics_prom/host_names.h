@@ -9,28 +9,28 @@
  * `host_names` is set, it also accepts names that do not exist in the public DNS, and any name from
  * a program on another machine that is not a browser.
  */
-#ifndef MPR_HOST_NAMES_H
-#define MPR_HOST_NAMES_H
+#ifndef PROM_HOST_NAMES_H
+#define PROM_HOST_NAMES_H
 
 #include <sys/socket.h>
 
 #include "streamit/option.h"
 
-enum { MPR_NAME_SIZE = 256 };
+enum { PROM_NAME_SIZE = 256 };
 
 /* The names of a port. The pointers are borrowed from the configuration. */
-struct mpr_names {
-    char machine[MPR_NAME_SIZE];
+struct prom_names {
+    char machine[PROM_NAME_SIZE];
     const char *address; /* the option; it may be a name */
     struct sti_option_strings more;
     bool loopback; /* the port listens on this machine only */
 };
 
-bool mpr_is_loopback(const struct sockaddr *address);
+bool prom_is_loopback(const struct sockaddr *address);
 
 /* True if an anonymous request may be answered.
  * @param host            its Host header; NULL if it has none, or several
  * @param remote_program  it comes from another machine, and has no header of a browser */
-bool mpr_names_accept(const struct mpr_names *names, const char *host, bool remote_program);
+bool prom_names_accept(const struct prom_names *names, const char *host, bool remote_program);
 
-#endif /* MPR_HOST_NAMES_H */
+#endif /* PROM_HOST_NAMES_H */

@@ -14,13 +14,13 @@ static const char type_text[] = "text/plain; charset=utf-8";
 static const char type_json[] = "application/json";
 static const char type_metrics[] = "text/plain; version=0.0.4; charset=utf-8";
 
-static void page_metrics(struct mpr_page *page, FILE *out, const struct sti_host *host)
+static void page_metrics(struct prom_page *page, FILE *out, const struct sti_host *host)
 {
     page->content_type = type_metrics;
-    mpr_exposition(out, host);
+    prom_exposition(out, host);
 }
 
-static void page_live(struct mpr_page *page, FILE *out, const struct sti_host *host)
+static void page_live(struct prom_page *page, FILE *out, const struct sti_host *host)
 {
     (void)host;
     page->content_type = type_text;
@@ -72,16 +72,16 @@ static void visit_condition(void *arg, const char *instance, const char *conditi
     conditions->worst = MAX(conditions->worst, level);
     conditions->catching_up |= strcmp(condition, STI_CONDITION_CATCHING_UP) == 0;
     (void)fputs(conditions->count++ > 0 ? ",{\"instance\":" : "{\"instance\":", out);
-    mpr_put_json(out, instance);
+    prom_put_json(out, instance);
     (void)fputs(",\"condition\":", out);
-    mpr_put_json(out, condition);
+    prom_put_json(out, condition);
     (void)fprintf(out, ",\"level\":\"%s\",\"detail\":", level_name(level));
-    mpr_put_json(out, conditions->brief ? "see streamit doctor" : detail);
+    prom_put_json(out, conditions->brief ? "see streamit doctor" : detail);
     (void)fputc('}', out);
 }
 
 /* @param in_sync  the node counts as ready only after its replicas have caught up */
-static void readiness(struct mpr_page *page, FILE *out, const struct sti_host *host, bool in_sync)
+static void readiness(struct prom_page *page, FILE *out, const struct sti_host *host, bool in_sync)
 {
     char *list = NULL;
     size_t len = 0;
@@ -90,7 +90,7 @@ static void readiness(struct mpr_page *page, FILE *out, const struct sti_host *h
     if (conditions.out != NULL) {
         host->health_visit(host->ctx, visit_condition, &conditions);
     }
-    if (conditions.out == NULL || !mpr_close(conditions.out)) {
+    if (conditions.out == NULL || !prom_close(conditions.out)) {
         page->status = 500;
         free(list);
         return;
@@ -107,29 +107,29 @@ static void readiness(struct mpr_page *page, FILE *out, const struct sti_host *h
     free(list);
 }
 
-static void page_ready(struct mpr_page *page, FILE *out, const struct sti_host *host)
+static void page_ready(struct prom_page *page, FILE *out, const struct sti_host *host)
 {
     readiness(page, out, host, false);
 }
 
-static void page_in_sync(struct mpr_page *page, FILE *out, const struct sti_host *host)
+static void page_in_sync(struct prom_page *page, FILE *out, const struct sti_host *host)
 {
     readiness(page, out, host, true);
 }
 
-static void page_version(struct mpr_page *page, FILE *out, const struct sti_host *host)
+static void page_version(struct prom_page *page, FILE *out, const struct sti_host *host)
 {
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
     uint64_t up_us = sti_now_us(host) - host->node->started_us;
     host->cluster_id(host->ctx, cluster_id);
     page->content_type = type_json;
     (void)fputs("{\"name\":\"streamit\",\"version\":", out);
-    mpr_put_json(out, host->node->version);
+    prom_put_json(out, host->node->version);
     (void)fputs(",\"commit\":", out);
-    mpr_put_json(out, host->node->commit);
+    prom_put_json(out, host->node->commit);
     (void)fprintf(out, ",\"abi\":\"%u.%u\",\"node_id\":%d,\"cluster_id\":", host->abi_major,
                   host->abi_minor, host->node->node_id);
-    mpr_put_json(out, cluster_id);
+    prom_put_json(out, cluster_id);
     (void)fprintf(out, ",\"uptime_seconds\":%.3f}\n", (double)up_us / 1e6);
 }
 
@@ -137,21 +137,21 @@ static void page_version(struct mpr_page *page, FILE *out, const struct sti_host
 
 #define FILE_OF(name, type, file)                                                                  \
     __asm__(".pushsection .rodata\n"                                                               \
-            ".hidden mpr_" #name "\n"                                                              \
-            ".hidden mpr_" #name "_end\n"                                                          \
-            ".global mpr_" #name "\n"                                                              \
-            ".global mpr_" #name "_end\n"                                                          \
-            "mpr_" #name ":\n"                                                                     \
-            ".incbin \"" MPR_CONSOLE_DIR "/" file "\"\n"                                           \
-            "mpr_" #name "_end:\n"                                                                 \
+            ".hidden prom_" #name "\n"                                                             \
+            ".hidden prom_" #name "_end\n"                                                         \
+            ".global prom_" #name "\n"                                                             \
+            ".global prom_" #name "_end\n"                                                         \
+            "prom_" #name ":\n"                                                                    \
+            ".incbin \"" PROM_CONSOLE_DIR "/" file "\"\n"                                          \
+            "prom_" #name "_end:\n"                                                                \
             ".byte 0\n"                                                                            \
             ".popsection\n");                                                                      \
-    extern const char mpr_##name[], mpr_##name##_end[];                                            \
-    static void page_##name(struct mpr_page *page, FILE *out, const struct sti_host *host)         \
+    extern const char prom_##name[], prom_##name##_end[];                                          \
+    static void page_##name(struct prom_page *page, FILE *out, const struct sti_host *host)        \
     {                                                                                              \
         (void)host;                                                                                \
         page->content_type = type_##type;                                                          \
-        (void)fwrite(mpr_##name, 1, (size_t)(mpr_##name##_end - mpr_##name), out);                 \
+        (void)fwrite(prom_##name, 1, (size_t)(prom_##name##_end - prom_##name), out);              \
     }
 
 static const char type_html[] = "text/html; charset=utf-8";
@@ -166,7 +166,7 @@ FILE_OF(pages_js, js, "pages.js")
 
 static const struct {
     const char *path;
-    void (*make)(struct mpr_page *page, FILE *out, const struct sti_host *host);
+    void (*make)(struct prom_page *page, FILE *out, const struct sti_host *host);
     bool console;
 } routes[] = {{"/metrics", page_metrics, false},      {"/live", page_live, false},
               {"/ready", page_ready, false},          {"/in-sync", page_in_sync, false},
@@ -177,26 +177,26 @@ static const struct {
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";
 
-bool mpr_page_is_private(const char *path)
+bool prom_page_is_private(const char *path)
 {
     return strcmp(path, "/metrics") == 0 || strcmp(path, "/version") == 0;
 }
 
-void mpr_page_make(struct mpr_page *page, const struct sti_host *host, const char *method,
-                   const char *path, unsigned flags)
+void prom_page_make(struct prom_page *page, const struct sti_host *host, const char *method,
+                    const char *path, unsigned flags)
 {
     size_t i = 0;
     FILE *out;
-    *page = (struct mpr_page){.status = 200,
-                              .content_type = type_text,
-                              .brief = (flags & (MPR_UNAUTHORIZED | MPR_FOREIGN)) != 0};
+    *page = (struct prom_page){.status = 200,
+                               .content_type = type_text,
+                               .brief = (flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) != 0};
     if ((out = open_memstream(&page->body, &page->len)) == NULL) {
         page->status = 500;
         return;
     }
     while (
         i < sizeof routes / sizeof routes[0] &&
-        (strcmp(path, routes[i].path) != 0 || (routes[i].console && (flags & MPR_CONSOLE) == 0))) {
+        (strcmp(path, routes[i].path) != 0 || (routes[i].console && (flags & PROM_CONSOLE) == 0))) {
         i++;
     }
     if (strcmp(method, "GET") != 0 && strcmp(method, "HEAD") != 0) {
@@ -206,17 +206,17 @@ void mpr_page_make(struct mpr_page *page, const struct sti_host *host, const cha
     } else if (i == sizeof routes / sizeof routes[0]) {
         page->status = 404;
         (void)fprintf(out, "Not found. %s", hint);
-    } else if ((flags & (MPR_UNAUTHORIZED | MPR_FOREIGN)) == MPR_FOREIGN &&
-               (routes[i].console || mpr_page_is_private(path))) {
+    } else if ((flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) == PROM_FOREIGN &&
+               (routes[i].console || prom_page_is_private(path))) {
         page->status = 403;
-        (void)fputs(CON_FOREIGN_TEXT "\n", out);
-    } else if ((page->brief || (flags & MPR_HAS_BODY) != 0) && mpr_page_is_private(path)) {
+        (void)fputs(CONSOLE_FOREIGN_TEXT "\n", out);
+    } else if ((page->brief || (flags & PROM_HAS_BODY) != 0) && prom_page_is_private(path)) {
         page->status = 400;
         (void)fputs("A request for this page must not have a body.\n", out);
     } else {
         routes[i].make(page, out, host);
     }
-    if (!mpr_close(out) || page->status == 500) {
+    if (!prom_close(out) || page->status == 500) {
         free(page->body);
         page->body = NULL;
         page->len = 0;

@@ -1,10 +1,10 @@
 /* pages.h -- the response for each path of the HTTP server. It uses no HTTP library. */
-#ifndef MPR_PAGES_H
-#define MPR_PAGES_H
+#ifndef PROM_PAGES_H
+#define PROM_PAGES_H
 
 #include "streamit/plugin.h"
 
-struct mpr_page {
+struct prom_page {
     unsigned status; /* HTTP status code */
     const char *content_type;
     const char *allow; /* the Allow header of a 405; else NULL */
@@ -13,17 +13,17 @@ struct mpr_page {
     bool brief; /* leave out details, which may name topics */
 };
 
-#define MPR_CONSOLE      0x1u /* also serve the page of the console */
-#define MPR_UNAUTHORIZED 0x2u /* the node has auth, and the client was not authorized */
-#define MPR_FOREIGN      0x4u /* the Host header has an unknown name: see host_names.h */
-#define MPR_HAS_BODY     0x8u /* the request has a body */
+#define PROM_CONSOLE      0x1u /* also serve the page of the console */
+#define PROM_UNAUTHORIZED 0x2u /* the node has auth, and the client was not authorized */
+#define PROM_FOREIGN      0x4u /* the Host header has an unknown name: see host_names.h */
+#define PROM_HAS_BODY     0x8u /* the request has a body */
 
 /* Build the response to `method` on `path`, which has no query string. The caller frees page->body.
  * If memory runs out, the status is 500 and the body is NULL. Any thread.
- * @param flags  MPR_* */
-void mpr_page_make(struct mpr_page *page, const struct sti_host *host, const char *method,
-                   const char *path, unsigned flags);
+ * @param flags  PROM_* */
+void prom_page_make(struct prom_page *page, const struct sti_host *host, const char *method,
+                    const char *path, unsigned flags);
 /* True if the page is only for clients that may describe the cluster. */
-bool mpr_page_is_private(const char *path);
+bool prom_page_is_private(const char *path);
 
-#endif /* MPR_PAGES_H */
+#endif /* PROM_PAGES_H */

@@ -14,10 +14,10 @@
 
 struct prom {
     const struct sti_host *host;
-    const struct mpr_conf *conf;
-    struct con *con;           /* NULL if there is neither console nor authentication */
-    struct tls *tls;           /* NULL: off */
-    struct mpr_server *server; /* while started */
+    const struct prom_conf *conf;
+    struct console *console;    /* NULL if there is neither console nor authentication */
+    struct tls *tls;            /* NULL: off */
+    struct prom_server *server; /* while started */
 };
 
 static int prom_export_now(void *self, void (*write)(void *arg, const char *text, size_t len),
@@ -28,9 +28,9 @@ static int prom_export_now(void *self, void (*write)(void *arg, const char *text
     size_t len = 0;
     FILE *out = open_memstream(&text, &len);
     if (out != NULL) {
-        mpr_exposition(out, prom->host);
+        prom_exposition(out, prom->host);
     }
-    bool whole = out != NULL && mpr_close(out);
+    bool whole = out != NULL && prom_close(out);
     if (whole) {
         write(arg, text, len);
     }
@@ -66,22 +66,23 @@ static int prom_create(const struct sti_host *host, const void *conf, void **sel
                        struct sti_err *err)
 {
     struct prom *prom = calloc(1, sizeof *prom);
-    bool asks = ((const struct mpr_conf *)conf)->console || con_has_auth(host);
+    bool asks = ((const struct prom_conf *)conf)->console || console_has_auth(host);
     *self = prom;
     if (prom != NULL) {
         prom->host = host;
         prom->conf = conf;
-        prom->con = asks ? con_new(host, (uint64_t)prom->conf->queries_max,
-                                   pool_client_limit(host, (uint64_t)prom->conf->queries_max))
-                         : NULL;
+        prom->console =
+            asks ? console_new(host, (uint64_t)prom->conf->queries_max,
+                               pool_client_limit(host, (uint64_t)prom->conf->queries_max))
+                 : NULL;
     }
-    if (prom == NULL || (asks && prom->con == NULL)) {
+    if (prom == NULL || (asks && prom->console == NULL)) {
         free(prom);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
     int rc = tls_create(prom, err);
     if (rc != STI_OK) {
-        con_free(prom->con);
+        console_free(prom->console);
         free(prom);
     }
     return rc;
@@ -90,12 +91,12 @@ static int prom_create(const struct sti_host *host, const void *conf, void **sel
 static int prom_reload(void *self, const void *conf, struct sti_err *err)
 {
     struct prom *prom = self;
-    return tls_reload(prom->tls, &((const struct mpr_conf *)conf)->tls, err);
+    return tls_reload(prom->tls, &((const struct prom_conf *)conf)->tls, err);
 }
 
-static int console_drain(struct prom *prom, uint32_t deadline_ms, struct sti_err *err)
+static int drain_console(struct prom *prom, uint32_t deadline_ms, struct sti_err *err)
 {
-    return prom->con == NULL || con_drain(prom->con, deadline_ms)
+    return prom->console == NULL || console_drain(prom->console, deadline_ms)
                ? STI_OK
                : sti_err_set(err, STI_E_TIMED_OUT, "questions to the console are still under way");
 }
@@ -105,25 +106,26 @@ static int prom_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct prom *prom = self;
     if (prom->host->node_state(prom->host->ctx) == STI_NODE_READY) { /* after a reload */
-        mpr_server_hand_over(prom->server, deadline_ms / 4);
+        prom_server_hand_over(prom->server, deadline_ms / 4);
     }
-    return console_drain(prom, deadline_ms, err);
+    return drain_console(prom, deadline_ms, err);
 }
 
 static int prom_start(void *self, struct sti_err *err)
 {
     struct prom *prom = self;
-    int rc = prom->con == NULL ? STI_OK : con_start(prom->con, prom->conf->console, err);
-    rc = rc == STI_OK
-             ? mpr_server_start(&prom->server, prom->host, prom->conf, prom->con, prom->tls, err)
-             : rc;
+    int rc =
+        prom->console == NULL ? STI_OK : console_start(prom->console, prom->conf->console, err);
+    rc = rc == STI_OK ? prom_server_start(&prom->server, prom->host, prom->conf, prom->console,
+                                          prom->tls, err)
+                      : rc;
     if (rc != STI_OK) {
-        (void)console_drain(prom, 0, NULL);
+        (void)drain_console(prom, 0, NULL);
     } else {
         tls_start(prom->tls);
     }
     if (rc == STI_OK && prom->conf->console) {
-        con_history_start(prom->con);
+        console_history_start(prom->console);
     }
     return rc;
 }
@@ -132,10 +134,10 @@ static int prom_start(void *self, struct sti_err *err)
 static int prom_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct prom *prom = self;
-    int rc = console_drain(prom, deadline_ms, err);
+    int rc = drain_console(prom, deadline_ms, err);
     if (rc == STI_OK) {
         tls_stop(prom->tls);
-        mpr_server_stop(prom->server);
+        prom_server_stop(prom->server);
         prom->server = NULL;
     }
     return rc;
@@ -144,12 +146,12 @@ static int prom_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 static void prom_destroy(void *self)
 {
     struct prom *prom = self;
-    con_free(prom->con);
+    console_free(prom->console);
     tls_free(prom->tls);
     free(prom);
 }
 
-#define CONF struct mpr_conf
+#define CONF struct prom_conf
 static const struct sti_option *const prom_options[] = {
     OPTION_STRING(CONF, "host", address, "0.0.0.0", 1, 255,
                   "Address to listen on. 0.0.0.0: all IPv4 addresses, \"::\": all addresses, "
@@ -217,7 +219,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .license = "Apache-2.0",
     .summary = "Metrics for Prometheus, health and the web console over HTTP",
     .options = prom_options,
-    .conf_size = sizeof(struct mpr_conf),
+    .conf_size = sizeof(struct prom_conf),
     .provides = prom_provides,
     .needs = prom_needs,
     .life = &prom_life};

@@ -40,7 +40,7 @@ static bool find_number(const char *text, const char *key, double *out)
 static void put(FILE *out, const char *name, const char *type, const char *help, double value)
 {
     (void)fprintf(out, "# HELP %s %s\n# TYPE %s %s\n%s ", name, help, name, type, name);
-    mpr_put_number(out, value);
+    prom_put_number(out, value);
     (void)fputc('\n', out);
 }
 
@@ -104,7 +104,7 @@ static double start_time(const struct sti_host *host)
     return (double)atomic_load(&started_us) / 1e6;
 }
 
-void mpr_process(FILE *out, const struct sti_host *host)
+void prom_process(FILE *out, const struct sti_host *host)
 {
     struct rusage usage;
     if (getrusage(RUSAGE_SELF, &usage) == 0) {

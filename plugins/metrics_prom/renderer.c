@@ -10,7 +10,7 @@ enum {
     PAUSE_MAX_US = 1000000
 };
 
-struct mpr_renderer {
+struct prom_renderer {
     const struct sti_host *host;
     pthread_t thread;
     pthread_mutex_t mu; /* protects the fields below; held while libmicrohttpd is called */
@@ -21,7 +21,7 @@ struct mpr_renderer {
     bool stopping;
 };
 
-void mpr_shared_page_unref(struct mpr_shared_page *shared)
+void prom_shared_page_unref(struct prom_shared_page *shared)
 {
     if (shared != NULL && atomic_fetch_sub(&shared->refs, 1) == 1) {
         free(shared->page.body);
@@ -30,8 +30,8 @@ void mpr_shared_page_unref(struct mpr_shared_page *shared)
 }
 
 /* Resume a request. The server may free it at once. @locks mu held */
-static void finish(struct mpr_renderer *renderer, struct mpr_scrape *scrape,
-                   struct mpr_shared_page *shared)
+static void finish(struct prom_renderer *renderer, struct prom_scrape *scrape,
+                   struct prom_shared_page *shared)
 {
     list_remove(&scrape->node);
     renderer->count--;
@@ -43,13 +43,13 @@ static void finish(struct mpr_renderer *renderer, struct mpr_scrape *scrape,
 }
 
 /* End requests whose clients have gone, until at most `keep` wait. @locks mu held */
-static void drop_gone(struct mpr_renderer *renderer, uint32_t keep)
+static void drop_gone(struct prom_renderer *renderer, uint32_t keep)
 {
-    LIST_FOR_EACH_SAFE (scrape, &renderer->waiting, struct mpr_scrape, node) {
+    LIST_FOR_EACH_SAFE (scrape, &renderer->waiting, struct prom_scrape, node) {
         if (renderer->count <= keep) {
             return;
         }
-        if (mpr_connection_is_gone(scrape->client)) {
+        if (prom_connection_is_gone(scrape->client)) {
             finish(renderer, scrape, NULL);
         }
     }
@@ -63,25 +63,25 @@ static uint64_t clock_us(clockid_t clock)
 }
 
 /* Build a page, hand it out, and pause. @locks mu held, but released meanwhile */
-static void render(struct mpr_renderer *renderer)
+static void render(struct prom_renderer *renderer)
 {
     uint64_t round = ++renderer->round, began_us = clock_us(CLOCK_THREAD_CPUTIME_ID);
     pthread_mutex_unlock(&renderer->mu);
-    struct mpr_shared_page *shared = calloc(1, sizeof *shared);
+    struct prom_shared_page *shared = calloc(1, sizeof *shared);
     if (shared != NULL) {
         atomic_init(&shared->refs, 1);
-        mpr_page_make(&shared->page, renderer->host, "GET", "/metrics", 0);
+        prom_page_make(&shared->page, renderer->host, "GET", "/metrics", 0);
     }
     uint64_t pause_us = (clock_us(CLOCK_THREAD_CPUTIME_ID) - began_us) * PAUSE_FACTOR;
     uint64_t until_us = clock_us(CLOCK_MONOTONIC) + MIN(pause_us, PAUSE_MAX_US);
     const struct timespec until = {(time_t)(until_us / 1000000), (long)(until_us % 1000000) * 1000};
     pthread_mutex_lock(&renderer->mu);
-    LIST_FOR_EACH_SAFE (scrape, &renderer->waiting, struct mpr_scrape, node) {
+    LIST_FOR_EACH_SAFE (scrape, &renderer->waiting, struct prom_scrape, node) {
         if (scrape->round == round) {
             finish(renderer, scrape, shared);
         }
     }
-    mpr_shared_page_unref(shared);
+    prom_shared_page_unref(shared);
     int rc = 0;
     while (rc == 0 && !renderer->stopping) {
         rc = pthread_cond_clockwait(&renderer->changed, &renderer->mu, CLOCK_MONOTONIC, &until);
@@ -90,7 +90,7 @@ static void render(struct mpr_renderer *renderer)
 
 static void *run(void *arg)
 {
-    struct mpr_renderer *renderer = arg;
+    struct prom_renderer *renderer = arg;
     pthread_mutex_lock(&renderer->mu);
     while (renderer->count > 0 || !renderer->stopping) {
         drop_gone(renderer, 0);
@@ -104,7 +104,7 @@ static void *run(void *arg)
     return NULL;
 }
 
-bool mpr_renderer_add(struct mpr_renderer *renderer, struct mpr_scrape *scrape)
+bool prom_renderer_add(struct prom_renderer *renderer, struct prom_scrape *scrape)
 {
     pthread_mutex_lock(&renderer->mu);
     bool taken = !renderer->stopping;
@@ -121,24 +121,24 @@ bool mpr_renderer_add(struct mpr_renderer *renderer, struct mpr_scrape *scrape)
     return taken;
 }
 
-struct mpr_renderer *mpr_renderer_start(const struct sti_host *host, uint32_t waiting_max)
+struct prom_renderer *prom_renderer_start(const struct sti_host *host, uint32_t waiting_max)
 {
-    struct mpr_renderer *renderer = malloc(sizeof *renderer);
+    struct prom_renderer *renderer = malloc(sizeof *renderer);
     if (renderer == NULL) {
         return NULL;
     }
-    *renderer = (struct mpr_renderer){.host = host, .count_max = waiting_max};
+    *renderer = (struct prom_renderer){.host = host, .count_max = waiting_max};
     pthread_mutex_init(&renderer->mu, NULL);
     pthread_cond_init(&renderer->changed, NULL);
     if (pthread_create(&renderer->thread, NULL, run, renderer) != 0) {
-        mpr_renderer_free(renderer);
+        prom_renderer_free(renderer);
         return NULL;
     }
     (void)pthread_setname_np(renderer->thread, "http-metrics");
     return renderer;
 }
 
-void mpr_renderer_stop(struct mpr_renderer *renderer)
+void prom_renderer_stop(struct prom_renderer *renderer)
 {
     if (renderer != NULL) {
         pthread_mutex_lock(&renderer->mu);
@@ -149,7 +149,7 @@ void mpr_renderer_stop(struct mpr_renderer *renderer)
     }
 }
 
-void mpr_renderer_free(struct mpr_renderer *renderer)
+void prom_renderer_free(struct prom_renderer *renderer)
 {
     if (renderer != NULL) {
         pthread_cond_destroy(&renderer->changed);

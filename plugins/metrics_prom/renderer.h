@@ -8,27 +8,27 @@
  *
  * It does not use the executor, so an open node exports metrics even while its disk hangs.
  */
-#ifndef MPR_RENDERER_H
-#define MPR_RENDERER_H
+#ifndef PROM_RENDERER_H
+#define PROM_RENDERER_H
 
 #include <microhttpd.h>
 
 #include "connections.h"
 #include "pages.h"
 
-struct mpr_renderer;
+struct prom_renderer;
 
 /* A page that several requests share. */
-struct mpr_shared_page {
-    struct mpr_page page;
+struct prom_shared_page {
+    struct prom_page page;
     _Atomic uint32_t refs;
 };
 
 /* A request for /metrics, in the caller's memory. */
-struct mpr_scrape {
+struct prom_scrape {
     struct MHD_Connection *connection;
-    const struct mpr_connection *client;
-    struct mpr_shared_page *result; /* NULL: the client has gone, or memory has run out */
+    const struct prom_connection *client;
+    struct prom_shared_page *result; /* NULL: the client has gone, or memory has run out */
     /* used by the renderer */
     struct list_node node;
     uint64_t round; /* the number of the page that it waits for */
@@ -36,16 +36,16 @@ struct mpr_scrape {
 
 /* @param waiting_max  the number of connections that can be open
  * @return NULL if there is no memory or thread */
-struct mpr_renderer *mpr_renderer_start(const struct sti_host *host, uint32_t waiting_max);
+struct prom_renderer *prom_renderer_start(const struct sti_host *host, uint32_t waiting_max);
 /* Suspend the connection. It resumes when `result` is set.
  * @return false if the renderer is stopped; the connection is then not suspended */
-bool mpr_renderer_add(struct mpr_renderer *renderer, struct mpr_scrape *scrape);
+bool prom_renderer_add(struct prom_renderer *renderer, struct prom_scrape *scrape);
 /* Answer the waiting requests, refuse further ones, and end the thread. NULL is ignored. */
-void mpr_renderer_stop(struct mpr_renderer *renderer);
+void prom_renderer_stop(struct prom_renderer *renderer);
 /* Free a stopped renderer. NULL is ignored. */
-void mpr_renderer_free(struct mpr_renderer *renderer);
+void prom_renderer_free(struct prom_renderer *renderer);
 
 /* Drop a reference to a page. NULL is ignored. */
-void mpr_shared_page_unref(struct mpr_shared_page *shared);
+void prom_shared_page_unref(struct prom_shared_page *shared);
 
-#endif /* MPR_RENDERER_H */
+#endif /* PROM_RENDERER_H */

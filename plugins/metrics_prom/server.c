@@ -27,18 +27,18 @@ enum {
     ADDRESS_LEN = 80
 };
 
-struct mpr_server {
+struct prom_server {
     struct sti_collector collector; /* first */
     struct sti_metric *connections;
     const struct sti_host *host;
-    struct con *con;
-    unsigned flags; /* MPR_* for clients that were not authorized */
+    struct console *console;
+    unsigned flags; /* PROM_* for clients that were not authorized */
     bool remote_records;
-    struct mpr_names names;
+    struct prom_names names;
     struct MHD_Daemon *daemon;
     struct tls *tls; /* NULL: without TLS */
-    struct mpr_connections all;
-    struct mpr_renderer *renderer;
+    struct prom_connections all;
+    struct prom_renderer *renderer;
     struct resource_pool answers; /* bytes that clients have not read yet */
     struct sti_metric *requests, *errors;
     uint16_t port;
@@ -50,8 +50,8 @@ struct mpr_server {
 
 /* A request without a body, from its headers until its response is sent. */
 struct request {
-    struct mpr_query *query;  /* NULL unless it needs the broker */
-    struct mpr_scrape scrape; /* all zero unless it gets /metrics */
+    struct prom_query *query;  /* NULL unless it needs the broker */
+    struct prom_scrape scrape; /* all zero unless it gets /metrics */
     struct pool_account *account;
     uint64_t charged;
 };
@@ -78,7 +78,7 @@ static bool address_show(int fd, char out[ADDRESS_LEN], uint16_t *port)
         (void)inet_ntop(AF_INET, &bound.in.sin_addr, host, sizeof host);
         (void)snprintf(out, ADDRESS_LEN, "%s:%u", host, *port);
     }
-    return mpr_is_loopback(&bound.any);
+    return prom_is_loopback(&bound.any);
 }
 
 /* ---- connections --------------------------------------------------------------------------- */
@@ -86,7 +86,7 @@ static bool address_show(int fd, char out[ADDRESS_LEN], uint16_t *port)
 static void on_connection(void *arg, struct MHD_Connection *connection, void **context,
                           enum MHD_ConnectionNotificationCode what)
 {
-    struct mpr_server *server = arg;
+    struct prom_server *server = arg;
     if (what == MHD_CONNECTION_NOTIFY_STARTED) {
         server->open++;
         /* On any other thread, this call races with the daemon's own use of the listener. */
@@ -94,22 +94,22 @@ static void on_connection(void *arg, struct MHD_Connection *connection, void **c
             server->released = MHD_quiesce_daemon(server->daemon);
         }
         int fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
-        *context = mpr_connection_open(
+        *context = prom_connection_open(
             &server->all, fd,
             MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr);
         if (*context != NULL && server->tls != NULL) {
-            mpr_connection_encrypt(
+            prom_connection_encrypt(
                 *context, server->tls,
                 MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)
                     ->tls_session);
         }
     } else {
-        mpr_connection_close(&server->all, *context);
+        prom_connection_close(&server->all, *context);
         server->open--;
     }
 }
 
-static struct mpr_connection *client_of(struct MHD_Connection *connection)
+static struct prom_connection *client_of(struct MHD_Connection *connection)
 {
     return MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
 }
@@ -117,7 +117,7 @@ static struct mpr_connection *client_of(struct MHD_Connection *connection)
 /* Report a new request to the TLS session. @return false if it must not be served */
 static bool session_admits(struct MHD_Connection *connection)
 {
-    struct tls_session *session = mpr_connection_tls(client_of(connection));
+    struct tls_session *session = prom_connection_tls(client_of(connection));
     const union MHD_ConnectionInfo *info =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_REQUEST_HEADER_SIZE);
     return session != NULL && info != NULL && tls_delivered(session, info->header_size);
@@ -126,17 +126,17 @@ static bool session_admits(struct MHD_Connection *connection)
 static void on_completed(void *arg, struct MHD_Connection *connection, void **context,
                          enum MHD_RequestTerminationCode how)
 {
-    struct mpr_server *server = arg;
+    struct prom_server *server = arg;
     struct request *request = *context;
     (void)how;
-    mpr_connection_progress(&server->all, client_of(connection));
+    prom_connection_progress(&server->all, client_of(connection));
     if (request != NULL) {
         if (request->charged > 0) {
             pool_give(request->account, request->charged);
         }
         pool_close(request->account);
-        mpr_shared_page_unref(request->scrape.result);
-        mpr_query_free(request->query);
+        prom_shared_page_unref(request->scrape.result);
+        prom_query_free(request->query);
         free(request);
         *context = NULL;
         server->active--;
@@ -151,10 +151,10 @@ static const char policy[] =
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /* Send a response and release it. NULL means that memory has run out. */
-static enum MHD_Result send_response(struct mpr_server *server, struct MHD_Connection *connection,
+static enum MHD_Result send_response(struct prom_server *server, struct MHD_Connection *connection,
                                      unsigned status, struct MHD_Response *response)
 {
-    mpr_connection_progress(&server->all, client_of(connection));
+    prom_connection_progress(&server->all, client_of(connection));
     sti_metric_add(server->requests, 1);
     if (status >= 400 && status != 503) {
         sti_metric_add(server->errors, 1);
@@ -177,8 +177,8 @@ static enum MHD_Result send_response(struct mpr_server *server, struct MHD_Conne
     return result;
 }
 
-static enum MHD_Result send_page(struct mpr_server *server, struct MHD_Connection *connection,
-                                 const struct mpr_page *page, enum MHD_ResponseMemoryMode mode)
+static enum MHD_Result send_page(struct prom_server *server, struct MHD_Connection *connection,
+                                 const struct prom_page *page, enum MHD_ResponseMemoryMode mode)
 {
     struct MHD_Response *response = MHD_create_response_from_buffer(page->len, page->body, mode);
     if (response != NULL) {
@@ -191,11 +191,11 @@ static enum MHD_Result send_page(struct mpr_server *server, struct MHD_Connectio
 }
 
 /* Answer with a page that is small and quick to build. */
-static enum MHD_Result answer(struct mpr_server *server, struct MHD_Connection *connection,
+static enum MHD_Result answer(struct prom_server *server, struct MHD_Connection *connection,
                               const char *method, const char *url, unsigned flags)
 {
-    struct mpr_page page;
-    mpr_page_make(&page, server->host, method, url, flags);
+    struct prom_page page;
+    prom_page_make(&page, server->host, method, url, flags);
     enum MHD_Result result = send_page(server, connection, &page, MHD_RESPMEM_MUST_COPY);
     free(page.body);
     return result;
@@ -203,15 +203,15 @@ static enum MHD_Result answer(struct mpr_server *server, struct MHD_Connection *
 
 /* Charge an answer to its client until it is sent. One that is larger than a share costs a share.
  * @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
-static int charge(struct mpr_server *server, struct MHD_Connection *connection,
+static int charge(struct prom_server *server, struct MHD_Connection *connection,
                   struct request *request, size_t len, struct sti_err *err)
 {
     const struct pool_limits *limits = &server->answers.limits;
     char owner[CLIENT_NAME_SIZE];
     if (request->query != NULL) {
-        mpr_query_owner(request->query, owner);
+        prom_query_owner(request->query, owner);
     } else {
-        (void)snprintf(owner, sizeof owner, "%s", mpr_connection_address(client_of(connection)));
+        (void)snprintf(owner, sizeof owner, "%s", prom_connection_address(client_of(connection)));
     }
     request->account = pool_open(&server->answers, owner);
     if (request->account == NULL) {
@@ -227,14 +227,14 @@ static int charge(struct mpr_server *server, struct MHD_Connection *connection,
 }
 
 /* Queue a request for /metrics, and answer it when it is resumed. */
-static enum MHD_Result answer_metrics(struct mpr_server *server, struct MHD_Connection *connection,
+static enum MHD_Result answer_metrics(struct prom_server *server, struct MHD_Connection *connection,
                                       struct request *request)
 {
-    struct mpr_scrape *scrape = &request->scrape;
+    struct prom_scrape *scrape = &request->scrape;
     struct sti_err err = {0};
     if (scrape->connection == NULL) {
-        *scrape = (struct mpr_scrape){.connection = connection, .client = client_of(connection)};
-        return mpr_renderer_add(server->renderer, scrape) ? MHD_YES : MHD_NO;
+        *scrape = (struct prom_scrape){.connection = connection, .client = client_of(connection)};
+        return prom_renderer_add(server->renderer, scrape) ? MHD_YES : MHD_NO;
     }
     if (scrape->result == NULL) {
         return MHD_NO;
@@ -242,23 +242,23 @@ static enum MHD_Result answer_metrics(struct mpr_server *server, struct MHD_Conn
     if (charge(server, connection, request, scrape->result->page.len, &err) == STI_OK) {
         return send_page(server, connection, &scrape->result->page, MHD_RESPMEM_PERSISTENT);
     }
-    mpr_shared_page_unref(scrape->result);
+    prom_shared_page_unref(scrape->result);
     scrape->result = NULL;
-    const struct mpr_page refusal = {
+    const struct prom_page refusal = {
         .status = 503, .content_type = "text/plain", .body = err.msg, .len = strlen(err.msg)};
     return send_page(server, connection, &refusal, MHD_RESPMEM_MUST_COPY);
 }
 
-static enum MHD_Result answer_query(struct mpr_server *server, struct MHD_Connection *connection,
+static enum MHD_Result answer_query(struct prom_server *server, struct MHD_Connection *connection,
                                     struct request *request)
 {
     struct sti_err err = {0};
     unsigned status;
-    if (mpr_query_succeeded(request->query) &&
-        charge(server, connection, request, mpr_query_size(request->query), &err) != STI_OK) {
-        mpr_query_refuse(request->query, &err);
+    if (prom_query_succeeded(request->query) &&
+        charge(server, connection, request, prom_query_size(request->query), &err) != STI_OK) {
+        prom_query_refuse(request->query, &err);
     }
-    struct MHD_Response *response = mpr_query_response(request->query, &status);
+    struct MHD_Response *response = prom_query_response(request->query, &status);
     return send_response(server, connection, status, response);
 }
 
@@ -275,9 +275,11 @@ static bool is_query(const char *url)
 }
 
 /* True if the request needs the broker: for data of the console, or to authorize a private page. */
-static bool needs_broker(const struct mpr_server *server, const char *method, const char *url)
+static bool needs_broker(const struct prom_server *server, const char *method, const char *url)
 {
-    unsigned needs = is_query(url) ? MPR_CONSOLE : mpr_page_is_private(url) ? MPR_UNAUTHORIZED : 0;
+    unsigned needs = is_query(url)               ? PROM_CONSOLE
+                     : prom_page_is_private(url) ? PROM_UNAUTHORIZED
+                                                 : 0;
     return (server->flags & needs) != 0 && is_read(method);
 }
 
@@ -305,25 +307,25 @@ static enum MHD_Result on_header(void *arg, enum MHD_ValueKind kind, const char 
 
 /* True if the request may come from a foreign web page. With TLS, the browser has checked the name
  * against the node's certificate. */
-static bool is_foreign(const struct mpr_server *server, struct MHD_Connection *connection)
+static bool is_foreign(const struct prom_server *server, struct MHD_Connection *connection)
 {
     struct sender sender = {0};
     const struct sockaddr *from =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
     (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
-    return server->tls == NULL && !mpr_names_accept(&server->names, sender.host,
-                                                    !sender.browser && !mpr_is_loopback(from));
+    return server->tls == NULL && !prom_names_accept(&server->names, sender.host,
+                                                     !sender.browser && !prom_is_loopback(from));
 }
 
 /* True if the option remote_records applies to a request. Records need one of the names that a port
  * on 127.0.0.1 accepts, so their protection does not depend on recognizing a browser. */
-static bool counts_as_local(const struct mpr_server *server, struct MHD_Connection *connection)
+static bool counts_as_local(const struct prom_server *server, struct MHD_Connection *connection)
 {
     struct sender sender = {0};
-    struct mpr_names strict = server->names;
+    struct prom_names strict = server->names;
     strict.loopback = true;
     (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
-    return server->remote_records && mpr_names_accept(&strict, sender.host, false);
+    return server->remote_records && prom_names_accept(&strict, sender.host, false);
 }
 
 /* True if a page of another origin makes the browser ask for data. That page cannot read the
@@ -335,7 +337,7 @@ static bool is_cross_site(struct MHD_Connection *connection, const char *url)
     const char *mode = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Sec-Fetch-Mode");
     bool link = mode != NULL && strcmp(mode, "navigate") == 0;
     return site != NULL && strcmp(site, "same-origin") != 0 && strcmp(site, "none") != 0 &&
-           (is_query(url) || (mpr_page_is_private(url) && !link));
+           (is_query(url) || (prom_page_is_private(url) && !link));
 }
 
 static bool has_body(struct MHD_Connection *connection)
@@ -354,7 +356,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
                                   const char *method, const char *version, const char *upload_data,
                                   size_t *upload_data_size, void **context)
 {
-    struct mpr_server *server = arg;
+    struct prom_server *server = arg;
     struct request *request = *context;
     (void)version;
     (void)upload_data;
@@ -373,30 +375,30 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     }
     if (is_cross_site(connection, url)) {
         char text[] = "Requests from other sites are refused. Open the console of this node.\n";
-        const struct mpr_page refusal = {
+        const struct prom_page refusal = {
             .status = 403, .content_type = "text/plain", .body = text, .len = sizeof text - 1};
         return send_page(server, connection, &refusal, MHD_RESPMEM_MUST_COPY);
     }
     bool foreign = is_foreign(server, connection);
-    unsigned flags = server->flags | (foreign ? MPR_FOREIGN : 0);
+    unsigned flags = server->flags | (foreign ? PROM_FOREIGN : 0);
     if (request == NULL) {
-        return answer(server, connection, method, url, flags | MPR_HAS_BODY);
+        return answer(server, connection, method, url, flags | PROM_HAS_BODY);
     }
     if (request->query != NULL) {
-        const char *principal = mpr_query_principal(request->query);
+        const char *principal = prom_query_principal(request->query);
         if (principal != NULL) {
-            mpr_connection_authenticated(&server->all, client_of(connection), principal);
+            prom_connection_authenticated(&server->all, client_of(connection), principal);
         }
-        if (!mpr_page_is_private(url) || !mpr_query_succeeded(request->query)) {
+        if (!prom_page_is_private(url) || !prom_query_succeeded(request->query)) {
             return answer_query(server, connection, request);
         }
         flags = 0;
     } else if (needs_broker(server, method, url)) {
-        request->query = mpr_query_start(server->con, connection, url, foreign,
-                                         counts_as_local(server, connection));
+        request->query = prom_query_start(server->console, connection, url, foreign,
+                                          counts_as_local(server, connection));
         return request->query != NULL ? MHD_YES : MHD_NO;
     }
-    bool allowed = (flags & (MPR_UNAUTHORIZED | MPR_FOREIGN)) == 0;
+    bool allowed = (flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) == 0;
     return allowed && is_read(method) && strcmp(url, "/metrics") == 0
                ? answer_metrics(server, connection, request)
                : answer(server, connection, method, url, flags);
@@ -405,7 +407,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
-    struct mpr_server *server = (struct mpr_server *)(void *)collector;
+    struct prom_server *server = (struct prom_server *)(void *)collector;
     const union MHD_DaemonInfo *info =
         MHD_get_daemon_info(server->daemon, MHD_DAEMON_INFO_CURRENT_CONNECTIONS);
     (void)visitor;
@@ -416,7 +418,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
 }
 
 /* Register the collector. Hosts before 0.2 have no collectors, and the gauge then stays 0. */
-static void collector_join(struct mpr_server *server)
+static void collector_join(struct prom_server *server)
 {
     const struct sti_host *host = server->host;
     server->connections = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_http_connections",
@@ -426,22 +428,22 @@ static void collector_join(struct mpr_server *server)
 }
 
 /* libmicrohttpd does not start without a source of certificates. This one fails every handshake;
- * mpr_connection_encrypt replaces it by the files that are in use at that time. */
+ * prom_connection_encrypt replaces it by the files that are in use at that time. */
 static int no_certificate(void)
 {
     return -1;
 }
 
 /* Start the threads. @return false if one is missing; `fd` then still belongs to the caller */
-static bool threads_start(struct mpr_server *server, const struct mpr_conf *conf, int fd)
+static bool threads_start(struct prom_server *server, const struct prom_conf *conf, int fd)
 {
     /* With epoll, libmicrohttpd spins while a handshake waits for the client. */
     unsigned flags = server->tls == NULL ? MHD_USE_EPOLL_INTERNAL_THREAD
                                          : MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_TLS;
     /* A connection that was cut stays open while the renderer or console has it. */
     unsigned limit =
-        (unsigned)(2 * conf->connections_max + conf->queries_max) + CON_LOGINS_MAX + CLOSING;
-    server->renderer = mpr_renderer_start(server->host, (uint32_t)conf->connections_max);
+        (unsigned)(2 * conf->connections_max + conf->queries_max) + CONSOLE_LOGINS_MAX + CLOSING;
+    server->renderer = prom_renderer_start(server->host, (uint32_t)conf->connections_max);
     if (server->renderer == NULL) {
         return false;
     }
@@ -457,31 +459,31 @@ static bool threads_start(struct mpr_server *server, const struct mpr_conf *conf
 }
 
 /* End the threads that have started, and free the server. */
-static void server_free(struct mpr_server *server)
+static void server_free(struct prom_server *server)
 {
-    mpr_renderer_stop(server->renderer); /* first: no connection may stay suspended */
+    prom_renderer_stop(server->renderer); /* first: no connection may stay suspended */
     if (server->daemon != NULL) {
         MHD_stop_daemon(server->daemon);
     }
     if (server->released >= 0) {
         (void)close(server->released);
     }
-    mpr_renderer_free(server->renderer);
-    mpr_connections_fini(&server->all);
+    prom_renderer_free(server->renderer);
+    prom_connections_fini(&server->all);
     pool_unpublish(&server->answers);
     pool_fini(&server->answers);
     free(server);
 }
 
-int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
-                     const struct mpr_conf *conf, struct con *con, struct tls *tls,
-                     struct sti_err *err)
+int prom_server_start(struct prom_server **out, const struct sti_host *host,
+                      const struct prom_conf *conf, struct console *console, struct tls *tls,
+                      struct sti_err *err)
 {
     char address[ADDRESS_LEN];
     const int unsent = UNSENT_BYTES;
     int fd = -1;
     *out = NULL;
-    struct mpr_server *server = calloc(1, sizeof *server);
+    struct prom_server *server = calloc(1, sizeof *server);
     if (server == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory to start", host->instance);
     }
@@ -493,22 +495,22 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
     (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent); /* inherited */
     server->host = host;
     server->released = -1;
-    server->con = con;
+    server->console = console;
     server->tls = tls;
-    if (con != NULL) {
-        server->flags =
-            (conf->console ? MPR_CONSOLE : 0) | (con_authenticates(con) ? MPR_UNAUTHORIZED : 0);
-        server->remote_records = conf->remote_records && !con_authenticates(con);
+    if (console != NULL) {
+        server->flags = (conf->console ? PROM_CONSOLE : 0) |
+                        (console_authenticates(console) ? PROM_UNAUTHORIZED : 0);
+        server->remote_records = conf->remote_records && !console_authenticates(console);
     }
     server->requests = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_requests_total",
                                     NULL, "Requests answered by the HTTP server.");
     server->errors = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_errors_total", NULL,
                                   "Requests answered with an error.");
-    server->names = (struct mpr_names){.address = conf->address,
-                                       .more = conf->host_names,
-                                       .loopback = address_show(fd, address, &server->port)};
+    server->names = (struct prom_names){.address = conf->address,
+                                        .more = conf->host_names,
+                                        .loopback = address_show(fd, address, &server->port)};
     (void)gethostname(server->names.machine, sizeof server->names.machine - 1);
-    mpr_connections_init(&server->all, host, conf);
+    prom_connections_init(&server->all, host, conf);
     pool_init_shared(&server->answers, host,
                      &(struct pool_limits){
                          .resource = "http_answer_bytes",
@@ -528,13 +530,13 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
     return STI_OK;
 }
 
-uint16_t mpr_server_port(const struct mpr_server *server)
+uint16_t prom_server_port(const struct prom_server *server)
 {
     return server->port;
 }
 
 /* Give the daemon a connection that has already ended, so that its thread runs on_connection. */
-static void daemon_wake(struct mpr_server *server)
+static void daemon_wake(struct prom_server *server)
 {
     const struct sockaddr_in from = {.sin_family = AF_INET,
                                      .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
@@ -546,7 +548,7 @@ static void daemon_wake(struct mpr_server *server)
     }
 }
 
-void mpr_server_hand_over(struct mpr_server *server, uint32_t deadline_ms)
+void prom_server_hand_over(struct prom_server *server, uint32_t deadline_ms)
 {
     uint64_t began_us = sti_now_us(server->host);
     server->handing_over = true;
@@ -560,7 +562,7 @@ void mpr_server_hand_over(struct mpr_server *server, uint32_t deadline_ms)
     }
 }
 
-void mpr_server_stop(struct mpr_server *server)
+void prom_server_stop(struct prom_server *server)
 {
     if (server != NULL) {
         server->host->collector_remove(server->host->ctx, &server->collector);

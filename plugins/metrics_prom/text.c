@@ -4,7 +4,7 @@
 #include <math.h>
 #include <stdlib.h>
 
-void mpr_put_json(FILE *out, const char *str)
+void prom_put_json(FILE *out, const char *str)
 {
     if (str == NULL) {
         (void)fputs("null", out);
@@ -18,7 +18,7 @@ void mpr_put_json(FILE *out, const char *str)
     (void)fputc('"', out);
 }
 
-void mpr_put_number(FILE *out, double value)
+void prom_put_number(FILE *out, double value)
 {
     char number[40];
     if (fabs(value) < 1e15 && fabs(value - trunc(value)) <= 0) { /* a fast path for whole numbers */
@@ -34,7 +34,7 @@ void mpr_put_number(FILE *out, double value)
     (void)fputs(number, out);
 }
 
-bool mpr_close(FILE *out)
+bool prom_close(FILE *out)
 {
     bool whole = ferror(out) == 0;
     return fclose(out) == 0 && whole;

@@ -1,16 +1,16 @@
 /* text.h -- numbers and escapes that the pages need. Pages are written with stdio, to memory. */
-#ifndef MPR_TEXT_H
-#define MPR_TEXT_H
+#ifndef PROM_TEXT_H
+#define PROM_TEXT_H
 
 #include <stdbool.h>
 #include <stdio.h>
 
 /* Write a JSON string with quotes. NULL is written as null. */
-void mpr_put_json(FILE *out, const char *str);
+void prom_put_json(FILE *out, const char *str);
 /* Write a number for Prometheus: NaN, +Inf, or the shorter of two forms that keeps its value. */
-void mpr_put_number(FILE *out, double value);
+void prom_put_number(FILE *out, double value);
 
 /* Close a page that was written to memory. @return false: memory ran out, and a part is missing */
-bool mpr_close(FILE *out);
+bool prom_close(FILE *out);
 
-#endif /* MPR_TEXT_H */
+#endif /* PROM_TEXT_H */

@@ -153,13 +153,13 @@ static void remove_stale_files(struct ofo_folder *folder, int temp_dir, int fd)
     (void)closedir(dir);
 }
 
-static int write_content(int fd, struct obj_job *job)
+static int write_content(int fd, struct object_job *job)
 {
     char *chunk = malloc(chunk_len(job->len));
     int error = chunk == NULL ? ENOMEM : 0;
     for (uint64_t pos = 0; pos < job->len && error == 0;) {
         size_t len = chunk_len(job->len - pos);
-        if (!obj_job_read(job, pos, chunk, len)) {
+        if (!object_job_read(job, pos, chunk, len)) {
             error = ECANCELED;
             break;
         }
@@ -194,7 +194,8 @@ static int publish(int root, int temp_dir, const char *temp, const char *key)
     return error;
 }
 
-static int write_and_publish(struct ofo_folder *folder, int root, int temp_dir, struct obj_job *job)
+static int write_and_publish(struct ofo_folder *folder, int root, int temp_dir,
+                             struct object_job *job)
 {
     char temp[33];
     uint64_t id[2];
@@ -210,7 +211,7 @@ static int write_and_publish(struct ofo_folder *folder, int root, int temp_dir, 
         error = errno;
     }
     if (error == 0) {
-        error = obj_job_is_aborted(job) ? ECANCELED : publish(root, temp_dir, temp, job->key);
+        error = object_job_is_aborted(job) ? ECANCELED : publish(root, temp_dir, temp, job->key);
     }
     if (error != 0) {
         (void)unlinkat(temp_dir, temp, 0);
@@ -218,7 +219,7 @@ static int write_and_publish(struct ofo_folder *folder, int root, int temp_dir, 
     return error;
 }
 
-static int put_file(struct ofo_folder *folder, int root, struct obj_job *job)
+static int put_file(struct ofo_folder *folder, int root, struct object_job *job)
 {
     int temp_dir = open_parent(root, TEMP_FOLDER "/", true);
     if (temp_dir < 0) {
@@ -231,14 +232,14 @@ static int put_file(struct ofo_folder *folder, int root, struct obj_job *job)
 
 /* ---- get, list and remove ------------------------------------------------------------------- */
 
-static int read_content(int fd, struct obj_job *job, uint64_t len)
+static int read_content(int fd, struct object_job *job, uint64_t len)
 {
     char *chunk = malloc(chunk_len(len));
     int error = chunk == NULL ? ENOMEM : 0;
     for (uint64_t pos = 0; pos < len && error == 0;) {
         ssize_t got = pread(fd, chunk, chunk_len(len - pos), (off_t)(job->pos + pos));
         if (got > 0) {
-            error = obj_job_write(job, pos, chunk, (size_t)got) ? 0 : ECANCELED;
+            error = object_job_write(job, pos, chunk, (size_t)got) ? 0 : ECANCELED;
             pos += (uint64_t)got;
         } else if (got == 0 || errno != EINTR) {
             error = got == 0 ? EIO : errno;
@@ -249,7 +250,7 @@ static int read_content(int fd, struct obj_job *job, uint64_t len)
 }
 
 /* @return also ENOMSG if there is no such object, and ERANGE if it ends before the position */
-static int get_file(int root, struct obj_job *job)
+static int get_file(int root, struct object_job *job)
 {
     struct stat st;
     int dir = open_parent(root, job->key, false);
@@ -282,7 +283,7 @@ static int get_file(int root, struct obj_job *job)
 /* Visit the objects below the folder in path[0..len), which is empty or ends with a slash. The
  * length of a key limits the depth.
  * @param fd  given: that folder, or -1 with errno */
-static int list_folder(int fd, struct obj_job *job, char path[PATH_BYTES], size_t len)
+static int list_folder(int fd, struct object_job *job, char path[PATH_BYTES], size_t len)
 {
     DIR *dir = open_listing(fd);
     if (dir == NULL) {
@@ -293,7 +294,7 @@ static int list_folder(int fd, struct obj_job *job, char path[PATH_BYTES], size_
         struct stat st;
         errno = 0;
         const struct dirent *entry = readdir(dir);
-        if (entry == NULL || obj_job_is_aborted(job)) {
+        if (entry == NULL || object_job_is_aborted(job)) {
             error = entry == NULL ? errno : ECANCELED;
             break;
         }
@@ -306,7 +307,7 @@ static int list_folder(int fd, struct obj_job *job, char path[PATH_BYTES], size_
         } else if (S_ISDIR(st.st_mode)) {
             memcpy(path + end, "/", 2);
             error = list_folder(open_child(dirfd(dir), entry->d_name), job, path, end + 1);
-        } else if (S_ISREG(st.st_mode) && !obj_job_visit(job, path, (uint64_t)st.st_size)) {
+        } else if (S_ISREG(st.st_mode) && !object_job_visit(job, path, (uint64_t)st.st_size)) {
             error = ECANCELED;
         }
     }
@@ -329,7 +330,7 @@ static int remove_file(int root, const char *key)
     return sync_folders(root, key);
 }
 
-int ofo_run(struct ofo_folder *folder, struct obj_job *job, struct sti_err *err)
+int ofo_run(struct ofo_folder *folder, struct object_job *job, struct sti_err *err)
 {
     char path[PATH_BYTES];
     int error = ECANCELED, root = open(folder->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -337,21 +338,21 @@ int ofo_run(struct ofo_folder *folder, struct obj_job *job, struct sti_err *err)
         return sti_err_set(err, STI_E_UNAVAILABLE, "cannot open the folder: %s%s", strerror(errno),
                            errno == ENOENT ? "; create or mount it, or correct `path`" : "");
     }
-    if (job->op == OBJ_GET) {
+    if (job->op == OBJECT_GET) {
         error = get_file(root, job);
-    } else if (job->op == OBJ_PUT) {
+    } else if (job->op == OBJECT_PUT) {
         error = put_file(folder, root, job);
-    } else if (job->op == OBJ_LIST) {
+    } else if (job->op == OBJECT_LIST) {
         memcpy(path, job->key, sizeof job->key);
         error = list_folder(open_parent(root, path, false), job, path, strlen(path));
-    } else if (!obj_job_is_aborted(job)) {
+    } else if (!object_job_is_aborted(job)) {
         error = remove_file(root, job->key);
     }
     (void)close(root);
-    if (job->op == OBJ_GET && error == ENOMSG) {
+    if (job->op == OBJECT_GET && error == ENOMSG) {
         return sti_err_set(err, STI_E_NOT_FOUND, "no such object");
     }
-    if (job->op == OBJ_GET && error == ERANGE) {
+    if (job->op == OBJECT_GET && error == ERANGE) {
         return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE, "the object has no byte %" PRIu64,
                            job->pos);
     }

@@ -14,7 +14,7 @@ struct conf {
 };
 
 struct store {
-    struct obj_calls calls; /* first */
+    struct object_calls calls; /* first */
     struct ofo_folder folder;
     pthread_cond_t changed; /* a job was queued, or the plugin stops */
     size_t thread_count;    /* @locks calls.mu */
@@ -24,25 +24,25 @@ struct store {
 static void *work(void *arg)
 {
     struct store *store = arg;
-    struct obj_calls *calls = &store->calls;
+    struct object_calls *calls = &store->calls;
     (void)pthread_setname_np(pthread_self(), "objects-folder");
     pthread_mutex_lock(&calls->mu);
     while (!calls->stopping) {
         struct sti_err err;
-        struct obj_job *job = obj_calls_take(calls);
+        struct object_job *job = object_calls_take(calls);
         if (job == NULL) {
             pthread_cond_wait(&store->changed, &calls->mu);
             continue;
         }
         pthread_mutex_unlock(&calls->mu);
-        obj_job_finish(job, ofo_run(&store->folder, job, &err), &err);
+        object_job_finish(job, ofo_run(&store->folder, job, &err), &err);
         pthread_mutex_lock(&calls->mu);
     }
     pthread_mutex_unlock(&calls->mu);
     return NULL;
 }
 
-static bool wake(struct obj_calls *calls)
+static bool wake(struct object_calls *calls)
 {
     struct store *store = STI_CONTAINER_OF(calls, struct store, calls);
     size_t wanted = 0;
@@ -50,7 +50,7 @@ static bool wake(struct obj_calls *calls)
         pthread_cond_broadcast(&store->changed);
         return false;
     }
-    for (int op = 0; op < OBJ_OPS; op++) {
+    for (int op = 0; op < OBJECT_OPS; op++) {
         size_t jobs = calls->queued[op] + calls->running[op];
         wanted += jobs < calls->running_max ? jobs : calls->running_max;
     }
@@ -67,7 +67,7 @@ static bool wake(struct obj_calls *calls)
 static void destroy(void *self)
 {
     struct store *store = self;
-    obj_calls_fini(&store->calls);
+    object_calls_fini(&store->calls);
     pthread_cond_destroy(&store->changed);
     free(store);
 }
@@ -76,17 +76,17 @@ static int create(const struct sti_host *host, const void *given, void **self, s
 {
     const struct conf *conf = given;
     size_t calls_max = (size_t)conf->calls_max;
-    struct store *store = calloc(1, sizeof *store + OBJ_OPS * calls_max * sizeof(pthread_t));
+    struct store *store = calloc(1, sizeof *store + OBJECT_OPS * calls_max * sizeof(pthread_t));
     *self = NULL;
     if (store == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    store->calls = (struct obj_calls){
+    store->calls = (struct object_calls){
         .host = host, .location = conf->path, .running_max = calls_max, .wake = wake};
     store->folder.host = host;
     store->folder.path = conf->path;
     pthread_cond_init(&store->changed, NULL);
-    int rc = obj_calls_init(&store->calls, err);
+    int rc = object_calls_init(&store->calls, err);
     if (rc != STI_OK) {
         destroy(store);
         return rc;
@@ -106,7 +106,7 @@ static int start(void *self, struct sti_err *err)
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct store *store = self;
-    int rc = obj_calls_stop(&store->calls, deadline_ms, err);
+    int rc = object_calls_stop(&store->calls, deadline_ms, err);
     for (size_t i = 0; rc == STI_OK && i < store->thread_count; i++) {
         (void)pthread_join(store->threads[i], NULL);
     }
@@ -125,7 +125,7 @@ static const struct sti_option *const options[] = {
                "thread. Further calls wait."),
     NULL};
 
-static const struct sti_iface *const provides[] = {&obj_vtable.iface, NULL};
+static const struct sti_iface *const provides[] = {&object_vtable.iface, NULL};
 
 static const struct sti_lifecycle life = {.struct_size = sizeof(struct sti_lifecycle),
                                           .create = create,

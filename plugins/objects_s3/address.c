@@ -41,7 +41,7 @@ static int parse_endpoint(const char *endpoint, char **host, struct sti_err *err
                                   (int)strcspn(endpoint, "?"), endpoint);
 }
 
-static int set_bucket_url(struct os3_address *address, const struct os3_conf *conf,
+static int set_bucket_url(struct s3_address *address, const struct s3_conf *conf,
                           struct sti_err *err)
 {
     struct in_addr ip;
@@ -67,7 +67,7 @@ static int set_bucket_url(struct os3_address *address, const struct os3_conf *co
     return STI_OK;
 }
 
-static int check_ca(const struct os3_conf *conf, struct sti_err *err)
+static int check_ca(const struct s3_conf *conf, struct sti_err *err)
 {
     if (strncmp(conf->endpoint, "https:", 6) != 0) {
         return sti_err_set(err, STI_E_CONFIG, "tls_ca: it needs an endpoint with https://");
@@ -83,7 +83,7 @@ static int check_ca(const struct os3_conf *conf, struct sti_err *err)
                                    error != 0 ? strerror(error) : "it has no certificate in PEM");
 }
 
-int os3_address_init(struct os3_address *address, const struct os3_conf *conf, struct sti_err *err)
+int s3_address_init(struct s3_address *address, const struct s3_conf *conf, struct sti_err *err)
 {
     const char *prefix = conf->prefix == NULL ? "" : conf->prefix;
     bool is_folder = sti_objects_key_ok(prefix, true);

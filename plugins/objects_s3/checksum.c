@@ -6,39 +6,39 @@
 #include "lib/base/encoding.h"
 #include "streamit/record_batch.h"
 
-const char *os3_checksum_name(enum os3_checksum_kind kind)
+const char *s3_checksum_name(enum s3_checksum_kind kind)
 {
-    return kind == OS3_CRC32C ? "CRC-32C" : kind == OS3_SHA256 ? "SHA-256" : "MD5";
+    return kind == S3_CRC32C ? "CRC-32C" : kind == S3_SHA256 ? "SHA-256" : "MD5";
 }
 
-void os3_checksum_begin(struct os3_checksum *sum, enum os3_checksum_kind kind)
+void s3_checksum_begin(struct s3_checksum *sum, enum s3_checksum_kind kind)
 {
-    *sum = (struct os3_checksum){.kind = kind};
-    if (kind != OS3_CRC32C) {
+    *sum = (struct s3_checksum){.kind = kind};
+    if (kind != S3_CRC32C) {
         sum->digest = EVP_MD_CTX_new();
         sum->failed = sum->digest == NULL ||
-                      EVP_DigestInit(sum->digest, kind == OS3_MD5 ? EVP_md5() : EVP_sha256()) != 1;
+                      EVP_DigestInit(sum->digest, kind == S3_MD5 ? EVP_md5() : EVP_sha256()) != 1;
     }
 }
 
-void os3_checksum_add(struct os3_checksum *sum, const void *data, size_t len)
+void s3_checksum_add(struct s3_checksum *sum, const void *data, size_t len)
 {
-    if (sum->kind == OS3_CRC32C) {
+    if (sum->kind == S3_CRC32C) {
         sum->crc = sti_crc32c(sum->crc, data, len);
     } else if (!sum->failed) {
         sum->failed = EVP_DigestUpdate(sum->digest, data, len) != 1;
     }
 }
 
-bool os3_checksum_end(struct os3_checksum *sum)
+bool s3_checksum_end(struct s3_checksum *sum)
 {
-    static const char *const headers[OS3_KINDS] = {"x-amz-checksum-crc32c", "x-amz-content-sha256",
-                                                   "Content-MD5"};
+    static const char *const headers[S3_KINDS] = {"x-amz-checksum-crc32c", "x-amz-content-sha256",
+                                                  "Content-MD5"};
     uint8_t bytes[EVP_MAX_MD_SIZE];
     char text[2 * 32 + 1];
     unsigned len = 4;
     store_be32(bytes, sum->crc);
-    if (sum->kind != OS3_CRC32C && !sum->failed) {
+    if (sum->kind != S3_CRC32C && !sum->failed) {
         sum->failed = EVP_DigestFinal_ex(sum->digest, bytes, &len) != 1;
     }
     EVP_MD_CTX_free(sum->digest);
@@ -46,7 +46,7 @@ bool os3_checksum_end(struct os3_checksum *sum)
     if (sum->failed) {
         return false;
     }
-    if (sum->kind == OS3_SHA256) {
+    if (sum->kind == S3_SHA256) {
         for (unsigned i = 0; i < len; i++) {
             (void)snprintf(text + 2 * i, 3, "%02x", bytes[i]);
         }

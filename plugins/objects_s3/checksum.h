@@ -6,23 +6,23 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-enum os3_checksum_kind { OS3_CRC32C, OS3_SHA256, OS3_MD5, OS3_KINDS }; /* cheapest first */
-enum { OS3_CHECKSUM_HEADER_BYTES = 96 };
+enum s3_checksum_kind { S3_CRC32C, S3_SHA256, S3_MD5, S3_KINDS }; /* cheapest first */
+enum { S3_CHECKSUM_HEADER_BYTES = 96 };
 
-struct os3_checksum {
-    enum os3_checksum_kind kind;
+struct s3_checksum {
+    enum s3_checksum_kind kind;
     uint32_t crc;
     EVP_MD_CTX *digest;
     bool failed;
-    char header[OS3_CHECKSUM_HEADER_BYTES]; /* the result, "Name: value" */
+    char header[S3_CHECKSUM_HEADER_BYTES]; /* the result, "Name: value" */
 };
 
-const char *os3_checksum_name(enum os3_checksum_kind kind);
+const char *s3_checksum_name(enum s3_checksum_kind kind);
 
 /* Each `begin` needs an `end`, which frees the state and sets `header`.
  * @return false if libcrypto has failed */
-void os3_checksum_begin(struct os3_checksum *sum, enum os3_checksum_kind kind);
-void os3_checksum_add(struct os3_checksum *sum, const void *data, size_t len);
-bool os3_checksum_end(struct os3_checksum *sum);
+void s3_checksum_begin(struct s3_checksum *sum, enum s3_checksum_kind kind);
+void s3_checksum_add(struct s3_checksum *sum, const void *data, size_t len);
+bool s3_checksum_end(struct s3_checksum *sum);
 
 #endif /* STREAMIT_OBJECTS_S3_CHECKSUM_H */

@@ -18,7 +18,7 @@ static char *trim(char *text)
     return text;
 }
 
-const char *os3_value_copy(char *to, size_t size, const char *value)
+const char *s3_value_copy(char *to, size_t size, const char *value)
 {
     for (const unsigned char *at = (const unsigned char *)value; *at != '\0'; at++) {
         if (*at <= ' ' || *at > '~' || *at == '"' || *at == '\'') {
@@ -30,25 +30,25 @@ const char *os3_value_copy(char *to, size_t size, const char *value)
 }
 
 /* @return what is wrong with the line, or NULL */
-static const char *parse_setting(char *line, struct os3_credentials *out)
+static const char *parse_setting(char *line, struct s3_credentials *out)
 {
     const char *name = trim(strsep(&line, "="));
     if (line == NULL) {
         return "expected NAME = VALUE";
     }
     if (strcmp(name, "aws_access_key_id") == 0) {
-        return os3_value_copy(out->key, sizeof out->key, trim(line));
+        return s3_value_copy(out->key, sizeof out->key, trim(line));
     }
     if (strcmp(name, "aws_secret_access_key") == 0) {
-        return os3_value_copy(out->secret, sizeof out->secret, trim(line));
+        return s3_value_copy(out->secret, sizeof out->secret, trim(line));
     }
     if (strcmp(name, "aws_session_token") == 0) {
-        return os3_value_copy(out->token, sizeof out->token, trim(line));
+        return s3_value_copy(out->token, sizeof out->token, trim(line));
     }
     return NULL;
 }
 
-static int parse(char *text, struct os3_credentials *out, struct sti_err *err)
+static int parse(char *text, struct s3_credentials *out, struct sti_err *err)
 {
     bool is_default = true;
     for (unsigned number = 1; text != NULL; number++) {
@@ -70,13 +70,13 @@ static int parse(char *text, struct os3_credentials *out, struct sti_err *err)
     return STI_OK;
 }
 
-const char *os3_variable(const char *name, const char *fallback)
+const char *s3_variable(const char *name, const char *fallback)
 {
     const char *value = getenv(name);
     return value == NULL || value[0] == '\0' ? fallback : value;
 }
 
-int os3_credentials_from_environment(struct os3_credentials *out, struct sti_err *err)
+int s3_credentials_from_environment(struct s3_credentials *out, struct sti_err *err)
 {
     const struct {
         const char *name;
@@ -86,7 +86,7 @@ int os3_credentials_from_environment(struct os3_credentials *out, struct sti_err
                 {"AWS_SECRET_ACCESS_KEY", out->secret, sizeof out->secret},
                 {"AWS_SESSION_TOKEN", out->token, sizeof out->token}};
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        const char *flaw = os3_value_copy(rows[i].to, rows[i].size, os3_variable(rows[i].name, ""));
+        const char *flaw = s3_value_copy(rows[i].to, rows[i].size, s3_variable(rows[i].name, ""));
         if (flaw != NULL) {
             return sti_err_set(err, STI_E_CONFIG, "%s: %s", rows[i].name, flaw);
         }
@@ -100,7 +100,7 @@ int os3_credentials_from_environment(struct os3_credentials *out, struct sti_err
     return STI_OK;
 }
 
-char *os3_secret_read(const char *path, size_t *len, struct sti_err *err)
+char *s3_secret_read(const char *path, size_t *len, struct sti_err *err)
 {
     char *text = NULL;
     *len = 0;
@@ -114,7 +114,7 @@ char *os3_secret_read(const char *path, size_t *len, struct sti_err *err)
     return text;
 }
 
-void os3_secret_free(char *text, size_t len)
+void s3_secret_free(char *text, size_t len)
 {
     if (text != NULL) {
         explicit_bzero(text, len);
@@ -122,13 +122,13 @@ void os3_secret_free(char *text, size_t len)
     }
 }
 
-int os3_credentials_read(const char *path, struct os3_credentials *out, struct sti_err *err)
+int s3_credentials_read(const char *path, struct s3_credentials *out, struct sti_err *err)
 {
     size_t len;
-    char *text = os3_secret_read(path, &len, err);
+    char *text = s3_secret_read(path, &len, err);
     explicit_bzero(out, sizeof *out);
     int rc = text != NULL ? parse(text, out, err) : STI_E_CONFIG;
-    os3_secret_free(text, len);
+    s3_secret_free(text, len);
     if (rc != STI_OK) {
         explicit_bzero(out, sizeof *out);
         return sti_err_wrap(err, rc, "credentials_file: %.130s", path);

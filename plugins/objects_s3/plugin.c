@@ -9,53 +9,52 @@
 
 static const char *const source_words[] = {"static", "web_identity", "container", "instance", NULL};
 
-static bool wake(struct obj_calls *calls)
+static bool wake(struct object_calls *calls)
 {
-    (void)curl_multi_wakeup(STI_CONTAINER_OF(calls, struct os3_store, calls)->multi);
+    (void)curl_multi_wakeup(STI_CONTAINER_OF(calls, struct s3_store, calls)->multi);
     return true;
 }
 
 static void destroy(void *self)
 {
-    struct os3_store *store = self;
-    obj_calls_fini(&store->calls);
+    struct s3_store *store = self;
+    object_calls_fini(&store->calls);
     explicit_bzero(&store->client.credentials, sizeof store->client.credentials);
     free(store);
 }
 
-static int init_credentials(struct os3_store *store, const struct os3_conf *conf,
-                            struct sti_err *err)
+static int init_credentials(struct s3_store *store, const struct s3_conf *conf, struct sti_err *err)
 {
-    bool is_static = conf->credentials == OS3_STATIC;
+    bool is_static = conf->credentials == S3_STATIC;
     if ((is_static ? conf->credentials_endpoint : conf->credentials_file) != NULL) {
         return sti_err_set(err, STI_E_CONFIG, "%s: it cannot be used with credentials = \"%s\"",
                            is_static ? "credentials_endpoint" : "credentials_file",
                            source_words[conf->credentials]);
     }
     if (!is_static) {
-        return os3_provider_init(&store->provider, conf, err);
+        return s3_provider_init(&store->provider, conf, err);
     }
     return conf->credentials_file != NULL
-               ? os3_credentials_read(conf->credentials_file, &store->client.credentials, err)
-               : os3_credentials_from_environment(&store->client.credentials, err);
+               ? s3_credentials_read(conf->credentials_file, &store->client.credentials, err)
+               : s3_credentials_from_environment(&store->client.credentials, err);
 }
 
 static int create(const struct sti_host *host, const void *given, void **self, struct sti_err *err)
 {
-    const struct os3_conf *conf = given;
-    struct os3_store *store = calloc(1, sizeof *store);
+    const struct s3_conf *conf = given;
+    struct s3_store *store = calloc(1, sizeof *store);
     *self = NULL;
     if (store == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     store->client.conf = conf;
-    store->calls = (struct obj_calls){.host = host,
-                                      .location = store->client.address.location,
-                                      .running_max = (size_t)conf->calls_max,
-                                      .wake = wake};
-    int rc = obj_calls_init(&store->calls, err);
+    store->calls = (struct object_calls){.host = host,
+                                         .location = store->client.address.location,
+                                         .running_max = (size_t)conf->calls_max,
+                                         .wake = wake};
+    int rc = object_calls_init(&store->calls, err);
     if (rc == STI_OK) {
-        rc = os3_address_init(&store->client.address, conf, err);
+        rc = s3_address_init(&store->client.address, conf, err);
     }
     if (rc == STI_OK) {
         rc = init_credentials(store, conf, err);
@@ -72,19 +71,19 @@ static int create(const struct sti_host *host, const void *given, void **self, s
  * the plugin is resident. */
 static int start(void *self, struct sti_err *err)
 {
-    struct os3_store *store = self;
+    struct s3_store *store = self;
     if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK ||
         (store->multi = curl_multi_init()) == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "cannot initialize libcurl");
     }
     (void)curl_multi_setopt(store->multi, CURLMOPT_MAXCONNECTS,
-                            (long)(OBJ_OPS * store->calls.running_max));
-    if (store->client.conf->credentials != OS3_STATIC) {
+                            (long)(OBJECT_OPS * store->calls.running_max));
+    if (store->client.conf->credentials != S3_STATIC) {
         sti_log(store->calls.host, STI_LOG_INFO, "credentials_endpoint",
                 "the object store will be used with temporary credentials",
                 STI_F_STR("endpoint", store->provider.name));
     }
-    int error = pthread_create(&store->thread, NULL, os3_store_main, store);
+    int error = pthread_create(&store->thread, NULL, s3_store_main, store);
     if (error != 0) {
         (void)curl_multi_cleanup(store->multi);
         return sti_err_set(err, STI_E_NO_MEMORY, "cannot start a thread: %s", strerror(error));
@@ -95,13 +94,13 @@ static int start(void *self, struct sti_err *err)
 /* The file is read here only to report its errors. The thread reads it before its next request. */
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
-    struct os3_store *store = self;
-    struct os3_credentials fresh;
+    struct s3_store *store = self;
+    struct s3_credentials fresh;
     (void)conf;
     if (store->client.conf->credentials_file == NULL) {
         return STI_OK;
     }
-    int rc = os3_credentials_read(store->client.conf->credentials_file, &fresh, err);
+    int rc = s3_credentials_read(store->client.conf->credentials_file, &fresh, err);
     explicit_bzero(&fresh, sizeof fresh);
     if (rc == STI_OK) {
         store->must_reread = true;
@@ -111,8 +110,8 @@ static int reload(void *self, const void *conf, struct sti_err *err)
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct os3_store *store = self;
-    int rc = obj_calls_stop(&store->calls, deadline_ms, err);
+    struct s3_store *store = self;
+    int rc = object_calls_stop(&store->calls, deadline_ms, err);
     if (rc == STI_OK) {
         (void)pthread_join(store->thread, NULL);
         (void)curl_multi_cleanup(store->multi);
@@ -122,17 +121,17 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 
 /* ---- descriptor ----------------------------------------------------------------------------- */
 
-#define CONF struct os3_conf
+#define CONF struct s3_conf
 static const struct sti_option *const options[] = {
-    OPTION_STRING(CONF, "endpoint", endpoint, NULL, 1, OS3_ENDPOINT_MAX,
+    OPTION_STRING(CONF, "endpoint", endpoint, NULL, 1, S3_ENDPOINT_MAX,
                   "URL of the server, without the bucket: https://HOST[:PORT] or "
                   "http://HOST[:PORT].",
                   .flags = STI_OPT_REQUIRED),
-    OPTION_STRING(CONF, "region", region, "us-east-1", 1, OS3_NAME_MAX,
+    OPTION_STRING(CONF, "region", region, "us-east-1", 1, S3_NAME_MAX,
                   "Region of the bucket. Most servers other than AWS accept the default."),
-    OPTION_STRING(CONF, "bucket", bucket, NULL, 1, OS3_NAME_MAX,
+    OPTION_STRING(CONF, "bucket", bucket, NULL, 1, S3_NAME_MAX,
                   "Name of the bucket. It must exist.", .flags = STI_OPT_REQUIRED),
-    OPTION_STRING(CONF, "prefix", prefix, NULL, 0, OS3_PREFIX_MAX,
+    OPTION_STRING(CONF, "prefix", prefix, NULL, 0, S3_PREFIX_MAX,
                   "Folder in the bucket that holds all objects of this cluster (default: the whole "
                   "bucket)."),
     OPTION_BOOL(CONF, "path_style", path_style, "true",
@@ -144,7 +143,7 @@ static const struct sti_option *const options[] = {
                 "Source of the credentials. static: credentials_file, or else the variables "
                 "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. The others fetch and renew those of "
                 "a role, from STS, the endpoint of ECS or EKS Pod Identity, or that of EC2."),
-    OPTION_STRING(CONF, "credentials_endpoint", credentials_endpoint, NULL, 1, OS3_ENDPOINT_MAX,
+    OPTION_STRING(CONF, "credentials_endpoint", credentials_endpoint, NULL, 1, S3_ENDPOINT_MAX,
                   "URL from which the credentials of a role are fetched (default: from the AWS_* "
                   "variables, or else the address at AWS)."),
     OPTION_STRING(CONF, "credentials_file", credentials_file, NULL, 1, 4095,
@@ -161,7 +160,7 @@ static const struct sti_option *const options[] = {
                "A request fails if it cannot connect, or transfers nothing, for this long."),
     NULL};
 
-static const struct sti_iface *const provides[] = {&obj_vtable.iface, NULL};
+static const struct sti_iface *const provides[] = {&object_vtable.iface, NULL};
 
 static const struct sti_lifecycle life = {.struct_size = sizeof(struct sti_lifecycle),
                                           .create = create,
@@ -181,6 +180,6 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .license = "Apache-2.0",
     .summary = "Object store for tiered topics: a bucket of an S3-compatible server.",
     .options = options,
-    .conf_size = sizeof(struct os3_conf),
+    .conf_size = sizeof(struct s3_conf),
     .provides = provides,
     .life = &life};

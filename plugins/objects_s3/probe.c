@@ -2,26 +2,26 @@
 #include "probe.h"
 
 /* Prepare the PUT of the current kind and step. @return false if libcrypto lacks that kind */
-static bool prepare_put(struct os3_probe *probe)
+static bool prepare_put(struct s3_probe *probe)
 {
-    struct os3_checksum *sum = &probe->request->checksum;
-    os3_checksum_begin(sum, probe->kind);
-    os3_checksum_add(sum, OS3_PROBE_CONTENT,
-                     strlen(OS3_PROBE_CONTENT) - (probe->step == OS3_PROBE_WRONG ? 1 : 0));
-    return os3_checksum_end(sum);
+    struct s3_checksum *sum = &probe->request->checksum;
+    s3_checksum_begin(sum, probe->kind);
+    s3_checksum_add(sum, S3_PROBE_CONTENT,
+                    strlen(S3_PROBE_CONTENT) - (probe->step == S3_PROBE_WRONG ? 1 : 0));
+    return s3_checksum_end(sum);
 }
 
-void os3_probe_begin(struct os3_probe *probe, struct os3_request *request, const char *disk_id)
+void s3_probe_begin(struct s3_probe *probe, struct s3_request *request, const char *disk_id)
 {
-    *probe = (struct os3_probe){.request = request, .kind = OS3_CRC32C, .step = OS3_PROBE_RIGHT};
+    *probe = (struct s3_probe){.request = request, .kind = S3_CRC32C, .step = S3_PROBE_RIGHT};
     (void)snprintf(probe->key, sizeof probe->key, "probe/%.32s", disk_id);
-    request->op = OBJ_PUT;
+    request->op = OBJECT_PUT;
     request->key = probe->key;
     (void)prepare_put(probe); /* CRC-32C cannot fail */
 }
 
 /* True if the server has found that the checksum is wrong. The codes differ between servers. */
-static bool is_mismatch(const struct os3_request *request)
+static bool is_mismatch(const struct s3_request *request)
 {
     const char *code = request->error.code;
     return request->http_status == 400 &&
@@ -30,15 +30,15 @@ static bool is_mismatch(const struct os3_request *request)
 }
 
 /* @return true if another PUT is prepared; false if probe->err has the result */
-static bool next_put(struct os3_probe *probe, int status)
+static bool next_put(struct s3_probe *probe, int status)
 {
-    const struct os3_request *request = probe->request;
-    if (probe->step == OS3_PROBE_RIGHT && status == STI_OK) {
-        probe->step = OS3_PROBE_WRONG;
+    const struct s3_request *request = probe->request;
+    if (probe->step == S3_PROBE_RIGHT && status == STI_OK) {
+        probe->step = S3_PROBE_WRONG;
         if (prepare_put(probe)) {
             return true;
         }
-    } else if (probe->step == OS3_PROBE_WRONG && is_mismatch(request)) {
+    } else if (probe->step == S3_PROBE_WRONG && is_mismatch(request)) {
         sti_err_clear(&probe->err);
         return false;
     }
@@ -50,8 +50,8 @@ static bool next_put(struct os3_probe *probe, int status)
     } else if (request->http_status != 400 && request->http_status != 501) {
         return false; /* the failure has nothing to do with this kind */
     }
-    probe->step = OS3_PROBE_RIGHT;
-    while (++probe->kind < OS3_KINDS) {
+    probe->step = S3_PROBE_RIGHT;
+    while (++probe->kind < S3_KINDS) {
         if (prepare_put(probe)) {
             return true;
         }
@@ -59,17 +59,17 @@ static bool next_put(struct os3_probe *probe, int status)
     return false;
 }
 
-bool os3_probe_next(struct os3_probe *probe, int status)
+bool s3_probe_next(struct s3_probe *probe, int status)
 {
-    struct os3_request *request = probe->request;
-    if (probe->step == OS3_PROBE_REMOVE) {
+    struct s3_request *request = probe->request;
+    if (probe->step == S3_PROBE_REMOVE) {
         return false; /* after a failure, the next probe deletes the object */
     }
     probe->has_object |= request->moved > 0 && request->http_status < 300;
     if (next_put(probe, status)) {
         return true;
     }
-    probe->step = OS3_PROBE_REMOVE;
-    request->op = OBJ_REMOVE;
+    probe->step = S3_PROBE_REMOVE;
+    request->op = OBJECT_REMOVE;
     return probe->has_object;
 }

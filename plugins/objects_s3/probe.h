@@ -11,19 +11,19 @@
 
 #include "request.h"
 
-struct os3_probe {
-    struct os3_request *request;
-    enum { OS3_PROBE_RIGHT, OS3_PROBE_WRONG, OS3_PROBE_REMOVE } step;
+struct s3_probe {
+    struct s3_request *request;
+    enum { S3_PROBE_RIGHT, S3_PROBE_WRONG, S3_PROBE_REMOVE } step;
     bool has_object; /* the server may have stored it */
     char key[48];
-    enum os3_checksum_kind kind; /* the result, if err.code is STI_OK */
+    enum s3_checksum_kind kind; /* the result, if err.code is STI_OK */
     struct sti_err err;
 };
 
 /* Prepare the first request. The key is the same for all probes of a node, so an object that a
  * crash has left is deleted by the next probe. */
-void os3_probe_begin(struct os3_probe *probe, struct os3_request *request, const char *disk_id);
+void s3_probe_begin(struct s3_probe *probe, struct s3_request *request, const char *disk_id);
 /* Take the result of the request. @return true if the next request is prepared; false at the end */
-bool os3_probe_next(struct os3_probe *probe, int status);
+bool s3_probe_next(struct s3_probe *probe, int status);
 
 #endif /* STREAMIT_OBJECTS_S3_PROBE_H */

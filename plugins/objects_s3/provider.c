@@ -37,23 +37,23 @@ static bool is_local(const char *host)
 
 /* Set the URL: `credentials_endpoint`, else the variable, else `fallback`; then `path`.
  * @param variable  may be NULL */
-static int set_url(struct os3_provider *provider, const char *variable, const char *fallback,
+static int set_url(struct s3_provider *provider, const char *variable, const char *fallback,
                    const char *path, struct sti_err *err)
 {
     const char *base = provider->conf->credentials_endpoint, *setting = "credentials_endpoint";
     if (base == NULL && variable != NULL) {
-        base = os3_variable(variable, NULL);
+        base = s3_variable(variable, NULL);
         setting = variable;
     }
     base = base == NULL ? fallback : base;
     int len = (int)strlen(base);
-    len -= base[len - 1] == '/' && (path[0] == '/' || provider->conf->credentials == OS3_INSTANCE);
+    len -= base[len - 1] == '/' && (path[0] == '/' || provider->conf->credentials == S3_INSTANCE);
     bool is_tls = strncmp(base, "https://", 8) == 0;
     char *host = NULL, *port = NULL;
     CURLU *url = curl_url();
     bool is_valid =
         url != NULL && (is_tls || strncmp(base, "http://", 7) == 0) &&
-        snprintf(provider->url, sizeof provider->url, "%.*s%s", len, base, path) < OS3_URL_BYTES &&
+        snprintf(provider->url, sizeof provider->url, "%.*s%s", len, base, path) < S3_URL_BYTES &&
         curl_url_set(url, CURLUPART_URL, provider->url, 0) == CURLUE_OK &&
         curl_url_get(url, CURLUPART_HOST, &host, 0) == CURLUE_OK &&
         curl_url_get(url, CURLUPART_PORT, &port, CURLU_DEFAULT_PORT) == CURLUE_OK &&
@@ -71,13 +71,13 @@ static int set_url(struct os3_provider *provider, const char *variable, const ch
                                   setting);
 }
 
-static int init_web_identity(struct os3_provider *provider, struct sti_err *err)
+static int init_web_identity(struct s3_provider *provider, struct sti_err *err)
 {
     const char *region = provider->conf->region;
-    char sts[OS3_NAME_MAX + 40];
-    provider->role_arn = os3_variable("AWS_ROLE_ARN", NULL);
-    provider->session_name = os3_variable("AWS_ROLE_SESSION_NAME", "streamit");
-    if (provider->role_arn == NULL || os3_variable("AWS_WEB_IDENTITY_TOKEN_FILE", NULL) == NULL) {
+    char sts[S3_NAME_MAX + 40];
+    provider->role_arn = s3_variable("AWS_ROLE_ARN", NULL);
+    provider->session_name = s3_variable("AWS_ROLE_SESSION_NAME", "streamit");
+    if (provider->role_arn == NULL || s3_variable("AWS_WEB_IDENTITY_TOKEN_FILE", NULL) == NULL) {
         return sti_err_set(err, STI_E_CONFIG,
                            "credentials: \"web_identity\" needs the variables AWS_ROLE_ARN and "
                            "AWS_WEB_IDENTITY_TOKEN_FILE");
@@ -87,16 +87,16 @@ static int init_web_identity(struct os3_provider *provider, struct sti_err *err)
     return set_url(provider, "AWS_ENDPOINT_URL_STS", sts, "", err);
 }
 
-static int init_container(struct os3_provider *provider, struct sti_err *err)
+static int init_container(struct s3_provider *provider, struct sti_err *err)
 {
     static const char relative[] = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
                       full[] = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
-    const char *path = os3_variable(relative, "");
+    const char *path = s3_variable(relative, "");
     bool is_relative = path[0] != '\0';
     if (is_relative && path[0] != '/') { /* it could change the host */
         return sti_err_set(err, STI_E_CONFIG, "%s: it must begin with /", relative);
     }
-    if (!is_relative && os3_variable(full, provider->conf->credentials_endpoint) == NULL) {
+    if (!is_relative && s3_variable(full, provider->conf->credentials_endpoint) == NULL) {
         return sti_err_set(err, STI_E_CONFIG,
                            "credentials: \"container\" needs the variable %s or %s", relative,
                            full);
@@ -104,9 +104,9 @@ static int init_container(struct os3_provider *provider, struct sti_err *err)
     return set_url(provider, is_relative ? NULL : full, "http://169.254.170.2", path, err);
 }
 
-static int init_instance(struct os3_provider *provider, struct sti_err *err)
+static int init_instance(struct s3_provider *provider, struct sti_err *err)
 {
-    if (strcasecmp(os3_variable("AWS_EC2_METADATA_DISABLED", ""), "true") == 0) {
+    if (strcasecmp(s3_variable("AWS_EC2_METADATA_DISABLED", ""), "true") == 0) {
         return sti_err_set(err, STI_E_CONFIG,
                            "credentials: AWS_EC2_METADATA_DISABLED forbids \"instance\"");
     }
@@ -117,7 +117,7 @@ static int init_instance(struct os3_provider *provider, struct sti_err *err)
 /* ---- the token ------------------------------------------------------------------------------ */
 
 /* Copy a token without the newline at its end. @return false if it cannot stand in a header */
-static bool set_token(struct os3_fetch *fetch, const char *text, size_t len)
+static bool set_token(struct s3_fetch *fetch, const char *text, size_t len)
 {
     while (len > 0 && (text[len - 1] == '\n' || text[len - 1] == '\r')) {
         len--;
@@ -133,27 +133,27 @@ static bool set_token(struct os3_fetch *fetch, const char *text, size_t len)
 }
 
 /* Kubernetes replaces the file regularly, so each fetch reads it. */
-static int read_token(struct os3_provider *provider, struct sti_err *err)
+static int read_token(struct s3_provider *provider, struct sti_err *err)
 {
-    if (provider->conf->credentials == OS3_INSTANCE) {
+    if (provider->conf->credentials == S3_INSTANCE) {
         return STI_OK;
     }
-    const char *variable = provider->conf->credentials == OS3_WEB_IDENTITY
+    const char *variable = provider->conf->credentials == S3_WEB_IDENTITY
                                ? "AWS_WEB_IDENTITY_TOKEN_FILE"
                                : "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
-    const char *path = os3_variable(variable, NULL);
+    const char *path = s3_variable(variable, NULL);
     bool is_valid;
     if (path != NULL) {
         size_t len;
-        char *text = os3_secret_read(path, &len, err);
+        char *text = s3_secret_read(path, &len, err);
         if (text == NULL) { /* without the path, which may be the token itself by mistake */
             return sti_err_wrap(err, STI_E_CONFIG, "%s", variable);
         }
         is_valid = set_token(&provider->fetch, text, len);
-        os3_secret_free(text, len);
+        s3_secret_free(text, len);
     } else {
         variable = "AWS_CONTAINER_AUTHORIZATION_TOKEN";
-        const char *text = os3_variable(variable, NULL);
+        const char *text = s3_variable(variable, NULL);
         is_valid = text == NULL || set_token(&provider->fetch, text, strlen(text));
     }
     return is_valid ? STI_OK
@@ -162,13 +162,12 @@ static int read_token(struct os3_provider *provider, struct sti_err *err)
                                   sizeof provider->fetch.token - 1);
 }
 
-int os3_provider_init(struct os3_provider *provider, const struct os3_conf *conf,
-                      struct sti_err *err)
+int s3_provider_init(struct s3_provider *provider, const struct s3_conf *conf, struct sti_err *err)
 {
     provider->conf = conf;
-    int rc = conf->credentials == OS3_WEB_IDENTITY ? init_web_identity(provider, err)
-             : conf->credentials == OS3_CONTAINER  ? init_container(provider, err)
-                                                   : init_instance(provider, err);
+    int rc = conf->credentials == S3_WEB_IDENTITY ? init_web_identity(provider, err)
+             : conf->credentials == S3_CONTAINER  ? init_container(provider, err)
+                                                  : init_instance(provider, err);
     if (rc == STI_OK) {
         rc = read_token(provider, err);
     }
@@ -182,9 +181,9 @@ int os3_provider_init(struct os3_provider *provider, const struct os3_conf *conf
 
 static size_t on_write(char *data, size_t size, size_t count, void *arg)
 {
-    struct os3_fetch *fetch = arg;
+    struct s3_fetch *fetch = arg;
     size_t len = size * count;
-    if (len > OS3_ANSWER_BYTES_MAX - fetch->body_len) {
+    if (len > S3_ANSWER_BYTES_MAX - fetch->body_len) {
         return 0;
     }
     memcpy(fetch->body + fetch->body_len, data, len);
@@ -192,7 +191,7 @@ static size_t on_write(char *data, size_t size, size_t count, void *arg)
     return len;
 }
 
-static bool set_header(struct os3_fetch *fetch, const char *name, const char *value)
+static bool set_header(struct s3_fetch *fetch, const char *name, const char *value)
 {
     char header[sizeof fetch->token + 64];
     (void)snprintf(header, sizeof header, "%s: %s", name, value);
@@ -200,9 +199,9 @@ static bool set_header(struct os3_fetch *fetch, const char *name, const char *va
     return fetch->headers != NULL && SET(HTTPHEADER, fetch->headers);
 }
 
-static bool set_sts_form(struct os3_provider *provider)
+static bool set_sts_form(struct s3_provider *provider)
 {
-    struct os3_fetch *fetch = &provider->fetch;
+    struct s3_fetch *fetch = &provider->fetch;
     char *role = curl_easy_escape(fetch->curl, provider->role_arn, 0);
     char *session = curl_easy_escape(fetch->curl, provider->session_name, 0);
     char *token = curl_easy_escape(fetch->curl, fetch->token, 0), *form = NULL;
@@ -213,7 +212,7 @@ static bool set_sts_form(struct os3_provider *provider)
                            role, session, token) >= 0;
     if (is_set) {
         is_set = SET(COPYPOSTFIELDS, form);
-        os3_secret_free(form, strlen(form));
+        s3_secret_free(form, strlen(form));
     }
     curl_free(role);
     curl_free(session);
@@ -221,23 +220,23 @@ static bool set_sts_form(struct os3_provider *provider)
     return is_set;
 }
 
-static bool set_method(struct os3_provider *provider)
+static bool set_method(struct s3_provider *provider)
 {
-    struct os3_fetch *fetch = &provider->fetch;
-    if (provider->conf->credentials == OS3_WEB_IDENTITY) {
+    struct s3_fetch *fetch = &provider->fetch;
+    if (provider->conf->credentials == S3_WEB_IDENTITY) {
         return set_sts_form(provider);
     }
-    if (provider->conf->credentials == OS3_CONTAINER) {
+    if (provider->conf->credentials == S3_CONTAINER) {
         return fetch->token[0] == '\0' || set_header(fetch, "Authorization", fetch->token);
     }
-    if (fetch->step == OS3_ASK_SESSION) {
+    if (fetch->step == S3_ASK_SESSION) {
         return SET(CUSTOMREQUEST, "PUT") && SET(POSTFIELDS, "") &&
                set_header(fetch, "X-aws-ec2-metadata-token-ttl-seconds", "60");
     }
     return set_header(fetch, "X-aws-ec2-metadata-token", fetch->token);
 }
 
-static void close_request(struct os3_fetch *fetch, CURLM *multi)
+static void close_request(struct s3_fetch *fetch, CURLM *multi)
 {
     if (fetch->curl != NULL) {
         (void)curl_multi_remove_handle(multi, fetch->curl);
@@ -249,10 +248,10 @@ static void close_request(struct os3_fetch *fetch, CURLM *multi)
 }
 
 /* Replace the request by that of the current step. `path` and `role` are appended to the URL. */
-static int send_request(struct os3_provider *provider, CURLM *multi, const char *path,
+static int send_request(struct s3_provider *provider, CURLM *multi, const char *path,
                         const char *role, struct sti_err *err)
 {
-    struct os3_fetch *fetch = &provider->fetch;
+    struct s3_fetch *fetch = &provider->fetch;
     char url[sizeof provider->url + sizeof ROLES_PATH + ROLE_LEN_MAX];
     (void)snprintf(url, sizeof url, "%s%s%.*s", provider->url, path, ROLE_LEN_MAX, role);
     close_request(fetch, multi);
@@ -267,17 +266,17 @@ static int send_request(struct os3_provider *provider, CURLM *multi, const char 
     return is_sent ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
 }
 
-int os3_provider_begin(struct os3_provider *provider, CURLM *multi, struct sti_err *err)
+int s3_provider_begin(struct s3_provider *provider, CURLM *multi, struct sti_err *err)
 {
-    bool is_instance = provider->conf->credentials == OS3_INSTANCE;
-    provider->fetch.step = is_instance ? OS3_ASK_SESSION : OS3_ASK_CREDENTIALS;
+    bool is_instance = provider->conf->credentials == S3_INSTANCE;
+    provider->fetch.step = is_instance ? S3_ASK_SESSION : S3_ASK_CREDENTIALS;
     int rc = read_token(provider, err);
     return rc != STI_OK
                ? rc
                : send_request(provider, multi, is_instance ? "/latest/api/token" : "", "", err);
 }
 
-void os3_provider_end(struct os3_provider *provider, CURLM *multi)
+void s3_provider_end(struct s3_provider *provider, CURLM *multi)
 {
     close_request(&provider->fetch, multi);
     explicit_bzero(&provider->fetch, sizeof provider->fetch);
@@ -301,21 +300,21 @@ static const char *parse_expiration(const char *text, int64_t *out_ms)
 
 static const char *take_field(void *arg, const char *name, const char *text)
 {
-    struct os3_fetch *fetch = arg;
-    struct os3_credentials *out = &fetch->credentials;
+    struct s3_fetch *fetch = arg;
+    struct s3_credentials *out = &fetch->credentials;
     if (strcmp(name, "AccessKeyId") == 0) {
-        return os3_value_copy(out->key, sizeof out->key, text);
+        return s3_value_copy(out->key, sizeof out->key, text);
     }
     if (strcmp(name, "SecretAccessKey") == 0) {
-        return os3_value_copy(out->secret, sizeof out->secret, text);
+        return s3_value_copy(out->secret, sizeof out->secret, text);
     }
     if (strcmp(name, "Token") == 0 || strcmp(name, "SessionToken") == 0) {
-        return os3_value_copy(out->token, sizeof out->token, text);
+        return s3_value_copy(out->token, sizeof out->token, text);
     }
     return strcmp(name, "Expiration") == 0 ? parse_expiration(text, &fetch->expires_ms) : NULL;
 }
 
-static const char *parse_json(struct os3_fetch *fetch)
+static const char *parse_json(struct s3_fetch *fetch)
 {
     json_t *root = json_loadb(fetch->body, fetch->body_len, 0, NULL);
     const char *flaw = json_is_object(root) ? NULL : "it is not a JSON object";
@@ -332,13 +331,13 @@ static const char *parse_json(struct os3_fetch *fetch)
 }
 
 /* Check the body of the current step, and keep its values. @return what is wrong, or NULL */
-static const char *parse_answer(struct os3_provider *provider)
+static const char *parse_answer(struct s3_provider *provider)
 {
-    struct os3_fetch *fetch = &provider->fetch;
-    if (fetch->step == OS3_ASK_SESSION) {
+    struct s3_fetch *fetch = &provider->fetch;
+    if (fetch->step == S3_ASK_SESSION) {
         return set_token(fetch, fetch->body, fetch->body_len) ? NULL : "it is not a token";
     }
-    if (fetch->step == OS3_ASK_ROLE) {
+    if (fetch->step == S3_ASK_ROLE) {
         fetch->body[fetch->body_len] = '\0';
         size_t len = strcspn(fetch->body, "\r\n");
         fetch->body[len] = '\0';
@@ -347,9 +346,9 @@ static const char *parse_answer(struct os3_provider *provider)
         return is_name ? NULL : "it is not the name of a role";
     }
     fetch->expires_ms = INT64_MAX;
-    const char *flaw = provider->conf->credentials == OS3_WEB_IDENTITY
-                           ? os3_xml_fields(fetch->body, fetch->body_len,
-                                            "AssumeRoleWithWebIdentityResponse", take_field, fetch)
+    const char *flaw = provider->conf->credentials == S3_WEB_IDENTITY
+                           ? s3_xml_fields(fetch->body, fetch->body_len,
+                                           "AssumeRoleWithWebIdentityResponse", take_field, fetch)
                            : parse_json(fetch);
     bool has_key = fetch->credentials.key[0] != '\0' && fetch->credentials.secret[0] != '\0';
     return flaw != NULL || has_key ? flaw : "AccessKeyId or SecretAccessKey is missing";
@@ -371,34 +370,33 @@ static const char *take_sts_error(void *advice, const char *name, const char *te
     return NULL;
 }
 
-static int check_transfer(const struct os3_fetch *fetch, CURLcode code, struct sti_err *err)
+static int check_transfer(const struct s3_fetch *fetch, CURLcode code, struct sti_err *err)
 {
     long status = 0;
     (void)curl_easy_getinfo(fetch->curl, CURLINFO_RESPONSE_CODE, &status);
     if (code == CURLE_WRITE_ERROR) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the answer is larger than %d bytes",
-                           OS3_ANSWER_BYTES_MAX);
+                           S3_ANSWER_BYTES_MAX);
     }
     if (code != CURLE_OK) {
-        bool is_lost = code == CURLE_OPERATION_TIMEDOUT && fetch->step == OS3_ASK_SESSION;
+        bool is_lost = code == CURLE_OPERATION_TIMEDOUT && fetch->step == S3_ASK_SESSION;
         return sti_err_set(err, STI_E_UNAVAILABLE, "%s%s", curl_easy_strerror(code),
                            is_lost ? "; a container needs a metadata hop limit of 2" : "");
     }
     if (status == 200) {
         return STI_OK;
     }
-    const char *advice = status == 404 && fetch->step == OS3_ASK_ROLE
+    const char *advice = status == 404 && fetch->step == S3_ASK_ROLE
                              ? "the instance has no IAM role"
                              : "the endpoint refused the request";
-    (void)os3_xml_fields(fetch->body, fetch->body_len, "ErrorResponse", take_sts_error,
-                         (void *)&advice);
+    (void)s3_xml_fields(fetch->body, fetch->body_len, "ErrorResponse", take_sts_error,
+                        (void *)&advice);
     return sti_err_set(err, STI_E_UNAVAILABLE, "%s (HTTP %ld)", advice, status);
 }
 
-int os3_provider_next(struct os3_provider *provider, CURLM *multi, CURLcode code,
-                      struct sti_err *err)
+int s3_provider_next(struct s3_provider *provider, CURLM *multi, CURLcode code, struct sti_err *err)
 {
-    struct os3_fetch *fetch = &provider->fetch;
+    struct s3_fetch *fetch = &provider->fetch;
     int rc = check_transfer(fetch, code, err);
     if (rc != STI_OK) {
         return rc;
@@ -407,11 +405,11 @@ int os3_provider_next(struct os3_provider *provider, CURLM *multi, CURLcode code
     if (flaw != NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the answer is not valid: %s", flaw);
     }
-    if (fetch->step == OS3_ASK_CREDENTIALS) {
+    if (fetch->step == S3_ASK_CREDENTIALS) {
         fetch->is_complete = true;
         return STI_OK;
     }
-    const char *role = fetch->step == OS3_ASK_ROLE ? fetch->body : "";
+    const char *role = fetch->step == S3_ASK_ROLE ? fetch->body : "";
     fetch->step++;
     return send_request(provider, multi, ROLES_PATH, role, err);
 }

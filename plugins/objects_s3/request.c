@@ -18,19 +18,19 @@ enum {
 
 /* ---- the bodies ----------------------------------------------------------------------------- */
 
-static uint64_t content_len(const struct os3_request *request)
+static uint64_t content_len(const struct s3_request *request)
 {
-    return request->job == NULL ? strlen(OS3_PROBE_CONTENT) : request->job->len;
+    return request->job == NULL ? strlen(S3_PROBE_CONTENT) : request->job->len;
 }
 
 static size_t on_read(char *to, size_t size, size_t count, void *arg)
 {
-    struct os3_request *request = arg;
+    struct s3_request *request = arg;
     uint64_t left = content_len(request) - request->moved;
     size_t len = left < size * count ? (size_t)left : size * count;
     if (request->job == NULL) {
-        memcpy(to, &OS3_PROBE_CONTENT[request->moved], len);
-    } else if (!obj_job_read(request->job, request->moved, to, len)) {
+        memcpy(to, &S3_PROBE_CONTENT[request->moved], len);
+    } else if (!object_job_read(request->job, request->moved, to, len)) {
         return CURL_READFUNC_ABORT;
     }
     request->moved += len;
@@ -40,7 +40,7 @@ static size_t on_read(char *to, size_t size, size_t count, void *arg)
 /* libcurl sends the request again if the server had closed a reused connection. */
 static int on_seek(void *arg, curl_off_t pos, int whence)
 {
-    struct os3_request *request = arg;
+    struct s3_request *request = arg;
     request->moved = 0;
     return pos == 0 && whence == SEEK_SET ? CURL_SEEKFUNC_OK : CURL_SEEKFUNC_FAIL;
 }
@@ -59,9 +59,9 @@ static bool take_number(const char **at, const char *before, uint64_t *out)
 }
 
 /* Check that a successful GET delivers the range that was asked for, and set `expected`. */
-static int check_range(struct os3_request *request)
+static int check_range(struct s3_request *request)
 {
-    struct obj_job *job = request->job;
+    struct object_job *job = request->job;
     struct curl_header *header;
     uint64_t first = 0, last = 0, total = 0;
     curl_off_t len = -1;
@@ -90,12 +90,12 @@ static int check_range(struct os3_request *request)
     return STI_OK;
 }
 
-static bool is_success(const struct os3_request *request)
+static bool is_success(const struct s3_request *request)
 {
     return request->http_status >= 200 && request->http_status < 300;
 }
 
-static bool take_object(struct os3_request *request, const char *data, size_t len)
+static bool take_object(struct s3_request *request, const char *data, size_t len)
 {
     if (request->expected == 0 && check_range(request) != STI_OK) {
         return false;
@@ -105,18 +105,19 @@ static bool take_object(struct os3_request *request, const char *data, size_t le
         return false;
     }
     request->moved += len;
-    return obj_job_write(request->job, request->moved - len, data, len);
+    return object_job_write(request->job, request->moved - len, data, len);
 }
 
 static size_t on_write(char *data, size_t size, size_t count, void *arg)
 {
-    struct os3_request *request = arg;
+    struct s3_request *request = arg;
     size_t len = size * count;
     (void)curl_easy_getinfo(request->curl, CURLINFO_RESPONSE_CODE, &request->http_status);
-    if (request->op == OBJ_GET && is_success(request)) {
+    if (request->op == OBJECT_GET && is_success(request)) {
         return take_object(request, data, len) ? len : 0;
     }
-    size_t max = request->op == OBJ_LIST && is_success(request) ? PAGE_BYTES_MAX : ERROR_BYTES_MAX;
+    size_t max =
+        request->op == OBJECT_LIST && is_success(request) ? PAGE_BYTES_MAX : ERROR_BYTES_MAX;
     if (request->body.len + len > max) {
         (void)UNAVAILABLE(request, "the response is larger than %zu bytes", max);
         return 0;
@@ -134,12 +135,12 @@ static size_t on_write(char *data, size_t size, size_t count, void *arg)
 #define SET(option, value) (curl_easy_setopt(curl, CURLOPT_##option, value) == CURLE_OK)
 
 /* @return the URL, which the caller frees; NULL if memory has run out */
-static char *url_of(const struct os3_request *request)
+static char *url_of(const struct s3_request *request)
 {
-    const struct os3_address *address = &request->client->address;
+    const struct s3_address *address = &request->client->address;
     char *url = NULL, folder[sizeof address->prefix + STI_OBJECTS_KEY_MAX + 2];
     (void)snprintf(folder, sizeof folder, "%s%s", address->prefix, request->key);
-    if (request->op != OBJ_LIST) {
+    if (request->op != OBJECT_LIST) {
         return asprintf(&url, "%s/%s", address->bucket_url, folder) < 0 ? NULL : url;
     }
     /* Without encoding-type, a foreign key with a control character makes the XML invalid. */
@@ -157,54 +158,54 @@ static char *url_of(const struct os3_request *request)
     return url;
 }
 
-static bool add_header(struct os3_request *request, const char *header)
+static bool add_header(struct s3_request *request, const char *header)
 {
     struct curl_slist *longer = curl_slist_append(request->headers, header);
     request->headers = longer == NULL ? request->headers : longer;
     return longer != NULL;
 }
 
-static bool set_headers(struct os3_request *request)
+static bool set_headers(struct s3_request *request)
 {
-    const struct os3_credentials *credentials = &request->client->credentials;
+    const struct s3_credentials *credentials = &request->client->credentials;
     CURL *curl = request->curl;
     char token[sizeof credentials->token + 32];
-    bool is_put = request->op == OBJ_PUT;
+    bool is_put = request->op == OBJECT_PUT;
     (void)snprintf(token, sizeof token, "x-amz-security-token: %s", credentials->token);
     memcpy(request->session_start, credentials->token, sizeof request->session_start - 1);
     return (credentials->token[0] == '\0' || add_header(request, token)) &&
            (!is_put || add_header(request, request->checksum.header)) &&
-           ((is_put && request->checksum.kind == OS3_SHA256) ||
+           ((is_put && request->checksum.kind == S3_SHA256) ||
             add_header(request, "x-amz-content-sha256: UNSIGNED-PAYLOAD")) &&
            SET(HTTPHEADER, request->headers) && SET(AWS_SIGV4, request->client->address.signing) &&
            SET(USERNAME, credentials->key) && SET(PASSWORD, credentials->secret);
 }
 
-static bool set_method(struct os3_request *request)
+static bool set_method(struct s3_request *request)
 {
     CURL *curl = request->curl;
     char range[48];
     switch (request->op) {
-    case OBJ_GET:
+    case OBJECT_GET:
         (void)snprintf(range, sizeof range, "%" PRIu64 "-%" PRIu64, request->job->pos,
                        request->job->pos + request->job->len - 1);
         return SET(RANGE, range) && SET(BUFFERSIZE, (long)TRANSFER_BYTES);
-    case OBJ_PUT:
+    case OBJECT_PUT:
         return SET(UPLOAD, 1L) && SET(INFILESIZE_LARGE, (curl_off_t)content_len(request)) &&
                SET(UPLOAD_BUFFERSIZE, (long)TRANSFER_BYTES) && SET(READFUNCTION, on_read) &&
                SET(READDATA, request) && SET(SEEKFUNCTION, on_seek) && SET(SEEKDATA, request);
-    case OBJ_REMOVE:
+    case OBJECT_REMOVE:
         return SET(CUSTOMREQUEST, "DELETE");
     default:
         return true;
     }
 }
 
-int os3_request_open(struct os3_request *request)
+int s3_request_open(struct s3_request *request)
 {
-    const struct os3_conf *conf = request->client->conf;
+    const struct s3_conf *conf = request->client->conf;
     request->http_status = 0;
-    request->error = (struct os3_error){0};
+    request->error = (struct s3_error){0};
     request->moved = request->expected = 0;
     request->curl_error[0] = '\0';
     sti_err_clear(&request->err);
@@ -220,7 +221,7 @@ int os3_request_open(struct os3_request *request)
     return is_set ? STI_OK : sti_err_set(&request->err, STI_E_NO_MEMORY, "out of memory");
 }
 
-void os3_request_close(struct os3_request *request)
+void s3_request_close(struct s3_request *request)
 {
     curl_easy_cleanup(request->curl);
     curl_slist_free_all(request->headers);
@@ -232,32 +233,32 @@ void os3_request_close(struct os3_request *request)
 
 /* ---- errors --------------------------------------------------------------------------------- */
 
-static bool has_code(const struct os3_request *request, const char *code)
+static bool has_code(const struct s3_request *request, const char *code)
 {
     return strcmp(request->error.code, code) == 0;
 }
 
-static bool has_bad_token(const struct os3_request *request)
+static bool has_bad_token(const struct s3_request *request)
 {
     return has_code(request, "ExpiredToken") || has_code(request, "InvalidToken") ||
            has_code(request, "InvalidTokenId") || has_code(request, "TokenRefreshRequired");
 }
 
-bool os3_request_is_denied(const struct os3_request *request)
+bool s3_request_is_denied(const struct s3_request *request)
 {
     return request->http_status == 403 || has_bad_token(request);
 }
 
 /* A text that names where the credentials come from. */
 #define WITH_SOURCE(conf, before, after)                                                           \
-    ((conf)->credentials_file != NULL    ? before "`credentials_file`" after                       \
-     : (conf)->credentials == OS3_STATIC ? before "the AWS_* variables" after                      \
-                                         : before "the role's credentials" after)
+    ((conf)->credentials_file != NULL   ? before "`credentials_file`" after                        \
+     : (conf)->credentials == S3_STATIC ? before "the AWS_* variables" after                       \
+                                        : before "the role's credentials" after)
 
 /* What the operator should do about an error of the server, or NULL. */
-static const char *advice_of(const struct os3_request *request)
+static const char *advice_of(const struct s3_request *request)
 {
-    const struct os3_conf *conf = request->client->conf;
+    const struct s3_conf *conf = request->client->conf;
     if (has_code(request, "NoSuchBucket")) {
         return "the bucket does not exist; create it, or correct `bucket`";
     }
@@ -289,7 +290,7 @@ static const char *advice_of(const struct os3_request *request)
 }
 
 /* The server's own message, unless it quotes the session token. The secret is never sent. */
-static const char *message_of(const struct os3_request *request)
+static const char *message_of(const struct s3_request *request)
 {
     const char *start = request->session_start;
     const char *message = request->error.message;
@@ -298,20 +299,20 @@ static const char *message_of(const struct os3_request *request)
                : message;
 }
 
-static int explain_status(struct os3_request *request)
+static int explain_status(struct s3_request *request)
 {
-    struct os3_error *error = &request->error;
+    struct s3_error *error = &request->error;
     struct curl_header *header;
-    os3_xml_error(request->body.data, request->body.len, error);
+    s3_xml_error(request->body.data, request->body.len, error);
     if (request->http_status == 404 && has_code(request, "NoSuchKey")) {
-        if (request->op == OBJ_GET) {
+        if (request->op == OBJECT_GET) {
             return sti_err_set(&request->err, STI_E_NOT_FOUND, "no such object");
         }
-        if (request->op == OBJ_REMOVE) {
+        if (request->op == OBJECT_REMOVE) {
             return STI_OK;
         }
     }
-    if (request->http_status == 416 && request->op == OBJ_GET) {
+    if (request->http_status == 416 && request->op == OBJECT_GET) {
         return sti_err_set(&request->err, STI_E_OFFSET_OUT_OF_RANGE,
                            "the object has no byte %" PRIu64, request->job->pos);
     }
@@ -328,7 +329,7 @@ static int explain_status(struct os3_request *request)
                        request->http_status, error->code[0] == '\0' ? "" : " ", error->code);
 }
 
-static int explain_transfer(struct os3_request *request, CURLcode code)
+static int explain_transfer(struct s3_request *request, CURLcode code)
 {
     const char *detail =
         request->curl_error[0] != '\0' ? request->curl_error : curl_easy_strerror(code);
@@ -356,21 +357,20 @@ static int explain_transfer(struct os3_request *request, CURLcode code)
 
 static bool visit_key(void *arg, const char *key, uint64_t size)
 {
-    const struct os3_request *request = arg;
+    const struct s3_request *request = arg;
     const char *prefix = request->client->address.prefix;
     if (strncmp(key, prefix, strlen(prefix)) != 0) {
         return true;
     }
     key += strlen(prefix);
     return strncmp(key, request->key, strlen(request->key)) != 0 ||
-           !sti_objects_key_ok(key, false) || obj_job_visit(request->job, key, size);
+           !sti_objects_key_ok(key, false) || object_job_visit(request->job, key, size);
 }
 
-static int take_page(struct os3_request *request)
+static int take_page(struct s3_request *request)
 {
-    char next[OS3_TEXT_BYTES];
-    const char *flaw =
-        os3_xml_page(request->body.data, request->body.len, visit_key, request, next);
+    char next[S3_TEXT_BYTES];
+    const char *flaw = s3_xml_page(request->body.data, request->body.len, visit_key, request, next);
     if (flaw == NULL && next[0] != '\0' && strcmp(next, request->token) == 0) {
         flaw = "it repeats the page before";
     }
@@ -382,7 +382,7 @@ static int take_page(struct os3_request *request)
     return STI_OK;
 }
 
-int os3_request_result(struct os3_request *request, CURLcode code)
+int s3_request_result(struct s3_request *request, CURLcode code)
 {
     (void)curl_easy_getinfo(request->curl, CURLINFO_RESPONSE_CODE, &request->http_status);
     if (request->http_status >= 300) { /* it says more than a connection that broke afterwards */
@@ -395,17 +395,17 @@ int os3_request_result(struct os3_request *request, CURLcode code)
         return explain_transfer(request, code);
     }
     if (request->http_status != 200 &&
-        request->http_status != (request->op == OBJ_GET ? 206 : 204)) {
+        request->http_status != (request->op == OBJECT_GET ? 206 : 204)) {
         return UNAVAILABLE(request, "unexpected response (HTTP %ld); is `endpoint` an S3 server?",
                            request->http_status);
     }
-    if (request->op == OBJ_LIST) {
+    if (request->op == OBJECT_LIST) {
         return take_page(request);
     }
-    if (request->op == OBJ_GET && request->expected == 0 && check_range(request) != STI_OK) {
+    if (request->op == OBJECT_GET && request->expected == 0 && check_range(request) != STI_OK) {
         return request->err.code;
     }
-    uint64_t whole = request->op == OBJ_PUT ? content_len(request) : request->expected;
+    uint64_t whole = request->op == OBJECT_PUT ? content_len(request) : request->expected;
     if (request->moved != whole) {
         return UNAVAILABLE(request, "the transfer ended after %" PRIu64 " of %" PRIu64 " bytes",
                            request->moved, whole);

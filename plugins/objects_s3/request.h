@@ -18,29 +18,29 @@
 #include "lib/objects/calls.h"
 #include "xml.h"
 
-#define OS3_PROBE_CONTENT "StreamIt tests which checksums this server verifies.\n"
+#define S3_PROBE_CONTENT "StreamIt tests which checksums this server verifies.\n"
 
 /* What all requests of an instance share. */
-struct os3_client {
-    const struct os3_conf *conf;
-    struct os3_address address;
-    struct os3_credentials credentials;
+struct s3_client {
+    const struct s3_conf *conf;
+    struct s3_address address;
+    struct s3_credentials credentials;
 };
 
-struct os3_request {
+struct s3_request {
     /* The owner sets these. */
-    const struct os3_client *client;
-    struct obj_job *job; /* NULL for the probe, whose PUT sends OS3_PROBE_CONTENT */
-    enum obj_op op;
+    const struct s3_client *client;
+    struct object_job *job; /* NULL for the probe, whose PUT sends S3_PROBE_CONTENT */
+    enum object_op op;
     const char *key;
-    struct os3_checksum checksum; /* put */
+    struct s3_checksum checksum; /* put */
 
     /* Results. */
-    long http_status;       /* 0: no response */
-    struct os3_error error; /* of a status from 300 on */
+    long http_status;      /* 0: no response */
+    struct s3_error error; /* of a status from 300 on */
     struct sti_err err;
-    char token[OS3_TEXT_BYTES]; /* list: names the next page; "" after the last one */
-    uint64_t moved;             /* bytes of the object that were sent or received */
+    char token[S3_TEXT_BYTES]; /* list: names the next page; "" after the last one */
+    uint64_t moved;            /* bytes of the object that were sent or received */
 
     CURL *curl; /* while it is open */
     struct curl_slist *headers;
@@ -52,13 +52,13 @@ struct os3_request {
 
 /* Create request->curl, whose CURLOPT_PRIVATE is the request. Close it also after an error.
  * @return STI_OK; STI_E_NO_MEMORY, in request->err */
-int os3_request_open(struct os3_request *request);
+int s3_request_open(struct s3_request *request);
 /* Interpret the end of the transfer. For a list this visits the objects of the page.
- * @return the status for obj_job_finish; an error is in request->err */
-int os3_request_result(struct os3_request *request, CURLcode code);
+ * @return the status for object_job_finish; an error is in request->err */
+int s3_request_result(struct s3_request *request, CURLcode code);
 /* True if the server has refused the credentials. */
-bool os3_request_is_denied(const struct os3_request *request);
+bool s3_request_is_denied(const struct s3_request *request);
 /* Free the handle and the buffers. The results stay. */
-void os3_request_close(struct os3_request *request);
+void s3_request_close(struct s3_request *request);
 
 #endif /* STREAMIT_OBJECTS_S3_REQUEST_H */

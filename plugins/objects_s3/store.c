@@ -18,18 +18,18 @@ enum { REREAD_US = 60000000, IDLE_MS = 3600000 };
 enum { RENEWAL_MS_MIN = 1000, RENEWAL_MS_MAX = 900000, BACKOFF_MS_MAX = 60000 };
 
 struct transfer {
-    struct os3_request request; /* first */
-    struct list_node node;      /* in one of the store's lists */
-    uint64_t hashed;            /* bytes */
-    unsigned generation;        /* of the credentials that signed the request */
+    struct s3_request request; /* first */
+    struct list_node node;     /* in one of the store's lists */
+    uint64_t hashed;           /* bytes */
+    unsigned generation;       /* of the credentials that signed the request */
     bool is_repeat;
 };
 
-static void on_result(struct os3_store *store, struct transfer *transfer, int status);
+static void on_result(struct s3_store *store, struct transfer *transfer, int status);
 
 /* Use the credentials that were read or fetched, or log why that has failed. */
-static void take_credentials(struct os3_store *store, int status,
-                             const struct os3_credentials *fresh, const struct sti_err *err)
+static void take_credentials(struct s3_store *store, int status, const struct s3_credentials *fresh,
+                             const struct sti_err *err)
 {
     const struct sti_host *host = store->calls.host;
     if (status != STI_OK) {
@@ -44,16 +44,16 @@ static void take_credentials(struct os3_store *store, int status,
     }
 }
 
-static void reread_credentials(struct os3_store *store)
+static void reread_credentials(struct s3_store *store)
 {
     const char *path = store->client.conf->credentials_file;
-    struct os3_credentials fresh;
+    struct s3_credentials fresh;
     struct sti_err err;
     if (path == NULL) {
         return;
     }
     store->reread_due_us = sti_now_us(store->calls.host) + REREAD_US;
-    take_credentials(store, os3_credentials_read(path, &fresh, &err), &fresh, &err);
+    take_credentials(store, s3_credentials_read(path, &fresh, &err), &fresh, &err);
     explicit_bzero(&fresh, sizeof fresh);
 }
 
@@ -65,34 +65,34 @@ static void move_to(struct list *list, struct transfer *transfer)
     list_push_back(list, &transfer->node);
 }
 
-static void close_request(struct os3_store *store, struct os3_request *request)
+static void close_request(struct s3_store *store, struct s3_request *request)
 {
     if (request->curl != NULL) {
         (void)curl_multi_remove_handle(store->multi, request->curl);
     }
-    os3_request_close(request);
+    s3_request_close(request);
 }
 
 /* Free a transfer, and finish its job. */
-static void finish(struct os3_store *store, struct transfer *transfer, int status,
+static void finish(struct s3_store *store, struct transfer *transfer, int status,
                    const struct sti_err *err)
 {
-    struct os3_request *request = &transfer->request;
+    struct s3_request *request = &transfer->request;
     list_remove(&transfer->node);
     close_request(store, request);
     if (request->checksum.digest != NULL) {
-        (void)os3_checksum_end(&request->checksum);
+        (void)s3_checksum_end(&request->checksum);
     }
     if (request->job != NULL) {
-        obj_job_finish(request->job, status, err);
+        object_job_finish(request->job, status, err);
     }
     free(transfer);
     store->has_finished = true;
 }
 
-static void send_request(struct os3_store *store, struct transfer *transfer)
+static void send_request(struct s3_store *store, struct transfer *transfer)
 {
-    struct os3_request *request = &transfer->request;
+    struct s3_request *request = &transfer->request;
     if (atomic_exchange(&store->must_reread, false) ||
         sti_now_us(store->calls.host) >= store->reread_due_us) {
         reread_credentials(store);
@@ -103,33 +103,33 @@ static void send_request(struct os3_store *store, struct transfer *transfer)
         return;
     }
     move_to(&store->running, transfer);
-    if (os3_request_open(request) != STI_OK ||
+    if (s3_request_open(request) != STI_OK ||
         curl_multi_add_handle(store->multi, request->curl) != CURLM_OK) {
         on_result(store, transfer, sti_err_set(&request->err, STI_E_NO_MEMORY, "out of memory"));
     }
 }
 
-static void begin_hashing(struct os3_store *store, struct transfer *transfer)
+static void begin_hashing(struct s3_store *store, struct transfer *transfer)
 {
-    os3_checksum_begin(&transfer->request.checksum, store->probe.kind);
+    s3_checksum_begin(&transfer->request.checksum, store->probe.kind);
     move_to(&store->hashing, transfer);
 }
 
 /* Hash one chunk. The puts take turns, so that a small one does not wait for a large one. */
-static void hash_step(struct os3_store *store, struct transfer *transfer)
+static void hash_step(struct s3_store *store, struct transfer *transfer)
 {
-    struct os3_request *request = &transfer->request;
+    struct s3_request *request = &transfer->request;
     uint64_t left = request->job->len - transfer->hashed;
     size_t len = left < sizeof store->chunk ? (size_t)left : sizeof store->chunk;
-    if (!obj_job_read(request->job, transfer->hashed, store->chunk, len)) {
+    if (!object_job_read(request->job, transfer->hashed, store->chunk, len)) {
         finish(store, transfer, STI_E_CANCELLED, &request->err);
         return;
     }
-    os3_checksum_add(&request->checksum, store->chunk, len);
+    s3_checksum_add(&request->checksum, store->chunk, len);
     transfer->hashed += len;
     if (len < left) {
         move_to(&store->hashing, transfer);
-    } else if (os3_checksum_end(&request->checksum)) {
+    } else if (s3_checksum_end(&request->checksum)) {
         send_request(store, transfer);
     } else {
         finish(store, transfer, sti_err_set(&request->err, STI_E_NO_MEMORY, "out of memory"),
@@ -138,18 +138,18 @@ static void hash_step(struct os3_store *store, struct transfer *transfer)
 }
 
 /* Pass the result of the probe to the puts that wait. After a failure the next put probes again. */
-static void end_probe(struct os3_store *store)
+static void end_probe(struct s3_store *store)
 {
-    const struct os3_probe *probe = &store->probe;
-    store->state = probe->err.code == STI_OK ? OS3_PROBED : OS3_UNPROBED;
-    if (store->state == OS3_PROBED) {
+    const struct s3_probe *probe = &store->probe;
+    store->state = probe->err.code == STI_OK ? S3_PROBED : S3_UNPROBED;
+    if (store->state == S3_PROBED) {
         sti_log(store->calls.host, STI_LOG_INFO, "checksum_chosen",
                 "chose the checksum for uploads to the object store",
-                STI_F_STR("checksum", os3_checksum_name(probe->kind)),
+                STI_F_STR("checksum", s3_checksum_name(probe->kind)),
                 STI_F_STR("store", store->calls.location));
     }
     LIST_FOR_EACH_SAFE (transfer, &store->waiting, struct transfer, node) {
-        if (store->state == OS3_PROBED) {
+        if (store->state == S3_PROBED) {
             begin_hashing(store, transfer);
         } else {
             finish(store, transfer, probe->err.code, &probe->err);
@@ -157,7 +157,7 @@ static void end_probe(struct os3_store *store)
     }
 }
 
-static void begin_probe(struct os3_store *store)
+static void begin_probe(struct s3_store *store)
 {
     struct transfer *transfer = calloc(1, sizeof *transfer);
     if (transfer == NULL) {
@@ -165,19 +165,19 @@ static void begin_probe(struct os3_store *store)
         end_probe(store);
         return;
     }
-    store->state = OS3_PROBING;
+    store->state = S3_PROBING;
     transfer->request.client = &store->client;
-    os3_probe_begin(&store->probe, &transfer->request, store->calls.host->node->disk_id);
+    s3_probe_begin(&store->probe, &transfer->request, store->calls.host->node->disk_id);
     send_request(store, transfer);
 }
 
 /* The result of a request is final. Send the next request of the transfer, or finish it. */
-static void advance(struct os3_store *store, struct transfer *transfer, int status)
+static void advance(struct s3_store *store, struct transfer *transfer, int status)
 {
-    struct os3_request *request = &transfer->request;
+    struct s3_request *request = &transfer->request;
     bool is_probe = request->job == NULL;
     transfer->is_repeat = false;
-    if (is_probe ? os3_probe_next(&store->probe, status)
+    if (is_probe ? s3_probe_next(&store->probe, status)
                  : status == STI_OK && request->token[0] != '\0') {
         send_request(store, transfer);
         return;
@@ -188,10 +188,10 @@ static void advance(struct os3_store *store, struct transfer *transfer, int stat
     }
 }
 
-static void on_result(struct os3_store *store, struct transfer *transfer, int status)
+static void on_result(struct s3_store *store, struct transfer *transfer, int status)
 {
     close_request(store, &transfer->request);
-    if (transfer->is_repeat || !os3_request_is_denied(&transfer->request)) {
+    if (transfer->is_repeat || !s3_request_is_denied(&transfer->request)) {
         advance(store, transfer, status);
         return;
     }
@@ -199,32 +199,32 @@ static void on_result(struct os3_store *store, struct transfer *transfer, int st
     reread_credentials(store);
     if (transfer->generation != store->generation) {
         send_request(store, transfer);
-    } else if (store->client.conf->credentials != OS3_STATIC) {
+    } else if (store->client.conf->credentials != S3_STATIC) {
         move_to(&store->parked, transfer);
     } else {
         advance(store, transfer, status);
     }
 }
 
-static void begin_job(struct os3_store *store, struct obj_job *job)
+static void begin_job(struct s3_store *store, struct object_job *job)
 {
     struct transfer *transfer = calloc(1, sizeof *transfer);
     struct sti_err err;
     if (transfer == NULL) {
-        obj_job_finish(job, sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
+        object_job_finish(job, sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
         return;
     }
     transfer->request.client = &store->client;
     transfer->request.job = job;
     transfer->request.op = job->op;
     transfer->request.key = job->key;
-    if (job->op != OBJ_PUT) {
+    if (job->op != OBJECT_PUT) {
         send_request(store, transfer);
-    } else if (store->state == OS3_PROBED) {
+    } else if (store->state == S3_PROBED) {
         begin_hashing(store, transfer);
     } else {
         move_to(&store->waiting, transfer);
-        if (store->state == OS3_UNPROBED) {
+        if (store->state == S3_UNPROBED) {
             begin_probe(store);
         }
     }
@@ -232,7 +232,7 @@ static void begin_job(struct os3_store *store, struct obj_job *job)
 
 /* ---- temporary credentials ------------------------------------------------------------------ */
 
-static void schedule_renewal(struct os3_store *store, int status)
+static void schedule_renewal(struct s3_store *store, int status)
 {
     const struct sti_host *host = store->calls.host;
     int64_t left_ms = status == STI_OK ? store->provider.fetch.expires_ms - sti_now_ms(host) : 0;
@@ -243,9 +243,9 @@ static void schedule_renewal(struct os3_store *store, int status)
 }
 
 /* A fetch has made a step. If that was its last, send or fail the parked transfers. */
-static void on_fetch_step(struct os3_store *store, int status, struct sti_err *err)
+static void on_fetch_step(struct s3_store *store, int status, struct sti_err *err)
 {
-    struct os3_provider *provider = &store->provider;
+    struct s3_provider *provider = &store->provider;
     if (status != STI_OK) {
         (void)sti_err_wrap(err, STI_E_UNAVAILABLE, "no credentials from %s", provider->name);
     } else if (!provider->fetch.is_complete) {
@@ -253,7 +253,7 @@ static void on_fetch_step(struct os3_store *store, int status, struct sti_err *e
     }
     take_credentials(store, status, &provider->fetch.credentials, err);
     schedule_renewal(store, status);
-    os3_provider_end(provider, store->multi);
+    s3_provider_end(provider, store->multi);
     LIST_FOR_EACH_SAFE (transfer, &store->parked, struct transfer, node) {
         if (transfer->generation != store->generation) {
             send_request(store, transfer);
@@ -267,7 +267,7 @@ static void on_fetch_step(struct os3_store *store, int status, struct sti_err *e
 }
 
 /* The time until the next fetch must begin, at most IDLE_MS. */
-static int fetch_wait_ms(const struct os3_store *store)
+static int fetch_wait_ms(const struct s3_store *store)
 {
     bool is_needed = !list_is_empty(&store->parked);
     if (store->provider.fetch.curl != NULL) {
@@ -284,11 +284,11 @@ static int fetch_wait_ms(const struct os3_store *store)
 /* ---- the loop ------------------------------------------------------------------------------- */
 
 /* Begin the jobs that may run. @return false if the plugin stops */
-static bool take_jobs(struct os3_store *store)
+static bool take_jobs(struct s3_store *store)
 {
     for (;;) {
         pthread_mutex_lock(&store->calls.mu);
-        struct obj_job *job = obj_calls_take(&store->calls);
+        struct object_job *job = object_calls_take(&store->calls);
         bool is_stopping = store->calls.stopping;
         pthread_mutex_unlock(&store->calls.mu);
         if (job == NULL) {
@@ -299,14 +299,14 @@ static bool take_jobs(struct os3_store *store)
 }
 
 /* End the transfers whose jobs are aborted, or all transfers. */
-static void drop_transfers(struct os3_store *store, bool all)
+static void drop_transfers(struct s3_store *store, bool all)
 {
     struct list *lists[] = {&store->waiting, &store->hashing, &store->parked, &store->running};
     struct sti_err err;
     for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
         LIST_FOR_EACH_SAFE (transfer, lists[i], struct transfer, node) {
-            const struct obj_job *job = transfer->request.job;
-            if (all || (job != NULL && obj_job_is_aborted(job))) {
+            const struct object_job *job = transfer->request.job;
+            if (all || (job != NULL && object_job_is_aborted(job))) {
                 finish(store, transfer, sti_err_set(&err, STI_E_CANCELLED, "the node is stopping"),
                        &err);
             }
@@ -314,13 +314,13 @@ static void drop_transfers(struct os3_store *store, bool all)
     }
 }
 
-static void run_transfers(struct os3_store *store)
+static void run_transfers(struct s3_store *store)
 {
-    struct os3_provider *provider = &store->provider;
+    struct s3_provider *provider = &store->provider;
     struct sti_err err;
     int count;
     if (fetch_wait_ms(store) == 0) {
-        on_fetch_step(store, os3_provider_begin(provider, store->multi, &err), &err);
+        on_fetch_step(store, s3_provider_begin(provider, store->multi, &err), &err);
     }
     (void)curl_multi_perform(store->multi, &count);
     for (const CURLMsg *msg; (msg = curl_multi_info_read(store->multi, &count)) != NULL;) {
@@ -329,18 +329,18 @@ static void run_transfers(struct os3_store *store)
             continue;
         }
         if (msg->easy_handle == provider->fetch.curl) {
-            on_fetch_step(store, os3_provider_next(provider, store->multi, msg->data.result, &err),
+            on_fetch_step(store, s3_provider_next(provider, store->multi, msg->data.result, &err),
                           &err);
         } else if (curl_easy_getinfo(msg->easy_handle, CURLINFO_PRIVATE, &own) == CURLE_OK) {
             struct transfer *transfer = (struct transfer *)(void *)own;
-            on_result(store, transfer, os3_request_result(&transfer->request, msg->data.result));
+            on_result(store, transfer, s3_request_result(&transfer->request, msg->data.result));
         }
     }
 }
 
-void *os3_store_main(void *arg)
+void *s3_store_main(void *arg)
 {
-    struct os3_store *store = arg;
+    struct s3_store *store = arg;
     (void)pthread_setname_np(pthread_self(), "objects-s3");
     while (take_jobs(store)) {
         store->has_finished = false;
@@ -355,6 +355,6 @@ void *os3_store_main(void *arg)
         }
     }
     drop_transfers(store, true);
-    os3_provider_end(&store->provider, store->multi);
+    s3_provider_end(&store->provider, store->multi);
     return NULL;
 }

@@ -97,12 +97,12 @@ static const char *parse(struct parser *parser, const void *body, size_t len)
 
 struct error_parser {
     struct parser parser; /* first */
-    struct os3_error error;
+    struct s3_error error;
 };
 
 static void on_error_element(struct parser *parser, const char *name)
 {
-    struct os3_error *error = &((struct error_parser *)parser)->error;
+    struct s3_error *error = &((struct error_parser *)parser)->error;
     if (parser->depth != 2) {
         return;
     }
@@ -115,10 +115,10 @@ static void on_error_element(struct parser *parser, const char *name)
     }
 }
 
-void os3_xml_error(const void *body, size_t len, struct os3_error *out)
+void s3_xml_error(const void *body, size_t len, struct s3_error *out)
 {
     struct error_parser own = {.parser = {.root = "Error", .on_element = on_error_element}};
-    *out = parse(&own.parser, body, len) == NULL ? own.error : (struct os3_error){0};
+    *out = parse(&own.parser, body, len) == NULL ? own.error : (struct s3_error){0};
 }
 
 /* ---- answers of STS ------------------------------------------------------------------------- */
@@ -138,9 +138,9 @@ static void on_field(struct parser *parser, const char *name)
     }
 }
 
-const char *os3_xml_fields(const void *body, size_t len, const char *root,
-                           const char *(*take)(void *arg, const char *name, const char *text),
-                           void *arg)
+const char *s3_xml_fields(const void *body, size_t len, const char *root,
+                          const char *(*take)(void *arg, const char *name, const char *text),
+                          void *arg)
 {
     struct field_parser own = {{.root = root, .on_element = on_field}, take, arg};
     return parse(&own.parser, body, len);
@@ -189,16 +189,16 @@ static void on_page_element(struct parser *parser, const char *name)
         } else if (strcmp(name, "IsTruncated") == 0) {
             page->has_more = strcmp(parser->text, "true") == 0;
             page->is_last = strcmp(parser->text, "false") == 0;
-        } else if (strcmp(name, "NextContinuationToken") == 0 && len + 1 < OS3_TEXT_BYTES) {
+        } else if (strcmp(name, "NextContinuationToken") == 0 && len + 1 < S3_TEXT_BYTES) {
             memcpy(page->token, parser->text, len + 1);
         }
         page->has_key = page->has_size = false;
     }
 }
 
-const char *os3_xml_page(const void *body, size_t len,
-                         bool (*visit)(void *arg, const char *key, uint64_t size), void *arg,
-                         char token[OS3_TEXT_BYTES])
+const char *s3_xml_page(const void *body, size_t len,
+                        bool (*visit)(void *arg, const char *key, uint64_t size), void *arg,
+                        char token[S3_TEXT_BYTES])
 {
     struct page_parser page = {
         .parser = {.root = "ListBucketResult", .on_element = on_page_element},

@@ -4,7 +4,7 @@
  * one message is sent at a time; frames that are queued meanwhile share the next one. Slices are
  * passed on by reference in both directions, without a copy.
  *
- * Only one message is read at a time. When pco_link_can_read is false, flow control therefore stops
+ * Only one message is read at a time. When peerconn_link_can_read is false, flow control therefore stops
  * the sender.
  */
 #include <stdlib.h>
@@ -17,17 +17,17 @@ enum { GREETING_MAX = 4096, SLICES_MAX = STI_PEER_SLICE_MAX + 1 /* slices in one
 #define METHOD "/streamit.internal.Peer/Connect"
 
 struct link {
-    struct pco_link base; /* must be first */
-    struct pgr_node *node;
+    struct peerconn_link base; /* must be first */
+    struct grpcpeer_node *node;
     const char *address; /* the address to dial; valid until open_link returns */
     /* base.mu guards the rest. */
     struct h2_call *call; /* holds a reference; NULL: not dialed yet */
     bool ended;           /* this node has closed the link */
-    struct pco_message *queue, **queue_end;
+    struct peerconn_message *queue, **queue_end;
     uint64_t sending_bytes; /* bytes of frames in the message that is being sent; 0: none */
 };
 
-static struct link *link_of(struct pco_link *base)
+static struct link *link_of(struct peerconn_link *base)
 {
     return (struct link *)(void *)base;
 }
@@ -39,7 +39,7 @@ static void abort_call(struct h2_call *call, int code, const char *reason)
 
 /* ---- operations for the core ----------------------------------------------------------------- */
 
-static struct link *link_new(struct pgr_node *node, const char *address, struct h2_call *call)
+static struct link *link_new(struct grpcpeer_node *node, const char *address, struct h2_call *call)
 {
     struct link *link = calloc(1, sizeof *link);
     if (link != NULL) {
@@ -47,21 +47,21 @@ static struct link *link_new(struct pgr_node *node, const char *address, struct 
         link->address = address;
         link->call = call;
         link->queue_end = &link->queue;
-        pco_link_init(&link->base, &node->core, address == NULL);
+        peerconn_link_init(&link->base, &node->core, address == NULL);
     }
     return link;
 }
 
-static struct pco_link *new_link(void *engine, const char *address)
+static struct peerconn_link *new_link(void *engine, const char *address)
 {
     struct link *link = link_new(engine, address, NULL);
     return link == NULL ? NULL : &link->base;
 }
 
-static void open_link(struct pco_link *base)
+static void open_link(struct peerconn_link *base)
 {
     struct link *link = link_of(base);
-    struct pgr_node *node = link->node;
+    struct grpcpeer_node *node = link->node;
     struct sti_err err;
     const struct h2_dial dial = {.address = link->address,
                                  .path = METHOD,
@@ -79,11 +79,11 @@ static void open_link(struct pco_link *base)
     }
     pthread_mutex_unlock(&base->mu);
     if (rc != STI_OK) {
-        pco_link_closed(base, &err);
+        peerconn_link_closed(base, &err);
     }
 }
 
-static void queue(struct pco_link *base, struct pco_message *message)
+static void queue(struct peerconn_link *base, struct peerconn_message *message)
 {
     STI_ASSERT_LOCKED(&base->mu);
     struct link *link = link_of(base);
@@ -99,11 +99,11 @@ static bool send_message(struct link *link)
 {
     STI_ASSERT_LOCKED(&link->base.mu);
     struct sti_slice slices[SLICES_MAX];
-    struct pco_message *message = link->queue, *next;
+    struct peerconn_message *message = link->queue, *next;
     uint64_t len = 0;
     size_t count = 0;
     for (; message != NULL && count + message->slice_count <= SLICES_MAX &&
-           (count == 0 || len + message->len <= PGR_GATHERED_BYTES);
+           (count == 0 || len + message->len <= GRPCPEER_GATHERED_BYTES);
          message = message->next) {
         memcpy(&slices[count], message->slices, message->slice_count * sizeof *slices);
         count += message->slice_count;
@@ -119,7 +119,7 @@ static bool send_message(struct link *link)
     for (; link->queue != message; link->queue = next) {
         next = link->queue->next;
         link->queue->slice_count = 0; /* h2_call_send has taken the references */
-        pco_message_free(link->queue);
+        peerconn_message_free(link->queue);
     }
     if (message == NULL) {
         link->queue_end = &link->queue;
@@ -128,7 +128,7 @@ static bool send_message(struct link *link)
     return true;
 }
 
-static void flush(struct pco_link *base)
+static void flush(struct peerconn_link *base)
 {
     struct link *link = link_of(base);
     pthread_mutex_lock(&base->mu);
@@ -138,7 +138,7 @@ static void flush(struct pco_link *base)
     pthread_mutex_unlock(&base->mu);
 }
 
-static void close_link(struct pco_link *base)
+static void close_link(struct peerconn_link *base)
 {
     struct link *link = link_of(base);
     pthread_mutex_lock(&base->mu);
@@ -149,7 +149,7 @@ static void close_link(struct pco_link *base)
     pthread_mutex_unlock(&base->mu);
 }
 
-static void finish(struct pco_link *base)
+static void finish(struct peerconn_link *base)
 {
     static const struct h2_status status = {.code = H2_GRPC_UNAVAILABLE,
                                             .message = "the node is stopping"};
@@ -166,18 +166,18 @@ static void finish(struct pco_link *base)
     pthread_mutex_unlock(&base->mu);
 }
 
-static void resume(struct pco_link *base)
+static void resume(struct peerconn_link *base)
 {
     h2_call_read(link_of(base)->call);
 }
 
-static void free_link(struct pco_link *base)
+static void free_link(struct peerconn_link *base)
 {
     struct link *link = link_of(base);
     while (link->queue != NULL) {
-        struct pco_message *message = link->queue;
+        struct peerconn_message *message = link->queue;
         link->queue = message->next;
-        pco_message_free(message);
+        peerconn_message_free(message);
     }
     if (link->call != NULL) {
         h2_call_unref(link->call);
@@ -187,21 +187,21 @@ static void free_link(struct pco_link *base)
 
 static uint32_t random_of(void *engine)
 {
-    const struct sti_host *host = ((struct pgr_node *)engine)->core.host;
+    const struct sti_host *host = ((struct grpcpeer_node *)engine)->core.host;
     uint32_t number;
     host->random(host->ctx, &number, sizeof number);
     return number;
 }
 
-const struct pco_ops pgr_ops = {.new_link = new_link,
-                                .open = open_link,
-                                .queue = queue,
-                                .flush = flush,
-                                .close = close_link,
-                                .finish = finish,
-                                .resume = resume,
-                                .free = free_link,
-                                .random = random_of};
+const struct peerconn_ops grpcpeer_ops = {.new_link = new_link,
+                                          .open = open_link,
+                                          .queue = queue,
+                                          .flush = flush,
+                                          .close = close_link,
+                                          .finish = finish,
+                                          .resume = resume,
+                                          .free = free_link,
+                                          .random = random_of};
 
 /* ---- events of lib/http2 --------------------------------------------------------------------- */
 
@@ -218,9 +218,9 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
     }
     (void)snprintf(link->base.from, sizeof link->base.from, "%s", request->peer);
     h2_call_ref(call);
-    if (!pco_link_accept(&link->base)) {
+    if (!peerconn_link_accept(&link->base)) {
         abort_call(call, H2_GRPC_RESOURCE_EXHAUSTED, "the node accepts no connections now");
-        pco_link_unref(&link->base);
+        peerconn_link_unref(&link->base);
         return;
     }
     h2_call_set_user(call, link);
@@ -236,7 +236,7 @@ static void on_received(struct h2_call *call, struct sti_slice *message)
         return;
     }
     link->base.certified_id = h2_call_node(call);
-    bool ok = pco_link_received(&link->base, message, 1);
+    bool ok = peerconn_link_received(&link->base, message, 1);
     sti_slice_release(message);
     if (!ok) {
         abort_call(call, H2_GRPC_INTERNAL, "a message could not be read");
@@ -245,7 +245,7 @@ static void on_received(struct h2_call *call, struct sti_slice *message)
     if (link->base.handshake_done) {
         h2_call_set_message_max(call, link->node->h2_conf.message_bytes_max);
     }
-    if (pco_link_can_read(&link->base)) {
+    if (peerconn_link_can_read(&link->base)) {
         h2_call_read(call);
     }
 }
@@ -254,7 +254,7 @@ static void on_arriving(struct h2_call *call)
 {
     struct link *link = h2_call_user(call);
     if (link != NULL) { /* NULL: on_begin has refused the call */
-        pco_link_arriving(&link->base);
+        peerconn_link_arriving(&link->base);
     }
 }
 
@@ -266,7 +266,7 @@ static void on_sent(struct h2_call *call)
     link->sending_bytes = 0;
     pthread_mutex_unlock(&link->base.mu);
     flush(&link->base);
-    pco_link_sent(&link->base, len);
+    peerconn_link_sent(&link->base, len);
 }
 
 static void on_closed(struct h2_call *call, const struct h2_status *status)
@@ -277,12 +277,12 @@ static void on_closed(struct h2_call *call, const struct h2_status *status)
         (void)sti_err_set(&err, status->refused ? STI_E_NOT_FOUND : STI_E_CONNECTION_LOST, "%.200s",
                           status->message[0] == '\0' ? "the other side closed it"
                                                      : status->message);
-        pco_link_closed(&link->base, &err);
+        peerconn_link_closed(&link->base, &err);
     }
 }
 
-const struct h2_events pgr_events = {.begin = on_begin,
-                                     .received = on_received,
-                                     .sent = on_sent,
-                                     .closed = on_closed,
-                                     .arriving = on_arriving};
+const struct h2_events grpcpeer_events = {.begin = on_begin,
+                                          .received = on_received,
+                                          .sent = on_sent,
+                                          .closed = on_closed,
+                                          .arriving = on_arriving};

@@ -12,7 +12,7 @@ enum {
     SPARE_CONNECTIONS = 16, /* for connections that are closing */
 };
 
-#define CONF struct pgr_conf
+#define CONF struct grpcpeer_conf
 static const struct sti_option *const options[] = {
     OPTION_STRING(CONF, "host", host, "0.0.0.0", 0, 250,
                   "Address to listen on for other nodes. 0.0.0.0: all addresses, including IPv6."),
@@ -29,7 +29,7 @@ static const struct sti_option *const options[] = {
                "A keepalive ping is sent on a connection on which nothing arrived for this long."),
     OPTION_INT(CONF, "keepalive_timeout_ms", keepalive_timeout_ms, "5000", 100, 3600000, "ms",
                "A connection that does not answer a keepalive ping within this time is closed."),
-    PCO_OPTION_ROWS(CONF),
+    PEERCONN_OPTION_ROWS(CONF),
     TLS_OPTION_ROWS(CONF),
     OPTION_ROW(CONF, "tls_node_names", tls.node_names, STRINGS,
                "The only certificate names that are accepted as nodes, each as ID=NAME, such as "
@@ -39,17 +39,19 @@ static const struct sti_option *const options[] = {
 
 /* stall_ms stays 0, because handlers may hold calls and pause reading for any time. Keepalive pings
  * detect a dead node. */
-static void conf_fill(struct h2_conf *out, const struct sti_host *host, const struct pgr_conf *conf)
+static void conf_fill(struct h2_conf *out, const struct sti_host *host,
+                      const struct grpcpeer_conf *conf)
 {
     uint64_t message = (uint64_t)conf->peer.message_bytes_max;
     *out = (struct h2_conf){
         .net.thread_name = "peer",
         .net.loops = cores_poller_threads(conf->poller_threads) + 1,
         .net.urgent_loop = true,
-        .net.connections_max = 2 * pco_incoming_max(host, &conf->peer) + SPARE_CONNECTIONS,
+        .net.connections_max = 2 * peerconn_incoming_max(host, &conf->peer) + SPARE_CONNECTIONS,
         .calls_per_connection_max = 1,
         .message_bytes_max =
-            (message > PGR_GATHERED_BYTES ? message : PGR_GATHERED_BYTES) + PCO_MESSAGE_SLACK,
+            (message > GRPCPEER_GATHERED_BYTES ? message : GRPCPEER_GATHERED_BYTES) +
+            PEERCONN_MESSAGE_SLACK,
         .dialed_window_bytes = message, /* a response needs only one round trip */
         .keepalive_ms = (uint32_t)conf->keepalive_ms,
         .keepalive_timeout_ms = (uint32_t)conf->keepalive_timeout_ms,
@@ -60,7 +62,7 @@ static void conf_fill(struct h2_conf *out, const struct sti_host *host, const st
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    struct pgr_node *node = calloc(1, sizeof *node);
+    struct grpcpeer_node *node = calloc(1, sizeof *node);
     *self = NULL;
     if (node == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
@@ -72,7 +74,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         free(node);
         return rc;
     }
-    pco_init(&node->core, host, &node->conf->peer, &pgr_ops, node);
+    peerconn_init(&node->core, host, &node->conf->peer, &grpcpeer_ops, node);
     node->core.threads = cores_poller_threads(node->conf->poller_threads);
     node->core.authenticated = tls_required(node->h2_conf.net.tls);
     *self = node;
@@ -81,12 +83,12 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 
 static int start(void *self, struct sti_err *err)
 {
-    struct pgr_node *node = self;
-    const struct pgr_conf *conf = node->conf;
+    struct grpcpeer_node *node = self;
+    const struct grpcpeer_conf *conf = node->conf;
     const struct sti_host *host = node->core.host;
     char advertised_host[256], advertised[320], address[320];
     int port = (int)conf->port;
-    int rc = h2_new(host, &node->h2_conf, &pgr_events, node, &node->h2, err);
+    int rc = h2_new(host, &node->h2_conf, &grpcpeer_events, node, &node->h2, err);
     if (rc == STI_OK) {
         rc = h2_listen(node->h2, conf->host, &port, err);
     }
@@ -99,7 +101,7 @@ static int start(void *self, struct sti_err *err)
                    conf->advertised_port > 0 ? (int)conf->advertised_port : port);
     address_format(address, sizeof address, conf->host, port);
     tls_start(node->h2_conf.net.tls);
-    pco_start(&node->core, advertised);
+    peerconn_start(&node->core, advertised);
     host->announce(host->ctx, address);
     sti_log(host, STI_LOG_INFO, "listening", "ready to accept connections from other nodes",
             STI_F_STR("address", address), STI_F_STR("advertised", advertised));
@@ -108,24 +110,24 @@ static int start(void *self, struct sti_err *err)
 
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
-    struct pgr_node *node = self;
-    return tls_reload(node->h2_conf.net.tls, &((const struct pgr_conf *)conf)->tls, err);
+    struct grpcpeer_node *node = self;
+    return tls_reload(node->h2_conf.net.tls, &((const struct grpcpeer_conf *)conf)->tls, err);
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct pgr_node *node = self;
+    struct grpcpeer_node *node = self;
     tls_stop(node->h2_conf.net.tls);
-    int rc = pco_stop(&node->core, deadline_ms, err);
+    int rc = peerconn_stop(&node->core, deadline_ms, err);
     return rc == STI_OK ? h2_stop(node->h2, deadline_ms, err) : rc;
 }
 
 static void destroy(void *self)
 {
-    struct pgr_node *node = self;
+    struct grpcpeer_node *node = self;
     h2_free(node->h2);
     tls_free(node->h2_conf.net.tls);
-    pco_fini(&node->core);
+    peerconn_fini(&node->core);
     free(node);
 }
 
@@ -134,13 +136,13 @@ static const struct sti_peer peer = {.iface = {.struct_size = sizeof peer,
                                                .minor = STI_PEER_MINOR,
                                                .id = STI_PEER_ID,
                                                .caps = STI_PEER_REMOTE},
-                                     PCO_SLOTS};
+                                     PEERCONN_SLOTS};
 static const struct sti_iface *const provides[] = {&peer.iface, NULL};
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
                                           .start = start,
                                           .reload = reload,
-                                          .drain = pco_drain,
+                                          .drain = peerconn_drain,
                                           .stop = stop,
                                           .destroy = destroy};
 
@@ -155,6 +157,6 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {.magic = STI_PLUGIN_MAGI
                                                         .license = "Apache-2.0",
                                                         .summary = "Calls between nodes over gRPC.",
                                                         .options = options,
-                                                        .conf_size = sizeof(struct pgr_conf),
+                                                        .conf_size = sizeof(struct grpcpeer_conf),
                                                         .provides = provides,
                                                         .life = &life};

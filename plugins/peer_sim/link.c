@@ -24,7 +24,7 @@ static void copy_destroy(struct sti_shared *shared)
     free(shared);
 }
 
-static bool copy_message(const struct pco_message *message, struct sti_slice *out)
+static bool copy_message(const struct peerconn_message *message, struct sti_slice *out)
 {
     struct message_copy *message_copy = malloc(sizeof *message_copy + (size_t)message->len);
     if (message_copy == NULL) {
@@ -38,17 +38,17 @@ static bool copy_message(const struct pco_message *message, struct sti_slice *ou
     return true;
 }
 
-static struct psi_link *link_of(struct pco_link *base)
+static struct simpeer_link *link_of(struct peerconn_link *base)
 {
-    return (struct psi_link *)(void *)base;
+    return (struct simpeer_link *)(void *)base;
 }
 
-static struct psi_network *net_of(const struct psi_link *link)
+static struct simpeer_network *net_of(const struct simpeer_link *link)
 {
     return link->node->network;
 }
 
-static uint64_t now_of(const struct psi_link *link)
+static uint64_t now_of(const struct simpeer_link *link)
 {
     return sti_now_us(link->node->core.host);
 }
@@ -56,7 +56,7 @@ static uint64_t now_of(const struct psi_link *link)
 /* ---- timing ---------------------------------------------------------------------------------- */
 
 /* Return when the link has something to deliver, or UINT64_MAX. @locks network->mu held */
-static uint64_t next_due_us(const struct psi_link *link)
+static uint64_t next_due_us(const struct simpeer_link *link)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
     if (link->ended) {
@@ -66,15 +66,15 @@ static uint64_t next_due_us(const struct psi_link *link)
         return 0;
     }
     uint64_t due_us = link->break_us == 0 ? UINT64_MAX : link->break_us;
-    const struct psi_event *first = link->events;
-    if (first != NULL && !(first->kind == PSI_MESSAGE && link->paused) &&
-        !psi_is_cut(net_of(link), link->to, link->node->address)) {
+    const struct simpeer_event *first = link->events;
+    if (first != NULL && !(first->kind == SIMPEER_MESSAGE && link->paused) &&
+        !simpeer_is_cut(net_of(link), link->to, link->node->address)) {
         due_us = MIN(due_us, first->due_us);
     }
     return due_us;
 }
 
-void psi_link_arm(struct psi_link *link)
+void simpeer_link_arm(struct simpeer_link *link)
 {
     const struct sti_host *host = link->node->core.host;
     uint64_t due_us = next_due_us(link);
@@ -82,7 +82,7 @@ void psi_link_arm(struct psi_link *link)
         return;
     }
     if (!link->armed) {
-        pco_link_ref(&link->base);
+        peerconn_link_ref(&link->base);
     } else if (!host->timer_cancel(host->ctx, &link->timer)) {
         return; /* it is firing, and will arm itself again */
     }
@@ -91,31 +91,31 @@ void psi_link_arm(struct psi_link *link)
     host->timer_arm(host->ctx, &link->timer, MAX(due_us, now_us));
 }
 
-static void break_link(struct psi_link *link, const char *reason)
+static void break_link(struct simpeer_link *link, const char *reason)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
     if (link->broken == NULL && !link->ended) {
         link->broken = reason;
-        psi_link_arm(link);
+        simpeer_link_arm(link);
     }
 }
 
-bool psi_link_check_cut(struct psi_link *link)
+bool simpeer_link_check_cut(struct simpeer_link *link)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
-    const struct psi_network *net = net_of(link);
-    bool cut = psi_is_cut(net, link->to, link->node->address) ||
-               psi_is_cut(net, link->node->address, link->to);
+    const struct simpeer_network *net = net_of(link);
+    bool cut = simpeer_is_cut(net, link->to, link->node->address) ||
+               simpeer_is_cut(net, link->node->address, link->to);
     if (!cut) {
         link->break_us = 0;
     } else if (link->break_us == 0) {
         link->break_us = now_of(link) + (net->cuts_refuse ? 0 : net->weather.detect_us);
     }
-    psi_link_arm(link);
+    simpeer_link_arm(link);
     return cut;
 }
 
-static void enqueue(struct psi_link *to, struct psi_event *event, uint64_t due_us)
+static void enqueue(struct simpeer_link *to, struct simpeer_event *event, uint64_t due_us)
 {
     event->next = NULL;
     event->due_us = to->last_due_us = due_us;
@@ -126,40 +126,40 @@ static void enqueue(struct psi_link *to, struct psi_event *event, uint64_t due_u
 /* Send an event to the other end, with a delay.
  * @return false if that end is gone
  * @locks network->mu held */
-static bool post(struct psi_link *link, struct psi_event *event)
+static bool post(struct simpeer_link *link, struct simpeer_event *event)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
-    struct psi_link *other = link->other;
+    struct simpeer_link *other = link->other;
     if (other == NULL || other->ended || other->broken != NULL) {
         return false;
     }
     uint64_t rate = net_of(link)->bytes_per_second;
-    uint64_t start_us = now_of(link) + psi_delay_us(net_of(link));
+    uint64_t start_us = now_of(link) + simpeer_delay_us(net_of(link));
     start_us = MAX(start_us, other->last_due_us);
     uint64_t end_us = start_us + (rate == 0 ? 0 : event->frame_len * 1000000u / rate);
     for (uint64_t at_us = start_us + PART_US; at_us < end_us; at_us += PART_US) {
-        struct psi_event *part = calloc(1, sizeof *part);
+        struct simpeer_event *part = calloc(1, sizeof *part);
         if (part != NULL) {
-            part->kind = PSI_PART;
+            part->kind = SIMPEER_PART;
             enqueue(other, part, at_us);
         }
     }
     enqueue(other, event, end_us);
-    psi_link_arm(other);
+    simpeer_link_arm(other);
     return true;
 }
 
-void psi_link_hang_up(struct psi_link *link, const char *reason)
+void simpeer_link_hang_up(struct simpeer_link *link, const char *reason)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
-    struct psi_event *event = calloc(1, sizeof *event);
+    struct simpeer_event *event = calloc(1, sizeof *event);
     if (event == NULL) {
         if (link->other != NULL) {
             break_link(link->other, reason);
         }
         return;
     }
-    *event = (struct psi_event){.kind = PSI_CLOSE, .reason = reason};
+    *event = (struct simpeer_event){.kind = SIMPEER_CLOSE, .reason = reason};
     if (!post(link, event)) {
         free(event);
     }
@@ -167,64 +167,64 @@ void psi_link_hang_up(struct psi_link *link, const char *reason)
 
 /* ---- delivery ------------------------------------------------------------------------------ */
 
-static void event_free(struct psi_event *event)
+static void event_free(struct simpeer_event *event)
 {
     sti_slice_release(&event->message);
     if (event->sender != NULL) {
-        pco_link_unref(&event->sender->base);
+        peerconn_link_unref(&event->sender->base);
     }
     free(event);
 }
 
-void psi_events_free(struct psi_event *events)
+void simpeer_events_free(struct simpeer_event *events)
 {
     while (events != NULL) {
-        struct psi_event *next = events->next;
+        struct simpeer_event *next = events->next;
         event_free(events);
         events = next;
     }
 }
 
 /* Discard the events of a link, and report its end to the core. @locks none */
-static void end_link(struct psi_link *link, const char *reason)
+static void end_link(struct simpeer_link *link, const char *reason)
 {
-    struct psi_network *net = net_of(link);
+    struct simpeer_network *net = net_of(link);
     struct sti_err err;
     pthread_mutex_lock(&net->mu);
-    psi_link_hang_up(link, "the other side closed it"); /* a cut may delay this event */
-    struct psi_event *dropped = link->events;
-    struct psi_link *other = link->other;
+    simpeer_link_hang_up(link, "the other side closed it"); /* a cut may delay this event */
+    struct simpeer_event *dropped = link->events;
+    struct simpeer_link *other = link->other;
     bool taken = link->accepted || !link->base.incoming;
     link->events = NULL;
     link->events_end = &link->events;
     link->other = NULL;
     link->ended = true;
     pthread_mutex_unlock(&net->mu);
-    psi_events_free(dropped);
+    simpeer_events_free(dropped);
     if (other != NULL) {
-        pco_link_unref(&other->base);
+        peerconn_link_unref(&other->base);
     }
     if (taken) {
         (void)sti_err_set(&err, link->refused ? STI_E_NOT_FOUND : STI_E_CONNECTION_LOST, "%s",
                           reason);
-        pco_link_closed(&link->base, &err);
+        peerconn_link_closed(&link->base, &err);
     } else {
-        pco_link_unref(&link->base);
+        peerconn_link_unref(&link->base);
     }
 }
 
-static void deliver_message(struct psi_link *link, struct psi_event *event)
+static void deliver_message(struct simpeer_link *link, struct simpeer_event *event)
 {
-    struct psi_network *net = net_of(link);
+    struct simpeer_network *net = net_of(link);
     struct sti_slice pieces[PIECES_MAX];
     uint32_t count = 0;
     uint64_t pos = 0;
     pthread_mutex_lock(&net->mu);
     link->paused = true; /* set first, so that a concurrent resume is not lost */
-    uint32_t wanted = 1 + psi_random(net) % PIECES_MAX;
+    uint32_t wanted = 1 + simpeer_random(net) % PIECES_MAX;
     for (; count < wanted && pos < event->message.len; count++) {
         uint64_t left = event->message.len - pos;
-        uint64_t len = count + 1 == wanted ? left : 1 + psi_random(net) % left;
+        uint64_t len = count + 1 == wanted ? left : 1 + simpeer_random(net) % left;
         pieces[count] = event->message;
         pieces[count].data += pos;
         pieces[count].len = len;
@@ -232,37 +232,37 @@ static void deliver_message(struct psi_link *link, struct psi_event *event)
     }
     pthread_mutex_unlock(&net->mu);
     if (event->sender != NULL) {
-        pco_link_sent(&event->sender->base, event->frame_len);
+        peerconn_link_sent(&event->sender->base, event->frame_len);
     }
-    bool ok = pco_link_received(&link->base, pieces, count);
-    bool can_read = pco_link_can_read(&link->base);
+    bool ok = peerconn_link_received(&link->base, pieces, count);
+    bool can_read = peerconn_link_can_read(&link->base);
     pthread_mutex_lock(&net->mu);
     if (can_read) {
         link->paused = false;
     }
     if (!ok) {
-        psi_link_hang_up(link, "the other side could not read a message");
+        simpeer_link_hang_up(link, "the other side could not read a message");
         break_link(link, "a message could not be read");
     }
     pthread_mutex_unlock(&net->mu);
 }
 
-static void deliver(struct psi_link *link, struct psi_event *event)
+static void deliver(struct simpeer_link *link, struct simpeer_event *event)
 {
-    struct psi_network *net = net_of(link);
-    if (event->kind == PSI_MESSAGE) {
+    struct simpeer_network *net = net_of(link);
+    if (event->kind == SIMPEER_MESSAGE) {
         deliver_message(link, event);
-    } else if (event->kind == PSI_PART) {
-        pco_link_arriving(&link->base);
-    } else if (event->kind == PSI_CLOSE) {
+    } else if (event->kind == SIMPEER_PART) {
+        peerconn_link_arriving(&link->base);
+    } else if (event->kind == SIMPEER_CLOSE) {
         end_link(link, event->reason);
-    } else if (pco_link_accept(&link->base)) {
+    } else if (peerconn_link_accept(&link->base)) {
         pthread_mutex_lock(&net->mu);
         link->accepted = true;
         pthread_mutex_unlock(&net->mu);
     } else {
         pthread_mutex_lock(&net->mu);
-        psi_link_hang_up(link, "the node takes no more connections");
+        simpeer_link_hang_up(link, "the node takes no more connections");
         pthread_mutex_unlock(&net->mu);
         end_link(link, "");
     }
@@ -272,9 +272,9 @@ static void deliver(struct psi_link *link, struct psi_event *event)
 /* Take the next due event, or the reason for a break.
  * @return false if nothing is due
  * @locks network->mu held */
-static bool take_due(struct psi_link *link, struct psi_event **event, const char **broken)
+static bool take_due(struct simpeer_link *link, struct simpeer_event **event, const char **broken)
 {
-    struct psi_network *net = net_of(link);
+    struct simpeer_network *net = net_of(link);
     uint64_t now_us = now_of(link);
     *event = NULL;
     *broken = NULL;
@@ -286,7 +286,7 @@ static bool take_due(struct psi_link *link, struct psi_event **event, const char
     }
     *broken = link->broken;
     if (link->broken != NULL) {
-        psi_trace_event(net, now_us, link->to, link->node->address, PSI_CLOSE, 0);
+        simpeer_trace_event(net, now_us, link->to, link->node->address, SIMPEER_CLOSE, 0);
         return true;
     }
     *event = link->taken = link->events;
@@ -294,16 +294,16 @@ static bool take_due(struct psi_link *link, struct psi_event **event, const char
     if (link->events == NULL) {
         link->events_end = &link->events;
     }
-    psi_trace_event(net, now_us, link->to, link->node->address, (*event)->kind,
-                    (*event)->message.len);
+    simpeer_trace_event(net, now_us, link->to, link->node->address, (*event)->kind,
+                        (*event)->message.len);
     return true;
 }
 
 static void on_timer(struct sti_task *task)
 {
-    struct psi_link *link = STI_CONTAINER_OF(task, struct psi_link, timer.task);
-    struct psi_network *net = net_of(link);
-    struct psi_event *event;
+    struct simpeer_link *link = STI_CONTAINER_OF(task, struct simpeer_link, timer.task);
+    struct simpeer_network *net = net_of(link);
+    struct simpeer_event *event;
     const char *broken;
     pthread_mutex_lock(&net->mu);
     link->armed = false;
@@ -319,18 +319,18 @@ static void on_timer(struct sti_task *task)
         link->taken = NULL;
     }
     link->delivering = false;
-    psi_link_arm(link);
+    simpeer_link_arm(link);
     pthread_mutex_unlock(&net->mu);
-    pco_link_unref(&link->base);
+    peerconn_link_unref(&link->base);
 }
 
 /* ---- the engine ---------------------------------------------------------------------------- */
 
 /* Allocate a link of `node`, and add it to the network. @locks network->mu held */
-static struct psi_link *link_new(struct psi_node *node, const char *to)
+static struct simpeer_link *link_new(struct simpeer_node *node, const char *to)
 {
     STI_ASSERT_LOCKED(&node->network->mu);
-    struct psi_link *link = calloc(1, sizeof *link);
+    struct simpeer_link *link = calloc(1, sizeof *link);
     if (link == NULL) {
         return NULL;
     }
@@ -343,55 +343,55 @@ static struct psi_link *link_new(struct psi_node *node, const char *to)
     return link;
 }
 
-static struct pco_link *new_link(void *engine, const char *address)
+static struct peerconn_link *new_link(void *engine, const char *address)
 {
-    struct psi_node *node = engine;
+    struct simpeer_node *node = engine;
     pthread_mutex_lock(&node->network->mu);
-    struct psi_link *link = link_new(node, address);
+    struct simpeer_link *link = link_new(node, address);
     pthread_mutex_unlock(&node->network->mu);
     if (link == NULL) {
         return NULL;
     }
-    pco_link_init(&link->base, &node->core, false);
+    peerconn_link_init(&link->base, &node->core, false);
     return &link->base;
 }
 
 /* Create the other end. @return NULL, or the reason for a failure @locks network->mu held */
-static const char *connect_to(struct psi_link *link, struct psi_node *target)
+static const char *connect_to(struct simpeer_link *link, struct simpeer_node *target)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
-    struct psi_event *event = calloc(1, sizeof *event);
-    struct psi_link *other = event == NULL ? NULL : link_new(target, link->node->address);
+    struct simpeer_event *event = calloc(1, sizeof *event);
+    struct simpeer_link *other = event == NULL ? NULL : link_new(target, link->node->address);
     if (other == NULL) {
         free(event);
         return "out of memory";
     }
-    pco_link_init(&other->base, &target->core, true);
-    pco_link_ref(&other->base);
-    pco_link_ref(&link->base);
+    peerconn_link_init(&other->base, &target->core, true);
+    peerconn_link_ref(&other->base);
+    peerconn_link_ref(&link->base);
     link->other = other;
     other->other = link;
-    psi_link_check_cut(other);
+    simpeer_link_check_cut(other);
     other->last_due_us = now_of(link) + (uint64_t)target->conf->accept_delay_ms * 1000u;
-    *event = (struct psi_event){.kind = PSI_OPEN};
+    *event = (struct simpeer_event){.kind = SIMPEER_OPEN};
     (void)post(link, event);
     return NULL;
 }
 
-static void open_link(struct pco_link *base)
+static void open_link(struct peerconn_link *base)
 {
-    struct psi_link *link = link_of(base);
-    struct psi_network *net = net_of(link);
+    struct simpeer_link *link = link_of(base);
+    struct simpeer_network *net = net_of(link);
     pthread_mutex_lock(&net->mu);
     if (link->broken != NULL) { /* it was closed first, so nothing would release the other end */
         pthread_mutex_unlock(&net->mu);
         return;
     }
-    struct psi_node *target = net->nodes;
+    struct simpeer_node *target = net->nodes;
     while (target != NULL && strcmp(target->address, link->to) != 0) {
         target = target->next;
     }
-    bool cut = psi_link_check_cut(link);
+    bool cut = simpeer_link_check_cut(link);
     link->refused = cut ? net->cuts_refuse : target == NULL;
     const char *reason = link->refused    ? "connection refused"
                          : target == NULL ? NULL
@@ -402,14 +402,14 @@ static void open_link(struct pco_link *base)
     pthread_mutex_unlock(&net->mu);
 }
 
-static void queue(struct pco_link *base, struct pco_message *message)
+static void queue(struct peerconn_link *base, struct peerconn_message *message)
 {
     STI_ASSERT_LOCKED(&base->mu);
-    struct psi_link *link = link_of(base);
-    struct psi_network *net = net_of(link);
-    struct psi_event *event = calloc(1, sizeof *event);
+    struct simpeer_link *link = link_of(base);
+    struct simpeer_network *net = net_of(link);
+    struct simpeer_event *event = calloc(1, sizeof *event);
     pthread_mutex_lock(&net->mu);
-    bool lost = psi_random(net) % 1000000u < net->weather.lost_per_million;
+    bool lost = simpeer_random(net) % 1000000u < net->weather.lost_per_million;
     if (event == NULL || !copy_message(message, &event->message)) {
         lost = true;
     }
@@ -420,14 +420,14 @@ static void queue(struct pco_link *base, struct pco_message *message)
             break_link(link->other, "a message was lost");
         }
     } else {
-        event->kind = PSI_MESSAGE;
+        event->kind = SIMPEER_MESSAGE;
         event->frame_len = message->len;
         event->sender = link;
         if (post(link, event)) {
-            pco_link_ref(base); /* for event->sender */
+            peerconn_link_ref(base); /* for event->sender */
             event = NULL;
-        } else if (!psi_is_cut(net, link->node->address, link->to) &&
-                   !psi_is_cut(net, link->to, link->node->address)) {
+        } else if (!simpeer_is_cut(net, link->node->address, link->to) &&
+                   !simpeer_is_cut(net, link->to, link->node->address)) {
             break_link(link, "the other side closed it"); /* like a TCP reset */
         }
     }
@@ -436,10 +436,10 @@ static void queue(struct pco_link *base, struct pco_message *message)
         sti_slice_release(&event->message);
         free(event);
     }
-    pco_message_free(message);
+    peerconn_message_free(message);
 }
 
-static void flush(struct pco_link *base)
+static void flush(struct peerconn_link *base)
 {
     (void)base; /* queue has sent the message already */
 }
@@ -448,17 +448,17 @@ static void flush(struct pco_link *base)
  * still delivered, like the buffer of a closed socket.
  * @return their number; the caller releases them after unlocking
  * @locks network->mu held */
-static unsigned take_references(const struct psi_link *link)
+static unsigned take_references(const struct simpeer_link *link)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
     unsigned count = 0;
-    LIST_FOR_EACH (other, &net_of(link)->links, struct psi_link, in_network) {
+    LIST_FOR_EACH (other, &net_of(link)->links, struct simpeer_link, in_network) {
         if (other->other != link) {
             continue;
         }
         other->other = NULL;
         count++;
-        for (struct psi_event *event = other->events; event != NULL; event = event->next) {
+        for (struct simpeer_event *event = other->events; event != NULL; event = event->next) {
             count += event->sender == link ? 1 : 0;
             event->sender = NULL;
         }
@@ -467,35 +467,35 @@ static unsigned take_references(const struct psi_link *link)
 }
 
 /* An ended link lives until the other end has read everything, or until it is closed again. */
-static void close_link(struct pco_link *base)
+static void close_link(struct peerconn_link *base)
 {
-    struct psi_link *link = link_of(base);
-    struct psi_network *net = net_of(link);
+    struct simpeer_link *link = link_of(base);
+    struct simpeer_network *net = net_of(link);
     pthread_mutex_lock(&net->mu);
     if (link->broken == NULL && !link->ended) {
-        psi_link_hang_up(link, "the other side closed it");
+        simpeer_link_hang_up(link, "the other side closed it");
         break_link(link, "it was closed");
     }
     unsigned references = link->ended ? take_references(link) : 0;
     pthread_mutex_unlock(&net->mu);
     for (; references > 0; references--) {
-        pco_link_unref(base);
+        peerconn_link_unref(base);
     }
 }
 
-static void resume(struct pco_link *base)
+static void resume(struct peerconn_link *base)
 {
-    struct psi_link *link = link_of(base);
+    struct simpeer_link *link = link_of(base);
     pthread_mutex_lock(&net_of(link)->mu);
     link->paused = false;
-    psi_link_arm(link);
+    simpeer_link_arm(link);
     pthread_mutex_unlock(&net_of(link)->mu);
 }
 
-static void free_link(struct pco_link *base)
+static void free_link(struct peerconn_link *base)
 {
-    struct psi_link *link = link_of(base);
-    struct psi_network *net = net_of(link);
+    struct simpeer_link *link = link_of(base);
+    struct simpeer_network *net = net_of(link);
     pthread_mutex_lock(&net->mu);
     list_remove(&link->in_network);
     link->node->live--;
@@ -506,17 +506,17 @@ static void free_link(struct pco_link *base)
 
 static uint32_t random_of(void *engine)
 {
-    struct psi_network *net = ((struct psi_node *)engine)->network;
+    struct simpeer_network *net = ((struct simpeer_node *)engine)->network;
     pthread_mutex_lock(&net->mu);
-    uint32_t number = psi_random(net);
+    uint32_t number = simpeer_random(net);
     pthread_mutex_unlock(&net->mu);
     return number;
 }
 
-void psi_links_refuse(struct psi_node *node)
+void simpeer_links_refuse(struct simpeer_node *node)
 {
     pthread_mutex_lock(&node->network->mu);
-    LIST_FOR_EACH (link, &node->network->links, struct psi_link, in_network) {
+    LIST_FOR_EACH (link, &node->network->links, struct simpeer_link, in_network) {
         if (link->node == node && link->base.incoming && !link->accepted) {
             break_link(link, "the node is stopping");
         }
@@ -524,12 +524,13 @@ void psi_links_refuse(struct psi_node *node)
     pthread_mutex_unlock(&node->network->mu);
 }
 
-const struct pco_ops psi_ops = {.new_link = new_link,
-                                .open = open_link,
-                                .queue = queue,
-                                .flush = flush,
-                                .close = close_link,
-                                .finish = close_link, /* the close event follows all messages */
-                                .resume = resume,
-                                .free = free_link,
-                                .random = random_of};
+const struct peerconn_ops simpeer_ops = {.new_link = new_link,
+                                         .open = open_link,
+                                         .queue = queue,
+                                         .flush = flush,
+                                         .close = close_link,
+                                         .finish =
+                                             close_link, /* the close event follows all messages */
+                                         .resume = resume,
+                                         .free = free_link,
+                                         .random = random_of};

@@ -9,12 +9,12 @@
 #include "lib/base/hash.h"
 
 static pthread_mutex_t registry_mu = PTHREAD_MUTEX_INITIALIZER;
-static struct psi_network *registry;
+static struct simpeer_network *registry;
 
-struct psi_network *psi_network_join(const struct psi_conf *conf, struct sti_err *err)
+struct simpeer_network *simpeer_network_join(const struct simpeer_conf *conf, struct sti_err *err)
 {
     pthread_mutex_lock(&registry_mu);
-    struct psi_network *net = registry;
+    struct simpeer_network *net = registry;
     while (net != NULL && strcmp(net->name, conf->network) != 0) {
         net = net->next;
     }
@@ -46,11 +46,11 @@ struct psi_network *psi_network_join(const struct psi_conf *conf, struct sti_err
     return net;
 }
 
-void psi_network_leave(struct psi_network *net)
+void simpeer_network_leave(struct simpeer_network *net)
 {
     pthread_mutex_lock(&registry_mu);
     if (--net->users == 0) {
-        struct psi_network **at = &registry;
+        struct simpeer_network **at = &registry;
         while (*at != net) {
             at = &(*at)->next;
         }
@@ -62,7 +62,7 @@ void psi_network_leave(struct psi_network *net)
     pthread_mutex_unlock(&registry_mu);
 }
 
-uint32_t psi_random(struct psi_network *net)
+uint32_t simpeer_random(struct simpeer_network *net)
 {
     STI_ASSERT_LOCKED(&net->mu);
     /* splitmix64 */
@@ -72,14 +72,14 @@ uint32_t psi_random(struct psi_network *net)
     return (uint32_t)((z ^ (z >> 31)) >> 32);
 }
 
-uint64_t psi_delay_us(struct psi_network *net)
+uint64_t simpeer_delay_us(struct simpeer_network *net)
 {
     const struct sti_peer_sim_weather *w = &net->weather;
     uint64_t range = w->delay_max_us > w->delay_min_us ? w->delay_max_us - w->delay_min_us : 0;
-    return w->delay_min_us + psi_random(net) % (range + 1);
+    return w->delay_min_us + simpeer_random(net) % (range + 1);
 }
 
-bool psi_is_cut(const struct psi_network *net, const char *from, const char *to)
+bool simpeer_is_cut(const struct simpeer_network *net, const char *from, const char *to)
 {
     STI_ASSERT_LOCKED(&net->mu);
     for (unsigned i = 0; i < net->cut_count; i++) {
@@ -90,8 +90,8 @@ bool psi_is_cut(const struct psi_network *net, const char *from, const char *to)
     return false;
 }
 
-void psi_trace_event(struct psi_network *net, uint64_t now_us, const char *from, const char *to,
-                     enum psi_kind kind, uint64_t len)
+void simpeer_trace_event(struct simpeer_network *net, uint64_t now_us, const char *from,
+                         const char *to, enum simpeer_kind kind, uint64_t len)
 {
     STI_ASSERT_LOCKED(&net->mu);
     const uint64_t numbers[] = {htole64(now_us), htole64((uint64_t)kind), htole64(len)};
@@ -103,38 +103,39 @@ void psi_trace_event(struct psi_network *net, uint64_t now_us, const char *from,
 
 /* ---- streamit.peer_sim ---------------------------------------------------------------------- */
 
-void psi_weather(void *self, const struct sti_peer_sim_weather *weather)
+void simpeer_weather(void *self, const struct sti_peer_sim_weather *weather)
 {
-    struct psi_network *net = ((struct psi_node *)self)->network;
+    struct simpeer_network *net = ((struct simpeer_node *)self)->network;
     pthread_mutex_lock(&net->mu);
     net->weather = *weather;
     pthread_mutex_unlock(&net->mu);
 }
 
-void psi_limit_rate(void *self, uint64_t bytes_per_second)
+void simpeer_limit_rate(void *self, uint64_t bytes_per_second)
 {
-    struct psi_network *net = ((struct psi_node *)self)->network;
+    struct simpeer_network *net = ((struct simpeer_node *)self)->network;
     pthread_mutex_lock(&net->mu);
     net->bytes_per_second = bytes_per_second;
     pthread_mutex_unlock(&net->mu);
 }
 
-static int cut_one(struct psi_network *net, const char *from, const char *to, struct sti_err *err)
+static int cut_one(struct simpeer_network *net, const char *from, const char *to,
+                   struct sti_err *err)
 {
-    if (psi_is_cut(net, from, to)) {
+    if (simpeer_is_cut(net, from, to)) {
         return STI_OK;
     }
-    if (net->cut_count == PSI_CUTS_MAX) {
+    if (net->cut_count == SIMPEER_CUTS_MAX) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "network %s has %d cuts already",
-                           net->name, PSI_CUTS_MAX);
+                           net->name, SIMPEER_CUTS_MAX);
     }
-    struct psi_cut *cut = &net->cuts[net->cut_count++];
+    struct simpeer_cut *cut = &net->cuts[net->cut_count++];
     (void)snprintf(cut->from, sizeof cut->from, "%s", from);
     (void)snprintf(cut->to, sizeof cut->to, "%s", to);
     return STI_OK;
 }
 
-static void heal_one(struct psi_network *net, const char *from, const char *to)
+static void heal_one(struct simpeer_network *net, const char *from, const char *to)
 {
     for (unsigned i = 0; i < net->cut_count; i++) {
         if (strcmp(net->cuts[i].from, from) == 0 && strcmp(net->cuts[i].to, to) == 0) {
@@ -144,10 +145,10 @@ static void heal_one(struct psi_network *net, const char *from, const char *to)
     }
 }
 
-void psi_node_unlist(struct psi_node *node)
+void simpeer_node_unlist(struct simpeer_node *node)
 {
     STI_ASSERT_LOCKED(&node->network->mu);
-    struct psi_node **at = &node->network->nodes;
+    struct simpeer_node **at = &node->network->nodes;
     while (node->listening && *at != node) {
         at = &(*at)->next;
     }
@@ -157,16 +158,16 @@ void psi_node_unlist(struct psi_node *node)
     }
 }
 
-static void check_cuts(struct psi_network *net)
+static void check_cuts(struct simpeer_network *net)
 {
-    LIST_FOR_EACH (link, &net->links, struct psi_link, in_network) {
-        (void)psi_link_check_cut(link);
+    LIST_FOR_EACH (link, &net->links, struct simpeer_link, in_network) {
+        (void)simpeer_link_check_cut(link);
     }
 }
 
-int psi_cut(void *self, const char *from, const char *to, bool both_ways, struct sti_err *err)
+int simpeer_cut(void *self, const char *from, const char *to, bool both_ways, struct sti_err *err)
 {
-    struct psi_network *net = ((struct psi_node *)self)->network;
+    struct simpeer_network *net = ((struct simpeer_node *)self)->network;
     pthread_mutex_lock(&net->mu);
     int rc = cut_one(net, from, to, err);
     if (rc == STI_OK && both_ways) {
@@ -177,9 +178,9 @@ int psi_cut(void *self, const char *from, const char *to, bool both_ways, struct
     return rc;
 }
 
-void psi_heal(void *self, const char *from, const char *to, bool both_ways)
+void simpeer_heal(void *self, const char *from, const char *to, bool both_ways)
 {
-    struct psi_network *net = ((struct psi_node *)self)->network;
+    struct simpeer_network *net = ((struct simpeer_node *)self)->network;
     pthread_mutex_lock(&net->mu);
     if (from == NULL || to == NULL) {
         net->cut_count = 0;
@@ -196,11 +197,12 @@ void psi_heal(void *self, const char *from, const char *to, bool both_ways)
 /* Detach a link of a killed process. Its events are appended to `*freed`.
  * @return the other end; the caller releases it and the events after unlocking
  * @locks network->mu held */
-static struct psi_link *detach_dead_link(struct psi_link *link, struct psi_event ***freed)
+static struct simpeer_link *detach_dead_link(struct simpeer_link *link,
+                                             struct simpeer_event ***freed)
 {
-    struct psi_link *other = link->other;
-    psi_link_hang_up(link, "the process ended");
-    for (struct psi_event *event = other == NULL ? NULL : other->events; event != NULL;
+    struct simpeer_link *other = link->other;
+    simpeer_link_hang_up(link, "the process ended");
+    for (struct simpeer_event *event = other == NULL ? NULL : other->events; event != NULL;
          event = event->next) {
         if (event->sender == link) {
             event->sender = NULL; /* the dead sender must not be called */
@@ -226,31 +228,31 @@ static struct psi_link *detach_dead_link(struct psi_link *link, struct psi_event
     return other;
 }
 
-void psi_die(void *self)
+void simpeer_die(void *self)
 {
-    struct psi_node *node = self;
-    struct psi_network *net = node->network;
-    struct psi_event *events = NULL, **events_end = &events;
-    struct psi_link *others[PSI_LINKS_MAX];
+    struct simpeer_node *node = self;
+    struct simpeer_network *net = node->network;
+    struct simpeer_event *events = NULL, **events_end = &events;
+    struct simpeer_link *others[SIMPEER_LINKS_MAX];
     size_t count = 0;
     pthread_mutex_lock(&net->mu);
-    psi_node_unlist(node);
-    LIST_FOR_EACH (link, &net->links, struct psi_link, in_network) {
-        if (link->node == node && !link->ended && count < PSI_LINKS_MAX) {
+    simpeer_node_unlist(node);
+    LIST_FOR_EACH (link, &net->links, struct simpeer_link, in_network) {
+        if (link->node == node && !link->ended && count < SIMPEER_LINKS_MAX) {
             others[count] = detach_dead_link(link, &events_end);
             count += others[count] == NULL ? 0 : 1;
         }
     }
     pthread_mutex_unlock(&net->mu);
-    psi_events_free(events);
+    simpeer_events_free(events);
     while (count > 0) {
-        pco_link_unref(&others[--count]->base);
+        peerconn_link_unref(&others[--count]->base);
     }
 }
 
-void psi_trace(void *self, struct sti_peer_sim_trace *out)
+void simpeer_trace(void *self, struct sti_peer_sim_trace *out)
 {
-    struct psi_network *net = ((struct psi_node *)self)->network;
+    struct simpeer_network *net = ((struct simpeer_node *)self)->network;
     pthread_mutex_lock(&net->mu);
     sti_result_copy(out, &net->trace);
     pthread_mutex_unlock(&net->mu);

@@ -7,12 +7,12 @@
 #include "lib/base/option_row.h"
 #include "sim.h"
 
-#define CONF struct psi_conf
+#define CONF struct simpeer_conf
 static const struct sti_option *const options[] = {
-    OPTION_STRING(CONF, "network", network, "default", 1, PSI_ADDRESS_MAX,
+    OPTION_STRING(CONF, "network", network, "default", 1, SIMPEER_ADDRESS_MAX,
                   "Name of the simulated network. Instances of one process with the same name can "
                   "connect to each other."),
-    OPTION_STRING(CONF, "address", address, NULL, 0, PSI_ADDRESS_MAX,
+    OPTION_STRING(CONF, "address", address, NULL, 0, SIMPEER_ADDRESS_MAX,
                   "Address on the simulated network. Default: any free one."),
     OPTION_INT(CONF, "seed", seed, "1", 0, INT64_MAX, NULL,
                "Seed for random delays and losses. The first instance on a network sets seed, "
@@ -31,33 +31,33 @@ static const struct sti_option *const options[] = {
                 "A cut resets and refuses connections, like a firewall that rejects packets."),
     OPTION_INT(CONF, "threads", threads, "1", 1, 64, NULL,
                "Number of threads that `info` reports. None is started."),
-    PCO_OPTION_ROWS(CONF),
+    PEERCONN_OPTION_ROWS(CONF),
     NULL};
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    const struct psi_conf *settings = conf;
+    const struct simpeer_conf *settings = conf;
     *self = NULL;
     if (settings->delay_min_us > settings->delay_max_us) {
         return sti_err_set(err, STI_E_CONFIG, "delay_min_us, %lld, is more than delay_max_us, %lld",
                            (long long)settings->delay_min_us, (long long)settings->delay_max_us);
     }
-    struct psi_node *node = calloc(1, sizeof *node);
+    struct simpeer_node *node = calloc(1, sizeof *node);
     if (node == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a simulated node");
     }
     node->conf = conf;
-    pco_init(&node->core, host, &settings->peer, &psi_ops, node);
+    peerconn_init(&node->core, host, &settings->peer, &simpeer_ops, node);
     node->core.threads = (uint32_t)settings->threads;
     *self = node;
     return STI_OK;
 }
 
 /* True if a node listens at this address. @locks network->mu held */
-static bool is_taken(const struct psi_network *net, const char *address)
+static bool is_taken(const struct simpeer_network *net, const char *address)
 {
     STI_ASSERT_LOCKED(&net->mu);
-    const struct psi_node *node = net->nodes;
+    const struct simpeer_node *node = net->nodes;
     while (node != NULL && strcmp(node->address, address) != 0) {
         node = node->next;
     }
@@ -66,9 +66,9 @@ static bool is_taken(const struct psi_network *net, const char *address)
 
 static int start(void *self, struct sti_err *err)
 {
-    struct psi_node *node = self;
+    struct simpeer_node *node = self;
     int rc = STI_OK;
-    node->network = psi_network_join(node->conf, err);
+    node->network = simpeer_network_join(node->conf, err);
     if (node->network == NULL) {
         return STI_E_NO_MEMORY;
     }
@@ -92,16 +92,16 @@ static int start(void *self, struct sti_err *err)
     }
     pthread_mutex_unlock(&node->network->mu);
     if (rc != STI_OK) {
-        psi_network_leave(node->network);
+        simpeer_network_leave(node->network);
         node->network = NULL;
         return rc;
     }
-    pco_start(&node->core, node->address);
+    peerconn_start(&node->core, node->address);
     return STI_OK;
 }
 
 /* Wait until the node has no links. @return false at the deadline */
-static bool links_ended(struct psi_node *node, uint32_t deadline_ms)
+static bool links_ended(struct simpeer_node *node, uint32_t deadline_ms)
 {
     struct timespec until;
     int rc = 0;
@@ -119,13 +119,13 @@ static bool links_ended(struct psi_node *node, uint32_t deadline_ms)
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct psi_node *node = self;
-    struct psi_network *net = node->network;
+    struct simpeer_node *node = self;
+    struct simpeer_network *net = node->network;
     pthread_mutex_lock(&net->mu);
-    psi_node_unlist(node);
+    simpeer_node_unlist(node);
     pthread_mutex_unlock(&net->mu);
-    psi_links_refuse(node);
-    int rc = pco_stop(&node->core, deadline_ms, err);
+    simpeer_links_refuse(node);
+    int rc = peerconn_stop(&node->core, deadline_ms, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -138,10 +138,10 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 
 static void destroy(void *self)
 {
-    struct psi_node *node = self;
-    pco_fini(&node->core);
+    struct simpeer_node *node = self;
+    peerconn_fini(&node->core);
     if (node->network != NULL) { /* a stopped instance can still cut and heal its network */
-        psi_network_leave(node->network);
+        simpeer_network_leave(node->network);
     }
     free(node);
 }
@@ -150,22 +150,22 @@ static const struct sti_peer peer = {.iface = {.struct_size = sizeof peer,
                                                .major = STI_PEER_MAJOR,
                                                .minor = STI_PEER_MINOR,
                                                .id = STI_PEER_ID},
-                                     PCO_SLOTS};
+                                     PEERCONN_SLOTS};
 static const struct sti_peer_sim control = {.iface = {.struct_size = sizeof control,
                                                       .major = STI_PEER_SIM_MAJOR,
                                                       .minor = STI_PEER_SIM_MINOR,
                                                       .id = STI_PEER_SIM_ID},
-                                            .weather = psi_weather,
-                                            .cut = psi_cut,
-                                            .heal = psi_heal,
-                                            .trace = psi_trace,
-                                            .die = psi_die,
-                                            .limit_rate = psi_limit_rate};
+                                            .weather = simpeer_weather,
+                                            .cut = simpeer_cut,
+                                            .heal = simpeer_heal,
+                                            .trace = simpeer_trace,
+                                            .die = simpeer_die,
+                                            .limit_rate = simpeer_limit_rate};
 static const struct sti_iface *const provides[] = {&peer.iface, &control.iface, NULL};
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
                                           .start = start,
-                                          .drain = pco_drain,
+                                          .drain = peerconn_drain,
                                           .stop = stop,
                                           .destroy = destroy};
 
@@ -180,6 +180,6 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .license = "Apache-2.0",
     .summary = "Calls between nodes of one process over a simulated network, for tests.",
     .options = options,
-    .conf_size = sizeof(struct psi_conf),
+    .conf_size = sizeof(struct simpeer_conf),
     .provides = provides,
     .life = &life};

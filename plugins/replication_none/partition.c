@@ -10,8 +10,8 @@ struct sti_replication_partition {
     atomic_bool durable_ends;
 };
 
-int rno_partition_open(const struct sti_replication_open *args,
-                       struct sti_replication_partition **part, struct sti_err *err)
+int noreplication_partition_open(const struct sti_replication_open *args,
+                                 struct sti_replication_partition **part, struct sti_err *err)
 {
     *part = NULL;
     if (args->role->replica_count > 1) {
@@ -27,25 +27,25 @@ int rno_partition_open(const struct sti_replication_open *args,
     p->ops = args->ops;
     p->ctx = args->ctx;
     *part = p;
-    rno_partition_role(p, args->role);
+    noreplication_partition_role(p, args->role);
     return STI_OK;
 }
 
-void rno_partition_role(struct sti_replication_partition *part,
-                        const struct sti_replication_role *role)
+void noreplication_partition_role(struct sti_replication_partition *part,
+                                  const struct sti_replication_role *role)
 {
     atomic_store(&part->durable_ends, role->durable_ends);
-    rno_partition_progress(part, role->generation, role->written_end, role->synced_end);
+    noreplication_partition_progress(part, role->generation, role->written_end, role->synced_end);
 }
 
-void rno_partition_progress(struct sti_replication_partition *part, uint32_t generation,
-                            int64_t written_end, int64_t synced_end)
+void noreplication_partition_progress(struct sti_replication_partition *part, uint32_t generation,
+                                      int64_t written_end, int64_t synced_end)
 {
     int64_t end = atomic_load(&part->durable_ends) ? synced_end : written_end;
     part->ops->set_high_watermark(part->ctx, generation, end, 1, synced_end >= end ? 1 : 0);
 }
 
-void rno_partition_close(struct sti_replication_partition *part)
+void noreplication_partition_close(struct sti_replication_partition *part)
 {
     free(part);
 }

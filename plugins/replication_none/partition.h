@@ -7,22 +7,22 @@
  * progress and role may run concurrently on any threads. open and close of a partition never
  * overlap with its other calls.
  */
-#ifndef RNO_PARTITION_H
-#define RNO_PARTITION_H
+#ifndef NOREPLICATION_PARTITION_H
+#define NOREPLICATION_PARTITION_H
 
 #include "streamit/replication.h"
 
 /* Open a partition, and report its high watermark.
  * @return STI_OK, STI_E_UNSUPPORTED (more than one replica), STI_E_NO_MEMORY */
-int rno_partition_open(const struct sti_replication_open *args,
-                       struct sti_replication_partition **part, struct sti_err *err);
+int noreplication_partition_open(const struct sti_replication_open *args,
+                                 struct sti_replication_partition **part, struct sti_err *err);
 /* Store durable_ends, and report the high watermark. */
-void rno_partition_role(struct sti_replication_partition *part,
-                        const struct sti_replication_role *role);
+void noreplication_partition_role(struct sti_replication_partition *part,
+                                  const struct sti_replication_role *role);
 /* Report the high watermark for these ends of the log. */
-void rno_partition_progress(struct sti_replication_partition *part, uint32_t generation,
-                            int64_t written_end, int64_t synced_end);
+void noreplication_partition_progress(struct sti_replication_partition *part, uint32_t generation,
+                                      int64_t written_end, int64_t synced_end);
 /* Free a partition. */
-void rno_partition_close(struct sti_replication_partition *part);
+void noreplication_partition_close(struct sti_replication_partition *part);
 
-#endif /* RNO_PARTITION_H */
+#endif /* NOREPLICATION_PARTITION_H */

@@ -7,7 +7,7 @@ static int none_open(void *self, const struct sti_replication_open *args,
                      struct sti_replication_partition **part, struct sti_err *err)
 {
     (void)self;
-    return rno_partition_open(args, part, err);
+    return noreplication_partition_open(args, part, err);
 }
 
 static const struct sti_replication none_replication = {
@@ -16,9 +16,9 @@ static const struct sti_replication none_replication = {
               .minor = STI_REPLICATION_MINOR,
               .id = STI_REPLICATION_ID},
     .open = none_open,
-    .role = rno_partition_role,
-    .progress = rno_partition_progress,
-    .close = rno_partition_close};
+    .role = noreplication_partition_role,
+    .progress = noreplication_partition_progress,
+    .close = noreplication_partition_close};
 
 static const struct sti_iface *const none_provides[] = {&none_replication.iface, NULL};
 

@@ -11,8 +11,8 @@
 
 static void chunk_free(struct sti_task *task)
 {
-    struct sme_chunk *chunk = STI_CONTAINER_OF(task, struct sme_chunk, task);
-    struct sme_store *store = chunk->store;
+    struct memlog_chunk *chunk = STI_CONTAINER_OF(task, struct memlog_chunk, task);
+    struct memlog_store *store = chunk->store;
     (void)munmap(chunk->data, chunk->capacity);
     (void)atomic_fetch_sub(&store->bytes, (int64_t)chunk->capacity);
     sti_metric_sub(store->bytes_metric, chunk->capacity);
@@ -23,23 +23,23 @@ static void chunk_free(struct sti_task *task)
 
 static void chunk_on_last_unref(struct sti_shared *shared)
 {
-    struct sme_chunk *chunk = STI_CONTAINER_OF(shared, struct sme_chunk, shared);
+    struct memlog_chunk *chunk = STI_CONTAINER_OF(shared, struct memlog_chunk, shared);
     chunk->store->host->post(chunk->store->host->ctx, &chunk->task);
 }
 
-void sme_chunk_unref(struct sme_chunk *chunk)
+void memlog_chunk_unref(struct memlog_chunk *chunk)
 {
     if (chunk != NULL) {
         sti_shared_unref(&chunk->shared);
     }
 }
 
-struct sme_chunk *sme_chunk_new(struct sme_store *store, int64_t base_offset, uint32_t capacity,
-                                bool *over_bound)
+struct memlog_chunk *memlog_chunk_new(struct memlog_store *store, int64_t base_offset,
+                                      uint32_t capacity, bool *over_bound)
 {
     *over_bound =
         atomic_fetch_add(&store->bytes, (int64_t)capacity) + capacity > store->conf->bytes_max;
-    struct sme_chunk *chunk = *over_bound ? NULL : calloc(1, sizeof *chunk);
+    struct memlog_chunk *chunk = *over_bound ? NULL : calloc(1, sizeof *chunk);
     uint8_t *data = chunk == NULL ? MAP_FAILED
                                   : mmap(NULL, capacity, PROT_READ | PROT_WRITE,
                                          MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
@@ -60,12 +60,12 @@ struct sme_chunk *sme_chunk_new(struct sme_store *store, int64_t base_offset, ui
     return chunk;
 }
 
-bool sme_chunk_grow(struct sme_chunk *chunk, uint32_t more)
+bool memlog_chunk_grow(struct memlog_chunk *chunk, uint32_t more)
 {
     uint32_t needed = chunk->batch_count + more;
     if (needed > chunk->batch_capacity) {
         uint32_t capacity = MAX(needed, chunk->batch_capacity * 2);
-        struct sme_batch *batches = realloc(chunk->batches, capacity * sizeof *batches);
+        struct memlog_batch *batches = realloc(chunk->batches, capacity * sizeof *batches);
         if (batches == NULL) {
             return false;
         }
@@ -75,14 +75,14 @@ bool sme_chunk_grow(struct sme_chunk *chunk, uint32_t more)
     return true;
 }
 
-int64_t sme_chunk_newest(const struct sme_chunk *chunk)
+int64_t memlog_chunk_newest(const struct memlog_chunk *chunk)
 {
     return chunk->size == 0                               ? -1
            : chunk->max_timestamp >= STI_TIMESTAMP_MS_MIN ? chunk->max_timestamp
                                                           : chunk->last_ms;
 }
 
-uint32_t sme_chunk_find(const struct sme_chunk *chunk, int64_t offset)
+uint32_t memlog_chunk_find(const struct memlog_chunk *chunk, int64_t offset)
 {
     uint32_t low = 0, high = chunk->batch_count;
     while (low < high) {
@@ -96,7 +96,7 @@ uint32_t sme_chunk_find(const struct sme_chunk *chunk, int64_t offset)
     return low;
 }
 
-uint32_t sme_find(const struct sti_storage_partition *part, int64_t offset)
+uint32_t memlog_find(const struct sti_storage_partition *part, int64_t offset)
 {
     uint32_t low = 0, high = part->chunk_count;
     while (high - low > 1) {
@@ -110,12 +110,12 @@ uint32_t sme_find(const struct sti_storage_partition *part, int64_t offset)
     return low;
 }
 
-bool sme_chunks_grow(struct sti_storage_partition *part, uint32_t more)
+bool memlog_chunks_grow(struct sti_storage_partition *part, uint32_t more)
 {
     uint32_t needed = part->chunk_count + more;
     if (needed > part->chunk_capacity) {
         uint32_t capacity = MAX(needed, part->chunk_capacity * 2);
-        struct sme_chunk **chunks = realloc(part->chunks, capacity * sizeof(*chunks));
+        struct memlog_chunk **chunks = realloc(part->chunks, capacity * sizeof(*chunks));
         if (chunks == NULL) {
             return false;
         }

@@ -11,7 +11,7 @@
 
 enum { CHUNK_MIN = 4096, CHUNK_FIRST = 65536, CHUNK_MAX = 1 << 20 };
 
-static struct sme_chunk *active_of(const struct sti_storage_partition *part)
+static struct memlog_chunk *active_of(const struct sti_storage_partition *part)
 {
     return part->chunks[part->chunk_count - 1];
 }
@@ -63,7 +63,7 @@ static void copy_batch(uint8_t *out, const struct sti_append_batch *batch)
     }
 }
 
-static bool is_expired(const struct sti_storage_partition *part, const struct sme_chunk *chunk)
+static bool is_expired(const struct sti_storage_partition *part, const struct memlog_chunk *chunk)
 {
     return part->settings.segment_ms > 0 && chunk->size > 0 &&
            sti_now_ms(part->store->host) - chunk->first_ms >= part->settings.segment_ms;
@@ -71,7 +71,7 @@ static bool is_expired(const struct sti_storage_partition *part, const struct sm
 
 /* The chunks that an append writes to. Chunk 0 was the active one; the others are new. */
 struct fill {
-    struct sme_chunk **chunks;
+    struct memlog_chunk **chunks;
     uint32_t *first; /* for each chunk: its first batch in op->batches */
     uint32_t count;
 };
@@ -80,8 +80,8 @@ static int add_chunk(struct sti_storage_partition *part, struct fill *fill, uint
                      const struct sti_append_batch *first, struct sti_err *err)
 {
     bool over;
-    struct sme_chunk *chunk =
-        sme_chunk_new(part->store, first->base_offset, chunk_capacity(part, first->len), &over);
+    struct memlog_chunk *chunk =
+        memlog_chunk_new(part->store, first->base_offset, chunk_capacity(part, first->len), &over);
     if (chunk == NULL) {
         if (over) {
             sti_metric_add(part->store->refused_metric, 1);
@@ -103,7 +103,7 @@ static int add_chunk(struct sti_storage_partition *part, struct fill *fill, uint
 static int fill_chunks(struct sti_storage_partition *part, const struct sti_storage_append *op,
                        struct fill *fill, struct sti_err *err)
 {
-    struct sme_chunk *chunk = active_of(part);
+    struct memlog_chunk *chunk = active_of(part);
     fill->chunks[0] = chunk;
     fill->first[0] = 0;
     fill->count = 1;
@@ -133,10 +133,10 @@ static bool reserve(struct sti_storage_partition *part, const struct sti_storage
                     const struct fill *fill)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    bool ok = sme_chunks_grow(part, fill->count - 1);
+    bool ok = memlog_chunks_grow(part, fill->count - 1);
     for (uint32_t c = 0; c < fill->count && ok; c++) {
         uint32_t end = c + 1 < fill->count ? fill->first[c + 1] : op->batch_count;
-        ok = sme_chunk_grow(fill->chunks[c], end - fill->first[c]);
+        ok = memlog_chunk_grow(fill->chunks[c], end - fill->first[c]);
     }
     return ok;
 }
@@ -148,11 +148,11 @@ static void publish(struct sti_storage_partition *part, const struct sti_storage
     STI_ASSERT_LOCKED(&part->mu);
     int64_t now_ms = sti_now_ms(part->store->host);
     for (uint32_t c = 0; c < fill->count; c++) {
-        struct sme_chunk *chunk = fill->chunks[c];
+        struct memlog_chunk *chunk = fill->chunks[c];
         uint32_t end = c + 1 < fill->count ? fill->first[c + 1] : op->batch_count;
         if (c > 0 && active_of(part)->size == 0 && part->chunk_count > 0) {
             /* The active chunk was empty and too small: the new one takes its place. */
-            sme_chunk_unref(active_of(part));
+            memlog_chunk_unref(active_of(part));
             part->chunk_count--;
         }
         if (c > 0) {
@@ -165,12 +165,12 @@ static void publish(struct sti_storage_partition *part, const struct sti_storage
                 chunk->first_ms = now_ms;
             }
             chunk->batches[chunk->batch_count++] =
-                (struct sme_batch){.base_offset = batch->base_offset,
-                                   .last_offset = batch->last_offset,
-                                   .max_timestamp = batch->max_timestamp,
-                                   .pos = chunk->size,
-                                   .len = (uint32_t)batch->len,
-                                   .leader_epoch = batch->leader_epoch};
+                (struct memlog_batch){.base_offset = batch->base_offset,
+                                      .last_offset = batch->last_offset,
+                                      .max_timestamp = batch->max_timestamp,
+                                      .pos = chunk->size,
+                                      .len = (uint32_t)batch->len,
+                                      .leader_epoch = batch->leader_epoch};
             chunk->size += (uint32_t)batch->len;
             STI_ASSERT(chunk->size <= chunk->capacity && batch->base_offset == part->written_end);
             chunk->max_timestamp = MAX(chunk->max_timestamp, batch->max_timestamp);
@@ -207,14 +207,14 @@ static int append_batches(struct sti_storage_partition *part, struct sti_storage
                          part->partition);
     }
     for (uint32_t c = 1; rc != STI_OK && c < fill.count; c++) {
-        sme_chunk_unref(fill.chunks[c]);
+        memlog_chunk_unref(fill.chunks[c]);
     }
     free(fill.chunks);
     free(fill.first);
     return rc;
 }
 
-int sme_append(struct sti_storage_partition *part, struct sti_storage_append *op)
+int memlog_append(struct sti_storage_partition *part, struct sti_storage_append *op)
 {
     struct sti_err err = {0};
     int rc = append_batches(part, op, &err);
@@ -233,8 +233,8 @@ static bool read_chunk(struct sti_storage_partition *part, struct sti_storage_re
                        int64_t *offset)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    struct sme_chunk *chunk = part->chunks[sme_find(part, *offset)];
-    uint32_t from = sme_chunk_find(chunk, *offset), to = from;
+    struct memlog_chunk *chunk = part->chunks[memlog_find(part, *offset)];
+    uint32_t from = memlog_chunk_find(chunk, *offset), to = from;
     uint64_t len = 0;
     while (to < chunk->batch_count && chunk->batches[to].base_offset < end) {
         uint64_t more = chunk->batches[to].len;
@@ -283,7 +283,7 @@ static int read_slices(struct sti_storage_partition *part, struct sti_storage_re
     return rc;
 }
 
-int sme_read(struct sti_storage_partition *part, struct sti_storage_read *op)
+int memlog_read(struct sti_storage_partition *part, struct sti_storage_read *op)
 {
     struct sti_err err = {0};
     int rc = read_slices(part, op, &err);
@@ -291,25 +291,25 @@ int sme_read(struct sti_storage_partition *part, struct sti_storage_read *op)
     return STI_OK;
 }
 
-int sme_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
-                int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
-                struct sti_err *err)
+int memlog_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
+                   int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
+                   struct sti_err *err)
 {
-    return sti_storage_headers(sme_read, part, offset, end_offset, visit, arg, err);
+    return sti_storage_headers(memlog_read, part, offset, end_offset, visit, arg, err);
 }
 
-int sme_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms, int64_t *offset,
-                        int64_t *found_ms, struct sti_err *err)
+int memlog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms,
+                           int64_t *offset, int64_t *found_ms, struct sti_err *err)
 {
     *offset = *found_ms = -1;
     pthread_mutex_lock(&part->mu);
     for (uint32_t c = 0; c < part->chunk_count && *offset < 0; c++) {
-        const struct sme_chunk *chunk = part->chunks[c];
+        const struct memlog_chunk *chunk = part->chunks[c];
         if (chunk->max_timestamp < timestamp_ms) {
             continue;
         }
         for (uint32_t i = 0; i < chunk->batch_count && *offset < 0; i++) {
-            const struct sme_batch *batch = &chunk->batches[i];
+            const struct memlog_batch *batch = &chunk->batches[i];
             if (batch->max_timestamp >= timestamp_ms && batch->last_offset >= part->log_start) {
                 *offset = MAX(batch->base_offset, part->log_start);
                 *found_ms = batch->max_timestamp;
@@ -325,28 +325,28 @@ int sme_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms
 
 /* ---- removing records ----------------------------------------------------------------------- */
 
-int sme_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
-                       uint64_t *bytes, int64_t *max_timestamp)
+int memlog_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
+                          uint64_t *bytes, int64_t *max_timestamp)
 {
     pthread_mutex_lock(&part->mu);
-    uint32_t i = sme_find(part, offset);
+    uint32_t i = memlog_find(part, offset);
     bool closed = i + 1 < part->chunk_count;
     *end_offset = closed ? part->chunks[i + 1]->base_offset : -1;
     *bytes = closed ? part->chunks[i]->size : 0;
-    *max_timestamp = closed ? sme_chunk_newest(part->chunks[i]) : -1;
+    *max_timestamp = closed ? memlog_chunk_newest(part->chunks[i]) : -1;
     pthread_mutex_unlock(&part->mu);
     return closed ? STI_OK : STI_E_NOT_FOUND;
 }
 
-int sme_roll(struct sti_storage_partition *part, struct sti_err *err)
+int memlog_roll(struct sti_storage_partition *part, struct sti_err *err)
 {
     int rc = STI_OK;
     bool over = false;
     pthread_mutex_lock(&part->mu);
     if (is_expired(part, active_of(part))) {
-        struct sme_chunk *fresh =
-            sme_chunks_grow(part, 1)
-                ? sme_chunk_new(part->store, part->written_end, CHUNK_MIN, &over)
+        struct memlog_chunk *fresh =
+            memlog_chunks_grow(part, 1)
+                ? memlog_chunk_new(part->store, part->written_end, CHUNK_MIN, &over)
                 : NULL;
         if (fresh != NULL) {
             part->chunks[part->chunk_count++] = fresh;
@@ -360,7 +360,7 @@ int sme_roll(struct sti_storage_partition *part, struct sti_err *err)
     return rc;
 }
 
-int sme_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
+int memlog_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
 {
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
@@ -373,18 +373,19 @@ int sme_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_e
         part->log_start = new_start;
         while (gone + 1 < part->chunk_count && part->chunks[gone + 1]->base_offset <= new_start) {
             part->bytes -= part->chunks[gone]->size;
-            sme_chunk_unref(part->chunks[gone++]);
+            memlog_chunk_unref(part->chunks[gone++]);
         }
         memmove(part->chunks, part->chunks + gone,
                 (part->chunk_count - gone) * sizeof(*part->chunks));
         part->chunk_count -= gone;
         bool over;
-        struct sme_chunk *fresh = new_start == part->written_end && active_of(part)->size > 0
-                                      ? sme_chunk_new(part->store, new_start, CHUNK_MIN, &over)
-                                      : NULL;
+        struct memlog_chunk *fresh =
+            new_start == part->written_end && active_of(part)->size > 0
+                ? memlog_chunk_new(part->store, new_start, CHUNK_MIN, &over)
+                : NULL;
         if (fresh != NULL) { /* all records of the active chunk are trimmed too */
             part->bytes -= active_of(part)->size;
-            sme_chunk_unref(active_of(part));
+            memlog_chunk_unref(active_of(part));
             part->chunks[part->chunk_count - 1] = fresh;
         }
     }
@@ -394,16 +395,17 @@ int sme_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_e
 
 /* Copy the first `batch_count` batches to a new chunk. A truncation cannot reuse the old chunk,
  * because readers may hold slices of it. */
-static struct sme_chunk *copy_prefix(struct sti_storage_partition *part,
-                                     const struct sme_chunk *from, uint32_t batch_count, bool *over)
+static struct memlog_chunk *copy_prefix(struct sti_storage_partition *part,
+                                        const struct memlog_chunk *from, uint32_t batch_count,
+                                        bool *over)
 {
     uint32_t len = batch_count == 0
                        ? 0
                        : from->batches[batch_count - 1].pos + from->batches[batch_count - 1].len;
-    struct sme_chunk *chunk =
-        sme_chunk_new(part->store, from->base_offset, len < CHUNK_MIN ? CHUNK_MIN : len, over);
-    if (chunk != NULL && !sme_chunk_grow(chunk, batch_count)) {
-        sme_chunk_unref(chunk);
+    struct memlog_chunk *chunk =
+        memlog_chunk_new(part->store, from->base_offset, len < CHUNK_MIN ? CHUNK_MIN : len, over);
+    if (chunk != NULL && !memlog_chunk_grow(chunk, batch_count)) {
+        memlog_chunk_unref(chunk);
         chunk = NULL;
     }
     if (chunk != NULL && batch_count > 0) {
@@ -420,14 +422,14 @@ static struct sme_chunk *copy_prefix(struct sti_storage_partition *part,
     return chunk;
 }
 
-int sme_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
+int memlog_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     if (offset >= part->written_end) {
         return STI_OK;
     }
-    uint32_t first = sme_find(part, offset);
-    struct sme_chunk *chunk = part->chunks[first];
-    uint32_t batch = sme_chunk_find(chunk, offset);
+    uint32_t first = memlog_find(part, offset);
+    struct memlog_chunk *chunk = part->chunks[first];
+    uint32_t batch = memlog_chunk_find(chunk, offset);
     if (offset < chunk->base_offset) {
         return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
                            "%s-%" PRId32 ": truncate to %" PRId64 ": the log starts later",
@@ -439,7 +441,7 @@ int sme_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_
                            part->topic, part->partition, offset);
     }
     bool over;
-    struct sme_chunk *fresh = copy_prefix(part, chunk, batch, &over);
+    struct memlog_chunk *fresh = copy_prefix(part, chunk, batch, &over);
     if (fresh == NULL) {
         return sti_err_set(err, over ? STI_E_RESOURCE_EXHAUSTED : STI_E_NO_MEMORY,
                            "%s-%" PRId32 ": truncate: %s", part->topic, part->partition,
@@ -448,7 +450,7 @@ int sme_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = first; i < part->chunk_count; i++) {
         part->bytes -= part->chunks[i]->size;
-        sme_chunk_unref(part->chunks[i]);
+        memlog_chunk_unref(part->chunks[i]);
     }
     part->chunks[first] = fresh;
     part->chunk_count = first + 1;
@@ -457,7 +459,7 @@ int sme_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_
     part->log_start = MIN(part->log_start, offset);
     part->last_epoch = -1;
     for (uint32_t i = first + 1; i > 0 && part->last_epoch < 0; i--) {
-        const struct sme_chunk *last = part->chunks[i - 1];
+        const struct memlog_chunk *last = part->chunks[i - 1];
         if (last->batch_count > 0) {
             part->last_epoch = last->batches[last->batch_count - 1].leader_epoch;
         }
@@ -466,11 +468,11 @@ int sme_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_
     return STI_OK;
 }
 
-int sme_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
+int memlog_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     bool over = false;
-    struct sme_chunk *fresh =
-        offset < 0 ? NULL : sme_chunk_new(part->store, offset, CHUNK_MIN, &over);
+    struct memlog_chunk *fresh =
+        offset < 0 ? NULL : memlog_chunk_new(part->store, offset, CHUNK_MIN, &over);
     if (fresh == NULL) {
         return sti_err_set(err,
                            offset < 0 ? STI_E_INVALID_ARGUMENT
@@ -484,7 +486,7 @@ int sme_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err
     }
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = 0; i < part->chunk_count; i++) {
-        sme_chunk_unref(part->chunks[i]);
+        memlog_chunk_unref(part->chunks[i]);
     }
     part->chunks[0] = fresh;
     part->chunk_count = 1;
@@ -495,13 +497,13 @@ int sme_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err
     return STI_OK;
 }
 
-int sme_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
-                struct sti_err *err)
+int memlog_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
+                   struct sti_err *err)
 {
     int64_t from = staged->log_start, to = staged->written_end;
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
-    uint32_t first = sme_find(part, from), end = first, count = staged->chunk_count;
+    uint32_t first = memlog_find(part, from), end = first, count = staged->chunk_count;
     while (end < part->chunk_count && part->chunks[end]->base_offset < to) {
         end++;
     }
@@ -511,13 +513,13 @@ int sme_replace(struct sti_storage_partition *part, struct sti_storage_partition
                          "%s-%" PRId32 ": replace %" PRId64 " to %" PRId64
                          ": not a range of whole closed segments",
                          part->topic, part->partition, from, to);
-    } else if (!sme_chunks_grow(part, count)) {
+    } else if (!memlog_chunks_grow(part, count)) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "%s-%" PRId32 ": out of memory", part->topic,
                          part->partition);
     } else {
         for (uint32_t i = first; i < end; i++) {
             part->bytes -= part->chunks[i]->size;
-            sme_chunk_unref(part->chunks[i]);
+            memlog_chunk_unref(part->chunks[i]);
         }
         memmove(part->chunks + first + count, part->chunks + end,
                 (part->chunk_count - end) * sizeof(*part->chunks));
@@ -527,6 +529,6 @@ int sme_replace(struct sti_storage_partition *part, struct sti_storage_partition
         staged->chunk_count = 0; /* `part` owns the chunks now */
     }
     pthread_mutex_unlock(&part->mu);
-    (void)sme_close(staged, NULL);
+    (void)memlog_close(staged, NULL);
     return rc;
 }

@@ -11,23 +11,23 @@
 
 enum { CHUNK_MIN = 4096 };
 
-struct sme_blob {
-    struct sme_blob *next;
+struct memlog_blob {
+    struct memlog_blob *next;
     void *data;
     size_t len;
     char name[65];
 };
 
-void sme_part_free(struct sti_storage_partition *part)
+void memlog_part_free(struct sti_storage_partition *part)
 {
     while (part->blobs != NULL) {
-        struct sme_blob *next = part->blobs->next;
+        struct memlog_blob *next = part->blobs->next;
         free(part->blobs->data);
         free(part->blobs);
         part->blobs = next;
     }
     for (uint32_t i = 0; i < part->chunk_count; i++) {
-        sme_chunk_unref(part->chunks[i]);
+        memlog_chunk_unref(part->chunks[i]);
     }
     free(part->chunks);
     pthread_mutex_destroy(&part->mu);
@@ -35,12 +35,12 @@ void sme_part_free(struct sti_storage_partition *part)
 }
 
 /* The link that points to the partition with this name, or to NULL. @locks store->mu held */
-static struct sti_storage_partition **find_part(struct sme_store *store,
+static struct sti_storage_partition **find_part(struct memlog_store *store,
                                                 const struct sti_partition_id *id)
 {
     STI_ASSERT_LOCKED(&store->mu);
     uint32_t hash = hash32_text(HASH32_INIT, id->topic) + (uint32_t)id->partition;
-    struct sti_storage_partition **link = &store->parts[hash % SME_BUCKETS];
+    struct sti_storage_partition **link = &store->parts[hash % MEMLOG_BUCKETS];
     while (*link != NULL &&
            ((*link)->partition != id->partition || strcmp((*link)->topic, id->topic) != 0)) {
         link = &(*link)->next;
@@ -64,8 +64,8 @@ static int check_settings(const struct sti_storage_settings *settings, struct st
     return STI_OK;
 }
 
-int sme_configure(struct sti_storage_partition *part, const struct sti_storage_settings *settings,
-                  struct sti_err *err)
+int memlog_configure(struct sti_storage_partition *part,
+                     const struct sti_storage_settings *settings, struct sti_err *err)
 {
     int rc = check_settings(settings, err);
     if (rc == STI_OK) {
@@ -76,7 +76,7 @@ int sme_configure(struct sti_storage_partition *part, const struct sti_storage_s
     return rc;
 }
 
-static struct sti_storage_partition *part_new(struct sme_store *store,
+static struct sti_storage_partition *part_new(struct memlog_store *store,
                                               const struct sti_storage_open *args, bool *over)
 {
     struct sti_storage_partition *part = calloc(1, sizeof *part + strlen(args->id->topic) + 1);
@@ -90,10 +90,10 @@ static struct sti_storage_partition *part_new(struct sme_store *store,
     part->store = store;
     part->last_epoch = -1;
     pthread_mutex_init(&part->mu, NULL);
-    struct sme_chunk *first =
-        sme_chunks_grow(part, 1) ? sme_chunk_new(store, 0, CHUNK_MIN, over) : NULL;
+    struct memlog_chunk *first =
+        memlog_chunks_grow(part, 1) ? memlog_chunk_new(store, 0, CHUNK_MIN, over) : NULL;
     if (first == NULL) {
-        sme_part_free(part);
+        memlog_part_free(part);
         return NULL;
     }
     part->chunks[part->chunk_count++] = first;
@@ -108,10 +108,10 @@ static bool is_topic(const char *topic)
                len;
 }
 
-int sme_open(void *self, const struct sti_storage_open *args, struct sti_storage_partition **out,
-             struct sti_storage_state *state, struct sti_err *err)
+int memlog_open(void *self, const struct sti_storage_open *args, struct sti_storage_partition **out,
+                struct sti_storage_state *state, struct sti_err *err)
 {
-    struct sme_store *store = self;
+    struct memlog_store *store = self;
     const struct sti_partition_id *id = args->id;
     *out = NULL;
     int rc = check_settings(args->settings, err);
@@ -157,17 +157,17 @@ int sme_open(void *self, const struct sti_storage_open *args, struct sti_storage
         return sti_err_set(err, rc, "%s-%" PRId32 ": %s", id->topic, id->partition,
                            sti_status_text(rc));
     }
-    sme_state(part, state);
+    memlog_state(part, state);
     *out = part;
     return STI_OK;
 }
 
-int sme_close(struct sti_storage_partition *part, struct sti_err *err)
+int memlog_close(struct sti_storage_partition *part, struct sti_err *err)
 {
-    struct sme_store *store = part->store;
+    struct memlog_store *store = part->store;
     (void)err;
     if (part->staged) {
-        sme_part_free(part);
+        memlog_part_free(part);
         return STI_OK;
     }
     pthread_mutex_lock(&store->mu);
@@ -176,15 +176,15 @@ int sme_close(struct sti_storage_partition *part, struct sti_err *err)
     return STI_OK;
 }
 
-int sme_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
-              struct sti_storage_partition **staged, struct sti_err *err)
+int memlog_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
+                 struct sti_storage_partition **staged, struct sti_err *err)
 {
     struct sti_partition_id id = {
         .struct_size = sizeof id, .partition = part->partition, .topic = part->topic};
     const struct sti_storage_open args = {.struct_size = sizeof args, .id = &id};
     *staged = NULL;
     pthread_mutex_lock(&part->mu);
-    uint32_t first = sme_find(part, *from), end = first;
+    uint32_t first = memlog_find(part, *from), end = first;
     bool found =
         *from >= part->chunks[first]->base_offset && first + 1 < part->chunk_count && *to > *from;
     while (end + 1 < part->chunk_count && part->chunks[end]->base_offset < *to) {
@@ -209,37 +209,37 @@ int sme_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
     }
     made->settings = settings;
     made->staged = true;
-    int rc = sme_reset(made, *from, err);
+    int rc = memlog_reset(made, *from, err);
     if (rc != STI_OK) {
-        sme_part_free(made);
+        memlog_part_free(made);
         return rc;
     }
     *staged = made;
     return STI_OK;
 }
 
-void sme_state(struct sti_storage_partition *part, struct sti_storage_state *out)
+void memlog_state(struct sti_storage_partition *part, struct sti_storage_state *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     pthread_mutex_lock(&part->mu);
     state.last_epoch = part->last_epoch;
     state.log_start = part->log_start;
     state.written_end = state.synced_end = part->written_end;
-    state.max_timestamp = sme_chunk_newest(part->chunks[part->chunk_count - 1]);
+    state.max_timestamp = memlog_chunk_newest(part->chunks[part->chunk_count - 1]);
     state.bytes = part->bytes;
     state.segment_count = part->chunk_count;
     pthread_mutex_unlock(&part->mu);
     sti_result_copy(out, &state);
 }
 
-void sme_usage(struct sti_storage_partition *part, struct sti_storage_usage *out)
+void memlog_usage(struct sti_storage_partition *part, struct sti_storage_usage *out)
 {
     struct sti_storage_usage usage = {.struct_size = sizeof usage};
     pthread_mutex_lock(&part->mu);
     usage.bytes = part->bytes;
     usage.memory_bytes = sizeof *part + part->chunk_capacity * sizeof(*part->chunks);
     for (uint32_t i = 0; i < part->chunk_count; i++) {
-        const struct sme_chunk *chunk = part->chunks[i];
+        const struct memlog_chunk *chunk = part->chunks[i];
         usage.memory_bytes +=
             sizeof *chunk + chunk->capacity + chunk->batch_capacity * sizeof *chunk->batches;
     }
@@ -247,7 +247,7 @@ void sme_usage(struct sti_storage_partition *part, struct sti_storage_usage *out
     sti_result_copy(out, &usage);
 }
 
-int sme_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
+int memlog_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
 {
     pthread_mutex_lock(&part->mu);
     op->synced_end = part->written_end;
@@ -256,9 +256,9 @@ int sme_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
     return STI_OK;
 }
 
-int sme_remove(void *self, const struct sti_partition_id *id, struct sti_err *err)
+int memlog_remove(void *self, const struct sti_partition_id *id, struct sti_err *err)
 {
-    struct sme_store *store = self;
+    struct memlog_store *store = self;
     pthread_mutex_lock(&store->mu);
     struct sti_storage_partition **link = find_part(store, id);
     struct sti_storage_partition *part = *link;
@@ -275,14 +275,14 @@ int sme_remove(void *self, const struct sti_partition_id *id, struct sti_err *er
                            id->topic, id->partition);
     }
     if (part != NULL) {
-        sme_part_free(part);
+        memlog_part_free(part);
     }
     return STI_OK;
 }
 
-int sme_space(void *self, struct sti_storage_space *out, struct sti_err *err)
+int memlog_space(void *self, struct sti_storage_space *out, struct sti_err *err)
 {
-    struct sme_store *store = self;
+    struct memlog_store *store = self;
     int64_t bound = store->conf->bytes_max, used = atomic_load(&store->bytes);
     (void)err;
     const struct sti_storage_space space = {.struct_size = sizeof space,
@@ -294,14 +294,14 @@ int sme_space(void *self, struct sti_storage_space *out, struct sti_err *err)
 }
 
 /* The visitor runs under store->mu, so it must not open, close or remove a partition. */
-int sme_list(void *self, int (*visit)(void *arg, const struct sti_partition_id *id), void *arg,
-             struct sti_err *err)
+int memlog_list(void *self, int (*visit)(void *arg, const struct sti_partition_id *id), void *arg,
+                struct sti_err *err)
 {
-    struct sme_store *store = self;
+    struct memlog_store *store = self;
     int rc = STI_OK;
     (void)err;
     pthread_mutex_lock(&store->mu);
-    for (size_t i = 0; i < SME_BUCKETS; i++) {
+    for (size_t i = 0; i < MEMLOG_BUCKETS; i++) {
         for (struct sti_storage_partition *part = store->parts[i]; part != NULL && rc == STI_OK;
              part = part->next) {
             struct sti_partition_id id = {
@@ -323,14 +323,14 @@ static bool is_blob_name(const char *name)
            strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789.-") == len;
 }
 
-int sme_blob_put(struct sti_storage_partition *part, const char *name, const void *data, size_t len,
-                 struct sti_err *err)
+int memlog_blob_put(struct sti_storage_partition *part, const char *name, const void *data,
+                    size_t len, struct sti_err *err)
 {
     if (!is_blob_name(name)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%.64s\" is not a valid blob name", name);
     }
     void *copy = malloc(len + 1);
-    struct sme_blob *fresh = calloc(1, sizeof *fresh);
+    struct memlog_blob *fresh = calloc(1, sizeof *fresh);
     if (copy == NULL || fresh == NULL) {
         free(copy);
         free(fresh);
@@ -340,7 +340,7 @@ int sme_blob_put(struct sti_storage_partition *part, const char *name, const voi
         memcpy(copy, data, len);
     }
     pthread_mutex_lock(&part->mu);
-    struct sme_blob *blob = part->blobs;
+    struct memlog_blob *blob = part->blobs;
     while (blob != NULL && strcmp(blob->name, name) != 0) {
         blob = blob->next;
     }
@@ -359,8 +359,8 @@ int sme_blob_put(struct sti_storage_partition *part, const char *name, const voi
     return STI_OK;
 }
 
-int sme_blob_get(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
-                 struct sti_err *err)
+int memlog_blob_get(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
+                    struct sti_err *err)
 {
     *data = NULL;
     *len = 0;
@@ -369,7 +369,7 @@ int sme_blob_get(struct sti_storage_partition *part, const char *name, void **da
     }
     bool found = false;
     pthread_mutex_lock(&part->mu);
-    for (struct sme_blob *blob = part->blobs; blob != NULL; blob = blob->next) {
+    for (struct memlog_blob *blob = part->blobs; blob != NULL; blob = blob->next) {
         if (strcmp(blob->name, name) == 0) {
             found = true;
             *data = malloc(blob->len + 1);

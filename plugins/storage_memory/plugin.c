@@ -5,7 +5,7 @@
 #include "lib/base/option_row.h"
 #include "storage_memory.h"
 
-#define CONF struct sme_conf
+#define CONF struct memlog_conf
 static const struct sti_option *const options[] = {
     OPTION_INT(CONF, "bytes_max", bytes_max, "256M", 1048576, INT64_C(1) << 46, "bytes",
                "Memory limit for all partitions of this instance. Appends beyond it are refused."),
@@ -13,7 +13,7 @@ static const struct sti_option *const options[] = {
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    struct sme_store *store = calloc(1, sizeof *store);
+    struct memlog_store *store = calloc(1, sizeof *store);
     *self = NULL;
     if (store == NULL || (store->work = sti_work_new()) == NULL) {
         free(store);
@@ -28,7 +28,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 
 static int start(void *self, struct sti_err *err)
 {
-    struct sme_store *store = self;
+    struct memlog_store *store = self;
     char labels[128];
     (void)err;
     (void)snprintf(labels, sizeof labels, "storage=\"%.64s\"", store->host->instance);
@@ -44,12 +44,12 @@ static int start(void *self, struct sti_err *err)
 /* Free all partitions, and wait until readers have released their slices. @thread main */
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct sme_store *store = self;
-    for (size_t i = 0; i < SME_BUCKETS; i++) {
+    struct memlog_store *store = self;
+    for (size_t i = 0; i < MEMLOG_BUCKETS; i++) {
         while (store->parts[i] != NULL) {
             struct sti_storage_partition *part = store->parts[i];
             store->parts[i] = part->next;
-            sme_part_free(part);
+            memlog_part_free(part);
         }
     }
     return sti_work_wait(store->work, deadline_ms, err);
@@ -57,7 +57,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 
 static void destroy(void *self)
 {
-    struct sme_store *store = self;
+    struct memlog_store *store = self;
     sti_work_free(store->work);
     pthread_mutex_destroy(&store->mu);
     free(store);
@@ -69,28 +69,28 @@ static const struct sti_storage storage = {
               .minor = STI_STORAGE_MINOR,
               .id = STI_STORAGE_ID,
               .caps = STI_STORAGE_BLOBS | STI_STORAGE_NO_WAIT},
-    .open = sme_open,
-    .configure = sme_configure,
-    .state = sme_state,
-    .append = sme_append,
-    .read = sme_read,
-    .sync = sme_sync,
-    .offset_for_time = sme_offset_for_time,
-    .truncate = sme_truncate,
-    .trim = sme_trim,
-    .segment = sme_closed_segment,
-    .usage = sme_usage,
-    .close = sme_close,
-    .remove = sme_remove,
-    .list = sme_list,
-    .blob_put = sme_blob_put,
-    .blob_get = sme_blob_get,
-    .space = sme_space,
-    .headers = sme_headers,
-    .reset = sme_reset,
-    .stage = sme_stage,
-    .replace = sme_replace,
-    .roll = sme_roll,
+    .open = memlog_open,
+    .configure = memlog_configure,
+    .state = memlog_state,
+    .append = memlog_append,
+    .read = memlog_read,
+    .sync = memlog_sync,
+    .offset_for_time = memlog_offset_for_time,
+    .truncate = memlog_truncate,
+    .trim = memlog_trim,
+    .segment = memlog_closed_segment,
+    .usage = memlog_usage,
+    .close = memlog_close,
+    .remove = memlog_remove,
+    .list = memlog_list,
+    .blob_put = memlog_blob_put,
+    .blob_get = memlog_blob_get,
+    .space = memlog_space,
+    .headers = memlog_headers,
+    .reset = memlog_reset,
+    .stage = memlog_stage,
+    .replace = memlog_replace,
+    .roll = memlog_roll,
 };
 static const struct sti_iface *const provides[] = {&storage.iface, NULL};
 static const struct sti_lifecycle lifecycle = {.struct_size = sizeof(struct sti_lifecycle),
@@ -110,7 +110,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .license = "Apache-2.0",
     .summary = "Partitions in memory, lost when the process ends.",
     .options = options,
-    .conf_size = sizeof(struct sme_conf),
+    .conf_size = sizeof(struct memlog_conf),
     .provides = provides,
     .life = &lifecycle,
 };

@@ -19,9 +19,9 @@ static bool ends_with(const char *text, const char *suffix)
 static bool name_ok(const char *name)
 {
     static const char *const taken[] = {STI_FILE_META, STI_FILE_RECOVERY, STI_FILE_LOG_START,
-                                        STI_FILE_DAMAGE, SMM_FILE_SYNC_FAILED};
+                                        STI_FILE_DAMAGE, SEGLOG_FILE_SYNC_FAILED};
     static const char *const suffixes[] = {".log",  ".index", ".timeindex",
-                                           ".swap", ".tmp",   SMM_START_SUFFIX};
+                                           ".swap", ".tmp",   SEGLOG_START_SUFFIX};
     size_t len = strlen(name);
     if (len < 1 || len > BLOB_NAME_MAX || name[0] == '.' ||
         strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789.-") != len) {
@@ -40,25 +40,25 @@ static bool name_ok(const char *name)
     return true;
 }
 
-int smm_blob_put(struct sti_storage_partition *part, const char *name, const void *data, size_t len,
-                 struct sti_err *err)
+int seglog_blob_put(struct sti_storage_partition *part, const char *name, const void *data,
+                    size_t len, struct sti_err *err)
 {
     if (!name_ok(name) || len > BLOB_BYTES_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: \"%.64s\" is not a valid blob name",
                            part->name, name);
     }
     pthread_mutex_lock(&part->side_mu);
-    int dir_fd = smm_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     int rc = dir_fd < 0 ? errno : sti_file_replace(dir_fd, name, data, len, true);
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     pthread_mutex_unlock(&part->side_mu);
     return rc == 0 ? STI_OK
                    : sti_err_set(err, sti_errno_status(rc), "%s: write blob %s: %s", part->name,
                                  name, strerror(rc));
 }
 
-int smm_blob_get(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
-                 struct sti_err *err)
+int seglog_blob_get(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
+                    struct sti_err *err)
 {
     char *text = NULL;
     *data = NULL;
@@ -67,9 +67,9 @@ int smm_blob_get(struct sti_storage_partition *part, const char *name, void **da
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: \"%.64s\" is not a valid blob name",
                            part->name, name);
     }
-    int dir_fd = smm_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     int rc = dir_fd < 0 ? errno : sti_file_read(dir_fd, name, BLOB_BYTES_MAX, &text, len);
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     *data = text;
     return rc == 0 ? STI_OK
                    : sti_err_set(err,

@@ -14,33 +14,33 @@
 
 #include "storage_mmap.h"
 
-void smm_fd_close(int fd)
+void seglog_fd_close(int fd)
 {
     if (fd >= 0) {
         (void)close(fd);
     }
 }
 
-DIR *smm_dir_list(int dir_fd, const char *name)
+DIR *seglog_dir_list(int dir_fd, const char *name)
 {
     int fd = openat(dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     if (dir == NULL) {
         int saved = errno;
-        smm_fd_close(fd);
+        seglog_fd_close(fd);
         errno = saved;
     }
     return dir;
 }
 
-int smm_meta_write(int dir_fd, const uint8_t topic_id[16])
+int seglog_meta_write(int dir_fd, const uint8_t topic_id[16])
 {
     char text[80];
     int n = sti_meta_format(text, sizeof text, topic_id);
     return sti_file_replace(dir_fd, STI_FILE_META, text, (size_t)n, true);
 }
 
-int smm_meta_read(int dir_fd, uint8_t topic_id[16])
+int seglog_meta_read(int dir_fd, uint8_t topic_id[16])
 {
     char *text;
     size_t len;
@@ -57,10 +57,10 @@ int smm_meta_read(int dir_fd, uint8_t topic_id[16])
 static struct sti_log_segment describe(const struct sti_storage_partition *part, uint32_t i)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    const struct smm_segment *seg = part->segs[i];
+    const struct seglog_segment *seg = part->segs[i];
     bool active = i + 1 == part->seg_count;
     return (struct sti_log_segment){.base_offset = seg->base_offset,
-                                    .end_offset = smm_segment_end(part, i),
+                                    .end_offset = seglog_segment_end(part, i),
                                     .max_timestamp =
                                         active ? part->index.max_timestamp : seg->max_timestamp,
                                     .size = seg->size,
@@ -89,19 +89,19 @@ static bool checkpoint_equals(int dir_fd, const char *text, size_t len)
 static int checkpoint_store(const struct sti_storage_partition *part, const char *text, size_t len,
                             bool clean, bool durable)
 {
-    int dir_fd = smm_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     if (dir_fd < 0) {
         return errno;
     }
 
     bool unchanged = clean && checkpoint_equals(dir_fd, text, len);
     int rc = unchanged ? 0 : sti_file_replace(dir_fd, STI_FILE_RECOVERY, text, len, durable);
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     return rc;
 }
 
-int smm_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end, bool clean,
-                         bool durable)
+int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end, bool clean,
+                            bool durable)
 {
     struct sti_recovery_point point = {.clean = clean, .has_log = true};
     memcpy(point.boot_id, part->store->boot_id, sizeof point.boot_id);
@@ -136,8 +136,8 @@ int smm_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end,
     return rc;
 }
 
-void smm_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
-                         struct sti_log_segment **segments)
+void seglog_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
+                            struct sti_log_segment **segments)
 {
     char *text;
     size_t len, at;
@@ -157,14 +157,14 @@ void smm_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
     free(text);
 }
 
-int smm_offset_write(int dir_fd, const char *name, int64_t offset)
+int seglog_offset_write(int dir_fd, const char *name, int64_t offset)
 {
     char text[40];
     int n = sti_offset_format(text, sizeof text, offset);
     return sti_file_replace(dir_fd, name, text, (size_t)n, true);
 }
 
-bool smm_offset_read(int dir_fd, const char *name, int64_t *offset)
+bool seglog_offset_read(int dir_fd, const char *name, int64_t *offset)
 {
     char *text;
     size_t len;

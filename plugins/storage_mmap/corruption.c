@@ -23,18 +23,18 @@ enum { CHECK_BUF = 64 * 1024 };
 /* Insert a range, sorted by offset.
  * @return false if it is known already, or memory has run out
  * @locks part->mu held */
-static bool add_range(struct sti_storage_partition *part, const struct smm_damage *range)
+static bool add_range(struct sti_storage_partition *part, const struct seglog_damage *range)
 {
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t at = 0;
     for (uint32_t i = 0; i < part->damage_count; i++) {
-        const struct smm_damage *d = &part->damage[i];
+        const struct seglog_damage *d = &part->damage[i];
         if (d->base_offset == range->base_offset && d->from_pos == range->from_pos) {
             return false;
         }
         at += d->from_offset <= range->from_offset ? 1 : 0;
     }
-    struct smm_damage *grown =
+    struct seglog_damage *grown =
         realloc(part->damage, (part->damage_count + 1) * sizeof(*part->damage));
     if (grown == NULL) {
         return false;
@@ -47,7 +47,7 @@ static bool add_range(struct sti_storage_partition *part, const struct smm_damag
     return true;
 }
 
-void smm_damage_drop(struct sti_storage_partition *part, int64_t from, int64_t to)
+void seglog_damage_drop(struct sti_storage_partition *part, int64_t from, int64_t to)
 {
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t kept = 0;
@@ -64,7 +64,7 @@ void smm_damage_drop(struct sti_storage_partition *part, int64_t from, int64_t t
     }
 }
 
-int smm_damage(struct sti_storage_partition *part, int64_t *from, int64_t *to)
+int seglog_damage(struct sti_storage_partition *part, int64_t *from, int64_t *to)
 {
     pthread_mutex_lock(&part->mu);
     bool found = part->damage_count > 0;
@@ -76,8 +76,8 @@ int smm_damage(struct sti_storage_partition *part, int64_t *from, int64_t *to)
     return found ? STI_OK : STI_E_NOT_FOUND;
 }
 
-bool smm_damage_skip(struct sti_storage_partition *part, int64_t base_offset, uint32_t *pos,
-                     int64_t *next_offset)
+bool seglog_damage_skip(struct sti_storage_partition *part, int64_t base_offset, uint32_t *pos,
+                        int64_t *next_offset)
 {
     bool skipped = false;
     if (!part->damaged) {
@@ -85,7 +85,7 @@ bool smm_damage_skip(struct sti_storage_partition *part, int64_t base_offset, ui
     }
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = 0; i < part->damage_count; i++) {
-        const struct smm_damage *d = &part->damage[i];
+        const struct seglog_damage *d = &part->damage[i];
         if (d->base_offset == base_offset && d->from_pos == *pos && d->to_pos > *pos) {
             *pos = d->to_pos;
             *next_offset = d->to_offset;
@@ -98,7 +98,7 @@ bool smm_damage_skip(struct sti_storage_partition *part, int64_t base_offset, ui
 
 /* ---- the file ------------------------------------------------------------------------------ */
 
-void smm_damage_save(struct sti_storage_partition *part)
+void seglog_damage_save(struct sti_storage_partition *part)
 {
     char *text = malloc(STI_DAMAGE_FILE_MAX);
     size_t len = 0;
@@ -108,7 +108,7 @@ void smm_damage_save(struct sti_storage_partition *part)
     uint32_t count = MIN(part->damage_count, STI_DAMAGE_RANGES_MAX);
     if (rc == 0 && count > 0) {
         for (uint32_t i = 0; i < count; i++) {
-            const struct smm_damage *d = &part->damage[i];
+            const struct seglog_damage *d = &part->damage[i];
             const struct sti_damage_range line = {.base_offset = d->base_offset,
                                                   .from_offset = d->from_offset,
                                                   .to_offset = d->to_offset,
@@ -120,7 +120,7 @@ void smm_damage_save(struct sti_storage_partition *part)
         (void)sti_damage_put(text, STI_DAMAGE_FILE_MAX, &len, NULL);
     }
     pthread_mutex_unlock(&part->mu);
-    int dir_fd = rc == 0 ? smm_part_dir(part) : -1;
+    int dir_fd = rc == 0 ? seglog_part_dir(part) : -1;
     if (rc == 0 && dir_fd < 0) {
         rc = errno;
     } else if (rc == 0 && count > 0) {
@@ -128,7 +128,7 @@ void smm_damage_save(struct sti_storage_partition *part)
     } else if (rc == 0 && unlinkat(dir_fd, STI_FILE_DAMAGE, 0) != 0 && errno != ENOENT) {
         rc = errno;
     }
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     pthread_mutex_unlock(&part->side_mu);
     free(text);
     if (rc != 0) {
@@ -140,12 +140,12 @@ void smm_damage_save(struct sti_storage_partition *part)
 }
 
 /* The CRC of the bytes of a range; 0 if they cannot be read. */
-static uint32_t fingerprint(const struct smm_damage *range, int fd, uint8_t *buf)
+static uint32_t fingerprint(const struct seglog_damage *range, int fd, uint8_t *buf)
 {
     uint32_t crc = 0;
     for (uint32_t pos = range->from_pos; pos < range->to_pos;) {
         size_t got, want = MIN(range->to_pos - pos, (uint32_t)CHECK_BUF);
-        if (smm_pread(fd, buf, want, pos, false, &got) != 0 || got == 0) {
+        if (seglog_pread(fd, buf, want, pos, false, &got) != 0 || got == 0) {
             return 0;
         }
         crc = sti_crc32c(crc, buf, got);
@@ -155,38 +155,38 @@ static uint32_t fingerprint(const struct smm_damage *range, int fd, uint8_t *buf
 }
 
 /* True if the bytes of the range have changed, and are now valid batches for all its offsets. */
-static bool is_repaired(struct sti_storage_partition *part, const struct smm_segment *seg,
-                        const struct smm_damage *range)
+static bool is_repaired(struct sti_storage_partition *part, const struct seglog_segment *seg,
+                        const struct seglog_damage *range)
 {
-    struct smm_file *file;
+    struct seglog_file *file;
     struct sti_log_walk walk;
     struct sti_batch_header header;
     uint8_t *buf = malloc(CHECK_BUF);
     uint64_t pos = range->from_pos;
     int64_t next = range->from_offset;
     if (buf == NULL ||
-        smm_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) != STI_OK) {
+        seglog_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) != STI_OK) {
         free(buf);
         return false;
     }
-    sti_log_walk_init(&walk, smm_fd_read, &file->log_fd, buf, CHECK_BUF, seg->size);
+    sti_log_walk_init(&walk, seglog_fd_read, &file->log_fd, buf, CHECK_BUF, seg->size);
     bool same = range->crc != 0 && fingerprint(range, file->log_fd, buf) == range->crc;
     while (!same && pos < range->to_pos &&
            sti_log_walk_prove(&walk, pos, &header, NULL) == STI_OK &&
-           smm_follows(&next, header.base_offset, sti_batch_last_offset(&header))) {
+           seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header))) {
         pos += header.total_len;
     }
-    smm_file_unref(file);
+    seglog_file_unref(file);
     free(buf);
     return pos == range->to_pos && next == range->to_offset;
 }
 
 /* Check a stored range again, and record it if it is still corrupted.
  * @return false if it has been deleted or restored */
-static bool restore_range(struct sti_storage_partition *part, struct smm_damage range)
+static bool restore_range(struct sti_storage_partition *part, struct seglog_damage range)
 {
-    uint32_t i = smm_segment_find(part, range.from_offset);
-    const struct smm_segment *seg = part->segs[i];
+    uint32_t i = seglog_segment_find(part, range.from_offset);
+    const struct seglog_segment *seg = part->segs[i];
     if (range.to_offset <= part->log_start || range.from_offset >= part->written_end ||
         range.from_offset < seg->base_offset) {
         return false;
@@ -207,12 +207,12 @@ static bool restore_range(struct sti_storage_partition *part, struct smm_damage 
     bool added = add_range(part, &range);
     pthread_mutex_unlock(&part->mu);
     if (added) {
-        smm_damage_log(part, &range);
+        seglog_damage_log(part, &range);
     }
     return true;
 }
 
-void smm_damage_load(struct sti_storage_partition *part, int dir_fd)
+void seglog_damage_load(struct sti_storage_partition *part, int dir_fd)
 {
     char *text;
     size_t len;
@@ -224,24 +224,24 @@ void smm_damage_load(struct sti_storage_partition *part, int dir_fd)
     size_t at = 0;
     int rc;
     while ((rc = sti_damage_next(text, len, &at, &line, NULL)) == STI_OK) {
-        struct smm_damage range = {.base_offset = line.base_offset,
-                                   .from_offset = line.from_offset,
-                                   .to_offset = line.to_offset,
-                                   .from_pos = line.from_pos,
-                                   .to_pos = line.to_pos,
-                                   .crc = line.crc};
+        struct seglog_damage range = {.base_offset = line.base_offset,
+                                      .from_offset = line.from_offset,
+                                      .to_offset = line.to_offset,
+                                      .from_pos = line.from_pos,
+                                      .to_pos = line.to_pos,
+                                      .crc = line.crc};
         stale = !restore_range(part, range) || stale;
     }
     free(text);
     if (rc != STI_E_END || stale) {
-        smm_damage_save(part);
+        seglog_damage_save(part);
     }
 }
 
 /* ---- reporting ------------------------------------------------------------------------------ */
 
-void smm_damage_text(const struct sti_storage_partition *part, const struct smm_damage *range,
-                     struct sti_err *err)
+void seglog_damage_text(const struct sti_storage_partition *part, const struct seglog_damage *range,
+                        struct sti_err *err)
 {
     int64_t last = range->to_offset - 1;
     if (range->from_pos < range->to_pos) {
@@ -265,7 +265,7 @@ void smm_damage_text(const struct sti_storage_partition *part, const struct smm_
     }
 }
 
-void smm_damage_log(struct sti_storage_partition *part, const struct smm_damage *range)
+void seglog_damage_log(struct sti_storage_partition *part, const struct seglog_damage *range)
 {
     sti_metric_add(part->store->metrics.damaged, 1);
     sti_log(part->store->host, STI_LOG_ERROR, "log_damaged",
@@ -275,25 +275,25 @@ void smm_damage_log(struct sti_storage_partition *part, const struct smm_damage 
             STI_F_INT("to_offset", range->to_offset));
 }
 
-bool smm_damage_found(struct sti_storage_partition *part, uint64_t serial, int fd,
-                      const struct smm_damage *range)
+bool seglog_damage_found(struct sti_storage_partition *part, uint64_t serial, int fd,
+                         const struct seglog_damage *range)
 {
     struct sti_err err;
-    struct smm_damage stored = *range;
+    struct seglog_damage stored = *range;
     uint8_t *buf = malloc(CHECK_BUF);
     stored.crc = buf == NULL || fd < 0 ? 0 : fingerprint(range, fd, buf);
     free(buf);
     pthread_mutex_lock(&part->mu);
-    uint32_t i = smm_segment_find(part, range->base_offset);
+    uint32_t i = seglog_segment_find(part, range->base_offset);
     bool added = part->segs[i]->serial == serial && !part->poisoned &&
                  range->to_offset > part->log_start && add_range(part, &stored);
     pthread_mutex_unlock(&part->mu);
     if (!added) {
         return false; /* known already, deleted meanwhile, or poisoned */
     }
-    smm_damage_save(part);
-    smm_damage_log(part, range);
-    smm_damage_text(part, range, &err);
+    seglog_damage_save(part);
+    seglog_damage_log(part, range);
+    seglog_damage_text(part, range, &err);
     if (part->events != NULL && STI_HAS(part->events, damaged)) {
         part->events->damaged(part->events_ctx, &err);
     }

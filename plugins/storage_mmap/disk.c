@@ -16,7 +16,7 @@
 
 enum { PROBE_PERIOD_US = 900000, HUNG_PERIODS = 10 };
 
-int smm_disk_check_present(const struct smm_store *store, struct sti_err *err)
+int seglog_disk_check_present(const struct seglog_store *store, struct sti_err *err)
 {
     if (!store->missing) {
         return STI_OK;
@@ -29,14 +29,14 @@ int smm_disk_check_present(const struct smm_store *store, struct sti_err *err)
 
 static void probe_run(struct sti_task *task)
 {
-    struct smm_store *store = STI_CONTAINER_OF(task, struct smm_store, probe.task);
+    struct seglog_store *store = STI_CONTAINER_OF(task, struct seglog_store, probe.task);
 
-    store->probe.error = smm_folder_probe(store->dir_fd);
+    store->probe.error = seglog_folder_probe(store->dir_fd);
     store->probe.periods = 0;
     sti_work_end(store->work);
 }
 
-static void probe_if_due(struct smm_store *store)
+static void probe_if_due(struct seglog_store *store)
 {
     uint64_t now_us = sti_now_us(store->host);
     uint64_t due_us = store->probe.due_us;
@@ -52,11 +52,11 @@ static void probe_if_due(struct smm_store *store)
     }
 }
 
-int smm_disk_check(struct smm_store *store, struct sti_err *err)
+int seglog_disk_check(struct seglog_store *store, struct sti_err *err)
 {
     const char *instance = store->host->instance;
     if (store->missing) {
-        return smm_disk_check_present(store, err);
+        return seglog_disk_check_present(store, err);
     }
 
     int error = 0;
@@ -87,9 +87,9 @@ struct queued_read {
 static void read_run(struct sti_task *task)
 {
     struct queued_read *queued = STI_CONTAINER_OF(task, struct queued_read, entry.task);
-    struct smm_store *store = queued->part->store;
+    struct seglog_store *store = queued->part->store;
 
-    int rc = smm_read(queued->part, queued->op);
+    int rc = seglog_read(queued->part, queued->op);
     STI_ASSERT(rc == STI_OK); /* errors go to `done` */
     (void)rc;
 
@@ -98,16 +98,16 @@ static void read_run(struct sti_task *task)
     sti_work_end(store->work);
 }
 
-int smm_disk_read(struct sti_storage_partition *part, struct sti_storage_read *op)
+int seglog_disk_read(struct sti_storage_partition *part, struct sti_storage_read *op)
 {
-    struct smm_store *store = part->store;
+    struct seglog_store *store = part->store;
     if (!store->separate || (op->flags & STI_READ_NO_WAIT) != 0) {
-        return smm_read(part, op);
+        return seglog_read(part, op);
     }
 
     struct queued_read *queued = malloc(sizeof *queued);
     if (queued == NULL) {
-        return smm_read(part, op);
+        return seglog_read(part, op);
     }
 
     *queued = (struct queued_read){.entry.task.run = read_run, .part = part, .op = op};

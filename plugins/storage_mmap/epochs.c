@@ -10,13 +10,13 @@
 
 enum { EPOCHS_FILE_MAX = 16 << 20 };
 
-void smm_epochs_read(int dir_fd, struct smm_epochs *out)
+void seglog_epochs_read(int dir_fd, struct seglog_epochs *out)
 {
     struct sti_epoch_entry entry, *grown;
     char *text;
     size_t len, at = 0;
     uint32_t capacity = 0;
-    *out = (struct smm_epochs){0};
+    *out = (struct seglog_epochs){0};
     if (sti_file_read(dir_fd, STI_FILE_EPOCHS, EPOCHS_FILE_MAX, &text, &len) != 0) {
         return;
     }
@@ -40,17 +40,17 @@ void smm_epochs_read(int dir_fd, struct smm_epochs *out)
     }
     free(text);
     if (rc != STI_E_END) {
-        smm_epochs_free(out);
+        seglog_epochs_free(out);
     }
 }
 
-void smm_epochs_free(struct smm_epochs *epochs)
+void seglog_epochs_free(struct seglog_epochs *epochs)
 {
     free(epochs->rows);
-    *epochs = (struct smm_epochs){0};
+    *epochs = (struct seglog_epochs){0};
 }
 
-const struct sti_epoch_entry *smm_epochs_at(const struct smm_epochs *epochs, int64_t offset)
+const struct sti_epoch_entry *seglog_epochs_at(const struct seglog_epochs *epochs, int64_t offset)
 {
     uint32_t low = 0, high = epochs->count; /* the entries before low start at or below `offset` */
     while (low < high) {
@@ -64,8 +64,8 @@ const struct sti_epoch_entry *smm_epochs_at(const struct smm_epochs *epochs, int
     return low == 0 ? NULL : &epochs->rows[low - 1];
 }
 
-bool smm_epochs_may_begin(const struct smm_epochs *epochs, int32_t epoch, int64_t offset,
-                          int32_t epoch_end)
+bool seglog_epochs_may_begin(const struct seglog_epochs *epochs, int32_t epoch, int64_t offset,
+                             int32_t epoch_end)
 {
     bool found =
         epochs->count == 0 || (epoch > epochs->rows[epochs->count - 1].epoch && epoch < epoch_end);

@@ -42,12 +42,12 @@ enum {
 
 static _Thread_local uint64_t copied_bytes;
 
-uint64_t smm_pread_total(void)
+uint64_t seglog_pread_total(void)
 {
     return copied_bytes;
 }
 
-int smm_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_t *got)
+int seglog_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_t *got)
 {
     *got = 0;
     int fault = STI_FAULT("file.pread");
@@ -73,17 +73,17 @@ int smm_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_t *
     return 0;
 }
 
-int smm_fd_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
+int seglog_fd_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
-    return smm_pread(*(const int *)ctx, buf, len, pos, false, got);
+    return seglog_pread(*(const int *)ctx, buf, len, pos, false, got);
 }
 
 /* ---- references ---------------------------------------------------------------------------- */
 
 static void file_close(struct sti_task *task)
 {
-    struct smm_file *file = STI_CONTAINER_OF(task, struct smm_file, task);
-    struct smm_store *store = file->store;
+    struct seglog_file *file = STI_CONTAINER_OF(task, struct seglog_file, task);
+    struct seglog_store *store = file->store;
     uint8_t *map = atomic_load(&file->map);
     if (map != NULL) {
         (void)munmap(map, file->map_len);
@@ -91,19 +91,19 @@ static void file_close(struct sti_task *task)
         sti_metric_sub(store->metrics.maps, 1);
     }
     (void)close(file->log_fd);
-    smm_fd_close(file->index_fd);
+    seglog_fd_close(file->index_fd);
     sti_metric_sub(store->metrics.open_files, 1);
     free(file);
     sti_work_end(store->work);
 }
 
-struct smm_file *smm_file_ref(struct smm_file *file)
+struct seglog_file *seglog_file_ref(struct seglog_file *file)
 {
     sti_shared_ref(&file->shared);
     return file;
 }
 
-void smm_file_unref(struct smm_file *file)
+void seglog_file_unref(struct seglog_file *file)
 {
     if (file != NULL) {
         sti_shared_unref(&file->shared);
@@ -112,7 +112,7 @@ void smm_file_unref(struct smm_file *file)
 
 static void file_on_last_unref(struct sti_shared *shared)
 {
-    struct smm_file *file = STI_CONTAINER_OF(shared, struct smm_file, shared);
+    struct seglog_file *file = STI_CONTAINER_OF(shared, struct seglog_file, shared);
     if (file->released) {
         sti_metric_sub(file->store->metrics.held_files, 1);
     }
@@ -121,7 +121,7 @@ static void file_on_last_unref(struct sti_shared *shared)
 
 static void lender_ref(struct sti_slice_owner *owner)
 {
-    struct smm_file *file = smm_file_ref(STI_CONTAINER_OF(owner, struct smm_file, lender));
+    struct seglog_file *file = seglog_file_ref(STI_CONTAINER_OF(owner, struct seglog_file, lender));
     if (atomic_fetch_add(&file->slice_count, 1) == 0) {
         atomic_fetch_add(&file->store->lent_count, 1);
     }
@@ -129,22 +129,22 @@ static void lender_ref(struct sti_slice_owner *owner)
 
 static void lender_unref(struct sti_slice_owner *owner)
 {
-    struct smm_file *file = STI_CONTAINER_OF(owner, struct smm_file, lender);
+    struct seglog_file *file = STI_CONTAINER_OF(owner, struct seglog_file, lender);
     if (atomic_fetch_sub(&file->slice_count, 1) == 1) {
         atomic_fetch_sub(&file->store->lent_count, 1);
     }
-    smm_file_unref(file);
+    seglog_file_unref(file);
 }
 
-struct sti_slice_owner *smm_file_lend(struct smm_file *file)
+struct sti_slice_owner *seglog_file_lend(struct seglog_file *file)
 {
     lender_ref(&file->lender);
     return &file->lender;
 }
 
-bool smm_file_may_lend(const struct smm_file *file)
+bool seglog_file_may_lend(const struct seglog_file *file)
 {
-    const struct smm_store *store = file->store;
+    const struct seglog_store *store = file->store;
     int64_t fit =
         descriptors_segments_min(&store->descriptors) / 2; /* each may have its index open */
     int64_t most = MIN(MAX(fit, FILES_MIN), 2 * store->conf->max_open_files);
@@ -164,7 +164,7 @@ static bool lock_log(int fd, short type)
     return rc == 0;
 }
 
-bool smm_file_is_unshared(const struct smm_segment *seg, struct smm_file *file)
+bool seglog_file_is_unshared(const struct seglog_segment *seg, struct seglog_file *file)
 {
     if (seg->file != file || sti_shared_refs(&file->shared) != 2 ||
         !lock_log(file->log_fd, F_WRLCK)) {
@@ -173,9 +173,10 @@ bool smm_file_is_unshared(const struct smm_segment *seg, struct smm_file *file)
     return lock_log(file->log_fd, F_RDLCK);
 }
 
-struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, uint32_t size_max)
+struct seglog_file *seglog_file_new(struct sti_storage_partition *part, int log_fd,
+                                    uint32_t size_max)
 {
-    struct smm_file *file = lock_log(log_fd, F_RDLCK) ? calloc(1, sizeof *file) : NULL;
+    struct seglog_file *file = lock_log(log_fd, F_RDLCK) ? calloc(1, sizeof *file) : NULL;
     if (file == NULL) {
         return NULL;
     }
@@ -196,7 +197,7 @@ struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, ui
 /* ---- the list of open files ---------------------------------------------------------------- */
 
 /* Insert or move a file at the front of the LRU list. @locks files_mu held */
-static void lru_touch(struct smm_store *store, struct smm_file *file)
+static void lru_touch(struct seglog_store *store, struct seglog_file *file)
 {
     STI_ASSERT_LOCKED(&store->files_mu);
     file->queued_us = atomic_load_explicit(&file->used_us, memory_order_relaxed);
@@ -205,13 +206,13 @@ static void lru_touch(struct smm_store *store, struct smm_file *file)
 }
 
 /* The file before `node` in the LRU list, or NULL. */
-static struct smm_file *lru_prev(const struct smm_store *store, const struct list_node *node)
+static struct seglog_file *lru_prev(const struct seglog_store *store, const struct list_node *node)
 {
-    return LIST_OBJECT(list_prev(&store->files, node), struct smm_file, node);
+    return LIST_OBJECT(list_prev(&store->files, node), struct seglog_file, node);
 }
 
 /* Remove a file from the LRU list, if it is in it. @locks files_mu held */
-static void lru_remove(struct smm_file *file)
+static void lru_remove(struct seglog_file *file)
 {
     STI_ASSERT_LOCKED(&file->store->files_mu);
     if (file->part != NULL) {
@@ -225,49 +226,49 @@ static void lru_remove(struct smm_file *file)
     }
 }
 
-struct smm_file *smm_file_detach(struct smm_segment *seg)
+struct seglog_file *seglog_file_detach(struct seglog_segment *seg)
 {
-    struct smm_file *file = seg->file;
+    struct seglog_file *file = seg->file;
     seg->file = NULL;
     if (file != NULL) {
         file->seg = NULL;
-        smm_tail_free(file);
+        seglog_tail_free(file);
     }
     return file;
 }
 
-void smm_file_release(struct smm_file *file)
+void seglog_file_release(struct seglog_file *file)
 {
     if (file != NULL) {
         pthread_mutex_lock(&file->store->files_mu);
         lru_remove(file);
         pthread_mutex_unlock(&file->store->files_mu);
-        smm_file_unref(file);
+        seglog_file_unref(file);
     }
 }
 
-void smm_file_drop(struct sti_storage_partition *part, struct smm_segment *seg)
+void seglog_file_drop(struct sti_storage_partition *part, struct seglog_segment *seg)
 {
     pthread_mutex_lock(&part->mu);
-    struct smm_file *file = smm_file_detach(seg);
+    struct seglog_file *file = seglog_file_detach(seg);
     pthread_mutex_unlock(&part->mu);
-    smm_file_release(file);
+    seglog_file_release(file);
 }
 
 /* Detach a file and move it to `evicted`, unless it is pinned or detached already. If write_mu is
  * free, it stays locked until release_evicted has freed what the segment no longer needs.
  * @return true if the file was evicted
  * @locks files_mu held */
-static bool evict_one(struct smm_file *file, struct list *evicted)
+static bool evict_one(struct seglog_file *file, struct list *evicted)
 {
     STI_ASSERT_LOCKED(&file->store->files_mu);
     struct sti_storage_partition *part = file->part;
     bool writer = pthread_mutex_trylock(&part->write_mu) == 0;
-    struct smm_file *gone = NULL;
+    struct seglog_file *gone = NULL;
     pthread_mutex_lock(&part->mu);
-    struct smm_segment *seg = file->seg;
+    struct seglog_segment *seg = file->seg;
     if (seg != NULL && !seg->pinned) {
-        gone = smm_file_detach(seg);
+        gone = seglog_file_detach(seg);
     }
     pthread_mutex_unlock(&part->mu);
     if (gone != NULL) {
@@ -275,7 +276,7 @@ static bool evict_one(struct smm_file *file, struct list *evicted)
         list_push_front(evicted, &gone->node);
     }
     if (writer && gone != NULL && atomic_load(&part->opened) &&
-        (seg->reserved_end > seg->write_size || seg == smm_segment_active(part))) {
+        (seg->reserved_end > seg->write_size || seg == seglog_segment_active(part))) {
         gone->unreserve_seg = seg; /* write_mu keeps both alive */
         gone->unreserve_part = part;
     } else if (writer) {
@@ -288,16 +289,16 @@ static bool evict_one(struct smm_file *file, struct list *evicted)
  * @locks files_mu not held */
 static void release_evicted(struct list *evicted)
 {
-    LIST_FOR_EACH_SAFE (file, evicted, struct smm_file, node) {
+    LIST_FOR_EACH_SAFE (file, evicted, struct seglog_file, node) {
         list_remove(&file->node);
         if (file->unreserve_part != NULL) {
-            smm_segment_unreserve(file->unreserve_seg, file->log_fd);
-            smm_index_shrink(file->unreserve_part);
+            seglog_segment_unreserve(file->unreserve_seg, file->log_fd);
+            seglog_index_shrink(file->unreserve_part);
             pthread_mutex_unlock(&file->unreserve_part->write_mu);
         }
 
         if (sti_shared_refs(&file->shared) > 1) {
-            smm_file_unref(file);
+            seglog_file_unref(file);
             continue;
         }
 
@@ -310,7 +311,7 @@ static void release_evicted(struct list *evicted)
 
 /* The cost of evicting a file. A dirty file could lose a write error with its inode. A file that
  * readers use would stay open anyway. */
-static unsigned victim_cost(struct smm_file *file)
+static unsigned victim_cost(struct seglog_file *file)
 {
     bool dirty = atomic_load_explicit(&file->dirty, memory_order_relaxed);
     bool held = sti_shared_refs(&file->shared) > 1;
@@ -320,15 +321,15 @@ static unsigned victim_cost(struct smm_file *file)
 /* Choose the cheapest file at the old end of the LRU list; among equals, the least recently used.
  * Files that were used since their insertion move to the front.
  * @locks files_mu held */
-static struct smm_file *pick_victim(struct smm_store *store, const struct smm_file *keep)
+static struct seglog_file *pick_victim(struct seglog_store *store, const struct seglog_file *keep)
 {
     STI_ASSERT_LOCKED(&store->files_mu);
-    struct smm_file *victim = NULL,
-                    *file = LIST_OBJECT(list_last(&store->files), struct smm_file, node);
+    struct seglog_file *victim = NULL,
+                       *file = LIST_OBJECT(list_last(&store->files), struct seglog_file, node);
     uint64_t victim_us = 0;
     unsigned lowest_cost = 0;
     for (unsigned scanned = 0; file != NULL && scanned < VICTIM_SCAN_MAX; scanned++) {
-        struct smm_file *before = lru_prev(store, &file->node);
+        struct seglog_file *before = lru_prev(store, &file->node);
         uint64_t used_us = atomic_load_explicit(&file->used_us, memory_order_relaxed);
         unsigned cost = victim_cost(file);
         if (file != keep && (victim == NULL || cost < lowest_cost ||
@@ -348,7 +349,7 @@ static struct smm_file *pick_victim(struct smm_store *store, const struct smm_fi
 /* True if the instance must close a file. Of several instances, those with more than an equal part
  * close theirs first.
  * @locks files_mu held */
-static bool has_excess(const struct smm_store *store)
+static bool has_excess(const struct seglog_store *store)
 {
     const struct sti_host *host = store->host;
     const struct descriptors *all = &store->descriptors;
@@ -368,11 +369,11 @@ static bool has_excess(const struct smm_store *store)
 
 /* If `victim` is an active segment, tell `streamit doctor` which limit closes it.
  * @locks files_mu held */
-static void report_crowded(struct smm_store *store, const struct smm_file *victim)
+static void report_crowded(struct seglog_store *store, const struct seglog_file *victim)
 {
     char limit[128], detail[256];
     pthread_mutex_lock(&victim->part->mu);
-    bool active = victim->part->opened && victim->seg == smm_segment_active(victim->part);
+    bool active = victim->part->opened && victim->seg == seglog_segment_active(victim->part);
     pthread_mutex_unlock(&victim->part->mu);
     if (!active) {
         return;
@@ -396,12 +397,12 @@ static void report_crowded(struct smm_store *store, const struct smm_file *victi
 /* Evict up to SWEEP_MAX files other than `keep`, until the limits are met.
  * @return the number of evicted files
  * @locks files_mu held */
-static unsigned evict_excess(struct smm_store *store, const struct smm_file *keep,
+static unsigned evict_excess(struct seglog_store *store, const struct seglog_file *keep,
                              struct list *evicted)
 {
     STI_ASSERT_LOCKED(&store->files_mu);
     unsigned count = 0;
-    struct smm_file *victim;
+    struct seglog_file *victim;
     while (count < SWEEP_MAX && has_excess(store) && (victim = pick_victim(store, keep)) != NULL) {
         report_crowded(store, victim);
         if (!evict_one(victim, evicted)) {
@@ -413,7 +414,7 @@ static unsigned evict_excess(struct smm_store *store, const struct smm_file *kee
     return count;
 }
 
-void smm_file_charge(struct smm_store *store, int change)
+void seglog_file_charge(struct seglog_store *store, int change)
 {
     pthread_mutex_lock(&store->files_mu);
     store->file_count = (uint32_t)((int64_t)store->file_count + change);
@@ -427,12 +428,13 @@ void smm_file_charge(struct smm_store *store, int change)
 /* Evict up to SWEEP_MAX idle files. A dirty file is synced instead, and evicted by a later sweep.
  * @return the number of evicted files
  * @locks files_mu held */
-static unsigned sweep_some(struct smm_store *store, uint64_t now, uint64_t idle_us,
+static unsigned sweep_some(struct seglog_store *store, uint64_t now, uint64_t idle_us,
                            struct list *evicted)
 {
     STI_ASSERT_LOCKED(&store->files_mu);
     unsigned count = 0;
-    struct smm_file *file = LIST_OBJECT(list_last(&store->files), struct smm_file, node), *before;
+    struct seglog_file *file = LIST_OBJECT(list_last(&store->files), struct seglog_file, node),
+                       *before;
     for (; file != NULL && count < SWEEP_MAX; file = before) {
         before = lru_prev(store, &file->node);
         if (atomic_load(&file->used_us) + idle_us > now) {
@@ -442,7 +444,7 @@ static unsigned sweep_some(struct smm_store *store, uint64_t now, uint64_t idle_
             continue;
         }
         if (atomic_load(&file->dirty)) {
-            smm_flush_request(file->part, INT64_MAX);
+            seglog_flush_request(file->part, INT64_MAX);
         } else if (evict_one(file, evicted)) {
             count++;
         }
@@ -451,15 +453,15 @@ static unsigned sweep_some(struct smm_store *store, uint64_t now, uint64_t idle_
 }
 
 /* @locks files_mu held */
-static uint64_t sweep_due_us(const struct smm_store *store, uint64_t now)
+static uint64_t sweep_due_us(const struct seglog_store *store, uint64_t now)
 {
     return store->file_count > FILES_MIN ? MIN(store->idle_check_us, now + LIMIT_CHECK_US)
                                          : store->idle_check_us;
 }
 
-static void sweep_run(struct smm_job *job)
+static void sweep_run(struct seglog_job *job)
 {
-    struct smm_store *store = job->store;
+    struct seglog_store *store = job->store;
     uint64_t idle_us = (uint64_t)store->conf->idle_close_ms * 1000u;
     uint64_t now = sti_now_us(store->host);
     struct list evicted = {0};
@@ -478,39 +480,39 @@ static void sweep_run(struct smm_job *job)
         free(job);
     } else {
         store->sweep_us = count == SWEEP_MAX ? now + 1000u : sweep_due_us(store, now);
-        smm_job_arm(job, store->sweep_us);
+        seglog_job_arm(job, store->sweep_us);
     }
     pthread_mutex_unlock(&store->files_mu);
     release_evicted(&evicted);
 }
 
 /* Start the sweep after a file was added, or bring it forward. @locks files_mu held */
-static void sweep_schedule(struct smm_store *store)
+static void sweep_schedule(struct seglog_store *store)
 {
     uint64_t now = sti_now_us(store->host);
     if (store->stopping) {
         return;
     }
     if (store->sweep == NULL) {
-        store->sweep = smm_job_new(store, NULL, sweep_run);
+        store->sweep = seglog_job_new(store, NULL, sweep_run);
         store->idle_check_us = now + (uint64_t)store->conf->idle_close_ms * 1000u;
-    } else if (sweep_due_us(store, now) >= store->sweep_us || !smm_job_cancel(store->sweep)) {
+    } else if (sweep_due_us(store, now) >= store->sweep_us || !seglog_job_cancel(store->sweep)) {
         return;
     }
     if (store->sweep != NULL) {
         store->sweep_us = sweep_due_us(store, now);
-        smm_job_arm(store->sweep, store->sweep_us);
+        seglog_job_arm(store->sweep, store->sweep_us);
     }
 }
 
 /* The segment with that base offset and serial (0: any) if it has files, or NULL.
  * @locks part->mu held */
-static struct smm_segment *segment_of(struct sti_storage_partition *part, int64_t base_offset,
-                                      uint64_t serial)
+static struct seglog_segment *segment_of(struct sti_storage_partition *part, int64_t base_offset,
+                                         uint64_t serial)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    uint32_t i = smm_segment_find(part, base_offset);
-    struct smm_segment *seg = i < part->seg_count ? part->segs[i] : NULL;
+    uint32_t i = seglog_segment_find(part, base_offset);
+    struct seglog_segment *seg = i < part->seg_count ? part->segs[i] : NULL;
     return seg != NULL && seg->base_offset == base_offset &&
                    (serial == 0 || seg->serial == serial) && seg->exists
                ? seg
@@ -522,21 +524,21 @@ static struct smm_segment *segment_of(struct sti_storage_partition *part, int64_
  * @param seg  NULL: look it up by base offset and serial
  * @return a new reference to the segment's file; NULL if the segment no longer exists
  * @locks part->mu and files_mu not held */
-static struct smm_file *attach(struct sti_storage_partition *part, struct smm_segment *seg,
-                               int64_t base_offset, uint64_t serial, struct smm_file *file)
+static struct seglog_file *attach(struct sti_storage_partition *part, struct seglog_segment *seg,
+                                  int64_t base_offset, uint64_t serial, struct seglog_file *file)
 {
-    struct smm_store *store = part->store;
+    struct seglog_store *store = part->store;
     pthread_mutex_lock(&store->files_mu);
     pthread_mutex_lock(&part->mu);
     if (seg == NULL) {
         seg = segment_of(part, base_offset, serial);
     }
-    struct smm_file *now = seg == NULL         ? NULL
-                           : seg->file != NULL ? smm_file_ref(seg->file)
-                                               : smm_file_ref(file);
+    struct seglog_file *now = seg == NULL         ? NULL
+                              : seg->file != NULL ? seglog_file_ref(seg->file)
+                                                  : seglog_file_ref(file);
     bool attached = seg != NULL && now == file;
     if (attached) {
-        seg->file = smm_file_ref(file);
+        seg->file = seglog_file_ref(file);
         file->seg = seg;
     }
     pthread_mutex_unlock(&part->mu);
@@ -556,35 +558,35 @@ static struct smm_file *attach(struct sti_storage_partition *part, struct smm_se
     return now;
 }
 
-void smm_file_attach(struct sti_storage_partition *part, struct smm_segment *seg,
-                     struct smm_file *file)
+void seglog_file_attach(struct sti_storage_partition *part, struct seglog_segment *seg,
+                        struct seglog_file *file)
 {
-    smm_file_unref(attach(part, seg, 0, 0, file));
+    seglog_file_unref(attach(part, seg, 0, 0, file));
 }
 
 /* True if the names of the segment's files belong to it. */
 static bool owns_names(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial)
 {
     pthread_mutex_lock(&part->mu);
-    const struct smm_segment *seg = segment_of(part, base_offset, serial);
+    const struct seglog_segment *seg = segment_of(part, base_offset, serial);
     bool owns = seg != NULL && !seg->pinned;
     pthread_mutex_unlock(&part->mu);
     return owns;
 }
 
-int smm_file_index(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                   struct smm_file *file)
+int seglog_file_index(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                      struct seglog_file *file)
 {
-    struct smm_store *store = part->store;
+    struct seglog_store *store = part->store;
     struct list evicted = {0};
     if (file->index_fd >= 0 || !owns_names(part, base_offset, serial)) {
         return file->index_fd;
     }
-    int fd = smm_part_file(part, base_offset, ".index", O_RDONLY);
+    int fd = seglog_part_file(part, base_offset, ".index", O_RDONLY);
     if (fd < 0 && errno == ENOENT) {
         pthread_mutex_lock(&part->side_mu); /* excludes a deletion, which would leave an orphan */
         if (owns_names(part, base_offset, serial)) {
-            fd = smm_part_file(part, base_offset, ".index", O_RDWR | O_CREAT);
+            fd = seglog_part_file(part, base_offset, ".index", O_RDWR | O_CREAT);
         }
         pthread_mutex_unlock(&part->side_mu);
     }
@@ -596,7 +598,7 @@ int smm_file_index(struct sti_storage_partition *part, int64_t base_offset, uint
         (void)evict_excess(store, file, &evicted);
     }
     pthread_mutex_unlock(&store->files_mu);
-    smm_fd_close(fd);
+    seglog_fd_close(fd);
     release_evicted(&evicted);
     return file->index_fd;
 }
@@ -608,28 +610,28 @@ static int open_log(const struct sti_storage_partition *part, int64_t base_offse
     if (rc != 0) {
         return rc;
     }
-    *fd = smm_part_file(part, base_offset, ".log", O_RDWR);
+    *fd = seglog_part_file(part, base_offset, ".log", O_RDWR);
     if (*fd < 0 && (errno == EROFS || errno == EACCES)) {
-        *fd = smm_part_file(part, base_offset, ".log", O_RDONLY);
+        *fd = seglog_part_file(part, base_offset, ".log", O_RDONLY);
     }
     rc = *fd < 0 ? errno : 0;
     STI_CRASH_POINT("file.open.after_log");
     return rc;
 }
 
-int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                     struct smm_file **out, struct sti_err *err)
+int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                        struct seglog_file **out, struct sti_err *err)
 {
     STI_ASSERT(!mutex_is_held(&part->side_mu) && !mutex_is_held(&part->store->files_mu));
     *out = NULL;
     pthread_mutex_lock(&part->mu);
-    struct smm_segment *seg = segment_of(part, base_offset, serial);
+    struct seglog_segment *seg = segment_of(part, base_offset, serial);
     if (seg == NULL) {
         pthread_mutex_unlock(&part->mu);
         return sti_err_set(err, STI_E_NOT_FOUND, "%s: the segment was retired", part->name);
     }
     if (seg->file != NULL) {
-        *out = smm_file_ref(seg->file);
+        *out = seglog_file_ref(seg->file);
         pthread_mutex_unlock(&part->mu);
         atomic_store_explicit(&(*out)->used_us, sti_now_us(part->store->host),
                               memory_order_relaxed);
@@ -641,7 +643,7 @@ int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, ui
     pthread_mutex_unlock(&part->mu);
     int log_fd = -1;
     int rc = open_log(part, base_offset, &log_fd);
-    struct smm_file *file = rc == 0 ? smm_file_new(part, log_fd, size_max) : NULL;
+    struct seglog_file *file = rc == 0 ? seglog_file_new(part, log_fd, size_max) : NULL;
     if (rc == 0 && file == NULL) {
         (void)close(log_fd);
         rc = ENOMEM;
@@ -650,7 +652,7 @@ int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, ui
         atomic_store(&file->dirty, dirty);
         file->cold_appends = COLD_APPENDS;
         *out = attach(part, NULL, base_offset, serial, file);
-        smm_file_unref(file);
+        seglog_file_unref(file);
     } else {
         pthread_mutex_lock(&part->mu);
         bool gone = segment_of(part, base_offset, serial) == NULL;
@@ -688,15 +690,15 @@ static bool is_resident(const uint8_t *from, size_t len, size_t page)
     return true;
 }
 
-bool smm_file_may_map(const struct smm_file *file)
+bool seglog_file_may_map(const struct seglog_file *file)
 {
     return file->map != NULL || file->store->map_count < file->store->conf->max_maps;
 }
 
 /* Map the file, unless it is mapped. @return 0 or an errno */
-static int file_map(struct smm_file *file, uint8_t **out)
+static int file_map(struct seglog_file *file, uint8_t **out)
 {
-    struct smm_store *store = file->store;
+    struct seglog_store *store = file->store;
     *out = atomic_load_explicit(&file->map, memory_order_acquire);
     if (*out != NULL) {
         return 0;
@@ -721,8 +723,8 @@ static int file_map(struct smm_file *file, uint8_t **out)
     return 0;
 }
 
-int smm_file_memory(struct smm_file *file, uint64_t pos, uint64_t len, bool nowait,
-                    const uint8_t **out, struct sti_err *err)
+int seglog_file_memory(struct seglog_file *file, uint64_t pos, uint64_t len, bool nowait,
+                       const uint8_t **out, struct sti_err *err)
 {
     uint8_t *map;
     int rc = file_map(file, &map);
@@ -751,7 +753,7 @@ int smm_file_memory(struct smm_file *file, uint64_t pos, uint64_t len, bool nowa
 
 struct copy {
     struct sti_shared shared;     /* must be first */
-    struct sti_slice_owner *file; /* from smm_file_lend, or NULL */
+    struct sti_slice_owner *file; /* from seglog_file_lend, or NULL */
     uint8_t data[];
 };
 
@@ -764,8 +766,8 @@ static void copy_free(struct sti_shared *shared)
     free(copy);
 }
 
-int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, bool nowait,
-                  struct sti_slice *out, struct sti_err *err)
+int seglog_file_copy(struct seglog_file *file, uint64_t pos, uint64_t len, bool keep, bool nowait,
+                     struct sti_slice *out, struct sti_err *err)
 {
     size_t got = 0;
     struct copy *copy = malloc(sizeof *copy + (size_t)len);
@@ -773,7 +775,7 @@ int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, 
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a copy of %llu bytes",
                            (unsigned long long)len);
     }
-    int rc = smm_pread(file->log_fd, copy->data, (size_t)len, pos, nowait, &got);
+    int rc = seglog_pread(file->log_fd, copy->data, (size_t)len, pos, nowait, &got);
     if (rc != 0 || got != len) {
         free(copy);
         return rc == EAGAIN
@@ -782,7 +784,7 @@ int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, 
                                  got, (unsigned long long)len);
     }
     sti_shared_init(&copy->shared, copy_free);
-    copy->file = keep ? smm_file_lend(file) : NULL;
+    copy->file = keep ? seglog_file_lend(file) : NULL;
     *out = (struct sti_slice){.data = copy->data,
                               .len = len,
                               .owner = &copy->shared.owner,
@@ -791,7 +793,7 @@ int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, 
     return STI_OK;
 }
 
-bool smm_slice_copy(const uint8_t *data, size_t len, struct sti_slice *out)
+bool seglog_slice_copy(const uint8_t *data, size_t len, struct sti_slice *out)
 {
     struct copy *copy = malloc(sizeof *copy + len);
     if (copy == NULL) {

@@ -66,14 +66,15 @@ static struct fair_queue *sync_queue(const struct sti_storage_partition *part)
  * @locks part->mu held */
 static void leave_background(struct sti_storage_partition *part)
 {
-    struct smm_job *old = part->sync_job;
-    int expected = SMM_JOB_POSTED;
+    struct seglog_job *old = part->sync_job;
+    int expected = SEGLOG_JOB_POSTED;
     if (old == NULL || sync_queue(part) != &part->store->awaited ||
-        atomic_load(&old->state) != SMM_JOB_POSTED || old->queue != &part->store->turns) {
+        atomic_load(&old->state) != SEGLOG_JOB_POSTED || old->queue != &part->store->turns) {
         return;
     }
-    struct smm_job *job = smm_job_new(part->store, part, smm_flush_run);
-    if (job != NULL && atomic_compare_exchange_strong(&old->state, &expected, SMM_JOB_ABANDONED)) {
+    struct seglog_job *job = seglog_job_new(part->store, part, seglog_flush_run);
+    if (job != NULL &&
+        atomic_compare_exchange_strong(&old->state, &expected, SEGLOG_JOB_ABANDONED)) {
         part->sync_job = job;
     } else {
         free(job);
@@ -93,10 +94,10 @@ static bool is_sync_due(const struct sti_storage_partition *part)
  * @locks part->mu held */
 static bool post_to_journal(struct sti_storage_partition *part)
 {
-    struct smm_unsynced range;
-    bool may = smm_flush_may_journal(part, &range);
+    struct seglog_unsynced range;
+    bool may = seglog_flush_may_journal(part, &range);
     if (may) {
-        smm_journal_post(part->sync_job);
+        seglog_journal_post(part->sync_job);
     }
     return may;
 }
@@ -109,12 +110,12 @@ static void request_locked(struct sti_storage_partition *part, int64_t until)
     part->sync_target = MAX(part->sync_target, MIN(until, part->written_end));
     leave_background(part);
     if (is_sync_due(part) && !part->sync_paused && part->sync_job != NULL &&
-        atomic_load(&part->sync_job->state) == SMM_JOB_IDLE && !post_to_journal(part)) {
-        smm_job_post(part->sync_job, sync_queue(part));
+        atomic_load(&part->sync_job->state) == SEGLOG_JOB_IDLE && !post_to_journal(part)) {
+        seglog_job_post(part->sync_job, sync_queue(part));
     }
 }
 
-void smm_flush_request(struct sti_storage_partition *part, int64_t until)
+void seglog_flush_request(struct sti_storage_partition *part, int64_t until)
 {
     pthread_mutex_lock(&part->mu);
     if (!part->poisoned) {
@@ -126,64 +127,64 @@ void smm_flush_request(struct sti_storage_partition *part, int64_t until)
 /* @locks part->mu held */
 static bool is_small(const struct sti_storage_partition *part)
 {
-    return part->seg_count == 1 && smm_segment_active(part)->size < SMALL_LOG_BYTES;
+    return part->seg_count == 1 && seglog_segment_active(part)->size < SMALL_LOG_BYTES;
 }
 
 /* True if so much data is unsynced that a sync is due under any policy. @locks part->mu held */
 static bool exceeds_unsynced_limit(const struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    const struct smm_segment *seg = smm_segment_active(part);
+    const struct seglog_segment *seg = seglog_segment_active(part);
     return seg->size - seg->synced_size >= UNSYNCED_BYTES_MAX && !is_small(part);
 }
 
-bool smm_flush_appended(struct sti_storage_partition *part, bool claim)
+bool seglog_flush_appended(struct sti_storage_partition *part, bool claim)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
         leave_background(part);
     }
     if (part->settings.flush_policy == STI_FLUSH_COMMIT && claim && !part->sync_paused &&
-        part->waiters == NULL && atomic_load(&part->sync_job->state) == SMM_JOB_IDLE) {
+        part->waiters == NULL && atomic_load(&part->sync_job->state) == SEGLOG_JOB_IDLE) {
         part->sync_target = part->written_end;
-        atomic_store(&part->sync_job->state, SMM_JOB_RUNNING);
+        atomic_store(&part->sync_job->state, SEGLOG_JOB_RUNNING);
         return true;
     }
     if (part->settings.flush_policy == STI_FLUSH_COMMIT || exceeds_unsynced_limit(part)) {
         request_locked(part, part->written_end);
     } else if (part->settings.flush_policy == STI_FLUSH_INTERVAL && !part->sync_paused &&
-               atomic_load(&part->tick_job->state) == SMM_JOB_IDLE) {
-        smm_job_arm(part->tick_job, sti_now_us(part->store->host) +
-                                        (uint64_t)part->settings.flush_interval_ms * 1000u);
+               atomic_load(&part->tick_job->state) == SEGLOG_JOB_IDLE) {
+        seglog_job_arm(part->tick_job, sti_now_us(part->store->host) +
+                                           (uint64_t)part->settings.flush_interval_ms * 1000u);
     }
     return false;
 }
 
-void smm_flush_soon(struct sti_storage_partition *part)
+void seglog_flush_soon(struct sti_storage_partition *part)
 {
-    const struct smm_segment *seg = smm_segment_active(part);
+    const struct seglog_segment *seg = seglog_segment_active(part);
     if (seg->size - seg->synced_size >= SOON_BYTES) {
         request_locked(part, part->written_end);
     }
 }
 
-void smm_flush_opened(struct sti_storage_partition *part)
+void seglog_flush_opened(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     if (!part->damaged && part->synced_end < part->written_end) {
-        request_locked(part, smm_segment_active(part)->base_offset);
+        request_locked(part, seglog_segment_active(part)->base_offset);
         if (part->settings.flush_policy != STI_FLUSH_ONROLL) {
-            (void)smm_flush_appended(part, false);
+            (void)seglog_flush_appended(part, false);
         }
     }
     pthread_mutex_unlock(&part->mu);
 }
 
-void smm_flush_tick(struct smm_job *job)
+void seglog_flush_tick(struct seglog_job *job)
 {
     struct sti_storage_partition *part = job->part;
     pthread_mutex_lock(&part->mu);
-    atomic_store(&job->state, SMM_JOB_IDLE);
+    atomic_store(&job->state, SEGLOG_JOB_IDLE);
     if (!part->poisoned) {
         request_locked(part, part->written_end);
     }
@@ -200,24 +201,24 @@ void smm_flush_tick(struct smm_job *job)
 static bool behind_range(const struct sti_storage_partition *part, uint32_t *from, uint32_t *to)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    const struct smm_segment *seg = smm_segment_active(part);
+    const struct seglog_segment *seg = seglog_segment_active(part);
     *from = MAX(seg->synced_size, seg->behind_size);
     *to = seg->size - seg->size % BEHIND_BYTES;
     return *from < *to && part->settings.flush_policy != STI_FLUSH_COMMIT &&
            part->sync_target <= part->synced_end && part->waiters == NULL && !part->sync_paused;
 }
 
-void smm_flush_write_behind(struct sti_storage_partition *part, uint64_t len)
+void seglog_flush_write_behind(struct sti_storage_partition *part, uint64_t len)
 {
     uint32_t from, to;
     if (len >= BEHIND_BYTES || !behind_range(part, &from, &to) ||
-        atomic_load(&part->sync_job->state) != SMM_JOB_IDLE) {
+        atomic_load(&part->sync_job->state) != SEGLOG_JOB_IDLE) {
         return;
     }
     uint64_t now_us = sti_now_us(part->store->host);
     if (now_us >= atomic_load(&part->store->behind_us)) {
         atomic_store(&part->store->behind_us, now_us + BEHIND_US);
-        smm_job_post(part->sync_job, sync_queue(part));
+        seglog_job_post(part->sync_job, sync_queue(part));
     }
 }
 
@@ -225,26 +226,26 @@ void smm_flush_write_behind(struct sti_storage_partition *part, uint64_t len)
  * @thread the sync job */
 static void write_behind(struct sti_storage_partition *part)
 {
-    struct smm_file *file = NULL;
+    struct seglog_file *file = NULL;
     uint32_t from, to;
     pthread_mutex_lock(&part->mu);
-    struct smm_segment *seg = smm_segment_active(part);
+    struct seglog_segment *seg = seglog_segment_active(part);
     int64_t base_offset = seg->base_offset;
     uint64_t serial = seg->serial;
     bool due = behind_range(part, &from, &to);
     seg->behind_size = due ? to : seg->behind_size;
     pthread_mutex_unlock(&part->mu);
-    if (!due || smm_file_acquire(part, base_offset, serial, &file, NULL) != STI_OK) {
+    if (!due || seglog_file_acquire(part, base_offset, serial, &file, NULL) != STI_OK) {
         return;
     }
     int rc = sync_file_range(file->log_fd, from, to - from, SYNC_FILE_RANGE_WRITE) == 0 ? 0 : errno;
-    smm_file_unref(file);
+    seglog_file_unref(file);
     if (rc == EIO || rc == ENOSPC || rc == EDQUOT || rc == EUCLEAN) {
         struct sti_err err;
         (void)sti_err_set(&err, STI_E_IO, "%s: write-back of segment %020lld failed: %s",
                           part->name, (long long)base_offset, strerror(rc));
         sti_metric_add(part->store->metrics.sync_errors, 1);
-        smm_poison(part, &err);
+        seglog_poison(part, &err);
     }
 }
 
@@ -265,7 +266,7 @@ struct target {
 static bool next_target(const struct sti_storage_partition *part, int64_t until, struct target *out)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    uint32_t i = smm_segment_find(part, part->synced_end);
+    uint32_t i = seglog_segment_find(part, part->synced_end);
     /* The previous segment may have been truncated at the synced end and then closed. Without a
      * sync, a power failure could restore its old tail in place of all later data. */
     if (i > 0 && part->segs[i - 1]->cut != 0) {
@@ -279,9 +280,9 @@ static bool next_target(const struct sti_storage_partition *part, int64_t until,
         out->end_offset = i == part->seg_count ? part->written_end : part->segs[i]->base_offset;
         return false;
     }
-    const struct smm_segment *seg = part->segs[i];
+    const struct seglog_segment *seg = part->segs[i];
     *out = (struct target){.base_offset = seg->base_offset,
-                           .end_offset = MIN(smm_segment_end(part, i), part->written_end),
+                           .end_offset = MIN(seglog_segment_end(part, i), part->written_end),
                            .serial = seg->serial,
                            .size = seg->size,
                            .closed = i + 1 < part->seg_count};
@@ -304,8 +305,8 @@ static int sync_fd(struct sti_storage_partition *part, int fd)
 static int sync_segment(struct sti_storage_partition *part, const struct target *target,
                         struct sti_err *err)
 {
-    struct smm_file *file;
-    int rc = smm_file_acquire(part, target->base_offset, target->serial, &file, err);
+    struct seglog_file *file;
+    int rc = seglog_file_acquire(part, target->base_offset, target->serial, &file, err);
     if (rc == STI_E_NOT_FOUND) {
         return STI_OK; /* deleted by retention meanwhile */
     }
@@ -313,27 +314,27 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
         return rc;
     }
     if (target->closed && STI_FAULT("flush.give_back") == 0) {
-        (void)smm_segment_shrink(file->log_fd, target->size);
+        (void)seglog_segment_shrink(file->log_fd, target->size);
     }
     atomic_store(&file->dirty, false); /* a concurrent append sets it again */
     pthread_mutex_lock(&part->mu);
-    uint64_t cut = part->segs[smm_segment_find(part, target->base_offset)]->cut;
+    uint64_t cut = part->segs[seglog_segment_find(part, target->base_offset)]->cut;
     bool commits = part->settings.flush_policy == STI_FLUSH_COMMIT; /* writers wait for the sync */
     bool drops = target->closed && atomic_load(&part->no_readers) && !commits;
     pthread_mutex_unlock(&part->mu);
-    smm_journal_count_sync(part->store->journal, commits ? 1 : 0);
+    seglog_journal_count_sync(part->store->journal, commits ? 1 : 0);
     rc = sync_fd(part, file->log_fd);
-    smm_journal_count_sync(part->store->journal, commits ? -1 : 0);
+    seglog_journal_count_sync(part->store->journal, commits ? -1 : 0);
     if (rc == 0 && drops) {
         (void)posix_fadvise(file->log_fd, 0, 0, POSIX_FADV_DONTNEED);
     }
-    smm_file_unref(file);
+    seglog_file_unref(file);
     if (rc != 0) {
         return sti_err_set(err, STI_E_IO, "%s: sync of segment %020lld failed: %s", part->name,
                            (long long)target->base_offset, strerror(rc));
     }
     pthread_mutex_lock(&part->mu);
-    struct smm_segment *seg = part->segs[smm_segment_find(part, target->base_offset)];
+    struct seglog_segment *seg = part->segs[seglog_segment_find(part, target->base_offset)];
     if (seg->serial == target->serial) {
         seg->synced_size = MAX(seg->synced_size, target->size);
         if (seg->cut == cut) {
@@ -341,14 +342,14 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
         }
     }
     pthread_mutex_unlock(&part->mu);
-    smm_journal_unpin(part, target->base_offset);
+    seglog_journal_unpin(part, target->base_offset);
     return STI_OK;
 }
 
-int smm_flush_active(struct sti_storage_partition *part, struct sti_err *err)
+int seglog_flush_active(struct sti_storage_partition *part, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    const struct smm_segment *seg = smm_segment_active(part);
+    const struct seglog_segment *seg = seglog_segment_active(part);
     const struct target target = {
         .base_offset = seg->base_offset, .serial = seg->serial, .size = seg->size};
     return sync_segment(part, &target, err);
@@ -363,7 +364,7 @@ static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
     pthread_mutex_unlock(&part->mu);
     int rc = dirty ? STI_FAULT("flush.before_dir_sync") : 0;
     if (dirty && rc == 0) {
-        rc = smm_part_dir_sync(part);
+        rc = seglog_part_dir_sync(part);
     }
     if (rc == 0) {
         return STI_OK;
@@ -379,7 +380,7 @@ static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
                        strerror(rc));
 }
 
-int smm_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_err *err)
+int seglog_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_err *err)
 {
     struct target target;
     int rc = STI_OK;
@@ -411,14 +412,14 @@ int smm_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_
 static void advance_recovery_point(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    int64_t point = part->segs[smm_segment_find(part, part->synced_end)]->base_offset;
+    int64_t point = part->segs[seglog_segment_find(part, part->synced_end)]->base_offset;
     bool due = point > part->recovery_point && !part->damaged && !part->poisoned;
     pthread_mutex_unlock(&part->mu);
     if (due) {
         pthread_mutex_lock(&part->side_mu);
         int rc = STI_FAULT("flush.before_recovery_point");
         if (rc == 0) {
-            rc = smm_checkpoint_write(part, point, false, true);
+            rc = seglog_checkpoint_write(part, point, false, true);
         }
         STI_CRASH_POINT("flush.after_recovery_point");
         pthread_mutex_unlock(&part->side_mu);
@@ -445,7 +446,7 @@ static void notify_synced(struct sti_storage_partition *part, int64_t end)
 static int64_t step_end(const struct sti_storage_partition *part, int64_t until)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    uint32_t first = smm_segment_find(part, part->synced_end), i = first;
+    uint32_t first = seglog_segment_find(part, part->synced_end), i = first;
     uint64_t bytes = 0;
     for (; i < part->seg_count && i - first < STEP_SEGMENTS && bytes < STEP_BYTES; i++) {
         bytes += part->segs[i]->size - part->segs[i]->synced_size;
@@ -462,7 +463,7 @@ static int sync_in_steps(struct sti_storage_partition *part, int64_t until, stru
         pthread_mutex_lock(&part->mu);
         int64_t before = part->synced_end, step = part->poisoned ? until : step_end(part, until);
         pthread_mutex_unlock(&part->mu);
-        int rc = smm_flush_now(part, step, err);
+        int rc = seglog_flush_now(part, step, err);
         pthread_mutex_lock(&part->mu);
         int64_t end = part->synced_end;
         pthread_mutex_unlock(&part->mu);
@@ -477,11 +478,11 @@ static int sync_in_steps(struct sti_storage_partition *part, int64_t until, stru
 
 /* ---- sync requests -------------------------------------------------------------------------- */
 
-void smm_flush_complete(struct smm_waiter *waiters, int status, int64_t synced_end,
-                        const struct sti_err *err)
+void seglog_flush_complete(struct seglog_waiter *waiters, int status, int64_t synced_end,
+                           const struct sti_err *err)
 {
     while (waiters != NULL) {
-        struct smm_waiter *next = waiters->next;
+        struct seglog_waiter *next = waiters->next;
         waiters->op->synced_end = synced_end;
         waiters->op->done(waiters->op, status, status == STI_OK ? NULL : err);
         free(waiters);
@@ -489,50 +490,50 @@ void smm_flush_complete(struct smm_waiter *waiters, int status, int64_t synced_e
     }
 }
 
-bool smm_flush_needed_after_cut(const struct sti_storage_partition *part,
-                                const struct sti_storage_append *op)
+bool seglog_flush_needed_after_cut(const struct sti_storage_partition *part,
+                                   const struct sti_storage_append *op)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    return smm_segment_active(part)->cut != 0 && op->batch_count > 0 &&
+    return seglog_segment_active(part)->cut != 0 && op->batch_count > 0 &&
            (part->settings.flush_policy == STI_FLUSH_COMMIT ||
             op->batches[0]->leader_epoch <= part->cut_epoch);
 }
 
-int smm_flush_group(struct sti_storage_partition *part, const struct sti_storage_append *op,
-                    uint64_t more, struct sti_err *err)
+int seglog_flush_group(struct sti_storage_partition *part, const struct sti_storage_append *op,
+                       uint64_t more, struct sti_err *err)
 {
     uint64_t unsynced = 0, group_max = (uint64_t)part->store->conf->flush_group_bytes_max;
     pthread_mutex_lock(&part->mu);
     bool applies = part->settings.flush_policy == STI_FLUSH_COMMIT && !part->poisoned;
-    for (uint32_t i = smm_segment_find(part, part->synced_end); applies && i < part->seg_count;
+    for (uint32_t i = seglog_segment_find(part, part->synced_end); applies && i < part->seg_count;
          i++) {
-        const struct smm_segment *seg = part->segs[i];
+        const struct seglog_segment *seg = part->segs[i];
         /* The name of a segment after the synced end may not be durable yet. */
         unsynced += seg->size - (seg->base_offset > part->synced_end ? 0 : seg->synced_size);
     }
-    bool cut = smm_flush_needed_after_cut(part, op) && !part->poisoned;
+    bool cut = seglog_flush_needed_after_cut(part, op) && !part->poisoned;
     pthread_mutex_unlock(&part->mu);
     if (!cut && (!applies || unsynced == 0 || unsynced + more <= group_max)) {
         return STI_OK;
     }
-    smm_flush_pause(part);
+    seglog_flush_pause(part);
     int rc = sync_in_steps(part, INT64_MAX, err);
     if (rc != STI_OK && rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
         return sti_err_wrap(err, STI_E_IO, "before an append");
     }
-    smm_flush_resume(part);
+    seglog_flush_resume(part);
     return rc;
 }
 
-int smm_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
+int seglog_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
 {
-    struct smm_waiter *waiter = malloc(sizeof *waiter);
+    struct seglog_waiter *waiter = malloc(sizeof *waiter);
     if (waiter == NULL) {
         return STI_E_NO_MEMORY;
     }
     pthread_mutex_lock(&part->mu);
     bool poisoned = part->poisoned;
-    bool synced = part->synced_end >= part->written_end && smm_segment_active(part)->cut == 0;
+    bool synced = part->synced_end >= part->written_end && seglog_segment_active(part)->cut == 0;
     int64_t end = part->synced_end;
     if (!poisoned && !synced) {
         waiter->op = op;
@@ -559,20 +560,20 @@ int smm_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
 
 /* Put the requests back and arm a retry, after a lack of descriptors or memory. This is never used
  * after a sync has failed. */
-static void schedule_retry(struct sti_storage_partition *part, struct smm_waiter *waiters,
+static void schedule_retry(struct sti_storage_partition *part, struct seglog_waiter *waiters,
                            const struct sti_err *err)
 {
     sti_log(part->store->host, STI_LOG_WARN, "sync_put_off", err->msg,
             STI_F_STR("partition", part->name));
     pthread_mutex_lock(&part->mu);
     while (waiters != NULL) {
-        struct smm_waiter *next = waiters->next;
+        struct seglog_waiter *next = waiters->next;
         waiters->next = part->waiters;
         part->waiters = waiters;
         waiters = next;
     }
-    if (!part->sync_paused && atomic_load(&part->tick_job->state) == SMM_JOB_IDLE) {
-        smm_job_arm(part->tick_job, sti_now_us(part->store->host) + RETRY_US);
+    if (!part->sync_paused && atomic_load(&part->tick_job->state) == SEGLOG_JOB_IDLE) {
+        seglog_job_arm(part->tick_job, sti_now_us(part->store->host) + RETRY_US);
     }
     pthread_mutex_unlock(&part->mu);
 }
@@ -580,7 +581,8 @@ static void schedule_retry(struct sti_storage_partition *part, struct smm_waiter
 /* Run one sync, and complete the requests in `waiters`.
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED (a retry is armed); any other: the partition is
  * poisoned */
-static int run_round(struct sti_storage_partition *part, int64_t until, struct smm_waiter *waiters)
+static int run_round(struct sti_storage_partition *part, int64_t until,
+                     struct seglog_waiter *waiters)
 {
     struct sti_err err = {0};
     pthread_mutex_lock(&part->mu);
@@ -593,12 +595,12 @@ static int run_round(struct sti_storage_partition *part, int64_t until, struct s
         return STI_E_RESOURCE_EXHAUSTED;
     }
     if (rc != STI_OK && !poisoned) {
-        smm_poison(part, &err);
+        seglog_poison(part, &err);
     }
     pthread_mutex_lock(&part->mu);
     int64_t end = part->synced_end;
     pthread_mutex_unlock(&part->mu);
-    smm_flush_complete(waiters, rc, end, &err);
+    seglog_flush_complete(waiters, rc, end, &err);
     return rc;
 }
 
@@ -606,24 +608,24 @@ static int run_round(struct sti_storage_partition *part, int64_t until, struct s
  * @locks none; the job is RUNNING on this thread */
 static void run_rounds(struct sti_storage_partition *part, int rounds_max)
 {
-    STI_ASSERT(part->sync_job->state == SMM_JOB_RUNNING);
-    struct smm_job *job = part->sync_job;
+    STI_ASSERT(part->sync_job->state == SEGLOG_JOB_RUNNING);
+    struct seglog_job *job = part->sync_job;
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
     for (int round = 0;; round++) {
         if (part->sync_paused || !is_sync_due(part) || rc == STI_E_RESOURCE_EXHAUSTED) {
-            atomic_store(&job->state, SMM_JOB_IDLE);
+            atomic_store(&job->state, SEGLOG_JOB_IDLE);
             break;
         }
         if (post_to_journal(part)) {
             break;
         }
         if (round == rounds_max) {
-            smm_job_post(job, sync_queue(part));
+            seglog_job_post(job, sync_queue(part));
             break;
         }
         int64_t until = part->sync_target;
-        struct smm_waiter *waiters = part->waiters;
+        struct seglog_waiter *waiters = part->waiters;
         part->waiters = NULL;
         pthread_mutex_unlock(&part->mu);
         rc = run_round(part, until, waiters);
@@ -636,36 +638,38 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
     pthread_mutex_unlock(&part->mu);
 }
 
-void smm_flush_run(struct smm_job *job)
+void seglog_flush_run(struct seglog_job *job)
 {
     write_behind(job->part);
     run_rounds(job->part, ROUNDS_MAX);
 }
 
-void smm_flush_claimed(struct sti_storage_partition *part)
+void seglog_flush_claimed(struct sti_storage_partition *part)
 {
     run_rounds(part, 1);
 }
 
-bool smm_flush_may_journal(const struct sti_storage_partition *part, struct smm_unsynced *out)
+bool seglog_flush_may_journal(const struct sti_storage_partition *part, struct seglog_unsynced *out)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    const struct smm_member *member = part->member;
+    const struct seglog_member *member = part->member;
     struct target target;
     if (member == NULL || member->refused || part->sync_paused || part->poisoned ||
-        part->dir_dirty || part->waiters != NULL || !smm_journal_is_wanted(part->store->journal) ||
+        part->dir_dirty || part->waiters != NULL ||
+        !seglog_journal_is_wanted(part->store->journal) ||
         !next_target(part, part->sync_target, &target) || target.closed) {
         return false;
     }
-    const struct smm_segment *seg = smm_segment_active(part);
+    const struct seglog_segment *seg = seglog_segment_active(part);
     STI_ASSERT(seg->base_offset == member->base_offset && seg->size >= member->size);
     out->end_offset = target.end_offset;
     out->pos = MAX(seg->synced_size, member->size);
     out->len = seg->size - out->pos;
-    return seg->cut == 0 && out->len > 0 && out->len <= SMM_ENTRY_BYTES_MAX;
+    return seg->cut == 0 && out->len > 0 && out->len <= SEGLOG_ENTRY_BYTES_MAX;
 }
 
-void smm_flush_journaled(struct sti_storage_partition *part, const struct smm_unsynced *synced)
+void seglog_flush_journaled(struct sti_storage_partition *part,
+                            const struct seglog_unsynced *synced)
 {
     pthread_mutex_lock(&part->mu);
     bool moves = synced != NULL && !part->poisoned;
@@ -682,40 +686,40 @@ void smm_flush_journaled(struct sti_storage_partition *part, const struct smm_un
     run_rounds(part, 0);
 }
 
-void smm_flush_pause(struct sti_storage_partition *part)
+void seglog_flush_pause(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     part->sync_paused = true;
-    while (atomic_load(&part->sync_job->state) == SMM_JOB_RUNNING) {
+    while (atomic_load(&part->sync_job->state) == SEGLOG_JOB_RUNNING) {
         pthread_cond_wait(&part->changed, &part->mu);
     }
     pthread_mutex_unlock(&part->mu);
 }
 
-void smm_flush_resume(struct sti_storage_partition *part)
+void seglog_flush_resume(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     part->sync_paused = false;
     part->sync_target = MIN(part->sync_target, part->written_end);
     request_locked(part, part->sync_target);
     if (part->synced_end < part->written_end) {
-        (void)smm_flush_appended(part, false);
+        (void)seglog_flush_appended(part, false);
     }
     pthread_mutex_unlock(&part->mu);
 }
 
 /* Free an idle job, abandon a posted one, or wait for a running one.
  * @locks part->mu held; released during the wait */
-static void abandon_job(struct sti_storage_partition *part, struct smm_job **job)
+static void abandon_job(struct sti_storage_partition *part, struct seglog_job **job)
 {
     STI_ASSERT_LOCKED(&part->mu);
     for (;;) {
-        int expected = SMM_JOB_POSTED;
-        if (atomic_load(&(*job)->state) == SMM_JOB_IDLE) {
+        int expected = SEGLOG_JOB_POSTED;
+        if (atomic_load(&(*job)->state) == SEGLOG_JOB_IDLE) {
             free(*job);
             break;
         }
-        if (atomic_compare_exchange_strong(&(*job)->state, &expected, SMM_JOB_ABANDONED)) {
+        if (atomic_compare_exchange_strong(&(*job)->state, &expected, SEGLOG_JOB_ABANDONED)) {
             break; /* the job frees itself */
         }
         pthread_cond_wait(&part->changed, &part->mu);
@@ -723,21 +727,21 @@ static void abandon_job(struct sti_storage_partition *part, struct smm_job **job
     *job = NULL;
 }
 
-struct smm_waiter *smm_flush_detach(struct sti_storage_partition *part)
+struct seglog_waiter *seglog_flush_detach(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     part->sync_paused = part->closing = true;
-    (void)smm_job_cancel(part->tick_job);
+    (void)seglog_job_cancel(part->tick_job);
     abandon_job(part, &part->tick_job);
     abandon_job(part, &part->sync_job);
     if (part->spare.job != NULL) {
-        (void)smm_job_cancel(part->spare.job);
+        (void)seglog_job_cancel(part->spare.job);
         abandon_job(part, &part->spare.job);
     }
     if (part->verify_job != NULL) {
         abandon_job(part, &part->verify_job);
     }
-    struct smm_waiter *waiters = part->waiters;
+    struct seglog_waiter *waiters = part->waiters;
     part->waiters = NULL;
     pthread_mutex_unlock(&part->mu);
     return waiters;

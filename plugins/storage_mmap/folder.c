@@ -53,7 +53,7 @@ static int open_dir(const char *path)
 static bool has_partitions(int dir_fd, bool foreign)
 {
     char meta[NAME_MAX + sizeof "/" STI_FILE_META];
-    DIR *dir = smm_dir_list(dir_fd, ".");
+    DIR *dir = seglog_dir_list(dir_fd, ".");
     bool found = dir == NULL;
     const struct dirent *entry;
     while (!found && (entry = readdir(dir)) != NULL) {
@@ -137,7 +137,7 @@ static int compare(const struct folders *f, const char *link, const char *id, st
     return STI_OK;
 }
 
-int smm_folder_probe(int dir_fd)
+int seglog_folder_probe(int dir_fd)
 {
     enum { BLOCK_BYTES = 4096 };
     _Alignas(BLOCK_BYTES) uint8_t block[BLOCK_BYTES];
@@ -149,7 +149,7 @@ int smm_folder_probe(int dir_fd)
 
     int fd = openat(dir_fd, ID_FILE, O_RDONLY | O_DIRECT | O_CLOEXEC);
     int error = fd < 0 || pread(fd, block, sizeof block, 0) < 0 ? errno : 0;
-    smm_fd_close(fd);
+    seglog_fd_close(fd);
 
     /* A lack of descriptors, or of support for direct reads, says nothing about the disk. */
     bool failed =
@@ -170,13 +170,13 @@ static bool is_missing(const struct sti_host *host, const struct folders *f, int
         error = errno;
     }
     if (error == 0) {
-        return smm_folder_probe(f->fd) != 0;
+        return seglog_folder_probe(f->fd) != 0;
     }
     return error == EIO || (error == ENOENT && host->node->cluster_count > 0);
 }
 
 /* Open both folders, and check them. Nothing is written. folders_close must follow. */
-static int folders_open(const struct smm_store *store, struct folders *f, struct sti_err *err)
+static int folders_open(const struct seglog_store *store, struct folders *f, struct sti_err *err)
 {
     const struct sti_host *host = store->host;
     const char *path = store->conf->folder;
@@ -224,12 +224,12 @@ static int folders_open(const struct smm_store *store, struct folders *f, struct
 
 static void folders_close(const struct folders *f)
 {
-    smm_fd_close(f->home_fd);
-    smm_fd_close(f->fd);
+    seglog_fd_close(f->home_fd);
+    seglog_fd_close(f->fd);
 }
 
 /* Give the other folder a new id, and name it in the home. */
-static int folders_link(struct smm_store *store, const struct folders *f, struct sti_err *err)
+static int folders_link(struct seglog_store *store, const struct folders *f, struct sti_err *err)
 {
     char text[TEXT_MAX];
     uint64_t id[2];
@@ -241,7 +241,7 @@ static int folders_link(struct smm_store *store, const struct folders *f, struct
         (void)fsync(parent);
         (void)close(parent);
     }
-    int rc = smm_store_sync_name(store);
+    int rc = seglog_store_sync_name(store);
     if (rc == 0) {
         rc = sti_file_replace(f->fd, ID_FILE, text, (size_t)len, true);
     }
@@ -255,7 +255,7 @@ static int folders_link(struct smm_store *store, const struct folders *f, struct
 
 /* Check that the id can be written into a new folder. Permissions count only for the owner of the
  * data folder, because a check may run as another user than the node. */
-static int check_writable(const struct smm_store *store, const struct folders *f,
+static int check_writable(const struct seglog_store *store, const struct folders *f,
                           struct sti_err *err)
 {
     struct stat data;
@@ -276,7 +276,7 @@ static bool contains(const char *folder, const char *path)
 }
 
 /* Add the instance to `claims`, unless its folder overlaps that of an instance with another name. */
-static int claim(struct smm_store *store, const struct folders *f, struct sti_err *err)
+static int claim(struct seglog_store *store, const struct folders *f, struct sti_err *err)
 {
     char *path = store->claimed = realpath(f->path, NULL);
     int rc = STI_OK;
@@ -285,7 +285,7 @@ static int claim(struct smm_store *store, const struct folders *f, struct sti_er
     }
     pthread_mutex_lock(&claims_mu);
     for (struct list_node *at = list_first(&claims); at != NULL; at = list_next(&claims, at)) {
-        const struct smm_store *other = LIST_OBJECT(at, struct smm_store, claim);
+        const struct seglog_store *other = LIST_OBJECT(at, struct seglog_store, claim);
         if (strcmp(other->host->instance, f->instance) != 0 &&
             (contains(other->claimed, path) || contains(path, other->claimed))) {
             rc = sti_err_set(err, STI_E_CONFIG,
@@ -308,7 +308,7 @@ static void *first_probe_main(void *path)
     free(path);
 
     if (fd >= 0) {
-        (void)smm_folder_probe(fd);
+        (void)seglog_folder_probe(fd);
         (void)close(fd);
     }
     return NULL;
@@ -347,7 +347,7 @@ static bool disk_hangs(const char *folder)
 }
 
 /* Let an instance whose disk hangs start as missing. A new one is refused. */
-static int claim_hung(struct smm_store *store, struct sti_err *err)
+static int claim_hung(struct seglog_store *store, struct sti_err *err)
 {
     const struct sti_host *host = store->host;
     char link[PATH_MAX];
@@ -363,7 +363,7 @@ static int claim_hung(struct smm_store *store, struct sti_err *err)
     return STI_OK;
 }
 
-int smm_folder_claim(struct smm_store *store, struct sti_err *err)
+int seglog_folder_claim(struct seglog_store *store, struct sti_err *err)
 {
     if (store->conf->folder != NULL && disk_hangs(store->conf->folder)) {
         return claim_hung(store, err);
@@ -381,7 +381,7 @@ int smm_folder_claim(struct smm_store *store, struct sti_err *err)
     return rc == STI_E_CONFIG ? rc : STI_OK; /* a check may run as a user who cannot read them */
 }
 
-void smm_folder_release(struct smm_store *store)
+void seglog_folder_release(struct seglog_store *store)
 {
     pthread_mutex_lock(&claims_mu);
     list_remove(&store->claim);
@@ -389,7 +389,7 @@ void smm_folder_release(struct smm_store *store)
     free(store->claimed);
 }
 
-int smm_folder_open(struct smm_store *store, struct sti_err *err)
+int seglog_folder_open(struct seglog_store *store, struct sti_err *err)
 {
     if (store->missing) {
         return STI_OK;

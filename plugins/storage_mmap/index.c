@@ -30,40 +30,40 @@ enum {
 
 static int walk_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
-    const struct smm_walk *walk = ctx;
-    return smm_pread(walk->fd, buf, len, pos, walk->nowait, got);
+    const struct seglog_walk *walk = ctx;
+    return seglog_pread(walk->fd, buf, len, pos, walk->nowait, got);
 }
 
-void smm_walk_init(struct smm_walk *walk, int fd, uint64_t limit, bool nowait)
+void seglog_walk_init(struct seglog_walk *walk, int fd, uint64_t limit, bool nowait)
 {
     walk->fd = fd;
     walk->nowait = nowait;
     sti_log_walk_init(&walk->log, walk_read, walk, walk->buf, sizeof walk->buf, limit);
 }
 
-int smm_walk_header(struct smm_walk *walk, uint64_t pos, struct sti_batch_header *out,
-                    struct sti_err *err)
+int seglog_walk_header(struct seglog_walk *walk, uint64_t pos, struct sti_batch_header *out,
+                       struct sti_err *err)
 {
     return sti_log_walk_header(&walk->log, pos, out, err);
 }
 
 /* ---- the writer's side --------------------------------------------------------------------- */
 
-void smm_index_init(struct smm_index *index)
+void seglog_index_init(struct seglog_index *index)
 {
     memset(index, 0, sizeof *index);
     index->max_timestamp = -1;
     index->last_time = -1;
 }
 
-void smm_index_fini(struct smm_index *index)
+void seglog_index_fini(struct seglog_index *index)
 {
     free(index->entries);
     free(index->time_entries);
-    smm_index_init(index);
+    seglog_index_init(index);
 }
 
-bool smm_index_full(const struct smm_index *index)
+bool seglog_index_full(const struct seglog_index *index)
 {
     return index->pending == PENDING_MAX || index->time_pending == PENDING_MAX;
 }
@@ -83,11 +83,11 @@ static uint8_t *next_slot(uint8_t **entries, uint16_t *count, uint16_t *capacity
     return *entries + (*count)++ * entry_len;
 }
 
-static void add_time_entry(struct smm_index *index, int64_t base_offset)
+static void add_time_entry(struct seglog_index *index, int64_t base_offset)
 {
     if (index->max_timestamp > index->last_time) {
         uint8_t *out = next_slot(&index->time_entries, &index->time_pending, &index->time_capacity,
-                                 SMM_TIME_ENTRY);
+                                 SEGLOG_TIME_ENTRY);
         if (out != NULL) {
             sti_time_entry_put(out, index->max_timestamp,
                                (uint32_t)(index->max_timestamp_offset - base_offset));
@@ -99,8 +99,8 @@ static void add_time_entry(struct smm_index *index, int64_t base_offset)
     }
 }
 
-void smm_index_add(struct smm_index *index, int64_t interval, int64_t base_offset,
-                   int64_t last_offset, uint32_t pos, uint64_t len, int64_t max_timestamp)
+void seglog_index_add(struct seglog_index *index, int64_t interval, int64_t base_offset,
+                      int64_t last_offset, uint32_t pos, uint64_t len, int64_t max_timestamp)
 {
     if (max_timestamp > index->max_timestamp) {
         index->max_timestamp = max_timestamp;
@@ -108,7 +108,7 @@ void smm_index_add(struct smm_index *index, int64_t interval, int64_t base_offse
     }
     if (index->since > (uint64_t)interval) {
         uint8_t *out =
-            next_slot(&index->entries, &index->pending, &index->capacity, SMM_INDEX_ENTRY);
+            next_slot(&index->entries, &index->pending, &index->capacity, SEGLOG_INDEX_ENTRY);
         if (out != NULL) {
             sti_index_entry_put(out, (uint32_t)(last_offset - base_offset), pos);
             index->since = 0;
@@ -137,28 +137,29 @@ static int write_all(int fd, const uint8_t *data, size_t len, uint64_t pos)
 
 /* Append the pending entries to the index files.
  * @return 0, or an errno; the entries are then lost */
-static int flush_index(struct sti_storage_partition *part, struct smm_index *index,
+static int flush_index(struct sti_storage_partition *part, struct seglog_index *index,
                        int64_t base_offset)
 {
     int rc = STI_FAULT("index.flush");
     if (rc == 0 && index->pending > 0) {
-        int fd = smm_part_file(part, base_offset, ".index", O_WRONLY | O_CREAT);
+        int fd = seglog_part_file(part, base_offset, ".index", O_WRONLY | O_CREAT);
         rc = fd < 0 ? errno
-                    : write_all(fd, index->entries, index->pending * SMM_INDEX_ENTRY,
-                                (uint64_t)index->flushed * SMM_INDEX_ENTRY);
-        smm_fd_close(fd);
+                    : write_all(fd, index->entries, index->pending * SEGLOG_INDEX_ENTRY,
+                                (uint64_t)index->flushed * SEGLOG_INDEX_ENTRY);
+        seglog_fd_close(fd);
     }
     uint32_t flushed = rc == 0 ? index->pending : 0;
     int time_rc = STI_FAULT("index.flush.between");
     /* Lookups rely on a time index without gaps, so the file is emptied after a lost entry. */
     uint32_t time_flushed = index->time_lost ? 0 : index->time_flushed;
     if (time_rc == 0 && (index->time_pending > 0 || index->time_lost)) {
-        int fd = smm_part_file(part, base_offset, ".timeindex",
-                               O_WRONLY | O_CREAT | (index->time_lost ? O_TRUNC : 0));
-        time_rc = fd < 0 ? errno
-                         : write_all(fd, index->time_entries, index->time_pending * SMM_TIME_ENTRY,
-                                     (uint64_t)time_flushed * SMM_TIME_ENTRY);
-        smm_fd_close(fd);
+        int fd = seglog_part_file(part, base_offset, ".timeindex",
+                                  O_WRONLY | O_CREAT | (index->time_lost ? O_TRUNC : 0));
+        time_rc = fd < 0
+                      ? errno
+                      : write_all(fd, index->time_entries, index->time_pending * SEGLOG_TIME_ENTRY,
+                                  (uint64_t)time_flushed * SEGLOG_TIME_ENTRY);
+        seglog_fd_close(fd);
     }
     STI_CRASH_POINT("index.flush.after");
     pthread_mutex_lock(&part->mu);
@@ -171,7 +172,7 @@ static int flush_index(struct sti_storage_partition *part, struct smm_index *ind
     return rc != 0 ? rc : time_rc;
 }
 
-void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, bool closing)
+void seglog_index_flush(struct sti_storage_partition *part, int64_t base_offset, bool closing)
 {
     STI_ASSERT(!part->opened || mutex_is_held(&part->write_mu));
     if (closing) {
@@ -190,13 +191,13 @@ void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, bo
     }
 }
 
-void smm_index_shrink(struct sti_storage_partition *part)
+void seglog_index_shrink(struct sti_storage_partition *part)
 {
-    struct smm_index *index = &part->index;
+    struct seglog_index *index = &part->index;
     if (index->capacity <= PENDING_IDLE_MAX) {
         return;
     }
-    smm_index_flush(part, smm_segment_active(part)->base_offset, false);
+    seglog_index_flush(part, seglog_segment_active(part)->base_offset, false);
     pthread_mutex_lock(&part->mu);
     free(index->entries);
     free(index->time_entries);
@@ -205,11 +206,12 @@ void smm_index_shrink(struct sti_storage_partition *part)
     pthread_mutex_unlock(&part->mu);
 }
 
-int smm_index_restart(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err)
+int seglog_index_restart(struct sti_storage_partition *part, int64_t base_offset,
+                         struct sti_err *err)
 {
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     int rc = 0;
-    int dir_fd = smm_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     for (int i = 0; i < 2 && rc == 0; i++) {
         sti_log_name(name, base_offset, i == 0 ? ".index" : ".timeindex");
         int fd = dir_fd < 0 ? -1
@@ -217,44 +219,44 @@ int smm_index_restart(struct sti_storage_partition *part, int64_t base_offset, s
                                      O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0640);
         rc = fd < 0 ? errno : close(fd) == 0 ? STI_FAULT("index.restart.between") : errno;
     }
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     return rc == 0
                ? STI_OK
                : sti_err_set(err, sti_errno_status(rc), "%s: index of segment %020" PRId64 ": %s",
                              part->name, base_offset, strerror(rc));
 }
 
-bool smm_index_resume(struct sti_storage_partition *part, const struct smm_segment *seg,
-                      int64_t max_timestamp)
+bool seglog_index_resume(struct sti_storage_partition *part, const struct seglog_segment *seg,
+                         int64_t max_timestamp)
 {
-    uint8_t last[SMM_TIME_ENTRY];
+    uint8_t last[SEGLOG_TIME_ENTRY];
     struct stat st;
     size_t got;
     bool ok = false;
-    smm_index_init(&part->index);
-    int fd = smm_part_file(part, seg->base_offset, ".index", O_RDONLY);
-    int time_fd = smm_part_file(part, seg->base_offset, ".timeindex", O_RDONLY);
-    if (fd >= 0 && fstat(fd, &st) == 0 && st.st_size % SMM_INDEX_ENTRY == 0) {
+    seglog_index_init(&part->index);
+    int fd = seglog_part_file(part, seg->base_offset, ".index", O_RDONLY);
+    int time_fd = seglog_part_file(part, seg->base_offset, ".timeindex", O_RDONLY);
+    if (fd >= 0 && fstat(fd, &st) == 0 && st.st_size % SEGLOG_INDEX_ENTRY == 0) {
         uint64_t len = (uint64_t)st.st_size;
-        part->index.flushed = (uint32_t)(len / SMM_INDEX_ENTRY);
-        ok = len == 0 ||
-             (smm_pread(fd, last, SMM_INDEX_ENTRY, len - SMM_INDEX_ENTRY, false, &got) == 0 &&
-              got == SMM_INDEX_ENTRY && sti_index_entry_get(last).pos < seg->size);
+        part->index.flushed = (uint32_t)(len / SEGLOG_INDEX_ENTRY);
+        ok = len == 0 || (seglog_pread(fd, last, SEGLOG_INDEX_ENTRY, len - SEGLOG_INDEX_ENTRY,
+                                       false, &got) == 0 &&
+                          got == SEGLOG_INDEX_ENTRY && sti_index_entry_get(last).pos < seg->size);
         part->index.since = seg->size - (len == 0 || !ok ? 0 : sti_index_entry_get(last).pos);
     }
-    ok = ok && time_fd >= 0 && fstat(time_fd, &st) == 0 && st.st_size % SMM_TIME_ENTRY == 0;
+    ok = ok && time_fd >= 0 && fstat(time_fd, &st) == 0 && st.st_size % SEGLOG_TIME_ENTRY == 0;
     if (ok && st.st_size > 0) {
-        ok = smm_pread(time_fd, last, SMM_TIME_ENTRY, (uint64_t)st.st_size - SMM_TIME_ENTRY, false,
-                       &got) == 0 &&
-             got == SMM_TIME_ENTRY && sti_time_entry_get(last).timestamp == max_timestamp;
-        part->index.time_flushed = (uint32_t)((uint64_t)st.st_size / SMM_TIME_ENTRY);
+        ok = seglog_pread(time_fd, last, SEGLOG_TIME_ENTRY,
+                          (uint64_t)st.st_size - SEGLOG_TIME_ENTRY, false, &got) == 0 &&
+             got == SEGLOG_TIME_ENTRY && sti_time_entry_get(last).timestamp == max_timestamp;
+        part->index.time_flushed = (uint32_t)((uint64_t)st.st_size / SEGLOG_TIME_ENTRY);
         part->index.max_timestamp = part->index.last_time = max_timestamp;
         part->index.max_timestamp_offset = seg->base_offset + sti_time_entry_get(last).rel_offset;
     } else {
         ok = ok && max_timestamp < 0;
     }
-    smm_fd_close(fd);
-    smm_fd_close(time_fd);
+    seglog_fd_close(fd);
+    seglog_fd_close(time_fd);
     return ok;
 }
 
@@ -266,11 +268,11 @@ static uint32_t key_of(const uint8_t *entry, bool by_pos)
     return by_pos ? at.pos : at.rel_offset;
 }
 
-int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowait,
-                    uint32_t *rel_offset, uint32_t *pos)
+int seglog_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowait,
+                       uint32_t *rel_offset, uint32_t *pos)
 {
     /* Entries are about evenly spaced, so interpolation needs 2 or 3 reads instead of 15. */
-    uint8_t window[PROBE_ENTRIES * SMM_INDEX_ENTRY];
+    uint8_t window[PROBE_ENTRIES * SEGLOG_INDEX_ENTRY];
     uint32_t low = 0, high = count; /* keys before low are <= key; from high on, > key */
     uint64_t guess = count / 2;
     *rel_offset = *pos = 0;
@@ -279,16 +281,16 @@ int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowa
         uint32_t from = guess > low + len / 2 ? (uint32_t)(guess - len / 2) : low;
         from = MIN(from, high - len);
         size_t got;
-        int rc = smm_pread(fd, window, len * SMM_INDEX_ENTRY, (uint64_t)from * SMM_INDEX_ENTRY,
-                           nowait, &got);
-        if (rc != 0 || got != len * SMM_INDEX_ENTRY) {
+        int rc = seglog_pread(fd, window, len * SEGLOG_INDEX_ENTRY,
+                              (uint64_t)from * SEGLOG_INDEX_ENTRY, nowait, &got);
+        if (rc != 0 || got != len * SEGLOG_INDEX_ENTRY) {
             return rc == EAGAIN ? STI_E_WOULD_BLOCK : STI_E_IO;
         }
-        while (i < len && key_of(window + i * SMM_INDEX_ENTRY, by_pos) <= key) {
+        while (i < len && key_of(window + i * SEGLOG_INDEX_ENTRY, by_pos) <= key) {
             i++;
         }
         if (i > 0) {
-            struct sti_index_entry at = sti_index_entry_get(window + (i - 1) * SMM_INDEX_ENTRY);
+            struct sti_index_entry at = sti_index_entry_get(window + (i - 1) * SEGLOG_INDEX_ENTRY);
             *rel_offset = at.rel_offset;
             *pos = at.pos;
             low = from + i;
@@ -304,13 +306,13 @@ int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowa
     return low > 0 ? STI_OK : STI_E_NOT_FOUND;
 }
 
-bool smm_index_floor_pending(const struct smm_index *index, uint32_t key, bool by_pos,
-                             uint32_t *rel_offset, uint32_t *pos)
+bool seglog_index_floor_pending(const struct seglog_index *index, uint32_t key, bool by_pos,
+                                uint32_t *rel_offset, uint32_t *pos)
 {
     uint32_t low = 0, high = index->pending; /* keys before low are <= key; from high on, > key */
     while (low < high) {
         uint32_t mid = low + (high - low) / 2;
-        struct sti_index_entry at = sti_index_entry_get(index->entries + mid * SMM_INDEX_ENTRY);
+        struct sti_index_entry at = sti_index_entry_get(index->entries + mid * SEGLOG_INDEX_ENTRY);
         if ((by_pos ? at.pos : at.rel_offset) <= key) {
             *rel_offset = at.rel_offset;
             *pos = at.pos;
@@ -327,22 +329,24 @@ bool smm_index_floor_pending(const struct smm_index *index, uint32_t key, bool b
 /* True if an index of `len` bytes covers its log: the last entry is within a few intervals of the
  * end of the segment. The interval may have been lowered since. That must not cause rebuilds, because
  * they read whole segments, and appends can wait for them. */
-static bool index_is_complete(struct smm_file *file, uint64_t len, uint32_t size, int64_t interval)
+static bool index_is_complete(struct seglog_file *file, uint64_t len, uint32_t size,
+                              int64_t interval)
 {
-    uint8_t last[SMM_INDEX_ENTRY] = {0};
+    uint8_t last[SEGLOG_INDEX_ENTRY] = {0};
     size_t got = sizeof last;
-    struct smm_walk walk;
+    struct seglog_walk walk;
     struct sti_batch_header header;
-    if (len % SMM_INDEX_ENTRY != 0 ||
-        (len > 0 && smm_pread(file->index_fd, last, sizeof last, len - sizeof last, false, &got)) ||
+    if (len % SEGLOG_INDEX_ENTRY != 0 ||
+        (len > 0 &&
+         seglog_pread(file->index_fd, last, sizeof last, len - sizeof last, false, &got)) ||
         got != sizeof last || sti_index_entry_get(last).pos >= size) {
         return false;
     }
     uint64_t pos = sti_index_entry_get(last).pos;
     uint64_t far = pos + MAX(SHORT_FACTOR * (uint64_t)interval, len > 0 ? TAIL_BYTES : 0u);
-    smm_walk_init(&walk, file->log_fd, size, false);
+    seglog_walk_init(&walk, file->log_fd, size, false);
     while (pos < far && pos < size) {
-        if (smm_walk_header(&walk, pos, &header, NULL) != STI_OK) {
+        if (seglog_walk_header(&walk, pos, &header, NULL) != STI_OK) {
             return true; /* the log is corrupted: a rebuild would not help */
         }
         pos += header.total_len;
@@ -350,36 +354,37 @@ static bool index_is_complete(struct smm_file *file, uint64_t len, uint32_t size
     return pos >= size;
 }
 
-void smm_index_fill(struct sti_storage_partition *part, struct smm_index *index,
-                    int64_t base_offset, int fd, uint32_t size)
+void seglog_index_fill(struct sti_storage_partition *part, struct seglog_index *index,
+                       int64_t base_offset, int fd, uint32_t size)
 {
-    struct smm_walk walk;
+    struct seglog_walk walk;
     struct sti_batch_header header;
     int64_t next = base_offset;
-    smm_walk_init(&walk, fd, size, false);
-    for (uint64_t pos = 0; smm_walk_header(&walk, pos, &header, NULL) == STI_OK &&
-                           smm_follows(&next, header.base_offset, sti_batch_last_offset(&header));
+    seglog_walk_init(&walk, fd, size, false);
+    for (uint64_t pos = 0;
+         seglog_walk_header(&walk, pos, &header, NULL) == STI_OK &&
+         seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header));
          pos += header.total_len) {
-        if (smm_index_full(index)) {
+        if (seglog_index_full(index)) {
             (void)flush_index(part, index, base_offset);
         }
         pthread_mutex_lock(&part->mu);
-        smm_index_add(index, part->settings.index_interval_bytes, base_offset, next - 1,
-                      (uint32_t)pos, header.total_len, header.max_timestamp);
+        seglog_index_add(index, part->settings.index_interval_bytes, base_offset, next - 1,
+                         (uint32_t)pos, header.total_len, header.max_timestamp);
         pthread_mutex_unlock(&part->mu);
     }
 }
 
 /* Rebuild both indexes of a closed segment. @locks part->side_mu held */
-static int rebuild(struct sti_storage_partition *part, int64_t base_offset, struct smm_file *file,
-                   uint32_t size, uint32_t *count, struct sti_err *err)
+static int rebuild(struct sti_storage_partition *part, int64_t base_offset,
+                   struct seglog_file *file, uint32_t size, uint32_t *count, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->side_mu);
-    struct smm_index index;
-    int rc = smm_index_restart(part, base_offset, err);
-    smm_index_init(&index);
+    struct seglog_index index;
+    int rc = seglog_index_restart(part, base_offset, err);
+    seglog_index_init(&index);
     if (rc == STI_OK) {
-        smm_index_fill(part, &index, base_offset, file->log_fd, size);
+        seglog_index_fill(part, &index, base_offset, file->log_fd, size);
         STI_CRASH_POINT("index.rebuild.before_flush");
         add_time_entry(&index, base_offset);
         (void)flush_index(part, &index, base_offset);
@@ -389,23 +394,23 @@ static int rebuild(struct sti_storage_partition *part, int64_t base_offset, stru
                 STI_F_INT("base_offset", base_offset));
     }
     *count = index.flushed;
-    smm_index_fini(&index);
+    seglog_index_fini(&index);
     return rc;
 }
 
-int smm_index_check(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                    struct smm_file *file, uint32_t size, bool rebuild_it, uint32_t *count,
-                    struct sti_err *err)
+int seglog_index_check(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                       struct seglog_file *file, uint32_t size, bool rebuild_it, uint32_t *count,
+                       struct sti_err *err)
 {
     struct stat st;
     int rc = STI_OK;
     *count = 0;
-    if (smm_file_index(part, base_offset, serial, file) < 0) {
+    if (seglog_file_index(part, base_offset, serial, file) < 0) {
         return STI_OK;
     }
     pthread_mutex_lock(&part->side_mu);
     pthread_mutex_lock(&part->mu);
-    bool gone = part->segs[smm_segment_find(part, base_offset)]->serial != serial;
+    bool gone = part->segs[seglog_segment_find(part, base_offset)]->serial != serial;
     pthread_mutex_unlock(&part->mu);
     if (gone) { /* new index files would be orphans */
         pthread_mutex_unlock(&part->side_mu);
@@ -413,13 +418,13 @@ int smm_index_check(struct sti_storage_partition *part, int64_t base_offset, uin
     }
     if (!rebuild_it && fstat(file->index_fd, &st) == 0 &&
         index_is_complete(file, (uint64_t)st.st_size, size, part->settings.index_interval_bytes)) {
-        *count = (uint32_t)((uint64_t)st.st_size / SMM_INDEX_ENTRY);
+        *count = (uint32_t)((uint64_t)st.st_size / SEGLOG_INDEX_ENTRY);
     } else {
         rc = rebuild(part, base_offset, file, size, count, err);
     }
     pthread_mutex_lock(&part->mu);
-    uint32_t i = smm_segment_find(part, base_offset);
-    if (part->segs[i]->serial == serial && part->segs[i] != smm_segment_active(part)) {
+    uint32_t i = seglog_segment_find(part, base_offset);
+    if (part->segs[i]->serial == serial && part->segs[i] != seglog_segment_active(part)) {
         part->segs[i]->index_count = *count;
     }
     pthread_mutex_unlock(&part->mu);
@@ -429,13 +434,13 @@ int smm_index_check(struct sti_storage_partition *part, int64_t base_offset, uin
 
 /* ---- the time index ------------------------------------------------------------------------ */
 
-/* Like smm_time_find, for the pending entries and the largest timestamp, which has no entry yet.
+/* Like seglog_time_find, for the pending entries and the largest timestamp, which has no entry yet.
  * @locks part->mu held */
-static void time_find_pending(const struct smm_index *index, int64_t base_offset, int64_t timestamp,
-                              struct smm_time_range *out)
+static void time_find_pending(const struct seglog_index *index, int64_t base_offset,
+                              int64_t timestamp, struct seglog_time_range *out)
 {
     for (uint32_t i = 0; i < index->time_pending && out->reached.timestamp < 0; i++) {
-        struct sti_time_entry at = sti_time_entry_get(index->time_entries + i * SMM_TIME_ENTRY);
+        struct sti_time_entry at = sti_time_entry_get(index->time_entries + i * SEGLOG_TIME_ENTRY);
         *(at.timestamp < timestamp ? &out->older : &out->reached) = at;
     }
     if (out->reached.timestamp < 0 && index->max_timestamp >= timestamp) {
@@ -445,29 +450,30 @@ static void time_find_pending(const struct smm_index *index, int64_t base_offset
     }
 }
 
-void smm_time_find(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                   int64_t timestamp, struct smm_time_range *out)
+void seglog_time_find(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                      int64_t timestamp, struct seglog_time_range *out)
 {
     struct stat st;
     struct sti_time_entry older = {.timestamp = -1}, reached = older;
-    *out = (struct smm_time_range){.older = older, .reached = reached};
+    *out = (struct seglog_time_range){.older = older, .reached = reached};
     pthread_mutex_lock(&part->mu); /* pending entries first: they may move to the file */
-    bool active = smm_segment_active(part)->serial == serial;
+    bool active = seglog_segment_active(part)->serial == serial;
     bool lost = active && part->index.time_lost;
     if (active && !lost) {
         time_find_pending(&part->index, base_offset, timestamp, out);
     }
     pthread_mutex_unlock(&part->mu);
-    int fd = lost ? -1 : smm_part_file(part, base_offset, ".timeindex", O_RDONLY);
+    int fd = lost ? -1 : seglog_part_file(part, base_offset, ".timeindex", O_RDONLY);
     bool ok = fd >= 0 && fstat(fd, &st) == 0;
-    uint32_t low = 0, high = ok ? (uint32_t)((uint64_t)st.st_size / SMM_TIME_ENTRY) : 0;
+    uint32_t low = 0, high = ok ? (uint32_t)((uint64_t)st.st_size / SEGLOG_TIME_ENTRY) : 0;
     while (low < high) {
-        uint8_t entry[SMM_TIME_ENTRY];
+        uint8_t entry[SEGLOG_TIME_ENTRY];
         size_t got;
         uint32_t mid = low + (high - low) / 2;
-        if (smm_pread(fd, entry, sizeof entry, (uint64_t)mid * SMM_TIME_ENTRY, false, &got) != 0 ||
+        if (seglog_pread(fd, entry, sizeof entry, (uint64_t)mid * SEGLOG_TIME_ENTRY, false, &got) !=
+                0 ||
             got != sizeof entry) {
-            *out = (struct smm_time_range){.older.timestamp = -1, .reached.timestamp = -1};
+            *out = (struct seglog_time_range){.older.timestamp = -1, .reached.timestamp = -1};
             older = reached = out->older;
             break;
         }
@@ -480,9 +486,9 @@ void smm_time_find(struct sti_storage_partition *part, int64_t base_offset, uint
             high = mid;
         }
     }
-    smm_fd_close(fd);
+    seglog_fd_close(fd);
     if (reached.timestamp >= 0) {
-        *out = (struct smm_time_range){.older = older, .reached = reached};
+        *out = (struct seglog_time_range){.older = older, .reached = reached};
     } else if (out->older.timestamp < 0) {
         out->older = older;
     }

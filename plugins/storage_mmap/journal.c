@@ -18,7 +18,7 @@
 enum {
     FRAME_BYTES = 1 << 20,
     FRAME_JOBS = 1024,
-    ENTRY_MAX = SMM_ENTRY_HEAD + NAME_MAX + SMM_ENTRY_BYTES_MAX,
+    ENTRY_MAX = SEGLOG_ENTRY_HEAD + NAME_MAX + SEGLOG_ENTRY_BYTES_MAX,
     PAD_BYTES = 256 << 10, /* zeros after the last frame, so that a sync need not write the size */
     PAD_WRITE = 16384,     /* as in segment.c */
     PINS_MAX = 16384,      /* a quarter of the maps that Linux allows by default */
@@ -28,38 +28,38 @@ enum {
 };
 
 /* The frame that is being made, and its running jobs. */
-struct smm_frame {
+struct seglog_frame {
     uint32_t len, count;
     struct sti_storage_partition *parts[FRAME_JOBS];
-    struct smm_unsynced ranges[FRAME_JOBS];
+    struct seglog_unsynced ranges[FRAME_JOBS];
     uint8_t data[FRAME_BYTES];
 };
 
 /* ---- when it is used ----------------------------------------------------------------------- */
 
 /* Keep using the journal for a while, if `count` partitions at once are many. */
-static void note_syncs(struct smm_journal *journal, int64_t count)
+static void note_syncs(struct seglog_journal *journal, int64_t count)
 {
     if (count >= journal->store->conf->journal_min_partitions) {
         journal->busy_until_us = sti_now_us(journal->store->host) + BUSY_US;
     }
 }
 
-void smm_journal_count_sync(struct smm_journal *journal, int change)
+void seglog_journal_count_sync(struct seglog_journal *journal, int change)
 {
     note_syncs(journal, atomic_fetch_add(&journal->syncing, change) + change);
 }
 
-bool smm_journal_is_wanted(const struct smm_journal *journal)
+bool seglog_journal_is_wanted(const struct seglog_journal *journal)
 {
-    const struct smm_store *store = journal->store;
+    const struct seglog_store *store = journal->store;
     uint64_t now_us = sti_now_us(store->host), most = (uint64_t)store->conf->journal_bytes_max;
     return (now_us < journal->busy_until_us || store->conf->journal_min_partitions == 0) &&
            most > 0 && most <= store->free_bytes / FREE_SHARE && !journal->draining &&
            now_us >= journal->resume_us;
 }
 
-static bool may_delete(const struct smm_journal *journal)
+static bool may_delete(const struct seglog_journal *journal)
 {
     STI_ASSERT_LOCKED(&journal->mu);
     return journal->draining && journal->pins == 0 && list_is_empty(&journal->unreplayed) &&
@@ -67,7 +67,7 @@ static bool may_delete(const struct smm_journal *journal)
 }
 
 /* Post the task if it has work, and unlock journal->mu. */
-static void wake_and_unlock(struct smm_journal *journal)
+static void wake_and_unlock(struct seglog_journal *journal)
 {
     const struct sti_host *host = journal->store->host;
     bool post = !journal->posted &&
@@ -80,11 +80,11 @@ static void wake_and_unlock(struct smm_journal *journal)
     }
 }
 
-void smm_journal_post(struct smm_job *job)
+void seglog_journal_post(struct seglog_job *job)
 {
-    STI_ASSERT(job->state == SMM_JOB_IDLE || job->state == SMM_JOB_RUNNING);
-    struct smm_journal *journal = job->store->journal;
-    atomic_store(&job->state, SMM_JOB_POSTED);
+    STI_ASSERT(job->state == SEGLOG_JOB_IDLE || job->state == SEGLOG_JOB_RUNNING);
+    struct seglog_journal *journal = job->store->journal;
+    atomic_store(&job->state, SEGLOG_JOB_POSTED);
     job->queue = NULL;
     pthread_mutex_lock(&journal->mu);
     list_push_back(&journal->jobs, &job->turn.node);
@@ -93,34 +93,34 @@ void smm_journal_post(struct smm_job *job)
 
 /* ---- members ------------------------------------------------------------------------------- */
 
-struct smm_member *smm_member_new(const char *name)
+struct seglog_member *seglog_member_new(const char *name)
 {
-    struct smm_member *member = calloc(1, sizeof *member + strlen(name) + 1);
+    struct seglog_member *member = calloc(1, sizeof *member + strlen(name) + 1);
     if (member != NULL) {
         memcpy(member->name, name, strlen(name) + 1);
     }
     return member;
 }
 
-void smm_journal_join(struct sti_storage_partition *part)
+void seglog_journal_join(struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     const struct sti_host *host = part->store->host;
     bool joins = part->member == NULL && part->settings.flush_policy == STI_FLUSH_COMMIT &&
-                 smm_journal_is_wanted(part->store->journal) && STI_FAULT("journal.join") == 0;
-    struct smm_member *member = joins ? smm_member_new(part->name) : NULL;
-    char marker[SMM_NAME_LEN];
+                 seglog_journal_is_wanted(part->store->journal) && STI_FAULT("journal.join") == 0;
+    struct seglog_member *member = joins ? seglog_member_new(part->name) : NULL;
+    char marker[SEGLOG_NAME_LEN];
     if (member == NULL) {
         return;
     }
     host->random(host->ctx, &member->token, sizeof member->token);
     member->token &= INT64_MAX;
-    member->base_offset = smm_segment_active(part)->base_offset;
-    sti_log_name(marker, member->token, SMM_JOURNAL_SUFFIX);
-    int dir_fd = smm_part_dir(part);
+    member->base_offset = seglog_segment_active(part)->base_offset;
+    sti_log_name(marker, member->token, SEGLOG_JOURNAL_SUFFIX);
+    int dir_fd = seglog_part_dir(part);
     int fd =
         dir_fd < 0 ? -1 : openat(dir_fd, marker, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0640);
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     if (fd < 0) {
         free(member);
         return;
@@ -135,17 +135,17 @@ void smm_journal_join(struct sti_storage_partition *part)
 /* Delete the marker of a member. @return 0 or an errno */
 static int unmark(const struct sti_storage_partition *part)
 {
-    char marker[SMM_NAME_LEN], path[NAME_MAX + 1 + SMM_NAME_LEN];
+    char marker[SEGLOG_NAME_LEN], path[NAME_MAX + 1 + SEGLOG_NAME_LEN];
     STI_ASSERT(part->member->pin == NULL);
-    sti_log_name(marker, part->member->token, SMM_JOURNAL_SUFFIX);
+    sti_log_name(marker, part->member->token, SEGLOG_JOURNAL_SUFFIX);
     (void)snprintf(path, sizeof path, "%s/%s", part->name, marker);
     return unlinkat(part->store->dir_fd, path, 0) == 0 || errno == ENOENT ? 0 : errno;
 }
 
-static struct smm_member *take_member(struct sti_storage_partition *part)
+static struct seglog_member *take_member(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    struct smm_member *member = part->member;
+    struct seglog_member *member = part->member;
     part->member = NULL;
     pthread_mutex_unlock(&part->mu);
     return member;
@@ -154,7 +154,7 @@ static struct smm_member *take_member(struct sti_storage_partition *part)
 /* Delete the marker durably. Without a free descriptor it stays. @return 0 or an errno */
 static int unmark_durably(const struct sti_storage_partition *part)
 {
-    int dir_fd = smm_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     if (dir_fd < 0) {
         return errno;
     }
@@ -163,13 +163,13 @@ static int unmark_durably(const struct sti_storage_partition *part)
     return done ? 0 : EIO;
 }
 
-int smm_journal_leave(struct sti_storage_partition *part, struct sti_err *err)
+int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     if (part->member == NULL) {
         return STI_OK;
     }
-    int rc = part->member->pin == NULL || part->poisoned ? STI_OK : smm_flush_active(part, err);
+    int rc = part->member->pin == NULL || part->poisoned ? STI_OK : seglog_flush_active(part, err);
     if (rc == STI_OK) {
         int saved = part->poisoned ? EIO : unmark_durably(part);
         if (saved == 0) {
@@ -180,13 +180,13 @@ int smm_journal_leave(struct sti_storage_partition *part, struct sti_err *err)
     }
     if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
         rc = sti_err_wrap(err, STI_E_IO, "leave the journal");
-        smm_poison(part, err);
+        seglog_poison(part, err);
     }
     return rc;
 }
 
 /* Pin the journal for the segment `fd`. @return false if that is not possible */
-static bool pin(struct smm_journal *journal, struct sti_storage_partition *part, int fd)
+static bool pin(struct seglog_journal *journal, struct sti_storage_partition *part, int fd)
 {
     if (part->member->pin != NULL) {
         return true;
@@ -208,7 +208,7 @@ static bool pin(struct smm_journal *journal, struct sti_storage_partition *part,
 }
 
 /* @param unreplayed  given: a member that keeps the file instead; or NULL */
-static void release_pin(struct smm_journal *journal, void *map, struct smm_member *unreplayed)
+static void release_pin(struct seglog_journal *journal, void *map, struct seglog_member *unreplayed)
 {
     (void)munmap(map, 1);
     pthread_mutex_lock(&journal->mu);
@@ -221,14 +221,14 @@ static void release_pin(struct smm_journal *journal, void *map, struct smm_membe
     wake_and_unlock(journal);
 }
 
-void smm_journal_unpin(struct sti_storage_partition *part, int64_t base_offset)
+void seglog_journal_unpin(struct sti_storage_partition *part, int64_t base_offset)
 {
     void *map = NULL;
     pthread_mutex_lock(&part->mu);
-    struct smm_member *member = part->member;
+    struct seglog_member *member = part->member;
     /* After a failed sync, a later one proves nothing. */
     if (member != NULL && member->base_offset == base_offset && !part->poisoned) {
-        STI_ASSERT(smm_segment_active(part)->synced_size >= member->size);
+        STI_ASSERT(seglog_segment_active(part)->synced_size >= member->size);
         map = member->pin;
         member->pin = NULL;
         member->refused = false;
@@ -239,10 +239,10 @@ void smm_journal_unpin(struct sti_storage_partition *part, int64_t base_offset)
     }
 }
 
-void smm_journal_close(struct sti_storage_partition *part)
+void seglog_journal_close(struct sti_storage_partition *part)
 {
     if (part->member != NULL && part->member->pin != NULL) {
-        struct smm_member *member = take_member(part);
+        struct seglog_member *member = take_member(part);
         release_pin(part->store->journal, member->pin, member);
     } else if (part->member != NULL) {
         (void)unmark(part); /* the next open repeats that, and makes it durable */
@@ -250,10 +250,10 @@ void smm_journal_close(struct sti_storage_partition *part)
     }
 }
 
-void smm_journal_forget(struct smm_journal *journal, const char *name)
+void seglog_journal_forget(struct seglog_journal *journal, const char *name)
 {
     pthread_mutex_lock(&journal->mu);
-    LIST_FOR_EACH_SAFE (member, &journal->unreplayed, struct smm_member, node) {
+    LIST_FOR_EACH_SAFE (member, &journal->unreplayed, struct seglog_member, node) {
         if (strcmp(member->name, name) == 0) {
             list_remove(&member->node);
             free(member);
@@ -267,9 +267,9 @@ void smm_journal_forget(struct smm_journal *journal, const char *name)
 /* ---- the file ------------------------------------------------------------------------------ */
 
 /* Write the header of a frame of `len` bytes, and the zeros after it. @return its aligned length */
-static uint32_t seal(const struct smm_journal *journal, uint8_t *data, uint32_t len)
+static uint32_t seal(const struct seglog_journal *journal, uint8_t *data, uint32_t len)
 {
-    uint32_t aligned = roundup(len, (uint32_t)SMM_FRAME_ALIGN);
+    uint32_t aligned = roundup(len, (uint32_t)SEGLOG_FRAME_ALIGN);
     store_be32(data + 4, len);
     store_be64(data + 8, journal->id);
     store_be32(data, sti_crc32c(0, data + 4, len - 4));
@@ -277,43 +277,44 @@ static uint32_t seal(const struct smm_journal *journal, uint8_t *data, uint32_t 
     return aligned;
 }
 
-static void close_file(struct smm_journal *journal)
+static void close_file(struct seglog_journal *journal)
 {
-    smm_fd_close(journal->fd);
+    seglog_fd_close(journal->fd);
     free(journal->frame);
     journal->fd = -1;
     journal->frame = NULL;
 }
 
 /* @return 0 or an errno */
-static int open_file(struct smm_journal *journal)
+static int open_file(struct seglog_journal *journal)
 {
-    journal->fd = openat(journal->store->dir_fd, SMM_JOURNAL_FILE, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+    journal->fd =
+        openat(journal->store->dir_fd, SEGLOG_JOURNAL_FILE, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
     return journal->fd < 0 ? errno : 0;
 }
 
 /* Create the file with its first frame, and arm the timer. @return 0 or an errno */
-static int create_file(struct smm_journal *journal)
+static int create_file(struct seglog_journal *journal)
 {
-    const struct smm_store *store = journal->store;
+    const struct seglog_store *store = journal->store;
     const struct sti_host *host = store->host;
-    uint8_t first[SMM_FRAME_ALIGN];
+    uint8_t first[SEGLOG_FRAME_ALIGN];
     host->random(host->ctx, &journal->id, sizeof journal->id);
-    memcpy(first + SMM_FRAME_HEAD, SMM_JOURNAL_MAGIC, sizeof SMM_JOURNAL_MAGIC);
-    (void)seal(journal, first, SMM_FRAME_HEAD + sizeof SMM_JOURNAL_MAGIC);
+    memcpy(first + SEGLOG_FRAME_HEAD, SEGLOG_JOURNAL_MAGIC, sizeof SEGLOG_JOURNAL_MAGIC);
+    (void)seal(journal, first, SEGLOG_FRAME_HEAD + sizeof SEGLOG_JOURNAL_MAGIC);
     journal->frame = malloc(sizeof *journal->frame);
     int rc = journal->frame == NULL
                  ? ENOMEM
-                 : sti_file_replace(store->dir_fd, SMM_JOURNAL_FILE, first, sizeof first, true);
+                 : sti_file_replace(store->dir_fd, SEGLOG_JOURNAL_FILE, first, sizeof first, true);
     if (rc == 0) {
         rc = open_file(journal);
     }
     if (rc == 0) {
-        rc = smm_journal_set_in_use(store, true);
+        rc = seglog_journal_set_in_use(store, true);
     }
     if (rc != 0) {
-        if (smm_journal_set_in_use(store, false) == 0) {
-            (void)unlinkat(store->dir_fd, SMM_JOURNAL_FILE, 0);
+        if (seglog_journal_set_in_use(store, false) == 0) {
+            (void)unlinkat(store->dir_fd, SEGLOG_JOURNAL_FILE, 0);
         }
         close_file(journal);
         return rc;
@@ -330,7 +331,7 @@ static int create_file(struct smm_journal *journal)
     return 0;
 }
 
-static void note_failure(struct smm_journal *journal, int error)
+static void note_failure(struct seglog_journal *journal, int error)
 {
     journal->resume_us = sti_now_us(journal->store->host) + RESUME_US;
     sti_log(journal->store->host, STI_LOG_WARN, "journal_failed",
@@ -340,15 +341,15 @@ static void note_failure(struct smm_journal *journal, int error)
 
 /* The entries are removed durably before the name. So a process that finds no file can be sure that
  * no power failure brings entries back. */
-static void delete_file(struct smm_journal *journal)
+static void delete_file(struct seglog_journal *journal)
 {
     int rc = journal->fd < 0 ? open_file(journal) : 0;
     if (rc == 0) {
-        rc = smm_journal_set_in_use(journal->store, false);
+        rc = seglog_journal_set_in_use(journal->store, false);
     }
     if (rc == 0 && (rc = STI_FAULT("journal.delete")) == 0 &&
-        (ftruncate(journal->fd, SMM_FRAME_ALIGN) != 0 || fdatasync(journal->fd) != 0 ||
-         unlinkat(journal->store->dir_fd, SMM_JOURNAL_FILE, 0) != 0)) {
+        (ftruncate(journal->fd, SEGLOG_FRAME_ALIGN) != 0 || fdatasync(journal->fd) != 0 ||
+         unlinkat(journal->store->dir_fd, SEGLOG_JOURNAL_FILE, 0) != 0)) {
         rc = errno;
     }
     close_file(journal);
@@ -362,18 +363,18 @@ static void delete_file(struct smm_journal *journal)
 }
 
 /* Take no more frames, and have the segments synced that pin the file. */
-static void drain(struct smm_journal *journal)
+static void drain(struct seglog_journal *journal)
 {
-    struct smm_store *store = journal->store;
+    struct seglog_store *store = journal->store;
     if (journal->size == 0 || atomic_exchange(&journal->draining, true)) {
         return;
     }
-    for (uint32_t i = 0; i < SMM_BUCKETS; i++) {
+    for (uint32_t i = 0; i < SEGLOG_BUCKETS; i++) {
         pthread_mutex_lock(&store->table_mu);
         for (struct sti_storage_partition *part = store->table[i]; part != NULL;
              part = part->table_next) {
             if (atomic_load(&part->opened)) {
-                smm_flush_request(part, 0);
+                seglog_flush_request(part, 0);
             }
         }
         pthread_mutex_unlock(&store->table_mu);
@@ -388,7 +389,8 @@ static bool are_batches(const uint8_t *data, size_t len)
     struct sti_batch_header header;
     while (len > 0 && sti_batch_header_decode(data, len, &header, NULL) == STI_OK &&
            header.total_len <= len &&
-           sti_crc32c(0, data + SMM_CRC_FROM, header.total_len - SMM_CRC_FROM) == header.crc) {
+           sti_crc32c(0, data + SEGLOG_CRC_FROM, header.total_len - SEGLOG_CRC_FROM) ==
+               header.crc) {
         data += header.total_len;
         len -= header.total_len;
     }
@@ -397,32 +399,32 @@ static bool are_batches(const uint8_t *data, size_t len)
 
 /* Copy the unsynced bytes of a partition into the frame. Its sync job is running.
  * @return false if the job must go on without the journal */
-static bool add_entry(struct smm_journal *journal, struct sti_storage_partition *part)
+static bool add_entry(struct seglog_journal *journal, struct sti_storage_partition *part)
 {
-    struct smm_frame *frame = journal->frame;
-    struct smm_unsynced range;
-    struct smm_file *file;
+    struct seglog_frame *frame = journal->frame;
+    struct seglog_unsynced range;
+    struct seglog_file *file;
     size_t name_len = strlen(part->name), got;
-    uint8_t *entry = frame->data + frame->len, *bytes = entry + SMM_ENTRY_HEAD + name_len;
+    uint8_t *entry = frame->data + frame->len, *bytes = entry + SEGLOG_ENTRY_HEAD + name_len;
     STI_ASSERT(frame->len + ENTRY_MAX <= FRAME_BYTES);
     pthread_mutex_lock(&part->mu);
-    bool ok = smm_flush_may_journal(part, &range);
-    bool cached = ok && smm_tail_copy(smm_segment_active(part)->file, bytes, range.len);
+    bool ok = seglog_flush_may_journal(part, &range);
+    bool cached = ok && seglog_tail_copy(seglog_segment_active(part)->file, bytes, range.len);
     pthread_mutex_unlock(&part->mu);
-    if (!ok || smm_file_acquire(part, part->member->base_offset, 0, &file, NULL) != STI_OK) {
+    if (!ok || seglog_file_acquire(part, part->member->base_offset, 0, &file, NULL) != STI_OK) {
         return false;
     }
-    ok = cached || (smm_pread(file->log_fd, bytes, range.len, range.pos, false, &got) == 0 &&
+    ok = cached || (seglog_pread(file->log_fd, bytes, range.len, range.pos, false, &got) == 0 &&
                     got == range.len && are_batches(bytes, got));
     ok = ok && pin(journal, part, file->log_fd);
-    smm_file_unref(file);
+    seglog_file_unref(file);
     if (ok) {
         store_be64(entry, (uint64_t)part->member->token);
         store_be64(entry + 8, (uint64_t)part->member->base_offset);
         store_be32(entry + 16, range.pos);
         store_be32(entry + 20, range.len);
         entry[24] = (uint8_t)name_len;
-        memcpy(entry + SMM_ENTRY_HEAD, part->name, entry[24]);
+        memcpy(entry + SEGLOG_ENTRY_HEAD, part->name, entry[24]);
         frame->len = (uint32_t)(bytes + range.len - frame->data);
         frame->parts[frame->count] = part;
         frame->ranges[frame->count++] = range;
@@ -431,21 +433,21 @@ static bool add_entry(struct smm_journal *journal, struct sti_storage_partition 
 }
 
 /* Write and sync the frame. Its bytes are undefined afterwards. @return 0 or an errno */
-static int write_frame(struct smm_journal *journal)
+static int write_frame(struct seglog_journal *journal)
 {
-    const struct smm_store *store = journal->store;
+    const struct seglog_store *store = journal->store;
     uint8_t *data = journal->frame->data;
     uint64_t end = journal->size + seal(journal, data, journal->frame->len);
     int rc = STI_FAULT("journal.write");
     if (rc == 0) {
-        rc = smm_pwrite(journal->fd, data, end - journal->size, journal->size);
+        rc = seglog_pwrite(journal->fd, data, end - journal->size, journal->size);
     }
     if (end > journal->padded_end) { /* a small journal gets little padding */
         memset(data, 0, PAD_WRITE);
         journal->padded_end = end;
         while (rc == 0 && journal->padded_end < end + MIN(end, PAD_BYTES)) {
             size_t len = PAD_WRITE - journal->padded_end % PAD_WRITE;
-            rc = smm_pwrite(journal->fd, data, len, journal->padded_end);
+            rc = seglog_pwrite(journal->fd, data, len, journal->padded_end);
             journal->padded_end += len;
         }
     }
@@ -465,18 +467,18 @@ static int write_frame(struct smm_journal *journal)
 }
 
 /* Start the next posted job, and free abandoned ones. @return its partition, or NULL */
-static struct sti_storage_partition *next_job(struct smm_journal *journal)
+static struct sti_storage_partition *next_job(struct seglog_journal *journal)
 {
     for (;;) {
-        int expected = SMM_JOB_POSTED;
+        int expected = SEGLOG_JOB_POSTED;
         pthread_mutex_lock(&journal->mu);
-        struct smm_job *job =
-            LIST_OBJECT(list_pop_front(&journal->jobs), struct smm_job, turn.node);
+        struct seglog_job *job =
+            LIST_OBJECT(list_pop_front(&journal->jobs), struct seglog_job, turn.node);
         pthread_mutex_unlock(&journal->mu);
         if (job == NULL) {
             return NULL;
         }
-        if (atomic_compare_exchange_strong(&job->state, &expected, SMM_JOB_RUNNING)) {
+        if (atomic_compare_exchange_strong(&job->state, &expected, SEGLOG_JOB_RUNNING)) {
             return job->part;
         }
         free(job);
@@ -484,26 +486,26 @@ static struct sti_storage_partition *next_job(struct smm_journal *journal)
 }
 
 /* Run as many jobs as fit into one frame. */
-static void run_frame(struct smm_journal *journal)
+static void run_frame(struct seglog_journal *journal)
 {
     struct sti_storage_partition *part;
-    int rc = journal->size == 0 && smm_journal_is_wanted(journal) ? create_file(journal) : 0;
-    struct smm_frame *frame = journal->frame;
+    int rc = journal->size == 0 && seglog_journal_is_wanted(journal) ? create_file(journal) : 0;
+    struct seglog_frame *frame = journal->frame;
     if (rc != 0) {
         note_failure(journal, rc);
     }
     if (frame == NULL) {
         while ((part = next_job(journal)) != NULL) {
-            smm_flush_journaled(part, NULL);
+            seglog_flush_journaled(part, NULL);
         }
         return;
     }
-    frame->len = SMM_FRAME_HEAD;
+    frame->len = SEGLOG_FRAME_HEAD;
     frame->count = 0;
     while (frame->count < FRAME_JOBS && frame->len + ENTRY_MAX <= FRAME_BYTES &&
            (part = next_job(journal)) != NULL) {
         if (!add_entry(journal, part)) {
-            smm_flush_journaled(part, NULL);
+            seglog_flush_journaled(part, NULL);
         }
     }
     if (frame->count > 0 && (rc = write_frame(journal)) != 0) {
@@ -511,7 +513,7 @@ static void run_frame(struct smm_journal *journal)
     }
     note_syncs(journal, frame->count);
     for (uint32_t i = 0; i < frame->count; i++) {
-        smm_flush_journaled(frame->parts[i], rc == 0 ? &frame->ranges[i] : NULL);
+        seglog_flush_journaled(frame->parts[i], rc == 0 ? &frame->ranges[i] : NULL);
     }
     if (rc != 0 || journal->size >= (uint64_t)journal->store->conf->journal_bytes_max) {
         drain(journal);
@@ -520,7 +522,7 @@ static void run_frame(struct smm_journal *journal)
 
 static void run_task(struct sti_task *task)
 {
-    struct smm_journal *journal = STI_CONTAINER_OF(task, struct smm_journal, task);
+    struct seglog_journal *journal = STI_CONTAINER_OF(task, struct seglog_journal, task);
     struct sti_work *work = journal->store->work;
     pthread_mutex_lock(&journal->mu);
     bool has_jobs = !list_is_empty(&journal->jobs), deletes = may_delete(journal);
@@ -544,7 +546,7 @@ static void run_task(struct sti_task *task)
 
 static void on_timer(struct sti_task *task)
 {
-    struct smm_journal *journal = STI_CONTAINER_OF(task, struct smm_journal, timer.task);
+    struct seglog_journal *journal = STI_CONTAINER_OF(task, struct seglog_journal, timer.task);
     pthread_mutex_lock(&journal->mu);
     journal->armed = false;
     journal->expired = true;
@@ -554,9 +556,9 @@ static void on_timer(struct sti_task *task)
 
 /* ---- start and stop ------------------------------------------------------------------------ */
 
-int smm_journal_start(struct smm_store *store, struct sti_err *err)
+int seglog_journal_start(struct seglog_store *store, struct sti_err *err)
 {
-    struct smm_journal *journal = store->journal = calloc(1, sizeof *journal);
+    struct seglog_journal *journal = store->journal = calloc(1, sizeof *journal);
     if (journal == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", store->host->instance);
     }
@@ -566,9 +568,9 @@ int smm_journal_start(struct smm_store *store, struct sti_err *err)
     journal->timer.task.run = on_timer;
     pthread_mutex_init(&journal->mu, NULL);
     pthread_mutex_init(&journal->replay_mu, NULL);
-    int rc = smm_replay_all(journal, err);
+    int rc = seglog_replay_all(journal, err);
     if (rc == STI_OK && journal->size == 0) {
-        rc = smm_replay_check_missing(store, err);
+        rc = seglog_replay_check_missing(store, err);
     }
     journal->draining = journal->size > 0;
     if (rc == STI_OK && journal->draining && list_is_empty(&journal->unreplayed)) {
@@ -577,7 +579,7 @@ int smm_journal_start(struct smm_store *store, struct sti_err *err)
     return rc;
 }
 
-void smm_journal_stop(struct smm_journal *journal)
+void seglog_journal_stop(struct seglog_journal *journal)
 {
     const struct sti_host *host = journal->store->host;
     pthread_mutex_lock(&journal->mu);
@@ -589,10 +591,10 @@ void smm_journal_stop(struct smm_journal *journal)
     wake_and_unlock(journal);
 }
 
-void smm_journal_free(struct smm_journal *journal)
+void seglog_journal_free(struct seglog_journal *journal)
 {
     if (journal != NULL) {
-        LIST_FOR_EACH_SAFE (member, &journal->unreplayed, struct smm_member, node) {
+        LIST_FOR_EACH_SAFE (member, &journal->unreplayed, struct seglog_member, node) {
             free(member);
         }
         close_file(journal);

@@ -36,7 +36,7 @@ struct replay {
     size_t count;
 };
 
-int smm_pwrite(int fd, const uint8_t *data, size_t len, uint64_t pos)
+int seglog_pwrite(int fd, const uint8_t *data, size_t len, uint64_t pos)
 {
     for (size_t done = 0; done < len;) {
         ssize_t n = pwrite(fd, data + done, len - done, (off_t)(pos + done));
@@ -53,12 +53,12 @@ int smm_pwrite(int fd, const uint8_t *data, size_t len, uint64_t pos)
 /* The length of the frame at `pos`; 0 if there is no valid one. */
 static size_t frame_len(const struct replay *r, size_t pos)
 {
-    if (pos + SMM_FRAME_HEAD > r->len) {
+    if (pos + SEGLOG_FRAME_HEAD > r->len) {
         return 0;
     }
     const uint8_t *frame = r->data + pos;
     size_t len = load_be32(frame + 4);
-    bool valid = len > SMM_FRAME_HEAD && len <= r->len - pos &&
+    bool valid = len > SEGLOG_FRAME_HEAD && len <= r->len - pos &&
                  (r->valid_len == 0 || load_be64(frame + 8) == load_be64(r->data + 8)) &&
                  load_be32(frame) == sti_crc32c(0, frame + 4, len - 4);
     return valid ? len : 0;
@@ -67,14 +67,15 @@ static size_t frame_len(const struct replay *r, size_t pos)
 /* Add the entries between two positions. @return false if one is malformed */
 static bool add_entries(struct replay *r, size_t pos, size_t end)
 {
-    while (pos + SMM_ENTRY_HEAD <= end) {
+    while (pos + SEGLOG_ENTRY_HEAD <= end) {
         const uint8_t *entry = r->data + pos;
         uint64_t len = load_be32(entry + 20);
-        pos += SMM_ENTRY_HEAD + entry[24] + len;
-        if (pos > end || len < STI_BATCH_HEADER_LEN || load_be32(entry + 16) + len > SMM_POS_MAX ||
+        pos += SEGLOG_ENTRY_HEAD + entry[24] + len;
+        if (pos > end || len < STI_BATCH_HEADER_LEN ||
+            load_be32(entry + 16) + len > SEGLOG_POS_MAX ||
             (load_be64(entry) | load_be64(entry + 8)) > INT64_MAX || entry[24] == 0 ||
-            entry[SMM_ENTRY_HEAD] == '\0' ||
-            memchr(entry + SMM_ENTRY_HEAD, '/', entry[24]) != NULL) {
+            entry[SEGLOG_ENTRY_HEAD] == '\0' ||
+            memchr(entry + SEGLOG_ENTRY_HEAD, '/', entry[24]) != NULL) {
             return false;
         }
         r->entries[r->count++] = entry;
@@ -93,17 +94,18 @@ static int by_token(const void *a, const void *b)
 static int parse(struct replay *r)
 {
     size_t len = frame_len(r, 0);
-    if (len == 0 || r->len < SMM_FRAME_ALIGN) { /* it was synced before the file got its name */
+    if (len == 0 || r->len < SEGLOG_FRAME_ALIGN) { /* it was synced before the file got its name */
         r->corrupted = true;
-    } else if (memcmp(r->data + SMM_FRAME_HEAD, SMM_JOURNAL_MAGIC, sizeof SMM_JOURNAL_MAGIC) != 0) {
+    } else if (memcmp(r->data + SEGLOG_FRAME_HEAD, SEGLOG_JOURNAL_MAGIC,
+                      sizeof SEGLOG_JOURNAL_MAGIC) != 0) {
         return EPROTONOSUPPORT;
     } else {
-        r->valid_len = SMM_FRAME_ALIGN;
+        r->valid_len = SEGLOG_FRAME_ALIGN;
     }
-    for (size_t pos = SMM_FRAME_ALIGN, next; pos < r->len; pos = next) {
+    for (size_t pos = SEGLOG_FRAME_ALIGN, next; pos < r->len; pos = next) {
         len = frame_len(r, pos);
-        next = pos + roundup(MAX(len, 1), (size_t)SMM_FRAME_ALIGN);
-        if (len > 0 && add_entries(r, pos + SMM_FRAME_HEAD, pos + len) && pos == r->valid_len) {
+        next = pos + roundup(MAX(len, 1), (size_t)SEGLOG_FRAME_ALIGN);
+        if (len > 0 && add_entries(r, pos + SEGLOG_FRAME_HEAD, pos + len) && pos == r->valid_len) {
             r->valid_len = next;
         } else if (len > 0) {
             r->corrupted = true;
@@ -118,7 +120,7 @@ static void read_blocks(struct replay *r, int fd, size_t len)
 {
     while (r->len < len && r->bad_blocks < BAD_BLOCKS_MAX) {
         size_t want = MIN(len - r->len, (size_t)BLOCK_BYTES), got;
-        if (smm_pread(fd, r->data + r->len, want, r->len, false, &got) != 0 || got < want) {
+        if (seglog_pread(fd, r->data + r->len, want, r->len, false, &got) != 0 || got < want) {
             memset(r->data + r->len, 0, want);
             r->bad_blocks++;
         }
@@ -127,11 +129,11 @@ static void read_blocks(struct replay *r, int fd, size_t len)
 }
 
 /* Read and parse at most `most` bytes. replay_fini must follow. @return 0 or an errno */
-static int replay_init(struct replay *r, const struct smm_store *store, uint64_t most)
+static int replay_init(struct replay *r, const struct seglog_store *store, uint64_t most)
 {
     struct stat st = {0};
     *r = (struct replay){0};
-    int fd = openat(store->dir_fd, SMM_JOURNAL_FILE, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
+    int fd = openat(store->dir_fd, SEGLOG_JOURNAL_FILE, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     int rc = fd < 0 || fstat(fd, &st) != 0 ? errno : 0;
     if (rc == 0) {
         size_t len = MIN((uint64_t)st.st_size, most);
@@ -143,7 +145,7 @@ static int replay_init(struct replay *r, const struct smm_store *store, uint64_t
             read_blocks(r, fd, len);
         }
     }
-    smm_fd_close(fd);
+    seglog_fd_close(fd);
     return rc == 0 ? parse(r) : rc;
 }
 
@@ -160,7 +162,7 @@ static size_t member_end(const struct replay *r, size_t first, char name[NAME_MA
 {
     const uint8_t *entry = r->entries[first];
     size_t end = first + 1;
-    memcpy(name, entry + SMM_ENTRY_HEAD, entry[24]);
+    memcpy(name, entry + SEGLOG_ENTRY_HEAD, entry[24]);
     name[entry[24]] = '\0';
     while (end < r->count && memcmp(r->entries[end], entry, 8) == 0) {
         end++;
@@ -170,46 +172,46 @@ static size_t member_end(const struct replay *r, size_t first, char name[NAME_MA
 
 /* Write and sync the entries of one member, if its marker exists. Recovery judges a missing segment.
  * @return 0 or an errno */
-static int replay_member(const struct smm_store *store, const char *name,
+static int replay_member(const struct seglog_store *store, const char *name,
                          const uint8_t *const *entries, size_t count)
 {
-    char marker[SMM_NAME_LEN], log[SMM_NAME_LEN];
-    sti_log_name(marker, (int64_t)load_be64(entries[0]), SMM_JOURNAL_SUFFIX);
+    char marker[SEGLOG_NAME_LEN], log[SEGLOG_NAME_LEN];
+    sti_log_name(marker, (int64_t)load_be64(entries[0]), SEGLOG_JOURNAL_SUFFIX);
     sti_log_name(log, (int64_t)load_be64(entries[0] + 8), ".log");
     int dir_fd = openat(store->dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
     int fd = dir_fd < 0 || faccessat(dir_fd, marker, F_OK, 0) != 0
                  ? -1
                  : openat(dir_fd, log, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
     int rc = fd < 0 && errno != ENOENT ? errno : 0;
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     if (fd < 0) {
         return rc;
     }
     for (size_t i = 0; rc == 0 && i < count && (rc = STI_FAULT("journal.replay")) == 0; i++) {
         const uint8_t *entry = entries[i];
-        rc = smm_pwrite(fd, entry + SMM_ENTRY_HEAD + entry[24], load_be32(entry + 20),
-                        load_be32(entry + 16));
+        rc = seglog_pwrite(fd, entry + SEGLOG_ENTRY_HEAD + entry[24], load_be32(entry + 20),
+                           load_be32(entry + 16));
     }
     if (rc == 0 && fdatasync(fd) != 0) {
         rc = errno;
     }
     (void)close(fd);
     if (rc != 0) { /* the error may concern other bytes, and is reported only once */
-        smm_mark_sync_failed(store, name);
+        seglog_mark_sync_failed(store, name);
     }
     return rc;
 }
 
-int smm_replay_all(struct smm_journal *journal, struct sti_err *err)
+int seglog_replay_all(struct seglog_journal *journal, struct sti_err *err)
 {
-    const struct smm_store *store = journal->store;
+    const struct seglog_store *store = journal->store;
     char name[NAME_MAX + 1];
     struct replay r;
-    int rc = replay_init(&r, store, UINT64_C(2) * SMM_JOURNAL_BYTES_MAX);
+    int rc = replay_init(&r, store, UINT64_C(2) * SEGLOG_JOURNAL_BYTES_MAX);
     for (size_t i = 0, end; rc == 0 && i < r.count; i = end) {
         end = member_end(&r, i, name);
         if (replay_member(store, name, r.entries + i, end - i) != 0) {
-            struct smm_member *member = smm_member_new(name);
+            struct seglog_member *member = seglog_member_new(name);
             if (member == NULL) {
                 rc = ENOMEM;
             } else {
@@ -222,7 +224,7 @@ int smm_replay_all(struct smm_journal *journal, struct sti_err *err)
     if (r.corrupted || r.bad_blocks > 0) {
         return sti_err_set(
             err, r.bad_blocks > 0 ? STI_E_IO : STI_E_DATA_LOSS,
-            "%s: the file " SMM_JOURNAL_FILE " %s position %zu, so acknowledged "
+            "%s: the file " SEGLOG_JOURNAL_FILE " %s position %zu, so acknowledged "
             "records may be missing: see \"A corrupted journal\" in the operator guide",
             store->host->instance, r.bad_blocks > 0 ? "cannot be read after" : "is corrupted at",
             r.valid_len);
@@ -230,7 +232,7 @@ int smm_replay_all(struct smm_journal *journal, struct sti_err *err)
     if (rc != 0 && rc != ENOENT) {
         bool newer = rc == EPROTONOSUPPORT;
         return sti_err_set(err, newer ? STI_E_UNSUPPORTED : sti_errno_status(rc),
-                           "%s: read the file " SMM_JOURNAL_FILE ": %s", store->host->instance,
+                           "%s: read the file " SEGLOG_JOURNAL_FILE ": %s", store->host->instance,
                            newer ? "written by a newer version" : strerror(rc));
     }
     if (r.count > 0) {
@@ -241,13 +243,13 @@ int smm_replay_all(struct smm_journal *journal, struct sti_err *err)
     return STI_OK;
 }
 
-int smm_replay_partition(struct smm_journal *journal, const char *name, struct sti_err *err)
+int seglog_replay_partition(struct seglog_journal *journal, const char *name, struct sti_err *err)
 {
     char found[NAME_MAX + 1];
     struct replay r;
     bool needed = false;
     pthread_mutex_lock(&journal->mu);
-    LIST_FOR_EACH (member, &journal->unreplayed, struct smm_member, node) {
+    LIST_FOR_EACH (member, &journal->unreplayed, struct seglog_member, node) {
         needed = needed || strcmp(member->name, name) == 0;
     }
     pthread_mutex_unlock(&journal->mu);
@@ -268,25 +270,25 @@ int smm_replay_partition(struct smm_journal *journal, const char *name, struct s
     pthread_mutex_unlock(&journal->replay_mu);
     if (rc != 0 || corrupted) {
         return sti_err_set(err, corrupted ? STI_E_IO : sti_errno_status(rc),
-                           "%s: replay the file " SMM_JOURNAL_FILE ": %s", name,
+                           "%s: replay the file " SEGLOG_JOURNAL_FILE ": %s", name,
                            corrupted ? "it is corrupted or cannot be read" : strerror(rc));
     }
-    smm_journal_forget(journal, name);
+    seglog_journal_forget(journal, name);
     return STI_OK;
 }
 
 /* ---- a missing journal --------------------------------------------------------------------- */
 
-int smm_journal_set_in_use(const struct smm_store *store, bool in_use)
+int seglog_journal_set_in_use(const struct seglog_store *store, bool in_use)
 {
     if (in_use) {
-        int fd = openat(store->dir_fd, SMM_JOURNAL_IN_USE,
+        int fd = openat(store->dir_fd, SEGLOG_JOURNAL_IN_USE,
                         O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640);
         if (fd < 0) {
             return errno;
         }
         (void)close(fd);
-    } else if (unlinkat(store->dir_fd, SMM_JOURNAL_IN_USE, 0) != 0 && errno != ENOENT) {
+    } else if (unlinkat(store->dir_fd, SEGLOG_JOURNAL_IN_USE, 0) != 0 && errno != ENOENT) {
         return errno;
     }
 
@@ -294,9 +296,9 @@ int smm_journal_set_in_use(const struct smm_store *store, bool in_use)
 }
 
 /* Rename the marker in the folder `name`, if it has one, and count it. @return 0 or an errno */
-static int mark_lost(const struct smm_store *store, const char *name, uint32_t *count)
+static int mark_lost(const struct seglog_store *store, const char *name, uint32_t *count)
 {
-    DIR *dir = smm_dir_list(store->dir_fd, name);
+    DIR *dir = seglog_dir_list(store->dir_fd, name);
     if (dir == NULL) {
         bool is_foreign = errno == ENOTDIR || errno == EACCES || errno == ELOOP || errno == ENOENT;
         return is_foreign ? 0 : errno;
@@ -307,10 +309,10 @@ static int mark_lost(const struct smm_store *store, const char *name, uint32_t *
     const struct dirent *entry;
     while (rc == 0 && (entry = readdir(dir)) != NULL) {
         int64_t token;
-        if (!sti_log_name_parse(entry->d_name, SMM_JOURNAL_SUFFIX, &token)) {
+        if (!sti_log_name_parse(entry->d_name, SEGLOG_JOURNAL_SUFFIX, &token)) {
             continue;
         }
-        if (renameat(fd, entry->d_name, fd, SMM_JOURNAL_LOST) != 0 || fsync(fd) != 0) {
+        if (renameat(fd, entry->d_name, fd, SEGLOG_JOURNAL_LOST) != 0 || fsync(fd) != 0) {
             rc = errno;
         }
         (*count)++;
@@ -321,9 +323,9 @@ static int mark_lost(const struct smm_store *store, const char *name, uint32_t *
 }
 
 /* @return 0 or an errno */
-static int mark_all_lost(const struct smm_store *store, uint32_t *count)
+static int mark_all_lost(const struct seglog_store *store, uint32_t *count)
 {
-    DIR *dir = smm_dir_list(store->dir_fd, ".");
+    DIR *dir = seglog_dir_list(store->dir_fd, ".");
     if (dir == NULL) {
         return errno;
     }
@@ -340,19 +342,19 @@ static int mark_all_lost(const struct smm_store *store, uint32_t *count)
     return rc;
 }
 
-int smm_replay_check_missing(struct smm_store *store, struct sti_err *err)
+int seglog_replay_check_missing(struct seglog_store *store, struct sti_err *err)
 {
     static const char text[] =
         "the shared journal is missing after a crash: acknowledged records may be lost";
     const struct sti_host *host = store->host;
-    if (faccessat(store->dir_fd, SMM_JOURNAL_IN_USE, F_OK, 0) != 0) {
+    if (faccessat(store->dir_fd, SEGLOG_JOURNAL_IN_USE, F_OK, 0) != 0) {
         return STI_OK;
     }
 
     uint32_t count = 0;
     int rc = mark_all_lost(store, &count);
     if (rc == 0) {
-        rc = smm_journal_set_in_use(store, false);
+        rc = seglog_journal_set_in_use(store, false);
     }
     if (rc != 0) {
         return sti_err_set(err, STI_E_IO, "%s: %s; mark its partitions: %s", host->instance, text,

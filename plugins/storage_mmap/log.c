@@ -27,8 +27,8 @@ enum { IOV_COUNT = 1024, STAGED_SEGMENTS = 128 };
 /* The consecutive batches of an append that go to one segment. */
 struct run {
     struct list_node node;
-    struct smm_segment *seg;
-    struct smm_file *file;
+    struct seglog_segment *seg;
+    struct seglog_file *file;
     uint32_t first, count; /* the range in op->batches */
     uint64_t len;
     bool fresh; /* the segment is new, and not in part->segs yet */
@@ -97,20 +97,20 @@ static int write_batches(int fd, struct sti_append_batch *const *batches, uint32
  * @locks part->write_mu held */
 static int finish_active(struct sti_storage_partition *part, struct sti_err *err)
 {
-    struct smm_segment *seg = smm_segment_active(part);
+    struct seglog_segment *seg = seglog_segment_active(part);
     struct sti_err failure = {0};
     if (!seg->padded && part->member == NULL) {
         return STI_OK;
     }
-    smm_flush_pause(part);
-    int rc = smm_journal_leave(part, &failure);
+    seglog_flush_pause(part);
+    int rc = seglog_journal_leave(part, &failure);
     if (rc == STI_OK && seg->padded) {
-        rc = smm_segment_unpad(part, seg, &failure);
+        rc = seglog_segment_unpad(part, seg, &failure);
     }
     if (rc == STI_E_IO) {
-        smm_poison(part, &failure);
+        seglog_poison(part, &failure);
     }
-    smm_flush_resume(part);
+    seglog_flush_resume(part);
     return rc == STI_OK ? STI_OK : sti_err_set(err, rc, "%s", failure.msg);
 }
 
@@ -121,7 +121,8 @@ static void widen_staged(struct sti_storage_partition *part)
 {
     if (part->staged && part->serial_next % STAGED_SEGMENTS == 0) {
         pthread_mutex_lock(&part->mu);
-        part->settings.segment_bytes = 2 * MIN(part->settings.segment_bytes, (int64_t)SMM_POS_MAX);
+        part->settings.segment_bytes =
+            2 * MIN(part->settings.segment_bytes, (int64_t)SEGLOG_POS_MAX);
         pthread_mutex_unlock(&part->mu);
     }
 }
@@ -129,7 +130,7 @@ static void widen_staged(struct sti_storage_partition *part)
 /* Create a pinned segment with its files. It is not in part->segs yet.
  * @locks part->write_mu held */
 static int make_segment(struct sti_storage_partition *part, int64_t base_offset, uint64_t first_len,
-                        struct smm_segment **out, struct sti_err *err)
+                        struct seglog_segment **out, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     *out = NULL;
@@ -138,7 +139,7 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
         return rc;
     }
     widen_staged(part);
-    struct smm_segment *seg = smm_segment_new(part, base_offset);
+    struct seglog_segment *seg = seglog_segment_new(part, base_offset);
     if (seg == NULL) {
         sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
         return STI_E_NO_MEMORY;
@@ -147,7 +148,7 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
     if (first_len > seg->size_max) {
         seg->size_max = (uint32_t)first_len;
     }
-    rc = smm_segment_create(part, seg, err);
+    rc = seglog_segment_create(part, seg, err);
     if (rc != STI_OK) {
         free(seg);
         return rc;
@@ -158,12 +159,12 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
 
 /* Free a segment that is not in part->segs, and with `unlink_it` delete its files.
  * @return false if the files could not be deleted */
-static bool discard_segment(struct sti_storage_partition *part, struct smm_segment *seg,
+static bool discard_segment(struct sti_storage_partition *part, struct seglog_segment *seg,
                             bool unlink_it)
 {
-    smm_file_drop(part, seg);
+    seglog_file_drop(part, seg);
     bool ok = !unlink_it || (STI_FAULT("segment.append.undo_segment") == 0 &&
-                             smm_segment_unlink(part, seg->base_offset) == 0);
+                             seglog_segment_unlink(part, seg->base_offset) == 0);
     pthread_mutex_lock(&part->mu);
     part->dir_dirty = part->dir_dirty || unlink_it; /* the deletion must become durable too */
     pthread_mutex_unlock(&part->mu);
@@ -175,28 +176,28 @@ static bool discard_segment(struct sti_storage_partition *part, struct smm_segme
  * segment still needs a sync, that sync frees its reserved space, so that appends do not wait for
  * it.
  * @locks part->write_mu held */
-static void activate_segment(struct sti_storage_partition *part, struct smm_segment *seg)
+static void activate_segment(struct sti_storage_partition *part, struct seglog_segment *seg)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    struct smm_segment *old = smm_segment_active(part);
-    struct smm_file *file = NULL;
+    struct seglog_segment *old = seglog_segment_active(part);
+    struct seglog_file *file = NULL;
     STI_CRASH_POINT("roll.before_enter");
     pthread_mutex_lock(&part->mu);
     bool synced = old->synced_size == old->size;
     pthread_mutex_unlock(&part->mu);
     if (old->exists && synced &&
-        smm_file_acquire(part, old->base_offset, old->serial, &file, NULL) == STI_OK) {
-        smm_segment_unreserve(old, file->log_fd);
+        seglog_file_acquire(part, old->base_offset, old->serial, &file, NULL) == STI_OK) {
+        seglog_segment_unreserve(old, file->log_fd);
     }
-    smm_index_flush(part, old->base_offset, true);
-    smm_file_unref(file);
+    seglog_index_flush(part, old->base_offset, true);
+    seglog_file_unref(file);
     pthread_mutex_lock(&part->mu);
     old->index_count = part->index.flushed;
     old->max_timestamp = part->index.max_timestamp;
     old->last_epoch = part->last_epoch;
-    smm_tail_free(old->file);
-    smm_index_fini(&part->index);
-    smm_segment_append(part, seg);
+    seglog_tail_free(old->file);
+    seglog_index_fini(&part->index);
+    seglog_segment_append(part, seg);
     seg->pinned = false;
     pthread_mutex_unlock(&part->mu);
     part->first_ms = 0;
@@ -204,11 +205,11 @@ static void activate_segment(struct sti_storage_partition *part, struct smm_segm
     sti_metric_add(part->store->metrics.rolls, 1);
 }
 
-int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err)
+int seglog_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    struct smm_segment *seg;
-    int rc = smm_segments_grow(part, 1, err);
+    struct seglog_segment *seg;
+    int rc = seglog_segments_grow(part, 1, err);
     if (rc == STI_OK) {
         rc = make_segment(part, base_offset, 0, &seg, err);
     }
@@ -217,7 +218,7 @@ int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti
          * inherits `cut`, so that the next sync still makes its name durable. Only that name keeps
          * a power failure from restoring the old tail. */
         pthread_mutex_lock(&part->mu);
-        seg->cut = smm_segment_active(part)->cut;
+        seg->cut = seglog_segment_active(part)->cut;
         pthread_mutex_unlock(&part->mu);
         activate_segment(part, seg);
     }
@@ -227,25 +228,25 @@ int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti
 /* ---- planning ------------------------------------------------------------------------------ */
 
 /* True if the active segment is old enough to roll: its first batch is older than segment_ms. */
-static bool is_due_to_roll(struct sti_storage_partition *part, const struct smm_segment *seg)
+static bool is_due_to_roll(struct sti_storage_partition *part, const struct seglog_segment *seg)
 {
     if (part->settings.segment_ms <= 0 || seg->write_size == 0) {
         return false;
     }
     int64_t now = sti_now_ms(part->store->host);
     if (part->first_ms < 0) {
-        struct smm_file *file;
-        struct smm_walk walk;
+        struct seglog_file *file;
+        struct seglog_walk walk;
         struct sti_batch_header header;
-        if (smm_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) != STI_OK) {
+        if (seglog_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) != STI_OK) {
             return false;
         }
-        smm_walk_init(&walk, file->log_fd, seg->size, false);
-        part->first_ms = smm_walk_header(&walk, 0, &header, NULL) == STI_OK &&
+        seglog_walk_init(&walk, file->log_fd, seg->size, false);
+        part->first_ms = seglog_walk_header(&walk, 0, &header, NULL) == STI_OK &&
                                  header.max_timestamp > 0 && header.max_timestamp < now
                              ? header.max_timestamp
                              : now;
-        smm_file_unref(file);
+        seglog_file_unref(file);
     }
     return now - part->first_ms >= part->settings.segment_ms;
 }
@@ -256,31 +257,31 @@ static void record_boot(struct sti_storage_partition *part)
 {
     if (!part->boot_recorded) {
         pthread_mutex_lock(&part->side_mu);
-        (void)smm_checkpoint_write(part, part->recovery_point, false, false);
+        (void)seglog_checkpoint_write(part, part->recovery_point, false, false);
         pthread_mutex_unlock(&part->side_mu);
     }
 }
 
-int smm_roll_expired(struct sti_storage_partition *part, struct sti_err *err)
+int seglog_roll_expired(struct sti_storage_partition *part, struct sti_err *err)
 {
     int rc = STI_OK;
     pthread_mutex_lock(&part->write_mu);
-    if (!part->poisoned && !part->damaged && is_due_to_roll(part, smm_segment_active(part))) {
+    if (!part->poisoned && !part->damaged && is_due_to_roll(part, seglog_segment_active(part))) {
         record_boot(part);
-        rc = smm_roll(part, part->written_end, err);
+        rc = seglog_roll(part, part->written_end, err);
         if (rc == STI_OK) {
-            smm_flush_request(part, part->written_end);
+            seglog_flush_request(part, part->written_end);
         }
     }
     pthread_mutex_unlock(&part->write_mu);
     return rc;
 }
 
-static bool fits(const struct sti_storage_partition *part, const struct smm_segment *seg,
+static bool fits(const struct sti_storage_partition *part, const struct seglog_segment *seg,
                  uint64_t used, const struct sti_append_batch *batch)
 {
     uint64_t limit = MIN((uint64_t)part->settings.segment_bytes, seg->size_max);
-    return batch->last_offset - seg->base_offset <= (int64_t)SMM_POS_MAX &&
+    return batch->last_offset - seg->base_offset <= (int64_t)SEGLOG_POS_MAX &&
            (used == 0 ? batch->len <= seg->size_max : used + batch->len <= limit);
 }
 
@@ -297,14 +298,15 @@ static void fill_run(const struct sti_storage_partition *part, const struct sti_
 }
 
 /* Raise the size limit of an empty active segment that is too small for its first batch. */
-static void widen_empty(struct sti_storage_partition *part, struct smm_segment *seg, uint64_t len)
+static void widen_empty(struct sti_storage_partition *part, struct seglog_segment *seg,
+                        uint64_t len)
 {
     if (seg->write_size == 0 && len > seg->size_max) {
         pthread_mutex_lock(&part->mu);
         seg->size_max = (uint32_t)len;
-        struct smm_file *gone = smm_file_detach(seg); /* its map would be too short */
+        struct seglog_file *gone = seglog_file_detach(seg); /* its map would be too short */
         pthread_mutex_unlock(&part->mu);
-        smm_file_release(gone);
+        seglog_file_release(gone);
     }
 }
 
@@ -313,12 +315,12 @@ static void widen_empty(struct sti_storage_partition *part, struct smm_segment *
  * @return 0, or EIO; the sync job then stays paused */
 static int sync_group(struct sti_storage_partition *part, const struct run *run, int dir_fd)
 {
-    smm_flush_pause(part);
+    seglog_flush_pause(part);
     int fault = STI_FAULT("segment.append.sync_group");
     if (fault != 0 || fdatasync(run->file->log_fd) != 0 || (dir_fd >= 0 && fsync(dir_fd) != 0)) {
         return EIO;
     }
-    smm_flush_resume(part);
+    seglog_flush_resume(part);
     return 0;
 }
 
@@ -327,9 +329,9 @@ static int sync_group(struct sti_storage_partition *part, const struct run *run,
 static int sync_before_roll(struct sti_storage_partition *part, const struct run *run,
                             struct sti_err *err)
 {
-    int dir_fd = smm_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     int rc = dir_fd < 0 ? errno : sync_group(part, run, dir_fd);
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     return rc == 0 ? STI_OK
                    : sti_err_set(err, sti_errno_status(rc), "%s: sync between two segments: %s",
                                  part->name, strerror(rc));
@@ -365,20 +367,20 @@ static int write_groups(struct sti_storage_partition *part, const struct sti_sto
 static int write_run(struct sti_storage_partition *part, const struct sti_storage_append *op,
                      struct run *run, struct sti_err *err)
 {
-    struct smm_segment *seg = run->seg;
+    struct seglog_segment *seg = run->seg;
     if (run->count == 0) {
         return STI_OK;
     }
     if (!seg->exists) {
-        int rc = smm_segment_create(part, seg, err);
+        int rc = seglog_segment_create(part, seg, err);
         if (rc != STI_OK) {
             return rc;
         }
     }
     if (run->fresh) {
-        run->file = smm_file_ref(seg->file); /* pinned */
+        run->file = seglog_file_ref(seg->file); /* pinned */
     } else {
-        int rc = smm_file_acquire(part, seg->base_offset, seg->serial, &run->file, err);
+        int rc = seglog_file_acquire(part, seg->base_offset, seg->serial, &run->file, err);
         if (rc != STI_OK) {
             return rc;
         }
@@ -389,7 +391,7 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
         /* With more busy partitions than open files, the next eviction would free the space again. */
         run->file->cold_appends--;
     } else {
-        rc = smm_segment_reserve(part, seg, run->file->log_fd, run->len);
+        rc = seglog_segment_reserve(part, seg, run->file->log_fd, run->len);
     }
     if (rc == 0) {
         rc = write_groups(part, op, run);
@@ -404,9 +406,9 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
     seg->write_size += (uint32_t)run->len;
     if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->count == op->batch_count &&
         !run->fresh) {
-        smm_segment_pad(part, seg, run->file->log_fd, run->len);
+        seglog_segment_pad(part, seg, run->file->log_fd, run->len);
     }
-    smm_spare_count(part, run->len);
+    seglog_spare_count(part, run->len);
     return STI_OK;
 }
 
@@ -419,14 +421,14 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
     int64_t next = part->written_end;
     for (uint32_t i = 0; i < op->batch_count; i++) {
         const struct sti_append_batch *batch = op->batches[i];
-        if (batch->len > SMM_POS_MAX) {
+        if (batch->len > SEGLOG_POS_MAX) {
             return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                                "%s: a batch of %" PRIu64 " bytes is larger than a segment",
                                part->name, batch->len);
         }
         int64_t end = next;
         bool valid =
-            smm_follows(&next, batch->base_offset, batch->last_offset) &&
+            seglog_follows(&next, batch->base_offset, batch->last_offset) &&
             batch->len >= STI_BATCH_HEADER_LEN &&
             sti_slices_len(batch->slices, batch->slice_count) + STI_BATCH_PATCH_LEN == batch->len;
         for (uint32_t j = 0; valid && j < batch->slice_count; j++) {
@@ -447,7 +449,7 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
                       struct run *run, struct list *more, struct sti_err *err)
 {
     uint32_t fresh = 0;
-    run->seg = smm_segment_active(part);
+    run->seg = seglog_segment_active(part);
     if (!is_due_to_roll(part, run->seg)) {
         widen_empty(part, run->seg, op->batches[0]->len);
         fill_run(part, op, run);
@@ -456,7 +458,7 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
         int rc = write_run(part, op, run, err);
         uint32_t next = run->first + run->count;
         if (rc != STI_OK || next == op->batch_count) {
-            return rc != STI_OK ? rc : smm_segments_grow(part, fresh, err);
+            return rc != STI_OK ? rc : seglog_segments_grow(part, fresh, err);
         }
         STI_CRASH_POINT("segment.append.between_runs");
         if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->file != NULL &&
@@ -486,7 +488,7 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
 static bool undo_runs(struct sti_storage_partition *part, const struct run *first,
                       const struct list *more)
 {
-    struct smm_segment *seg = first->seg;
+    struct seglog_segment *seg = first->seg;
     bool ok = true;
     STI_CRASH_POINT("segment.append.before_undo");
     for (struct list_node *node = list_last(more); node != NULL; node = list_prev(more, node)) {
@@ -523,7 +525,7 @@ static uint32_t crc_of(const struct sti_append_batch *batch)
 
 /* Tell readers that the bytes after the published end have just been written.
  * @locks part->mu held */
-static void mark_fresh(struct sti_storage_partition *part, struct smm_segment *seg)
+static void mark_fresh(struct sti_storage_partition *part, struct seglog_segment *seg)
 {
     enum { FRESH_US = 100000 };
     STI_ASSERT_LOCKED(&part->mu);
@@ -539,7 +541,7 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
                         struct run *run)
 {
     STI_ASSERT(run->seg->write_size == run->seg->size + run->len);
-    struct smm_segment *seg = run->seg;
+    struct seglog_segment *seg = run->seg;
     uint64_t pos = seg->size;
     uint32_t i = 0;
     if (run->fresh) {
@@ -552,14 +554,14 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
         part->first_ms = sti_now_ms(part->store->host);
     }
     while (i < run->count) {
-        if (smm_index_full(&part->index)) {
-            smm_index_flush(part, seg->base_offset, false);
+        if (seglog_index_full(&part->index)) {
+            seglog_index_flush(part, seg->base_offset, false);
         }
         pthread_mutex_lock(&part->mu);
-        for (; i < run->count && !smm_index_full(&part->index); i++) {
+        for (; i < run->count && !seglog_index_full(&part->index); i++) {
             const struct sti_append_batch *batch = op->batches[run->first + i];
-            smm_index_add(&part->index, part->settings.index_interval_bytes, seg->base_offset,
-                          batch->last_offset, (uint32_t)pos, batch->len, batch->max_timestamp);
+            seglog_index_add(&part->index, part->settings.index_interval_bytes, seg->base_offset,
+                             batch->last_offset, (uint32_t)pos, batch->len, batch->max_timestamp);
             pos += batch->len;
         }
         if (i == run->count) {
@@ -573,7 +575,7 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
                 seg->checked_to = (uint32_t)pos;
             }
             mark_fresh(part, seg);
-            smm_tail_append(seg->file, op->batches + run->first, run->count, run->len);
+            seglog_tail_append(seg->file, op->batches + run->first, run->count, run->len);
             seg->size = (uint32_t)pos;
             part->written_end = last->last_offset + 1;
             part->last_epoch = last->leader_epoch;
@@ -590,7 +592,7 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
                        uint64_t len)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    const struct smm_segment *seg = smm_segment_active(part);
+    const struct seglog_segment *seg = seglog_segment_active(part);
     if (part->settings.flush_policy == STI_FLUSH_COMMIT || !part->boot_recorded ||
         part->journal_lost || !seg->exists ||
         (part->settings.segment_ms > 0 && seg->write_size > 0 && part->first_ms < 0) ||
@@ -605,8 +607,8 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
         return true;
     }
     pthread_mutex_lock(&part->mu);
-    bool open =
-        seg->file != NULL && !smm_index_full(&part->index) && !smm_flush_needed_after_cut(part, op);
+    bool open = seg->file != NULL && !seglog_index_full(&part->index) &&
+                !seglog_flush_needed_after_cut(part, op);
     pthread_mutex_unlock(&part->mu);
     return !open;
 }
@@ -620,7 +622,7 @@ static void forget_lost_journal(struct sti_storage_partition *part)
     }
 
     char path[PATH_MAX];
-    (void)snprintf(path, sizeof path, "%s/" SMM_JOURNAL_LOST, part->name);
+    (void)snprintf(path, sizeof path, "%s/" SEGLOG_JOURNAL_LOST, part->name);
     (void)unlinkat(part->store->dir_fd, path, 0);
 
     pthread_mutex_lock(&part->mu);
@@ -628,7 +630,7 @@ static void forget_lost_journal(struct sti_storage_partition *part)
     pthread_mutex_unlock(&part->mu);
 }
 
-/* Append with write_mu held. If *claimed is set, the caller must call smm_flush_claimed. */
+/* Append with write_mu held. If *claimed is set, the caller must call seglog_flush_claimed. */
 static int append_locked(struct sti_storage_partition *part, struct sti_storage_append *op,
                          bool *claimed, struct sti_err *err)
 {
@@ -659,25 +661,25 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         }
         STI_CRASH_POINT("segment.append.after_publish");
         if ((op->flags & STI_APPEND_MAY_JOURNAL) != 0 && rolled < 0 &&
-            first.len <= SMM_ENTRY_BYTES_MAX) {
-            smm_journal_join(part);
+            first.len <= SEGLOG_ENTRY_BYTES_MAX) {
+            seglog_journal_join(part);
         }
         pthread_mutex_lock(&part->mu);
-        *claimed = smm_flush_appended(part, true);
+        *claimed = seglog_flush_appended(part, true);
         if ((op->flags & STI_APPEND_SYNC_SOON) != 0) {
-            smm_flush_soon(part);
+            seglog_flush_soon(part);
         }
-        smm_flush_write_behind(part, first.len);
+        seglog_flush_write_behind(part, first.len);
         pthread_mutex_unlock(&part->mu);
         if (rolled >= 0) {
-            smm_flush_request(part, rolled);
+            seglog_flush_request(part, rolled);
         }
     } else {
         intact = undo_runs(part, &first, &more);
     }
-    smm_file_unref(first.file);
+    seglog_file_unref(first.file);
     LIST_FOR_EACH_SAFE (run, &more, struct run, node) {
-        smm_file_unref(run->file);
+        seglog_file_unref(run->file);
         free(run);
     }
     return intact
@@ -685,7 +687,7 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
                : sti_err_set(err, STI_E_IO, "%s: a failed append could not be undone", part->name);
 }
 
-int smm_append(struct sti_storage_partition *part, struct sti_storage_append *op)
+int seglog_append(struct sti_storage_partition *part, struct sti_storage_append *op)
 {
     struct sti_err err = {0};
     uint64_t len = 0;
@@ -703,7 +705,7 @@ int smm_append(struct sti_storage_partition *part, struct sti_storage_append *op
             return STI_E_WOULD_BLOCK;
         }
     } else {
-        rc = smm_flush_group(part, op, len, &err);
+        rc = seglog_flush_group(part, op, len, &err);
         pthread_mutex_lock(&part->write_mu);
     }
     if (rc == STI_OK) {
@@ -714,8 +716,8 @@ int smm_append(struct sti_storage_partition *part, struct sti_storage_append *op
     op->written_end = end;
     op->bytes_needed = rc == STI_E_DISK_FULL ? len : 0;
     if (rc == STI_E_IO) {
-        smm_poison(part, &err);
-        smm_flush_resume(part); /* a failed sync has left the job paused */
+        seglog_poison(part, &err);
+        seglog_flush_resume(part); /* a failed sync has left the job paused */
     } else if (rc == STI_E_DISK_FULL) {
         sti_metric_add(part->store->metrics.disk_full, 1);
     } else if (rc == STI_OK) {
@@ -724,7 +726,7 @@ int smm_append(struct sti_storage_partition *part, struct sti_storage_append *op
     }
     op->done(op, rc, rc == STI_OK ? NULL : &err);
     if (claimed) { /* a close runs on this strand, so `part` is still valid */
-        smm_flush_claimed(part);
+        seglog_flush_claimed(part);
     }
     return STI_OK;
 }

@@ -17,7 +17,8 @@
 
 enum { INDEX_INTERVAL_DEFAULT = 4096 };
 
-int smm_name_format(char *out, size_t len, const struct sti_partition_id *id, struct sti_err *err)
+int seglog_name_format(char *out, size_t len, const struct sti_partition_id *id,
+                       struct sti_err *err)
 {
     size_t topic_len = strlen(id->topic);
     bool ok = topic_len >= 1 && topic_len <= 249 && id->partition >= 0;
@@ -32,43 +33,43 @@ int smm_name_format(char *out, size_t len, const struct sti_partition_id *id, st
                              id->partition);
 }
 
-int smm_part_dir(const struct sti_storage_partition *part)
+int seglog_part_dir(const struct sti_storage_partition *part)
 {
     return openat(part->store->dir_fd, part->name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
 }
 
-int smm_part_file(const struct sti_storage_partition *part, int64_t base_offset, const char *suffix,
-                  int flags)
+int seglog_part_file(const struct sti_storage_partition *part, int64_t base_offset,
+                     const char *suffix, int flags)
 {
-    char name[SMM_NAME_LEN], path[NAME_MAX + 1 + SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN], path[NAME_MAX + 1 + SEGLOG_NAME_LEN];
     sti_log_name(name, base_offset, suffix);
     (void)snprintf(path, sizeof path, "%s/%s", part->name, name);
     return openat(part->store->dir_fd, path, flags | O_CLOEXEC | O_NOFOLLOW, 0640);
 }
 
-int smm_part_dir_sync(const struct sti_storage_partition *part)
+int seglog_part_dir_sync(const struct sti_storage_partition *part)
 {
-    int fd = smm_part_dir(part);
+    int fd = seglog_part_dir(part);
     int rc = fd < 0 || fsync(fd) != 0 ? errno : 0;
-    smm_fd_close(fd);
+    seglog_fd_close(fd);
     return rc;
 }
 
-void smm_mark_sync_failed(const struct smm_store *store, const char *name)
+void seglog_mark_sync_failed(const struct seglog_store *store, const char *name)
 {
-    char path[NAME_MAX + 1 + sizeof SMM_FILE_SYNC_FAILED];
-    (void)snprintf(path, sizeof path, "%s/" SMM_FILE_SYNC_FAILED, name);
-    smm_fd_close(openat(store->dir_fd, path, O_WRONLY | O_CREAT | O_CLOEXEC, 0640));
+    char path[NAME_MAX + 1 + sizeof SEGLOG_FILE_SYNC_FAILED];
+    (void)snprintf(path, sizeof path, "%s/" SEGLOG_FILE_SYNC_FAILED, name);
+    seglog_fd_close(openat(store->dir_fd, path, O_WRONLY | O_CREAT | O_CLOEXEC, 0640));
 }
 
-void smm_poison(struct sti_storage_partition *part, const struct sti_err *err)
+void seglog_poison(struct sti_storage_partition *part, const struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
     bool first = !part->poisoned;
     part->poisoned = true;
     pthread_mutex_unlock(&part->mu);
     if (first) {
-        smm_mark_sync_failed(part->store, part->name);
+        seglog_mark_sync_failed(part->store, part->name);
         sti_metric_add(part->store->metrics.poisoned, 1);
         sti_log(part->store->host, STI_LOG_ERROR, "partition_poisoned",
                 "a write or sync failed: no appends until the log was read again",
@@ -108,8 +109,8 @@ static void apply_settings(struct sti_storage_partition *part,
     }
 }
 
-int smm_configure(struct sti_storage_partition *part, const struct sti_storage_settings *settings,
-                  struct sti_err *err)
+int seglog_configure(struct sti_storage_partition *part,
+                     const struct sti_storage_settings *settings, struct sti_err *err)
 {
     int rc = check_settings(settings, err);
     if (rc == STI_OK) {
@@ -118,7 +119,7 @@ int smm_configure(struct sti_storage_partition *part, const struct sti_storage_s
         pthread_mutex_lock(&part->mu);
         apply_settings(part, settings);
         if (part->synced_end < part->written_end && !part->poisoned) {
-            (void)smm_flush_appended(part, false); /* apply the new policy to existing data */
+            (void)seglog_flush_appended(part, false); /* apply the new policy to existing data */
         }
         pthread_mutex_unlock(&part->mu);
         pthread_mutex_unlock(&part->side_mu);
@@ -129,7 +130,7 @@ int smm_configure(struct sti_storage_partition *part, const struct sti_storage_s
 
 /* ---- state --------------------------------------------------------------------------------- */
 
-void smm_state(struct sti_storage_partition *part, struct sti_storage_state *out)
+void seglog_state(struct sti_storage_partition *part, struct sti_storage_state *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     pthread_mutex_lock(&part->mu);
@@ -145,12 +146,12 @@ void smm_state(struct sti_storage_partition *part, struct sti_storage_state *out
                   (part->journal_lost ? STORAGE_STATE_MAYBE_SHORT : 0u);
     state.recovered_bytes = part->recovered_bytes;
     state.truncated_bytes = part->truncated_bytes;
-    const struct smm_segment *active = smm_segment_active(part);
+    const struct seglog_segment *active = seglog_segment_active(part);
     bool empty = active->size == 0;
     int64_t base_offset = active->base_offset;
     pthread_mutex_unlock(&part->mu);
     if (!empty) {
-        state.max_timestamp = smm_segment_newest(part, base_offset, state.max_timestamp);
+        state.max_timestamp = seglog_segment_newest(part, base_offset, state.max_timestamp);
     }
     sti_result_copy(out, &state);
 }
@@ -166,7 +167,7 @@ static void part_free(struct sti_storage_partition *part)
     free(part->damage);
     free(part->sync_job);
     free(part->tick_job);
-    smm_index_fini(&part->index);
+    seglog_index_fini(&part->index);
     pthread_cond_destroy(&part->changed);
     pthread_mutex_destroy(&part->mu);
     pthread_mutex_destroy(&part->side_mu);
@@ -174,7 +175,7 @@ static void part_free(struct sti_storage_partition *part)
     free(part);
 }
 
-static struct sti_storage_partition *part_new(struct smm_store *store, const char *name,
+static struct sti_storage_partition *part_new(struct seglog_store *store, const char *name,
                                               const struct sti_storage_open *args)
 {
     struct sti_storage_partition *part = calloc(1, sizeof *part + strlen(name) + 1);
@@ -189,16 +190,16 @@ static struct sti_storage_partition *part_new(struct smm_store *store, const cha
     part->last_epoch = -1;
     part->epoch_end = args->epoch_end;
     part->start_marker = -1;
-    part->scrub_pass = SMM_SCRUB_NEVER;
+    part->scrub_pass = SEGLOG_SCRUB_NEVER;
     memcpy(part->topic_id, args->id->topic_id, sizeof part->topic_id);
     apply_settings(part, args->settings);
-    smm_index_init(&part->index);
+    seglog_index_init(&part->index);
     pthread_mutex_init(&part->write_mu, NULL);
     pthread_mutex_init(&part->side_mu, NULL);
     pthread_mutex_init(&part->mu, NULL);
     pthread_cond_init(&part->changed, NULL);
-    part->sync_job = smm_job_new(store, part, smm_flush_run);
-    part->tick_job = smm_job_new(store, part, smm_flush_tick);
+    part->sync_job = seglog_job_new(store, part, seglog_flush_run);
+    part->tick_job = seglog_job_new(store, part, seglog_flush_tick);
     if (part->sync_job == NULL || part->tick_job == NULL) {
         part_free(part);
         return NULL;
@@ -209,7 +210,7 @@ static struct sti_storage_partition *part_new(struct smm_store *store, const cha
 /* Set *found if the folder contains a log file. @return 0 or an errno */
 static int find_log(int dir_fd, bool *found)
 {
-    DIR *dir = smm_dir_list(dir_fd, ".");
+    DIR *dir = seglog_dir_list(dir_fd, ".");
     struct dirent *entry;
     *found = false;
     if (dir == NULL) {
@@ -223,9 +224,9 @@ static int find_log(int dir_fd, bool *found)
     return 0;
 }
 
-int smm_part_probe(int dir_fd, uint8_t topic_id[16])
+int seglog_part_probe(int dir_fd, uint8_t topic_id[16])
 {
-    int rc = smm_meta_read(dir_fd, topic_id);
+    int rc = seglog_meta_read(dir_fd, topic_id);
     if (rc == ENOENT) {
         bool found;
         rc = find_log(dir_fd, &found);
@@ -248,12 +249,12 @@ static int make_folder(struct sti_storage_partition *part, bool set_aside, int *
             return errno;
         }
         STI_CRASH_POINT("partition.create.after_mkdir");
-        if ((*dir_fd = smm_part_dir(part)) < 0) {
+        if ((*dir_fd = seglog_part_dir(part)) < 0) {
             rc = errno;
             (void)unlinkat(part->store->dir_fd, part->name, AT_REMOVEDIR); /* only if it is empty */
             return rc;
         }
-        rc = smm_part_probe(*dir_fd, topic_id);
+        rc = seglog_part_probe(*dir_fd, topic_id);
         if (rc == ENOENT) {
             return 0;
         }
@@ -261,7 +262,7 @@ static int make_folder(struct sti_storage_partition *part, bool set_aside, int *
         *dir_fd = -1;
         bool is_own = rc == 0 && memcmp(topic_id, part->topic_id, sizeof topic_id) == 0;
         if (rc == 0 || rc == EPROTO || rc == EPROTONOSUPPORT) {
-            rc = set_aside && !is_own ? smm_store_set_aside(part->store, part->name) : EEXIST;
+            rc = set_aside && !is_own ? seglog_store_set_aside(part->store, part->name) : EEXIST;
         }
     }
     return rc;
@@ -269,7 +270,7 @@ static int make_folder(struct sti_storage_partition *part, bool set_aside, int *
 
 static int create_folder(struct sti_storage_partition *part, bool set_aside, struct sti_err *err)
 {
-    int dir_fd = -1, rc = smm_store_sync_name(part->store);
+    int dir_fd = -1, rc = seglog_store_sync_name(part->store);
     if (rc == 0) {
         rc = make_folder(part, set_aside, &dir_fd);
     }
@@ -280,16 +281,16 @@ static int create_folder(struct sti_storage_partition *part, bool set_aside, str
     /* Record the boot ID at once: without it, recovery cannot detect a reboot. The folder sync for
      * the metadata also makes the checkpoint's name durable. */
     if (rc == 0) {
-        rc = smm_checkpoint_write(part, 0, false, false);
+        rc = seglog_checkpoint_write(part, 0, false, false);
     }
     if (rc == 0) {
-        rc = smm_meta_write(dir_fd, part->topic_id);
+        rc = seglog_meta_write(dir_fd, part->topic_id);
     }
     if (rc == 0 && (rc = STI_FAULT("partition.create.after_metadata")) == 0 &&
         fsync(part->store->dir_fd) != 0) {
         rc = errno;
     }
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     return rc == 0
                ? STI_OK
                : sti_err_set(err, sti_errno_status(rc), "%s: create: %s", part->name, strerror(rc));
@@ -299,9 +300,9 @@ static bool checkpoint_is_ours(const struct sti_storage_partition *part, int dir
 {
     struct sti_recovery_point point;
     struct sti_log_segment *listed;
-    smm_checkpoint_read(dir_fd, &point, &listed);
+    seglog_checkpoint_read(dir_fd, &point, &listed);
     free(listed);
-    return smm_recover_is_ours(part, &point);
+    return seglog_recover_is_ours(part, &point);
 }
 
 /* Check that the folder exists and belongs to the topic. Missing or corrupted metadata next to a
@@ -310,14 +311,14 @@ static bool checkpoint_is_ours(const struct sti_storage_partition *part, int dir
 static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
 {
     uint8_t topic_id[16];
-    int dir_fd = smm_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     if (dir_fd < 0) {
         return sti_err_set(err, errno == ENOENT ? STI_E_NOT_FOUND : sti_errno_status(errno),
                            "%s: %s", part->name,
                            errno == ENOENT ? "there is no such partition" : strerror(errno));
     }
     int status = STI_OK;
-    int rc = smm_part_probe(dir_fd, topic_id);
+    int rc = seglog_part_probe(dir_fd, topic_id);
     if (rc == EPROTONOSUPPORT) {
         status = sti_err_set(err, STI_E_UNSUPPORTED,
                              "%s/" STI_FILE_META ": written by a newer version", part->name);
@@ -330,7 +331,7 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
         sti_log(part->store->host, STI_LOG_WARN, "metadata_rewritten",
                 "the file " STI_FILE_META " was missing or corrupted: wrote it again",
                 STI_F_STR("partition", part->name));
-        rc = smm_meta_write(dir_fd, part->topic_id);
+        rc = seglog_meta_write(dir_fd, part->topic_id);
         status = rc == 0 || sti_errno_status(rc) == STI_E_DISK_FULL /* the next open retries */
                      ? STI_OK
                      : sti_err_set(err, sti_errno_status(rc), "%s: %s", part->name, strerror(rc));
@@ -348,7 +349,7 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
 }
 
 /* Open or create the partition in the folder `name`. */
-static int open_named(struct smm_store *store, const char *name,
+static int open_named(struct seglog_store *store, const char *name,
                       const struct sti_storage_open *args, struct sti_storage_partition **out,
                       struct sti_storage_state *state, struct sti_err *err)
 {
@@ -356,53 +357,53 @@ static int open_named(struct smm_store *store, const char *name,
     if (part == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", name);
     }
-    int rc = smm_store_register(store, part, err);
+    int rc = seglog_store_register(store, part, err);
     if (rc != STI_OK) {
         part_free(part);
         return rc;
     }
-    rc = smm_replay_partition(store->journal, name, err);
+    rc = seglog_replay_partition(store->journal, name, err);
     if (rc == STI_OK) {
         rc = (args->flags & STI_STORAGE_CREATE) != 0
                  ? create_folder(part, (args->flags & STI_STORAGE_SET_ASIDE) != 0, err)
                  : check_folder(part, err);
     }
     if (rc == STI_OK) {
-        rc = smm_recover(part, err);
+        rc = seglog_recover(part, err);
     }
     if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
         for (uint32_t i = 0; i < part->seg_count; i++) {
-            smm_file_drop(part, part->segs[i]);
+            seglog_file_drop(part, part->segs[i]);
         }
-        smm_store_unregister(store, part);
+        seglog_store_unregister(store, part);
         part_free(part);
         return rc;
     }
-    smm_state(part, state);
+    seglog_state(part, state);
     atomic_store(&part->opened, true);
-    smm_flush_opened(part);
-    smm_scrub_add(part);
+    seglog_flush_opened(part);
+    seglog_scrub_add(part);
     *out = part;
     return rc;
 }
 
-int smm_open(void *self, const struct sti_storage_open *args, struct sti_storage_partition **out,
-             struct sti_storage_state *state, struct sti_err *err)
+int seglog_open(void *self, const struct sti_storage_open *args, struct sti_storage_partition **out,
+                struct sti_storage_state *state, struct sti_err *err)
 {
     char name[300];
     *out = NULL;
-    int rc = smm_name_format(name, sizeof name, args->id, err);
+    int rc = seglog_name_format(name, sizeof name, args->id, err);
     if (rc == STI_OK) {
         rc = check_settings(args->settings, err);
     }
     if (rc == STI_OK) {
-        rc = smm_disk_check_present(self, err);
+        rc = seglog_disk_check_present(self, err);
     }
     return rc == STI_OK ? open_named(self, name, args, out, state, err) : rc;
 }
 
-int smm_open_staged(struct sti_storage_partition *part, struct sti_storage_partition **out,
-                    struct sti_err *err)
+int seglog_open_staged(struct sti_storage_partition *part, struct sti_storage_partition **out,
+                       struct sti_err *err)
 {
     char name[96];
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -415,7 +416,7 @@ int smm_open_staged(struct sti_storage_partition *part, struct sti_storage_parti
     settings.segment_ms = 0; /* a slow rewrite must not produce small segments */
     const struct sti_storage_open args = {
         .struct_size = sizeof args, .flags = STI_STORAGE_CREATE, .id = &id, .settings = &settings};
-    smm_store_deleted_name(part->store, id.topic_id, id.partition, name);
+    seglog_store_deleted_name(part->store, id.topic_id, id.partition, name);
     int rc = open_named(part->store, name, &args, out, &state, err);
     if (rc == STI_OK) {
         (*out)->staged = true;
@@ -428,12 +429,12 @@ int smm_open_staged(struct sti_storage_partition *part, struct sti_storage_parti
 /* Sync the log and write a clean checkpoint, so that the next open need not scan the log. */
 static int write_clean_state(struct sti_storage_partition *part, struct sti_err *err)
 {
-    struct smm_segment *seg = smm_segment_active(part);
-    struct smm_file *file = NULL;
+    struct seglog_segment *seg = seglog_segment_active(part);
+    struct seglog_file *file = NULL;
     STI_CRASH_POINT("partition.close.before_sync");
-    int rc = smm_flush_now(part, INT64_MAX, err);
+    int rc = seglog_flush_now(part, INT64_MAX, err);
     if (rc == STI_OK && seg->padded) {
-        rc = smm_segment_unpad(part, seg, err);
+        rc = seglog_segment_unpad(part, seg, err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -441,16 +442,16 @@ static int write_clean_state(struct sti_storage_partition *part, struct sti_err 
     bool pending = part->index.pending > 0 || part->index.time_pending > 0 ||
                    part->index.time_lost || part->index.max_timestamp > part->index.last_time;
     if (seg->exists && pending) {
-        smm_index_flush(part, seg->base_offset, true);
+        seglog_index_flush(part, seg->base_offset, true);
     }
     if (seg->exists && seg->reserved_end > seg->write_size &&
-        smm_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) == STI_OK) {
-        smm_segment_unreserve(seg, file->log_fd);
-        smm_file_unref(file);
+        seglog_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) == STI_OK) {
+        seglog_segment_unreserve(seg, file->log_fd);
+        seglog_file_unref(file);
     }
     int saved = STI_FAULT("partition.close.before_mark");
     if (saved == 0) {
-        saved = smm_checkpoint_write(part, part->written_end, true, true);
+        saved = seglog_checkpoint_write(part, part->written_end, true, true);
     }
     STI_CRASH_POINT("partition.close.after_mark");
     if (saved != 0) {
@@ -465,39 +466,39 @@ static int write_clean_state(struct sti_storage_partition *part, struct sti_err 
 /* Close and free a partition. If `keep` is false, it will be removed and is not synced. */
 static int close_partition(struct sti_storage_partition *part, bool keep, struct sti_err *err)
 {
-    struct smm_store *store = part->store;
+    struct seglog_store *store = part->store;
     int rc = STI_OK;
     struct sti_err failure = {0};
     keep = keep && !part->staged;
-    smm_scrub_remove(part);
+    seglog_scrub_remove(part);
     pthread_mutex_lock(&part->write_mu);
-    struct smm_waiter *waiters = smm_flush_detach(part);
-    smm_spare_end(part);
-    bool untouched =
-        part->written_end == 0 && part->recovered_bytes == 0 && !smm_segment_active(part)->exists;
+    struct seglog_waiter *waiters = seglog_flush_detach(part);
+    seglog_spare_end(part);
+    bool untouched = part->written_end == 0 && part->recovered_bytes == 0 &&
+                     !seglog_segment_active(part)->exists;
     if (!keep) {
         sti_err_set(&failure, STI_E_CANCELLED, "%s: the partition is being deleted", part->name);
     } else if (part->poisoned) {
         rc = sti_err_set(&failure, STI_E_IO, "%s: an earlier write or sync failed", part->name);
     } else if (!untouched) { /* a damaged log gets no clean checkpoint */
-        rc = part->damaged ? smm_flush_now(part, INT64_MAX, &failure)
+        rc = part->damaged ? seglog_flush_now(part, INT64_MAX, &failure)
                            : write_clean_state(part, &failure);
         if (rc != STI_OK) {
-            smm_mark_sync_failed(part->store, part->name);
+            seglog_mark_sync_failed(part->store, part->name);
         }
     }
-    smm_journal_close(part);
-    smm_flush_complete(waiters, keep ? rc : STI_E_CANCELLED, part->synced_end, &failure);
+    seglog_journal_close(part);
+    seglog_flush_complete(waiters, keep ? rc : STI_E_CANCELLED, part->synced_end, &failure);
     for (uint32_t i = 0; i < part->seg_count; i++) {
-        smm_file_drop(part, part->segs[i]);
+        seglog_file_drop(part, part->segs[i]);
     }
     pthread_mutex_unlock(&part->write_mu);
     /* Wait for any thread that is evicting a file of this partition. */
     pthread_mutex_lock(&store->files_mu);
     pthread_mutex_unlock(&store->files_mu);
-    smm_store_unregister(store, part);
+    seglog_store_unregister(store, part);
     if (part->staged) {
-        smm_store_post_removal(store, part->name);
+        seglog_store_post_removal(store, part->name);
     }
     part_free(part);
     if (rc != STI_OK && err != NULL) {
@@ -506,12 +507,12 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
     return rc;
 }
 
-int smm_close(struct sti_storage_partition *part, struct sti_err *err)
+int seglog_close(struct sti_storage_partition *part, struct sti_err *err)
 {
     return close_partition(part, true, err);
 }
 
-int smm_discard(struct sti_storage_partition *part, struct sti_err *err)
+int seglog_discard(struct sti_storage_partition *part, struct sti_err *err)
 {
     return close_partition(part, false, err);
 }

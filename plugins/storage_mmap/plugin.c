@@ -9,7 +9,7 @@
 #include "lib/limits/pool_sizes.h"
 #include "storage_mmap.h"
 
-#define CONF struct smm_conf
+#define CONF struct seglog_conf
 static const struct sti_option *const options[] = {
     OPTION_STRING(
         CONF, "folder", folder, NULL, 1, 1024,
@@ -27,7 +27,7 @@ static const struct sti_option *const options[] = {
         "With flush.policy=commit: limit on the bytes that are written but not synced yet; a "
         "single batch may be larger. After a power failure, a gap this close to the end of the log "
         "is an unfinished write and is cut off; a gap further away is reported as corruption."),
-    OPTION_INT(CONF, "journal_bytes_max", journal_bytes_max, "32M", 0, SMM_JOURNAL_BYTES_MAX,
+    OPTION_INT(CONF, "journal_bytes_max", journal_bytes_max, "32M", 0, SEGLOG_JOURNAL_BYTES_MAX,
                "bytes",
                "With flush.policy=commit: size of the journal in which many partitions share one "
                "sync. When it is full, or older than idle_close_ms, their segments are synced and "
@@ -61,10 +61,10 @@ static const struct sti_option *const options[] = {
                "Time from the end of a scrub to the start of the next."),
     NULL};
 
-static void make_metrics(struct smm_store *store)
+static void make_metrics(struct seglog_store *store)
 {
     const struct sti_host *host = store->host;
-    struct smm_metrics *m = &store->metrics;
+    struct seglog_metrics *m = &store->metrics;
     char labels[128];
     (void)snprintf(labels, sizeof labels, "storage=\"%.64s\"", host->instance);
     const struct {
@@ -142,9 +142,9 @@ static uint32_t turns_max(void)
 
 static void destroy(void *self)
 {
-    struct smm_store *store = self;
-    smm_journal_free(store->journal);
-    smm_folder_release(store);
+    struct seglog_store *store = self;
+    seglog_journal_free(store->journal);
+    seglog_folder_release(store);
     sti_work_free(store->work);
     fair_queue_fini(&store->turns);
     fair_queue_fini(&store->reads);
@@ -156,7 +156,7 @@ static void destroy(void *self)
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    struct smm_store *store = calloc(1, sizeof *store);
+    struct seglog_store *store = calloc(1, sizeof *store);
     *self = NULL;
     if (store == NULL || (store->work = sti_work_new()) == NULL) {
         free(store);
@@ -173,7 +173,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     fair_queue_init(&store->turns, host, turns_max(), FAIR_SLOTS_MAX);
     fair_queue_init(&store->awaited, host, turns_max() / 2, FAIR_SLOTS_MAX);
     fair_queue_init(&store->reads, host, turns_max(), FAIR_SLOTS_MAX);
-    int rc = smm_folder_claim(store, err);
+    int rc = seglog_folder_claim(store, err);
     if (rc != STI_OK) {
         destroy(store);
         return rc;
@@ -184,12 +184,12 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 
 static int start(void *self, struct sti_err *err)
 {
-    struct smm_store *store = self;
+    struct seglog_store *store = self;
     make_metrics(store);
     descriptors_init(&store->descriptors, store->host);
-    int rc = smm_store_start(store, err);
+    int rc = seglog_store_start(store, err);
     if (rc == STI_OK) {
-        store->collector.collect = smm_collect;
+        store->collector.collect = seglog_collect;
         store->host->collector_add(store->host->ctx, &store->collector);
     }
     return rc;
@@ -199,15 +199,15 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     (void)deadline_ms;
     (void)err;
-    smm_scrub_drain(self);
+    seglog_scrub_drain(self);
     return STI_OK;
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct smm_store *store = self;
+    struct seglog_store *store = self;
     store->host->collector_remove(store->host->ctx, &store->collector);
-    return smm_store_stop(store, deadline_ms, err);
+    return seglog_store_stop(store, deadline_ms, err);
 }
 
 static const struct sti_storage storage = {
@@ -217,31 +217,31 @@ static const struct sti_storage storage = {
               .id = STI_STORAGE_ID,
               .caps = STI_STORAGE_DURABLE | STI_STORAGE_FILES | STI_STORAGE_BLOBS |
                       STI_STORAGE_NO_WAIT},
-    .open = smm_open,
-    .configure = smm_configure,
-    .state = smm_state,
-    .append = smm_append,
-    .read = smm_disk_read,
-    .sync = smm_sync,
-    .offset_for_time = smm_offset_for_time,
-    .truncate = smm_truncate,
-    .trim = smm_trim,
-    .segment = smm_closed_segment,
-    .usage = smm_usage,
-    .close = smm_close,
-    .remove = smm_store_remove,
-    .list = smm_store_list,
-    .blob_put = smm_blob_put,
-    .blob_get = smm_blob_get,
-    .space = smm_space,
-    .discard = smm_discard,
-    .headers = smm_headers,
-    .reset = smm_reset,
-    .stage = smm_stage,
-    .replace = smm_replace,
-    .damage = smm_damage,
-    .roll = smm_roll_expired,
-    .inspect = smm_inspect,
+    .open = seglog_open,
+    .configure = seglog_configure,
+    .state = seglog_state,
+    .append = seglog_append,
+    .read = seglog_disk_read,
+    .sync = seglog_sync,
+    .offset_for_time = seglog_offset_for_time,
+    .truncate = seglog_truncate,
+    .trim = seglog_trim,
+    .segment = seglog_closed_segment,
+    .usage = seglog_usage,
+    .close = seglog_close,
+    .remove = seglog_store_remove,
+    .list = seglog_store_list,
+    .blob_put = seglog_blob_put,
+    .blob_get = seglog_blob_get,
+    .space = seglog_space,
+    .discard = seglog_discard,
+    .headers = seglog_headers,
+    .reset = seglog_reset,
+    .stage = seglog_stage,
+    .replace = seglog_replace,
+    .damage = seglog_damage,
+    .roll = seglog_roll_expired,
+    .inspect = seglog_inspect,
 };
 static const struct sti_iface *const provides[] = {&storage.iface, NULL};
 static const struct sti_lifecycle lifecycle = {.struct_size = sizeof(struct sti_lifecycle),
@@ -262,7 +262,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .license = "Apache-2.0",
     .summary = "Partitions in segment files on disk, read through memory maps.",
     .options = options,
-    .conf_size = sizeof(struct smm_conf),
+    .conf_size = sizeof(struct seglog_conf),
     .provides = provides,
     .life = &lifecycle,
 };

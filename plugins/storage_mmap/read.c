@@ -31,18 +31,18 @@ struct extent {
 };
 
 /* Use the index to advance *pos to a batch that begins within both `limit` and `end_offset`. */
-static int jump(struct sti_storage_partition *part, struct smm_view *view, struct smm_walk *walk,
-                uint32_t limit, int64_t end_offset, uint32_t *pos)
+static int jump(struct sti_storage_partition *part, struct seglog_view *view,
+                struct seglog_walk *walk, uint32_t limit, int64_t end_offset, uint32_t *pos)
 {
     uint32_t rel, at;
-    int rc = smm_view_floor(part, view, limit, true, &rel, &at);
+    int rc = seglog_view_floor(part, view, limit, true, &rel, &at);
     if (rc == STI_OK && at > *pos && view->base_offset + (int64_t)rel >= end_offset) {
-        rc = smm_view_floor(part, view, (uint32_t)(end_offset - 1 - view->base_offset), false, &rel,
-                            &at);
+        rc = seglog_view_floor(part, view, (uint32_t)(end_offset - 1 - view->base_offset), false,
+                               &rel, &at);
     }
     if (rc == STI_OK && at > *pos) {
         bool valid;
-        rc = smm_view_check_entry(walk, view, rel, at, &valid);
+        rc = seglog_view_check_entry(walk, view, rel, at, &valid);
         if (rc == STI_OK && valid) {
             *pos = at;
         }
@@ -51,29 +51,30 @@ static int jump(struct sti_storage_partition *part, struct smm_view *view, struc
 }
 
 /* End the extent before the corrupted batch that the iterator has reached. */
-static int extent_end_at_bad(struct sti_storage_partition *part, struct smm_view *view,
-                             struct smm_iter *s, struct extent *extent, struct sti_err *err)
+static int extent_end_at_bad(struct sti_storage_partition *part, struct seglog_view *view,
+                             struct seglog_iter *s, struct extent *extent, struct sti_err *err)
 {
     struct sti_batch_header header;
-    struct smm_bad_batch bad;
-    int rc = smm_iter_find_bad(view, s, &bad, err);
+    struct seglog_bad_batch bad;
+    int rc = seglog_iter_find_bad(view, s, &bad, err);
     if (rc != STI_OK) {
         return rc;
     }
-    smm_verify_schedule(part, view->base_offset, view->serial, bad.pos);
+    seglog_verify_schedule(part, view->base_offset, view->serial, bad.pos);
     extent->to = bad.pos;
     extent->next_offset = bad.from;
     extent->last_epoch = EPOCH_UNKNOWN;
-    return bad.pos > extent->from ? STI_OK /* the next read reports the corruption */
-                                  : smm_iter_skip_bad(part, view, s, &bad, bad.from, &header, err);
+    return bad.pos > extent->from
+               ? STI_OK /* the next read reports the corruption */
+               : seglog_iter_skip_bad(part, view, s, &bad, bad.from, &header, err);
 }
 
 /* Set extent->checked if the batch at the cursor's position has the expected base offset.
  * @return STI_OK, STI_E_WOULD_BLOCK */
-static int extent_check(struct smm_iter *s, struct extent *extent)
+static int extent_check(struct seglog_iter *s, struct extent *extent)
 {
     struct sti_batch_header header;
-    int rc = smm_walk_header(&s->walk, s->pos, &header, NULL);
+    int rc = seglog_walk_header(&s->walk, s->pos, &header, NULL);
     if (rc == STI_OK && header.base_offset == extent->base_offset) {
         extent->checked = true;
         extent->first_epoch = header.leader_epoch;
@@ -89,15 +90,15 @@ struct extent_bounds {
 };
 
 /* Extend the extent from the iterator's position, one header at a time. */
-static int extent_walk(struct sti_storage_partition *part, struct smm_view *view,
-                       struct smm_iter *s, const struct extent_bounds *bounds,
+static int extent_walk(struct sti_storage_partition *part, struct seglog_view *view,
+                       struct seglog_iter *s, const struct extent_bounds *bounds,
                        struct extent *extent, struct sti_err *err)
 {
     struct sti_batch_header header;
     int rc = STI_OK;
     while (rc == STI_OK) {
-        rc = smm_walk_header(&s->walk, s->pos, &header, err);
-        if (rc == STI_E_DATA_LOSS || (rc == STI_OK && !smm_iter_follows(s, &header)) ||
+        rc = seglog_walk_header(&s->walk, s->pos, &header, err);
+        if (rc == STI_E_DATA_LOSS || (rc == STI_OK && !seglog_iter_follows(s, &header)) ||
             (rc == STI_E_END && bounds->checks_end && s->expected != view->end_offset)) {
             return extent_end_at_bad(part, view, s, extent, err);
         }
@@ -109,7 +110,7 @@ static int extent_walk(struct sti_storage_partition *part, struct smm_view *view
              !(bounds->first_whole && s->pos == extent->from))) {
             break;
         }
-        smm_iter_advance(s, &header);
+        seglog_iter_advance(s, &header);
         extent->next_offset = s->expected;
         extent->last_epoch = header.leader_epoch;
     }
@@ -126,20 +127,20 @@ static int extent_walk(struct sti_storage_partition *part, struct smm_view *view
  * @param first_whole  include the first batch even if it exceeds `max_bytes`
  * @return STI_OK (to == from if nothing fits), STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO,
  * STI_E_NO_MEMORY */
-static int view_extent(struct sti_storage_partition *part, struct smm_view *view,
+static int view_extent(struct sti_storage_partition *part, struct seglog_view *view,
                        int64_t end_offset, uint64_t max_bytes, bool first_whole,
                        struct extent *extent, struct sti_err *err)
 {
     uint32_t clip;
-    struct smm_iter s;
-    (void)smm_view_skip_damage(part, view, extent->from, &clip);
+    struct seglog_iter s;
+    (void)seglog_view_skip_damage(part, view, extent->from, &clip);
     uint64_t available = clip - extent->from;
     bool all = available <= max_bytes && end_offset >= view->end_offset && clip == view->size;
     uint32_t limit = available < max_bytes ? clip : extent->from + (uint32_t)max_bytes;
     bool checked = extent->from >= view->checked_from && limit <= view->checked_to;
     extent->to = extent->from;
     extent->last_epoch = EPOCH_UNKNOWN;
-    smm_iter_init(&s, view, extent->from, clip);
+    seglog_iter_init(&s, view, extent->from, clip);
     s.expected = extent->base_offset;
     bool trusted = all && view->fresh;
     int rc = checked && !extent->checked && !trusted ? extent_check(&s, extent) : STI_OK;
@@ -165,15 +166,15 @@ static int view_extent(struct sti_storage_partition *part, struct smm_view *view
 
 /* Read the headers of the extent to find the epoch of its last batch. This is needed only if an
  * epoch or a corrupted range begins at the end of the extent. A corrupted batch ends the extent. */
-static int extent_epoch(struct smm_view *view, struct extent *extent, struct sti_err *err)
+static int extent_epoch(struct seglog_view *view, struct extent *extent, struct sti_err *err)
 {
-    struct smm_walk walk;
+    struct seglog_walk walk;
     struct sti_batch_header header;
     uint32_t pos = extent->from;
     int64_t next = extent->next_offset;
     int rc = STI_OK;
-    smm_walk_init(&walk, view->file->log_fd, extent->to, view->nowait);
-    while (pos < extent->to && (rc = smm_walk_header(&walk, pos, &header, err)) == STI_OK) {
+    seglog_walk_init(&walk, view->file->log_fd, extent->to, view->nowait);
+    while (pos < extent->to && (rc = seglog_walk_header(&walk, pos, &header, err)) == STI_OK) {
         pos += (uint32_t)header.total_len;
         next = sti_batch_last_offset(&header) + 1;
         extent->last_epoch = header.leader_epoch;
@@ -189,7 +190,8 @@ static int extent_epoch(struct smm_view *view, struct extent *extent, struct sti
 /* ---- slices -------------------------------------------------------------------------------- */
 
 /* Make sure that a range is in the page cache. @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO */
-static int view_load(const struct smm_view *view, uint64_t pos, uint64_t len, struct sti_err *err)
+static int view_load(const struct seglog_view *view, uint64_t pos, uint64_t len,
+                     struct sti_err *err)
 {
     if (view->nowait) {
         return page_cache_probe(view->file->log_fd, pos, len) == 0 ? STI_OK : STI_E_WOULD_BLOCK;
@@ -211,7 +213,7 @@ static long thread_blocks_read(void)
 }
 
 /* Make a slice of the extent. */
-static int view_slice(struct smm_view *view, const struct extent *extent, uint32_t flags,
+static int view_slice(struct seglog_view *view, const struct extent *extent, uint32_t flags,
                       struct sti_slice *out, struct sti_err *err)
 {
     const uint8_t *data = NULL;
@@ -223,17 +225,18 @@ static int view_slice(struct smm_view *view, const struct extent *extent, uint32
         return STI_E_WOULD_BLOCK;
     }
     if (view->copied || small) {
-        return smm_file_copy(view->file, extent->from, len, !view->copied, view->nowait, out, err);
+        return seglog_file_copy(view->file, extent->from, len, !view->copied, view->nowait, out,
+                                err);
     }
     if ((flags & STI_READ_MEMORY) != 0) {
-        rc = smm_file_memory(view->file, extent->from, len, view->nowait, &data, err);
+        rc = seglog_file_memory(view->file, extent->from, len, view->nowait, &data, err);
     } else if (!view->fresh) {
         rc = view_load(view, extent->from, len, err);
     }
     if (rc == STI_OK) {
         *out = (struct sti_slice){.data = data,
                                   .len = len,
-                                  .owner = smm_file_lend(view->file),
+                                  .owner = seglog_file_lend(view->file),
                                   .file_pos = extent->from,
                                   .fd = view->file->log_fd};
     }
@@ -242,11 +245,11 @@ static int view_slice(struct smm_view *view, const struct extent *extent, uint32
 
 /* Add the extent to the segment's checked range, or replace that range if the two do not touch.
  * @locks part->mu held */
-static void record_checked(struct sti_storage_partition *part, const struct smm_view *view,
+static void record_checked(struct sti_storage_partition *part, const struct seglog_view *view,
                            const struct extent *extent)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    struct smm_segment *seg = part->segs[smm_segment_find(part, view->base_offset)];
+    struct seglog_segment *seg = part->segs[seglog_segment_find(part, view->base_offset)];
     if (seg->serial != view->serial || seg->checked_to == UINT32_MAX) {
         return;
     }
@@ -259,32 +262,33 @@ static void record_checked(struct sti_storage_partition *part, const struct smm_
 }
 
 /* Store where the reader that began at `offset` continues. @locks part->mu held */
-static void save_cursor(struct sti_storage_partition *part, int64_t offset, struct smm_cursor next)
+static void save_cursor(struct sti_storage_partition *part, int64_t offset,
+                        struct seglog_cursor next)
 {
-    struct smm_cursor *cursor = NULL;
-    for (uint32_t i = 0; i < SMM_CURSORS; i++) {
+    struct seglog_cursor *cursor = NULL;
+    for (uint32_t i = 0; i < SEGLOG_CURSORS; i++) {
         if (part->cursors[i].serial == next.serial && part->cursors[i].offset == offset) {
             cursor = &part->cursors[i];
         }
     }
     if (cursor == NULL) {
-        cursor = &part->cursors[part->cursor_next++ % SMM_CURSORS];
+        cursor = &part->cursors[part->cursor_next++ % SEGLOG_CURSORS];
     }
     *cursor = next;
 }
 
 /* Remember what speeds up the next read, after one of `offset` from the file. */
-static void record_read(struct sti_storage_partition *part, const struct smm_view *view,
+static void record_read(struct sti_storage_partition *part, const struct seglog_view *view,
                         int64_t offset, const struct extent *extent)
 {
-    const struct smm_cursor next = {.offset = extent->next_offset,
-                                    .serial = view->serial,
-                                    .pos = extent->to,
-                                    .cold = view->cold};
+    const struct seglog_cursor next = {.offset = extent->next_offset,
+                                       .serial = view->serial,
+                                       .pos = extent->to,
+                                       .cold = view->cold};
     pthread_mutex_lock(&part->mu);
     record_checked(part, view, extent);
     save_cursor(part, offset, next);
-    smm_tail_missed(part, view->serial, extent->from);
+    seglog_tail_missed(part, view->serial, extent->from);
     pthread_mutex_unlock(&part->mu);
 }
 
@@ -292,8 +296,8 @@ static void record_read(struct sti_storage_partition *part, const struct smm_vie
 static bool read_cached(struct sti_storage_partition *part, struct sti_storage_read *op)
 {
     pthread_mutex_lock(&part->mu);
-    struct smm_cursor next = {.serial = smm_segment_active(part)->serial};
-    bool served = smm_tail_read(part, op, &next.pos);
+    struct seglog_cursor next = {.serial = seglog_segment_active(part)->serial};
+    bool served = seglog_tail_read(part, op, &next.pos);
     if (served) {
         next.offset = op->next_offset;
         save_cursor(part, op->offset, next);
@@ -306,28 +310,28 @@ static bool read_cached(struct sti_storage_partition *part, struct sti_storage_r
 static int read_one(struct sti_storage_partition *part, struct sti_storage_read *op, int64_t end,
                     int64_t *offset, struct sti_err *err)
 {
-    struct smm_view view;
+    struct seglog_view view;
     struct extent extent = {.next_offset = *offset};
     struct sti_batch_header header = {0};
     bool first = op->slice_count == 0;
-    int rc = smm_view_open(part, *offset, (op->flags & STI_READ_NO_WAIT) != 0, &view, err);
+    int rc = seglog_view_open(part, *offset, (op->flags & STI_READ_NO_WAIT) != 0, &view, err);
     if (rc != STI_OK) {
         return rc;
     }
     if (view.at_end) { /* the log was truncated meanwhile */
-        smm_file_unref(view.file);
+        seglog_file_unref(view.file);
         return STI_OK;
     }
     if (view.cold && view.nowait) {
-        smm_file_unref(view.file);
+        seglog_file_unref(view.file);
         return STI_E_WOULD_BLOCK;
     }
 
     long blocks_before = view.nowait ? 0 : thread_blocks_read();
     uint64_t bytes_max = op->max_bytes - op->bytes;
     view.keeps_index = true;
-    view.copied = !smm_file_may_lend(view.file) ||
-                  ((op->flags & STI_READ_MEMORY) != 0 && !smm_file_may_map(view.file));
+    view.copied = !seglog_file_may_lend(view.file) ||
+                  ((op->flags & STI_READ_MEMORY) != 0 && !seglog_file_may_map(view.file));
     if (view.copied && bytes_max > COPY_MAX) {
         bytes_max = COPY_MAX;
     }
@@ -336,7 +340,7 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
         extent.from = view.cursor_pos;
         extent.base_offset = *offset;
     } else {
-        rc = smm_view_locate(part, &view, *offset, &extent.from, &header, err);
+        rc = seglog_view_locate(part, &view, *offset, &extent.from, &header, err);
         extent.base_offset = rc == STI_OK ? header.base_offset : -1;
         extent.first_epoch = header.leader_epoch;
         extent.checked = true;
@@ -346,7 +350,7 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
     }
     if (rc == STI_OK && extent.to == extent.from && view.cursor_hit && first) {
         /* The cursor points at corrupted bytes that cover no offset. The batch lies after them. */
-        rc = smm_view_locate(part, &view, *offset, &extent.from, &header, err);
+        rc = seglog_view_locate(part, &view, *offset, &extent.from, &header, err);
         if (rc == STI_OK) {
             extent.base_offset = header.base_offset;
             extent.first_epoch = header.leader_epoch;
@@ -372,11 +376,11 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
             record_read(part, &view, from_offset, &extent);
         }
     }
-    smm_file_unref(view.file);
+    seglog_file_unref(view.file);
     return rc;
 }
 
-int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op)
+int seglog_read(struct sti_storage_partition *part, struct sti_storage_read *op)
 {
     if (read_cached(part, op)) {
         op->done(op, STI_OK, NULL);
@@ -384,13 +388,13 @@ int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op)
     }
     struct sti_err err = {0};
     int64_t offset = op->offset;
-    uint64_t copied = smm_pread_total();
+    uint64_t copied = seglog_pread_total();
     int64_t end = op->end_offset;
     op->slice_count = 0;
     op->bytes = 0;
     op->next_offset = offset;
     op->last_epoch = -1;
-    int rc = smm_read_bounds(part, offset, &end, &err);
+    int rc = seglog_read_bounds(part, offset, &end, &err);
     while (rc == STI_OK && offset < end && op->slice_count < op->slice_max &&
            (op->bytes < op->max_bytes || op->slice_count == 0)) {
         int64_t before = offset;
@@ -402,7 +406,7 @@ int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op)
     if (op->slice_count > 0) {
         rc = STI_OK; /* the next read reports the error */
     }
-    sti_metric_add(part->store->metrics.read_bytes, smm_pread_total() - copied);
+    sti_metric_add(part->store->metrics.read_bytes, seglog_pread_total() - copied);
     if (rc == STI_E_WOULD_BLOCK) {
         return rc;
     }
@@ -414,29 +418,29 @@ int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op)
 /* ---- headers ------------------------------------------------------------------------------- */
 
 /* Visit the headers of the view's segment from offset *next on, and advance *next. */
-static int visit_headers(struct sti_storage_partition *part, struct smm_view *view, int64_t *next,
-                         int64_t end_offset,
+static int visit_headers(struct sti_storage_partition *part, struct seglog_view *view,
+                         int64_t *next, int64_t end_offset,
                          int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
                          struct sti_err *err)
 {
-    struct smm_iter s;
+    struct seglog_iter s;
     struct sti_batch_header header;
     uint32_t pos;
-    int rc = smm_view_locate(part, view, *next, &pos, &header, err);
-    smm_iter_init(&s, view, pos, view->size);
+    int rc = seglog_view_locate(part, view, *next, &pos, &header, err);
+    seglog_iter_init(&s, view, pos, view->size);
     while (rc == STI_OK && header.base_offset < end_offset) {
         int stop = visit(arg, &header);
         if (stop != 0) {
             return stop;
         }
-        smm_iter_advance(&s, &header);
+        seglog_iter_advance(&s, &header);
         *next = s.expected;
-        rc = smm_iter_next(part, view, &s, *next, &header, err);
+        rc = seglog_iter_next(part, view, &s, *next, &header, err);
         if (rc == STI_OK ? header.base_offset != *next
                          : rc == STI_E_END && *next != view->end_offset) {
-            return smm_view_data_loss(part, view, *next,
-                                      rc == STI_OK ? header.base_offset : view->end_offset, s.pos,
-                                      err);
+            return seglog_view_data_loss(part, view, *next,
+                                         rc == STI_OK ? header.base_offset : view->end_offset,
+                                         s.pos, err);
         }
     }
     if (rc == STI_OK) {
@@ -457,7 +461,7 @@ static int visit_cached(struct sti_storage_partition *part, int64_t *next, int64
     uint32_t end_pos;
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
-    bool cached = smm_tail_read(part, &op, &end_pos);
+    bool cached = seglog_tail_read(part, &op, &end_pos);
     pthread_mutex_unlock(&part->mu);
     if (!cached) {
         return STI_OK;
@@ -473,23 +477,23 @@ static int visit_cached(struct sti_storage_partition *part, int64_t *next, int64
     return rc;
 }
 
-int smm_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
-                int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
-                struct sti_err *err)
+int seglog_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
+                   int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
+                   struct sti_err *err)
 {
-    int rc = smm_read_bounds(part, offset, &end_offset, err);
+    int rc = seglog_read_bounds(part, offset, &end_offset, err);
     if (rc == STI_OK) {
         rc = visit_cached(part, &offset, end_offset, visit, arg);
     }
     while (rc == STI_OK && offset < end_offset) {
-        struct smm_view view;
-        rc = smm_view_open(part, offset, false, &view, err);
+        struct seglog_view view;
+        rc = seglog_view_open(part, offset, false, &view, err);
         if (rc == STI_OK && view.at_end) { /* the log was truncated meanwhile */
             end_offset = offset;
         } else if (rc == STI_OK) {
             rc = visit_headers(part, &view, &offset, end_offset, visit, arg, err);
         }
-        smm_file_unref(view.file);
+        seglog_file_unref(view.file);
     }
     return rc;
 }

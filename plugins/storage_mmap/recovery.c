@@ -42,16 +42,16 @@ struct scan {
     struct sti_recovery_point point;
     struct sti_log_segment *listed; /* the checkpoint's segments */
     uint32_t listed_next;
-    int64_t durable_end;      /* all offsets below it were synced */
-    bool start_known;         /* a file has recorded the log start offset */
-    bool rebooted;            /* the machine has rebooted since the log was written */
-    uint64_t group;           /* limit on unsynced bytes; UINT64_MAX unless `commit` */
-    bool cancelled;           /* the event `recovering` cancelled the open */
-    struct smm_epochs epochs; /* the leader epoch file */
-    int32_t epoch;            /* leader epoch of the last batch; -1: none yet */
+    int64_t durable_end;         /* all offsets below it were synced */
+    bool start_known;            /* a file has recorded the log start offset */
+    bool rebooted;               /* the machine has rebooted since the log was written */
+    uint64_t group;              /* limit on unsynced bytes; UINT64_MAX unless `commit` */
+    bool cancelled;              /* the event `recovering` cancelled the open */
+    struct seglog_epochs epochs; /* the leader epoch file */
+    int32_t epoch;               /* leader epoch of the last batch; -1: none yet */
     int dir_fd, fd;
     bool direct; /* a sync had failed: bypass the page cache */
-    struct smm_direct reader;
+    struct seglog_direct reader;
     struct sti_log_walk walk; /* reads the current segment into `buf` */
     uint8_t *buf;
     int64_t expected; /* base offset of the next batch */
@@ -66,12 +66,12 @@ static int add_segment(struct sti_storage_partition *part, int dir_fd, const cha
     if (fstatat(dir_fd, name, &st, AT_SYMLINK_NOFOLLOW) != 0 || !S_ISREG(st.st_mode)) {
         return STI_OK; /* not a segment */
     }
-    if (st.st_size > (off_t)SMM_POS_MAX) {
+    if (st.st_size > (off_t)SEGLOG_POS_MAX) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s: %s is larger than a segment can be",
                            part->name, name);
     }
-    int rc = smm_segments_grow(part, 1, err);
-    struct smm_segment *seg = rc == STI_OK ? smm_segment_new(part, base_offset) : NULL;
+    int rc = seglog_segments_grow(part, 1, err);
+    struct seglog_segment *seg = rc == STI_OK ? seglog_segment_new(part, base_offset) : NULL;
     if (seg == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
     }
@@ -80,17 +80,17 @@ static int add_segment(struct sti_storage_partition *part, int dir_fd, const cha
     /* The block count reveals space that was still reserved at a crash. */
     uint64_t allocated = (uint64_t)st.st_blocks * 512u;
     if (allocated > (uint64_t)st.st_size + 65536u) {
-        seg->reserved_end = (uint32_t)MIN(allocated, SMM_POS_MAX);
+        seg->reserved_end = (uint32_t)MIN(allocated, SEGLOG_POS_MAX);
     }
     seg->exists = true;
-    smm_segment_append(part, seg);
+    seglog_segment_append(part, seg);
     return STI_OK;
 }
 
 static int by_base(const void *a, const void *b)
 {
-    int64_t x = (*(struct smm_segment *const *)a)->base_offset;
-    int64_t y = (*(struct smm_segment *const *)b)->base_offset;
+    int64_t x = (*(struct seglog_segment *const *)a)->base_offset;
+    int64_t y = (*(struct seglog_segment *const *)b)->base_offset;
     return x < y ? -1 : x > y;
 }
 
@@ -107,7 +107,7 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
 {
     drop_segments(part, 0);
     *swaps = false;
-    DIR *dir = smm_dir_list(dir_fd, ".");
+    DIR *dir = seglog_dir_list(dir_fd, ".");
     if (dir == NULL) {
         return sti_err_set(err, sti_errno_status(errno), "%s: %s", part->name, strerror(errno));
     }
@@ -119,16 +119,16 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
             rc = add_segment(part, dir_fd, entry->d_name, base_offset, err);
         }
         if (strncmp(entry->d_name, STI_FILE_SPARE, strlen(STI_FILE_SPARE)) == 0) {
-            smm_spare_unlink(dir_fd);
+            seglog_spare_unlink(dir_fd);
         }
-        if (sti_log_name_parse(entry->d_name, SMM_JOURNAL_SUFFIX, &base_offset) &&
+        if (sti_log_name_parse(entry->d_name, SEGLOG_JOURNAL_SUFFIX, &base_offset) &&
             unlinkat(dir_fd, entry->d_name, 0) != 0 && part->store->journal->size > 0) {
             rc = sti_err_set(err, STI_E_IO, "%s: delete %s: %s", part->name, entry->d_name,
                              strerror(errno));
         }
-        part->journal_lost |= strcmp(entry->d_name, SMM_JOURNAL_LOST) == 0;
+        part->journal_lost |= strcmp(entry->d_name, SEGLOG_JOURNAL_LOST) == 0;
         *swaps = *swaps || sti_log_name_parse(entry->d_name, ".log.swap", &base_offset);
-        if (sti_log_name_parse(entry->d_name, SMM_START_SUFFIX, &base_offset) &&
+        if (sti_log_name_parse(entry->d_name, SEGLOG_START_SUFFIX, &base_offset) &&
             base_offset > part->start_marker) {
             part->start_marker = base_offset;
         }
@@ -149,8 +149,8 @@ static int scan_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got
 {
     struct scan *s = ctx;
     const struct sti_storage_events *events = s->part->events;
-    int rc = s->direct ? smm_direct_read(&s->reader, buf, len, pos, got)
-                       : smm_pread(s->fd, buf, len, pos, false, got);
+    int rc = s->direct ? seglog_direct_read(&s->reader, buf, len, pos, got)
+                       : seglog_pread(s->fd, buf, len, pos, false, got);
     if (rc == 0 && events != NULL && STI_HAS(events, recovering) &&
         events->recovering(s->part->events_ctx, *got) != 0) {
         s->cancelled = true;
@@ -165,17 +165,17 @@ static int record_damage(struct scan *s, int64_t base_offset, uint64_t from_pos,
                          int64_t to_offset, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
-    struct smm_damage *damage =
+    struct seglog_damage *damage =
         realloc(part->damage, (part->damage_count + 1) * sizeof(*part->damage));
     if (damage == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
     }
     part->damage = damage;
-    damage[part->damage_count++] = (struct smm_damage){.base_offset = base_offset,
-                                                       .from_offset = s->expected,
-                                                       .to_offset = to_offset,
-                                                       .from_pos = (uint32_t)from_pos,
-                                                       .to_pos = (uint32_t)to_pos};
+    damage[part->damage_count++] = (struct seglog_damage){.base_offset = base_offset,
+                                                          .from_offset = s->expected,
+                                                          .to_offset = to_offset,
+                                                          .from_pos = (uint32_t)from_pos,
+                                                          .to_pos = (uint32_t)to_pos};
     part->damaged = true;
     sti_metric_add(part->store->metrics.damaged, 1);
     sti_log(part->store->host, STI_LOG_ERROR, "log_damaged",
@@ -192,13 +192,13 @@ static int record_damage(struct scan *s, int64_t base_offset, uint64_t from_pos,
 static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
-    struct smm_segment *seg = part->segs[i];
+    struct seglog_segment *seg = part->segs[i];
     uint64_t lost = sti_log_walk_padding(&s->walk, pos) - pos;
     int rc = 0;
     for (uint32_t k = part->seg_count; k > i + 1 && rc == 0; k--) {
         STI_CRASH_POINT("recover.before_unlink");
         lost += part->segs[k - 1]->size;
-        rc = smm_segment_unlink(part, part->segs[k - 1]->base_offset);
+        rc = seglog_segment_unlink(part, part->segs[k - 1]->base_offset);
     }
     if (rc == 0 && (rc = STI_FAULT("recover.before_cut")) == 0 && pos < seg->size &&
         ftruncate(s->fd, pos) != 0) {
@@ -232,41 +232,41 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
 
 /* ---- scanning ------------------------------------------------------------------------------ */
 
-static void accept_batch(struct scan *s, struct smm_segment *seg, uint64_t pos,
+static void accept_batch(struct scan *s, struct seglog_segment *seg, uint64_t pos,
                          const struct sti_batch_header *header)
 {
     struct sti_storage_partition *part = s->part;
-    if (smm_index_full(&part->index)) {
-        smm_index_flush(part, seg->base_offset, false);
+    if (seglog_index_full(&part->index)) {
+        seglog_index_flush(part, seg->base_offset, false);
     }
-    smm_index_add(&part->index, part->settings.index_interval_bytes, seg->base_offset,
-                  sti_batch_last_offset(header), (uint32_t)pos, header->total_len,
-                  header->max_timestamp);
+    seglog_index_add(&part->index, part->settings.index_interval_bytes, seg->base_offset,
+                     sti_batch_last_offset(header), (uint32_t)pos, header->total_len,
+                     header->max_timestamp);
     s->expected = sti_batch_last_offset(header) + 1;
     s->epoch = part->last_epoch = header->leader_epoch;
-    smm_segment_record_batch(seg, (uint32_t)pos, header);
+    seglog_segment_record_batch(seg, (uint32_t)pos, header);
     if (part->events != NULL && part->events->recovered != NULL) {
         part->events->recovered(part->events_ctx, header);
     }
 }
 
-static int open_segment(struct scan *s, const struct smm_segment *seg, struct sti_err *err)
+static int open_segment(struct scan *s, const struct seglog_segment *seg, struct sti_err *err)
 {
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     if (s->buf == NULL) { /* allocated late: most opens scan nothing */
         s->buf = malloc(SCAN_BUF);
         if (s->buf == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", s->part->name);
         }
-        smm_epochs_read(s->dir_fd, &s->epochs);
-        s->direct = faccessat(s->dir_fd, SMM_FILE_SYNC_FAILED, F_OK, 0) == 0;
+        seglog_epochs_read(s->dir_fd, &s->epochs);
+        s->direct = faccessat(s->dir_fd, SEGLOG_FILE_SYNC_FAILED, F_OK, 0) == 0;
     }
     sti_log_name(name, seg->base_offset, ".log");
     s->fd = openat(s->dir_fd, name, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
-    sti_log_walk_init(&s->walk, scan_read, s, s->buf, s->direct ? SMM_DIRECT_BYTES : SCAN_BUF,
+    sti_log_walk_init(&s->walk, scan_read, s, s->buf, s->direct ? SEGLOG_DIRECT_BYTES : SCAN_BUF,
                       seg->size);
     if (s->fd >= 0 && s->direct) {
-        smm_direct_begin(&s->reader, s->part, seg->base_offset, s->fd);
+        seglog_direct_begin(&s->reader, s->part, seg->base_offset, s->fd);
     } else if (s->fd >= 0) { /* doubles the read-ahead */
         (void)posix_fadvise(s->fd, 0, 0, POSIX_FADV_SEQUENTIAL);
     }
@@ -279,9 +279,9 @@ static int open_segment(struct scan *s, const struct smm_segment *seg, struct st
 static void close_segment(struct scan *s)
 {
     if (s->fd >= 0 && s->direct) {
-        smm_direct_end(&s->reader);
+        seglog_direct_end(&s->reader);
     }
-    smm_fd_close(s->fd);
+    seglog_fd_close(s->fd);
     s->fd = -1;
 }
 
@@ -374,7 +374,7 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
                             struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
-    struct smm_segment *seg = part->segs[i];
+    struct seglog_segment *seg = part->segs[i];
     struct sti_batch_header header;
     uint64_t next, reach = 0;
     bool cut;
@@ -428,7 +428,7 @@ static bool read_next_header(struct scan *s, uint32_t *i, uint64_t *pos, int64_t
                              struct sti_batch_header *header)
 {
     uint8_t raw[STI_BATCH_HEADER_LEN];
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     size_t got = 0;
     if (*pos >= s->part->segs[*i]->size) {
         *pos = 0;
@@ -438,9 +438,9 @@ static bool read_next_header(struct scan *s, uint32_t *i, uint64_t *pos, int64_t
     }
     sti_log_name(name, s->part->segs[*i]->base_offset, ".log");
     int fd = openat(s->dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
-    bool found = fd >= 0 && smm_pread(fd, raw, sizeof raw, *pos, false, &got) == 0 &&
+    bool found = fd >= 0 && seglog_pread(fd, raw, sizeof raw, *pos, false, &got) == 0 &&
                  sti_batch_header_decode(raw, got, header, NULL) == STI_OK;
-    smm_fd_close(fd);
+    seglog_fd_close(fd);
     return found && header->base_offset == offset;
 }
 
@@ -459,7 +459,7 @@ static bool read_next_epoch(struct scan *s, uint32_t i, uint64_t pos,
     }
     pos += next.total_len;
     *epoch = next.leader_epoch;
-    const struct sti_epoch_entry *recorded = smm_epochs_at(&s->epochs, next.base_offset);
+    const struct sti_epoch_entry *recorded = seglog_epochs_at(&s->epochs, next.base_offset);
     *begins = recorded != NULL && recorded->epoch == next.leader_epoch &&
               recorded->start_offset == next.base_offset;
     if (*epoch < header->leader_epoch && s->epochs.count == 0 && /* else the file decides */
@@ -472,12 +472,12 @@ static bool read_next_epoch(struct scan *s, uint32_t i, uint64_t pos,
 
 /* True if the epoch of a batch with a valid CRC agrees with its neighbours and with the leader
  * epoch file. Epochs never decrease. The file has no checksum, so it cannot reject a batch alone:
- * the next batch must agree with it. For the last batch of the log, smm_epochs_may_begin
+ * the next batch must agree with it. For the last batch of the log, seglog_epochs_may_begin
  * decides. */
 static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
                                const struct sti_batch_header *header)
 {
-    const struct sti_epoch_entry *recorded = smm_epochs_at(&s->epochs, header->base_offset);
+    const struct sti_epoch_entry *recorded = seglog_epochs_at(&s->epochs, header->base_offset);
     int32_t epoch = header->leader_epoch, next;
     bool first = s->epoch < 0, rises = !first && epoch > s->epoch;
     if (!first && epoch < s->epoch) {
@@ -494,7 +494,7 @@ static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
     bool next_begins;
     if (!read_next_epoch(s, i, pos, header, &next, &next_begins)) {
         return !rises ||
-               smm_epochs_may_begin(&s->epochs, epoch, header->base_offset, s->part->epoch_end);
+               seglog_epochs_may_begin(&s->epochs, epoch, header->base_offset, s->part->epoch_end);
     }
     if (next_begins && recorded != NULL && recorded->epoch != epoch) {
         return false; /* the next batch confirms the file */
@@ -506,11 +506,11 @@ static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
 static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
-    struct smm_segment *seg = part->segs[i];
+    struct seglog_segment *seg = part->segs[i];
     struct sti_batch_header header;
-    smm_index_fini(&part->index);
+    seglog_index_fini(&part->index);
     /* On failure, lookups detect the stale entries. */
-    (void)smm_index_restart(part, seg->base_offset, NULL);
+    (void)seglog_index_restart(part, seg->base_offset, NULL);
     STI_CRASH_POINT("recover.after_index_restart");
     int rc = open_segment(s, seg, err);
     uint64_t pos = 0;
@@ -518,7 +518,7 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
         rc = sti_log_walk_prove(&s->walk, pos, &header, NULL);
         int64_t next = s->expected;
         if (rc == STI_OK &&
-            smm_follows(&next, header.base_offset, sti_batch_last_offset(&header)) &&
+            seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header)) &&
             epoch_is_plausible(s, i, pos, &header)) {
             accept_batch(s, seg, pos, &header);
             pos += header.total_len;
@@ -534,7 +534,7 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
     seg->max_timestamp = part->index.max_timestamp;
     seg->last_epoch = part->last_epoch;
     if (rc == STI_OK && i + 1 < part->seg_count) {
-        smm_index_flush(part, seg->base_offset, true);
+        seglog_index_flush(part, seg->base_offset, true);
         seg->index_count = part->index.flushed;
     }
     close_segment(s);
@@ -554,7 +554,7 @@ static int handle_gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *e
         s->expected = next;
         return rc;
     }
-    const struct smm_segment *before = part->segs[i - 1];
+    const struct seglog_segment *before = part->segs[i - 1];
     rc = open_segment(s, before, err);
     if (rc == STI_OK) {
         rc = may_cut(s, i - 1, before->size, &cut, err);
@@ -576,7 +576,7 @@ static const struct sti_log_segment *checkpoint_row(struct scan *s, uint32_t i)
     if (s->point.segment_count == 0) {
         return NULL;
     }
-    const struct smm_segment *seg = s->part->segs[i];
+    const struct seglog_segment *seg = s->part->segs[i];
     const struct sti_log_segment *row = &s->listed[s->listed_next];
     const struct sti_log_segment *end = s->listed + s->point.segment_count;
     while (row < end && row->base_offset < seg->base_offset) {
@@ -591,7 +591,7 @@ static const struct sti_log_segment *checkpoint_row(struct scan *s, uint32_t i)
 static bool trust_checkpoint(struct scan *s, uint32_t i, const struct sti_log_segment *row)
 {
     struct sti_storage_partition *part = s->part;
-    struct smm_segment *seg = part->segs[i];
+    struct seglog_segment *seg = part->segs[i];
     bool last = i + 1 == part->seg_count;
     /* The last segment of a clean checkpoint was active, so it may have grown. */
     bool grows = last || (s->point.clean && row + 1 == s->listed + s->point.segment_count);
@@ -617,7 +617,7 @@ static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment
                         bool *foreign, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
-    struct smm_segment *seg = part->segs[i];
+    struct seglog_segment *seg = part->segs[i];
     struct sti_batch_header header;
     *foreign = false;
     int rc = open_segment(s, seg, err);
@@ -651,7 +651,7 @@ static int recover_segment(struct scan *s, uint32_t i, bool *ended, struct sti_e
 /* Record data that is missing after the last segment as corrupted. */
 static int check_missing_end(struct scan *s, struct sti_err *err)
 {
-    const struct smm_segment *last = smm_segment_active(s->part);
+    const struct seglog_segment *last = seglog_segment_active(s->part);
     if (s->expected < s->durable_end) { /* synced data is missing */
         int rc = record_damage(s, last->base_offset, last->size, last->size, s->durable_end, err);
         s->expected = s->durable_end;
@@ -694,13 +694,13 @@ static int scan_all(struct scan *s, struct sti_err *err)
 static void index_from_headers(struct scan *s)
 {
     struct sti_storage_partition *part = s->part;
-    struct smm_segment *seg = smm_segment_active(part);
-    smm_index_fini(&part->index);
-    if (smm_index_restart(part, seg->base_offset, NULL) != STI_OK ||
+    struct seglog_segment *seg = seglog_segment_active(part);
+    seglog_index_fini(&part->index);
+    if (seglog_index_restart(part, seg->base_offset, NULL) != STI_OK ||
         open_segment(s, seg, NULL) != STI_OK) {
         return;
     }
-    smm_index_fill(part, &part->index, seg->base_offset, s->fd, seg->size);
+    seglog_index_fill(part, &part->index, seg->base_offset, s->fd, seg->size);
     sti_metric_add(part->store->metrics.index_rebuilds, 1);
     close_segment(s);
 }
@@ -708,9 +708,9 @@ static void index_from_headers(struct scan *s)
 /* Delete the segments that end at or below the log start. A crash during a trim can leave them. */
 static void drop_trimmed(struct sti_storage_partition *part)
 {
-    uint32_t gone = part->seg_count == 0 ? 0 : smm_segment_find(part, part->log_start);
+    uint32_t gone = part->seg_count == 0 ? 0 : seglog_segment_find(part, part->log_start);
     for (uint32_t i = 0; i < gone; i++) {
-        (void)smm_segment_unlink(part, part->segs[i]->base_offset); /* the next open retries */
+        (void)seglog_segment_unlink(part, part->segs[i]->base_offset); /* the next open retries */
         free(part->segs[i]);
     }
     part->seg_count -= gone;
@@ -730,7 +730,7 @@ static void drop_unlisted(struct scan *s)
     const struct sti_log_segment *row = s->listed, *end = s->listed + s->point.segment_count;
     uint32_t kept = 0;
     for (uint32_t i = 0; i < part->seg_count; i++) {
-        struct smm_segment *seg = part->segs[i];
+        struct seglog_segment *seg = part->segs[i];
         while (row < end && row->base_offset < seg->base_offset) {
             row++;
         }
@@ -755,16 +755,17 @@ static int ensure_active_segment(struct scan *s, struct sti_err *err)
         s->point.segment_count == 0 ? NULL : &s->listed[s->point.segment_count - 1];
     bool empty_end = s->point.clean && row != NULL && row->size == 0;
     if (part->seg_count > 0 &&
-        (!empty_end || smm_segment_active(part)->base_offset >= row->base_offset)) {
+        (!empty_end || seglog_segment_active(part)->base_offset >= row->base_offset)) {
         return STI_OK;
     }
-    int rc = smm_segments_grow(part, 1, err);
-    struct smm_segment *seg =
-        rc == STI_OK ? smm_segment_new(part, empty_end ? row->base_offset : part->log_start) : NULL;
+    int rc = seglog_segments_grow(part, 1, err);
+    struct seglog_segment *seg =
+        rc == STI_OK ? seglog_segment_new(part, empty_end ? row->base_offset : part->log_start)
+                     : NULL;
     if (seg == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
     }
-    smm_segment_append(part, seg);
+    seglog_segment_append(part, seg);
     return STI_OK;
 }
 
@@ -794,17 +795,17 @@ static int recover_log(struct scan *s, struct sti_err *err)
     sti_metric_add(part->store->metrics.recovered_bytes, part->recovered_bytes);
     part->written_end = s->expected;
     part->synced_end = MIN(MAX(oldest, s->durable_end), part->written_end);
-    const struct smm_segment *seg = smm_segment_active(part);
+    const struct seglog_segment *seg = seglog_segment_active(part);
     if (rc == STI_OK && seg->checked_to == 0) { /* it was not scanned */
-        smm_index_fini(&part->index);
-        if (seg->size > 0 && !smm_index_resume(part, seg, seg->max_timestamp)) {
+        seglog_index_fini(&part->index);
+        if (seg->size > 0 && !seglog_index_resume(part, seg, seg->max_timestamp)) {
             index_from_headers(s);
         }
     }
     if (rc == STI_OK && part->log_start > part->written_end) {
         /* Store it too, or the next open would hide the records that are appended now. */
         part->log_start = part->written_end;
-        int saved = smm_start_write(part, part->log_start);
+        int saved = seglog_start_write(part, part->log_start);
         rc = saved == 0 ? STI_OK
                         : sti_err_set(err, sti_errno_status(saved), "%s: start of the log: %s",
                                       part->name, strerror(saved));
@@ -812,8 +813,8 @@ static int recover_log(struct scan *s, struct sti_err *err)
     return rc;
 }
 
-bool smm_recover_is_ours(const struct sti_storage_partition *part,
-                         const struct sti_recovery_point *point)
+bool seglog_recover_is_ours(const struct sti_storage_partition *part,
+                            const struct sti_recovery_point *point)
 {
     return !point->has_log || (point->partition == part->partition &&
                                memcmp(point->topic_id, part->topic_id, 16) == 0);
@@ -824,8 +825,8 @@ bool smm_recover_is_ours(const struct sti_storage_partition *part,
 static int read_checkpoints(struct scan *s, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
-    smm_checkpoint_read(s->dir_fd, &s->point, &s->listed);
-    if (!smm_recover_is_ours(part, &s->point)) {
+    seglog_checkpoint_read(s->dir_fd, &s->point, &s->listed);
+    if (!seglog_recover_is_ours(part, &s->point)) {
         return sti_err_set(
             err, STI_E_NOT_FOUND, "%s: the folder holds the files of %s %" PRId32, part->name,
             memcmp(s->point.topic_id, part->topic_id, 16) == 0 ? "partition"
@@ -844,17 +845,17 @@ static int read_checkpoints(struct scan *s, struct sti_err *err)
     part->recovery_point = s->point.recovery_point;
     part->log_start = 0;
     s->start_known =
-        smm_offset_read(s->dir_fd, STI_FILE_LOG_START, &part->log_start) || s->point.has_log;
+        seglog_offset_read(s->dir_fd, STI_FILE_LOG_START, &part->log_start) || s->point.has_log;
     if (s->point.has_log) { /* preferred, because only the checkpoint has a checksum */
         part->log_start = s->point.log_start;
     }
     return STI_OK;
 }
 
-int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
+int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
 {
     struct scan s = {.part = part, .fd = -1};
-    s.dir_fd = smm_part_dir(part);
+    s.dir_fd = seglog_part_dir(part);
     if (s.dir_fd < 0) {
         return sti_err_set(err, sti_errno_status(errno), "%s: %s", part->name, strerror(errno));
     }
@@ -864,7 +865,7 @@ int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
         rc = load_segments(part, s.dir_fd, &swaps, err);
     }
     if (rc == STI_OK && swaps) {
-        int saved = smm_swaps_recover(part, s.dir_fd, s.listed, s.point.segment_count);
+        int saved = seglog_swaps_recover(part, s.dir_fd, s.listed, s.point.segment_count);
         rc = saved == 0 ? load_segments(part, s.dir_fd, &swaps, err)
                         : sti_err_set(err, STI_E_IO, "%s: finish a replacement: %s", part->name,
                                       strerror(saved));
@@ -878,31 +879,31 @@ int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
         rc = recover_log(&s, err);
     }
     if (rc == STI_OK && s.direct) {
-        (void)unlinkat(s.dir_fd, SMM_FILE_SYNC_FAILED,
+        (void)unlinkat(s.dir_fd, SEGLOG_FILE_SYNC_FAILED,
                        0); /* the log has been checked on the disk */
     }
-    smm_epochs_free(&s.epochs);
+    seglog_epochs_free(&s.epochs);
     free(s.buf);
     free(s.listed);
     for (uint32_t i = 0; i < part->seg_count; i++) {
         part->bytes += part->segs[i]->size;
     }
     if (rc == STI_OK) {
-        part->first_ms = smm_segment_active(part)->size > 0 ? -1 : 0;
-        smm_damage_load(part, s.dir_fd);
+        part->first_ms = seglog_segment_active(part)->size > 0 ? -1 : 0;
+        seglog_damage_load(part, s.dir_fd);
         /* Sync even a damaged log: with this policy, consumers read only synced data. */
         if (part->settings.flush_policy == STI_FLUSH_COMMIT &&
             part->synced_end < part->written_end) {
-            rc = smm_flush_now(part, INT64_MAX, err);
+            rc = seglog_flush_now(part, INT64_MAX, err);
         }
         if (rc == STI_E_IO) {
-            smm_mark_sync_failed(part->store, part->name);
+            seglog_mark_sync_failed(part->store, part->name);
         }
     }
     (void)close(s.dir_fd);
     STI_CRASH_POINT("recover.end");
     if (rc == STI_OK && part->damaged) {
-        smm_damage_text(part, &part->damage[0], err);
+        seglog_damage_text(part, &part->damage[0], err);
         rc = STI_E_DATA_LOSS;
     }
     return rc;

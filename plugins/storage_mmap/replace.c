@@ -22,12 +22,12 @@
 
 #include "storage_mmap.h"
 
-int smm_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
-              struct sti_storage_partition **staged, struct sti_err *err)
+int seglog_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
+                 struct sti_storage_partition **staged, struct sti_err *err)
 {
     *staged = NULL;
     pthread_mutex_lock(&part->mu);
-    uint32_t i = smm_segment_find(part, *from), end = i;
+    uint32_t i = seglog_segment_find(part, *from), end = i;
     bool found = *from >= part->segs[i]->base_offset && i + 1 < part->seg_count && *to > *from;
     while (end + 1 < part->seg_count && part->segs[end]->base_offset < *to) {
         end++;
@@ -41,9 +41,9 @@ int smm_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
         return sti_err_set(err, STI_E_NOT_FOUND, "%s: no closed segment holds offset %" PRId64,
                            part->name, *from);
     }
-    int rc = smm_open_staged(part, staged, err);
-    if (rc == STI_OK && (rc = smm_reset(*staged, *from, err)) != STI_OK) {
-        (void)smm_close(*staged, NULL);
+    int rc = seglog_open_staged(part, staged, err);
+    if (rc == STI_OK && (rc = seglog_reset(*staged, *from, err)) != STI_OK) {
+        (void)seglog_close(*staged, NULL);
         *staged = NULL;
     }
     return rc;
@@ -53,7 +53,7 @@ int smm_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
 struct exchange {
     int dir_fd;
     uint32_t first, old_count, new_count;
-    struct smm_segment **old, **fresh;
+    struct seglog_segment **old, **fresh;
 };
 
 static bool has_successor(const struct exchange *x, int64_t base_offset)
@@ -70,7 +70,7 @@ static bool has_successor(const struct exchange *x, int64_t base_offset)
  * capacity.
  * @locks part->mu held */
 static void splice_segments(struct sti_storage_partition *part, uint32_t first, uint32_t gone,
-                            struct smm_segment *const *segs, uint32_t count)
+                            struct seglog_segment *const *segs, uint32_t count)
 {
     STI_ASSERT_LOCKED(&part->mu);
     STI_ASSERT(part->seg_count - gone + count <= part->seg_capacity);
@@ -92,7 +92,7 @@ static void splice_segments(struct sti_storage_partition *part, uint32_t first, 
 static int move_in_swap_files(struct sti_storage_partition *part, const struct exchange *x,
                               int staged_fd)
 {
-    char name[SMM_NAME_LEN], swap[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN], swap[SEGLOG_NAME_LEN];
     int rc = STI_FAULT("replace.before_move");
     for (uint32_t i = 0; rc == 0 && i < x->old_count; i++) {
         if (!has_successor(x, x->old[i]->base_offset)) {
@@ -102,17 +102,17 @@ static int move_in_swap_files(struct sti_storage_partition *part, const struct e
         }
     }
     for (uint32_t i = 0; rc == 0 && i < x->new_count; i++) {
-        struct smm_segment *seg = x->fresh[i];
+        struct seglog_segment *seg = x->fresh[i];
         sti_log_name(name, seg->base_offset, ".log");
         sti_log_name(swap, seg->base_offset, ".log.swap");
         int fd = renameat(staged_fd, name, x->dir_fd, swap) != 0
                      ? -1
                      : openat(x->dir_fd, swap, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
         rc = fd < 0 ? errno : 0;
-        struct smm_file *file = rc == 0 ? smm_file_new(part, fd, seg->size_max) : NULL;
+        struct seglog_file *file = rc == 0 ? seglog_file_new(part, fd, seg->size_max) : NULL;
         if (file != NULL) {
-            smm_file_attach(part, seg, file);
-            smm_file_unref(file);
+            seglog_file_attach(part, seg, file);
+            seglog_file_unref(file);
         } else if (rc == 0) {
             (void)close(fd);
             rc = ENOMEM;
@@ -124,9 +124,10 @@ static int move_in_swap_files(struct sti_storage_partition *part, const struct e
 
 static void remove_swap_files(const struct exchange *x)
 {
-    char swap[SMM_NAME_LEN];
+    char swap[SEGLOG_NAME_LEN];
     for (uint32_t i = 0; i < x->old_count + x->new_count; i++) {
-        const struct smm_segment *seg = i < x->old_count ? x->old[i] : x->fresh[i - x->old_count];
+        const struct seglog_segment *seg =
+            i < x->old_count ? x->old[i] : x->fresh[i - x->old_count];
         sti_log_name(swap, seg->base_offset, ".log.swap");
         (void)unlinkat(x->dir_fd, swap, 0);
     }
@@ -137,9 +138,9 @@ static void remove_swap_files(const struct exchange *x)
 static int commit_swap_file(struct sti_storage_partition *part, int dir_fd, int64_t base_offset,
                             bool empty)
 {
-    char name[SMM_NAME_LEN], swap[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN], swap[SEGLOG_NAME_LEN];
     sti_log_name(swap, base_offset, ".log.swap");
-    int rc = smm_segment_unlink(part, base_offset); /* and its indexes */
+    int rc = seglog_segment_unlink(part, base_offset); /* and its indexes */
     STI_CRASH_POINT("replace.between_settled");
     sti_log_name(name, base_offset, ".log");
     if (rc == 0 &&
@@ -152,7 +153,7 @@ static int commit_swap_file(struct sti_storage_partition *part, int dir_fd, int6
 /* Move the indexes of a staged segment. An index that is missing after a failure is rebuilt. */
 static void move_in_indexes(const struct exchange *x, int staged_fd, int64_t base_offset)
 {
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     for (int i = 0; i < 2; i++) {
         sti_log_name(name, base_offset, i == 0 ? ".index" : ".timeindex");
         (void)renameat(staged_fd, name, x->dir_fd, name);
@@ -182,27 +183,27 @@ static int commit_swap_files(struct sti_storage_partition *part, const struct ex
  * choose sizes and CRCs, so the end offset must match too. */
 static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_log_segment *row)
 {
-    struct smm_walk walk;
+    struct seglog_walk walk;
     struct sti_batch_header first, last;
     struct stat st;
     int fd = openat(dir_fd, swap, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0) {
         return false;
     }
-    smm_walk_init(&walk, fd, row->size, false);
+    seglog_walk_init(&walk, fd, row->size, false);
     bool matches = row->size > 0 && fstat(fd, &st) == 0 && st.st_size == (off_t)row->size &&
-                   smm_walk_header(&walk, 0, &first, NULL) == STI_OK &&
+                   seglog_walk_header(&walk, 0, &first, NULL) == STI_OK &&
                    first.crc == row->first_crc &&
-                   smm_walk_header(&walk, row->last_pos, &last, NULL) == STI_OK &&
+                   seglog_walk_header(&walk, row->last_pos, &last, NULL) == STI_OK &&
                    last.crc == row->last_crc && sti_batch_last_offset(&last) + 1 == row->end_offset;
     (void)close(fd);
     return matches;
 }
 
-int smm_swaps_recover(struct sti_storage_partition *part, int dir_fd,
-                      const struct sti_log_segment *listed, uint32_t count)
+int seglog_swaps_recover(struct sti_storage_partition *part, int dir_fd,
+                         const struct sti_log_segment *listed, uint32_t count)
 {
-    DIR *dir = smm_dir_list(dir_fd, ".");
+    DIR *dir = seglog_dir_list(dir_fd, ".");
     int rc = dir == NULL ? errno : 0;
     struct dirent *entry;
     int64_t base;
@@ -243,7 +244,7 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
         splice_segments(part, x->first, x->old_count, x->fresh, x->new_count);
         pthread_mutex_unlock(&part->mu);
         pthread_mutex_lock(&part->side_mu);
-        rc = smm_checkpoint_write(part, MAX(part->recovery_point, to), false, true);
+        rc = seglog_checkpoint_write(part, MAX(part->recovery_point, to), false, true);
         pthread_mutex_unlock(&part->side_mu);
         if (rc != 0 && sti_errno_status(rc) != STI_E_IO) { /* the old checkpoint is intact */
             pthread_mutex_lock(&part->mu);
@@ -255,15 +256,15 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
             }
             if (rc != 0) { /* the next open follows the checkpoint */
                 sti_err_set(err, STI_E_IO, "%s: replace: %s", part->name, strerror(rc));
-                smm_poison(part, err);
+                seglog_poison(part, err);
                 return STI_E_IO;
             }
             pthread_mutex_lock(&part->mu);
             bool damaged = part->damaged;
-            smm_damage_drop(part, from, to);
+            seglog_damage_drop(part, from, to);
             pthread_mutex_unlock(&part->mu);
             if (damaged) {
-                smm_damage_save(part);
+                seglog_damage_save(part);
             }
             return STI_OK;
         }
@@ -273,13 +274,13 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
 }
 
 /* Unpin a segment and release its file. */
-static void unpin_and_close(struct sti_storage_partition *part, struct smm_segment *seg)
+static void unpin_and_close(struct sti_storage_partition *part, struct seglog_segment *seg)
 {
     pthread_mutex_lock(&part->mu);
-    struct smm_file *file = smm_file_detach(seg);
+    struct seglog_file *file = seglog_file_detach(seg);
     seg->pinned = false;
     pthread_mutex_unlock(&part->mu);
-    smm_file_release(file);
+    seglog_file_release(file);
 }
 
 /* Find the segments that cover the offsets [from, to).
@@ -289,7 +290,7 @@ static bool find_range(const struct sti_storage_partition *part, int64_t from, i
                        struct exchange *x)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    uint32_t end = x->first = smm_segment_find(part, from);
+    uint32_t end = x->first = seglog_segment_find(part, from);
     while (end < part->seg_count && part->segs[end]->base_offset < to) {
         end++;
     }
@@ -309,18 +310,18 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
                            "%s: replace %" PRId64 " to %" PRId64 ": %s", part->name, from, to,
                            whole ? "poisoned" : "not a range of whole closed segments");
     }
-    int rc = part->synced_end < to ? smm_flush_now(part, to, err) : STI_OK;
+    int rc = part->synced_end < to ? seglog_flush_now(part, to, err) : STI_OK;
     if (rc == STI_OK) {
-        rc = smm_segments_grow(part, x.new_count + x.old_count, err);
+        rc = seglog_segments_grow(part, x.new_count + x.old_count, err);
     } else if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
-        smm_poison(part, err); /* otherwise the sync job would retry, and might succeed */
+        seglog_poison(part, err); /* otherwise the sync job would retry, and might succeed */
     }
     if (rc != STI_OK) {
         return rc;
     }
-    struct smm_segment **both = malloc((x.old_count + x.new_count) * sizeof(*both));
-    x.dir_fd = smm_part_dir(part);
-    int staged_fd = smm_part_dir(staged);
+    struct seglog_segment **both = malloc((x.old_count + x.new_count) * sizeof(*both));
+    x.dir_fd = seglog_part_dir(part);
+    int staged_fd = seglog_part_dir(staged);
     if (both == NULL || x.dir_fd < 0 || staged_fd < 0) {
         rc = sti_err_set(err, both == NULL ? STI_E_NO_MEMORY : sti_errno_status(errno),
                          "%s: replace: no memory or file descriptors", part->name);
@@ -336,7 +337,7 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
         for (uint32_t i = 0; i < x.new_count; i++) {
             unpin_and_close(staged, x.fresh[i]);
             x.fresh[i]->serial = ++part->serial_next;
-            x.fresh[i]->index_count = SMM_INDEX_UNKNOWN;
+            x.fresh[i]->index_count = SEGLOG_INDEX_UNKNOWN;
             x.fresh[i]->pinned = true;
         }
         rc = exchange(part, &x, staged_fd, from, to, err);
@@ -345,37 +346,37 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
         }
         bool done = rc == STI_OK || part->poisoned;
         for (uint32_t i = 0; i < (done ? x.old_count : x.new_count); i++) {
-            smm_segment_retire(part, done ? x.old[i] : x.fresh[i]);
+            seglog_segment_retire(part, done ? x.old[i] : x.fresh[i]);
         }
     }
     free(both);
-    smm_fd_close(x.dir_fd);
-    smm_fd_close(staged_fd);
+    seglog_fd_close(x.dir_fd);
+    seglog_fd_close(staged_fd);
     return rc;
 }
 
-int smm_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
-                struct sti_err *err)
+int seglog_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
+                   struct sti_err *err)
 {
     struct sti_err failure = {0};
     pthread_mutex_lock(&staged->write_mu);
-    smm_flush_pause(staged);
+    seglog_flush_pause(staged);
     int rc = staged->poisoned
                  ? sti_err_set(&failure, STI_E_IO,
                                "%s: an earlier write or sync of the staged log failed", part->name)
-                 : smm_flush_now(staged, INT64_MAX, &failure);
-    if (rc == STI_OK && smm_segment_active(staged)->size > 0) {
-        rc = smm_roll(staged, staged->written_end, &failure);
+                 : seglog_flush_now(staged, INT64_MAX, &failure);
+    if (rc == STI_OK && seglog_segment_active(staged)->size > 0) {
+        rc = seglog_roll(staged, staged->written_end, &failure);
     }
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->write_mu);
-        smm_flush_pause(part);
+        seglog_flush_pause(part);
         rc = replace_locked(part, staged, &failure);
-        smm_flush_resume(part);
+        seglog_flush_resume(part);
         pthread_mutex_unlock(&part->write_mu);
     }
     pthread_mutex_unlock(&staged->write_mu);
-    (void)smm_discard(staged, NULL);
+    (void)seglog_discard(staged, NULL);
     if (rc != STI_OK && err != NULL) {
         *err = failure;
     }

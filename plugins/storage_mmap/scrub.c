@@ -71,11 +71,11 @@ struct entries {
     uint8_t buf[ENTRIES_BUF];
 };
 
-struct smm_scrub {
-    struct smm_store *store;
+struct seglog_scrub {
+    struct seglog_store *store;
 
     /* @locks store->table_mu */
-    struct smm_job *job;                /* armed or running; NULL once stopped */
+    struct seglog_job *job;             /* armed or running; NULL once stopped */
     struct sti_storage_partition *part; /* the current partition, or NULL */
     bool running;                       /* a step is using `part`: a close must wait */
     bool stopping;
@@ -110,7 +110,7 @@ struct smm_scrub {
     int32_t epoch_max;                      /* epoch of the log's last batch */
     uint32_t first_crc, last_crc, last_pos; /* the expected values for the segment */
     bool first_differs;                     /* the first batch does not have first_crc */
-    struct smm_damage before;               /* the range of the previous batch */
+    struct seglog_damage before;            /* the range of the previous batch */
     int32_t before_epoch;                   /* epoch of the batch before the previous one */
     uint64_t by_page_until;                 /* after a read error: read single pages up to here */
 
@@ -140,7 +140,7 @@ static int read_keeping_cache(int fd, uint8_t *buf, size_t len, uint64_t pos, si
     }
     int rc = STI_FAULT("scrub.read");
     if (rc == 0) {
-        rc = smm_pread(fd, buf, len, pos, false, got);
+        rc = seglog_pread(fd, buf, len, pos, false, got);
     }
     for (size_t i = 0; known && i < pages;) {
         size_t run = i;
@@ -161,7 +161,7 @@ static int read_keeping_cache(int fd, uint8_t *buf, size_t len, uint64_t pos, si
 static void entries_open(struct entries *entries, int dir_fd, int64_t base, const char *suffix,
                          uint32_t entry_len)
 {
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     sti_log_name(name, base, suffix);
     entries->fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     entries->entry_len = entry_len;
@@ -176,7 +176,7 @@ static const uint8_t *entries_peek(struct entries *entries, bool *bad)
     if (entries->fd >= 0 && entries->at == entries->len) {
         size_t got = 0;
         size_t want = sizeof entries->buf / entries->entry_len * entries->entry_len;
-        int rc = smm_pread(entries->fd, entries->buf, want, entries->pos, false, &got);
+        int rc = seglog_pread(entries->fd, entries->buf, want, entries->pos, false, &got);
         *bad = *bad || rc != 0 || got % entries->entry_len != 0;
         entries->at = 0;
         entries->len = *bad ? 0 : (uint32_t)got;
@@ -186,7 +186,7 @@ static const uint8_t *entries_peek(struct entries *entries, bool *bad)
 }
 
 /* Check the index entries that refer to the current batch, which is valid. */
-static void check_entries(struct smm_scrub *s)
+static void check_entries(struct seglog_scrub *s)
 {
     const struct sti_batch_header *header = &s->header;
     uint32_t rel = (uint32_t)(sti_batch_last_offset(header) - s->base);
@@ -220,22 +220,22 @@ static void check_entries(struct smm_scrub *s)
 }
 
 /* True if the segment is unchanged and the partition is not poisoned. Sets its end offset. */
-static bool segment_exists(struct smm_scrub *s, int64_t *next_base)
+static bool segment_exists(struct seglog_scrub *s, int64_t *next_base)
 {
     struct sti_storage_partition *part = s->part;
     pthread_mutex_lock(&part->mu);
-    uint32_t i = smm_segment_find(part, s->base);
+    uint32_t i = seglog_segment_find(part, s->base);
     bool present = part->segs[i]->serial == s->serial && !part->poisoned;
-    *next_base = smm_segment_end(part, i);
+    *next_base = seglog_segment_end(part, i);
     pthread_mutex_unlock(&part->mu);
     return present;
 }
 
 /* At the end of a segment, rebuild its indexes if they are missing or wrong. */
-static void repair_indexes(struct smm_scrub *s)
+static void repair_indexes(struct seglog_scrub *s)
 {
     struct sti_storage_partition *part = s->part;
-    struct smm_file *file;
+    struct seglog_file *file;
     uint32_t count;
     bool missing = s->index.fd < 0 || s->times.fd < 0;
     bool left = entries_peek(&s->index, &s->index_bad) != NULL ||
@@ -250,20 +250,20 @@ static void repair_indexes(struct smm_scrub *s)
     sti_log(part->store->host, STI_LOG_WARN, "index_damaged",
             "rebuilding an index that does not match its log", STI_F_STR("partition", part->name),
             STI_F_INT("segment", s->base));
-    if (smm_file_acquire(part, s->base, s->serial, &file, NULL) != STI_OK) {
+    if (seglog_file_acquire(part, s->base, s->serial, &file, NULL) != STI_OK) {
         return; /* deleted meanwhile, or the next pass retries */
     }
-    if (smm_index_check(part, s->base, s->serial, file, s->size, true, &count, NULL) == STI_OK) {
+    if (seglog_index_check(part, s->base, s->serial, file, s->size, true, &count, NULL) == STI_OK) {
         s->indexes++;
         sti_metric_add(part->store->metrics.scrub_indexes, 1);
     }
-    smm_file_unref(file);
+    seglog_file_unref(file);
 }
 
 /* ---- damage -------------------------------------------------------------------------------- */
 
 /* Continue with the batch at `pos`, which must have the base offset `expected`. */
-static void resume_at(struct smm_scrub *s, uint32_t pos, int64_t expected)
+static void resume_at(struct seglog_scrub *s, uint32_t pos, int64_t expected)
 {
     s->pos = pos;
     s->read_pos = pos;
@@ -274,14 +274,14 @@ static void resume_at(struct smm_scrub *s, uint32_t pos, int64_t expected)
 }
 
 /* True if the epoch is between that of the previous batch and that of the log's last batch. */
-static bool epoch_fits(const struct smm_scrub *s, const struct sti_batch_header *header)
+static bool epoch_fits(const struct seglog_scrub *s, const struct sti_batch_header *header)
 {
     return header->leader_epoch >= s->epoch && header->leader_epoch <= s->epoch_max;
 }
 
 /* Find the next valid batch at or after `pos`, skipping unreadable pages.
  * @return false if the segment has none */
-static bool find_next_valid(struct smm_scrub *s, struct sti_log_walk *walk, uint64_t pos,
+static bool find_next_valid(struct seglog_scrub *s, struct sti_log_walk *walk, uint64_t pos,
                             uint64_t *found, struct sti_batch_header *header)
 {
     int rc = STI_E_IO;
@@ -292,15 +292,15 @@ static bool find_next_valid(struct smm_scrub *s, struct sti_log_walk *walk, uint
     return rc == STI_OK;
 }
 
-static void report_damage(struct smm_scrub *s, uint32_t to_pos, int64_t to_offset)
+static void report_damage(struct seglog_scrub *s, uint32_t to_pos, int64_t to_offset)
 {
-    struct smm_damage range = {.base_offset = s->base,
-                               .from_offset = s->expected,
-                               .to_offset = to_offset,
-                               .from_pos = s->pos,
-                               .to_pos = to_pos};
+    struct seglog_damage range = {.base_offset = s->base,
+                                  .from_offset = s->expected,
+                                  .to_offset = to_offset,
+                                  .from_pos = s->pos,
+                                  .to_pos = to_pos};
     if (range.to_offset > range.from_offset &&
-        smm_damage_found(s->part, s->serial, s->fd, &range)) {
+        seglog_damage_found(s->part, s->serial, s->fd, &range)) {
         s->damaged++;
         sti_metric_add(s->store->metrics.scrub_damaged, 1);
     }
@@ -310,13 +310,13 @@ static void report_damage(struct smm_scrub *s, uint32_t to_pos, int64_t to_offse
 /* If the epoch decreases at this batch but fits the batch before the previous one, report the
  * previous batch as corrupted.
  * @return true if it was reported */
-static bool report_previous(struct smm_scrub *s, const struct sti_batch_header *header)
+static bool report_previous(struct seglog_scrub *s, const struct sti_batch_header *header)
 {
     if (header->leader_epoch >= s->epoch || header->leader_epoch < s->before_epoch ||
         s->before.base_offset != s->base) {
         return false;
     }
-    struct smm_damage range = s->before;
+    struct seglog_damage range = s->before;
     uint32_t pos = s->pos;
     int64_t expected = s->expected;
     s->epoch = s->before_epoch;
@@ -328,14 +328,14 @@ static bool report_previous(struct smm_scrub *s, const struct sti_batch_header *
 }
 
 /* The batch at s->pos failed its check. Read it again; report corruption if it fails again. */
-static void recheck_batch(struct smm_scrub *s)
+static void recheck_batch(struct seglog_scrub *s)
 {
-    struct smm_direct direct;
+    struct seglog_direct direct;
     struct sti_log_walk walk;
     struct sti_batch_header header;
     int64_t next_base;
     uint64_t found;
-    uint8_t *buf = malloc(SMM_DIRECT_BYTES);
+    uint8_t *buf = malloc(SEGLOG_DIRECT_BYTES);
     if (buf == NULL || !segment_exists(s, &next_base)) {
         free(buf);
         s->read_pos = s->limit; /* skip the rest of the segment */
@@ -343,11 +343,11 @@ static void recheck_batch(struct smm_scrub *s)
         s->whole = s->check_indexes = false;
         return;
     }
-    smm_direct_begin(&direct, s->part, s->base, s->fd);
-    sti_log_walk_init(&walk, smm_direct_read, &direct, buf, SMM_DIRECT_BYTES, s->limit);
+    seglog_direct_begin(&direct, s->part, s->base, s->fd);
+    sti_log_walk_init(&walk, seglog_direct_read, &direct, buf, SEGLOG_DIRECT_BYTES, s->limit);
     int64_t next = s->expected;
     bool valid = sti_log_walk_prove(&walk, s->pos, &header, NULL) == STI_OK &&
-                 smm_follows(&next, header.base_offset, sti_batch_last_offset(&header));
+                 seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header));
     if (valid && epoch_fits(s, &header)) {
         sti_log(s->store->host, STI_LOG_WARN, "scrub_read_differs",
                 "a batch was corrupted at the first read and intact at the second: the stored data "
@@ -363,32 +363,32 @@ static void recheck_batch(struct smm_scrub *s)
     } else {
         report_damage(s, s->limit, next_base);
     }
-    smm_direct_end(&direct);
+    seglog_direct_end(&direct);
     free(buf);
 }
 
 /* ---- a segment ----------------------------------------------------------------------------- */
 
-static void close_segment(struct smm_scrub *s)
+static void close_segment(struct seglog_scrub *s)
 {
-    smm_fd_close(s->fd);
-    smm_fd_close(s->index.fd);
-    smm_fd_close(s->times.fd);
+    seglog_fd_close(s->fd);
+    seglog_fd_close(s->index.fd);
+    seglog_fd_close(s->times.fd);
     if (s->fd >= 0) {
-        smm_file_charge(s->store, -1);
+        seglog_file_charge(s->store, -1);
     }
     s->fd = s->index.fd = s->times.fd = -1;
 }
 
 /* Choose the next segment with synced data. @return false if the partition has no more */
-static bool pick_segment(struct smm_scrub *s)
+static bool pick_segment(struct seglog_scrub *s)
 {
     struct sti_storage_partition *part = s->part;
     bool found = false;
     pthread_mutex_lock(&part->mu);
-    uint32_t i = smm_segment_find(part, s->next_base);
+    uint32_t i = seglog_segment_find(part, s->next_base);
     for (; i < part->seg_count && !found && !part->poisoned; i++) {
-        const struct smm_segment *seg = part->segs[i];
+        const struct seglog_segment *seg = part->segs[i];
         if (seg->base_offset < s->next_base || !seg->exists || seg->synced_size == 0 ||
             seg->pinned) { /* the old file may still have its name */
             continue;
@@ -410,9 +410,9 @@ static bool pick_segment(struct smm_scrub *s)
 }
 
 /* Open the next segment. @return false if the partition has no more */
-static bool open_segment(struct smm_scrub *s)
+static bool open_segment(struct seglog_scrub *s)
 {
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     if (!pick_segment(s)) {
         return false;
     }
@@ -429,12 +429,12 @@ static bool open_segment(struct smm_scrub *s)
     s->index_bad = false;
     s->entry_pos = s->batch_before = 0;
     s->time_last = s->time_max = -1;
-    int dir_fd = smm_part_dir(s->part);
+    int dir_fd = seglog_part_dir(s->part);
     sti_log_name(name, s->base, ".log");
     s->fd = dir_fd < 0 ? -1 : openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     int saved = errno;
     if (s->fd >= 0) {
-        smm_file_charge(s->store, 1);
+        seglog_file_charge(s->store, 1);
         (void)posix_fadvise(s->fd, 0, 0, POSIX_FADV_RANDOM); /* no read-ahead */
         if (s->check_indexes) {
             entries_open(&s->index, dir_fd, s->base, ".index", STI_INDEX_ENTRY_LEN);
@@ -452,49 +452,49 @@ static bool open_segment(struct smm_scrub *s)
                 STI_F_STR("partition", s->part->name), STI_F_INT("segment", s->base),
                 STI_F_STR("error", strerror(saved)));
     }
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     return true;
 }
 
 /* Decode the complete header, and start the CRC. @return false if the header is invalid here */
-static bool header_is_valid(struct smm_scrub *s)
+static bool header_is_valid(struct seglog_scrub *s)
 {
     int64_t next = s->expected;
     bool ok = sti_batch_header_decode(s->head, sizeof s->head, &s->header, NULL) == STI_OK &&
               s->header.total_len <= s->limit - s->pos &&
-              smm_follows(&next, s->header.base_offset, sti_batch_last_offset(&s->header)) &&
+              seglog_follows(&next, s->header.base_offset, sti_batch_last_offset(&s->header)) &&
               epoch_fits(s, &s->header);
     if (ok) {
-        s->crc = sti_crc32c(0, s->head + SMM_CRC_FROM, sizeof s->head - SMM_CRC_FROM);
+        s->crc = sti_crc32c(0, s->head + SEGLOG_CRC_FROM, sizeof s->head - SEGLOG_CRC_FROM);
     }
     return ok;
 }
 
 /* Detect a different file with valid batches: its first and its last batch both differ. */
-static void check_ends(struct smm_scrub *s)
+static void check_ends(struct seglog_scrub *s)
 {
     if (s->pos == 0) {
         s->first_differs = s->header.crc != s->first_crc;
     }
     if (s->first_differs && s->pos == s->last_pos && s->header.crc != s->last_crc &&
-        smm_segment_verify(s->part, s->base, s->serial, s->fd, NULL) == STI_E_DATA_LOSS) {
+        seglog_segment_verify(s->part, s->base, s->serial, s->fd, NULL) == STI_E_DATA_LOSS) {
         s->damaged++;
         sti_metric_add(s->store->metrics.scrub_damaged, 1);
     }
 }
 
 /* Finish the current batch, which is valid, and move to the next one. */
-static void accept_batch(struct smm_scrub *s)
+static void accept_batch(struct seglog_scrub *s)
 {
     check_ends(s);
     if (s->check_indexes) {
         check_entries(s);
     }
-    s->before = (struct smm_damage){.base_offset = s->base,
-                                    .from_offset = s->expected,
-                                    .to_offset = sti_batch_last_offset(&s->header) + 1,
-                                    .from_pos = s->pos,
-                                    .to_pos = s->pos + s->got};
+    s->before = (struct seglog_damage){.base_offset = s->base,
+                                       .from_offset = s->expected,
+                                       .to_offset = sti_batch_last_offset(&s->header) + 1,
+                                       .from_pos = s->pos,
+                                       .to_pos = s->pos + s->got};
     s->before_epoch = s->epoch;
     s->epoch = s->header.leader_epoch;
     s->expected = s->before.to_offset;
@@ -503,7 +503,7 @@ static void accept_batch(struct smm_scrub *s)
 }
 
 /* Process the bytes at s->read_pos. @return false if the current batch is invalid */
-static bool feed(struct smm_scrub *s, const uint8_t *data, size_t len)
+static bool feed(struct seglog_scrub *s, const uint8_t *data, size_t len)
 {
     while (len > 0) {
         size_t take;
@@ -527,7 +527,7 @@ static bool feed(struct smm_scrub *s, const uint8_t *data, size_t len)
                 return false;
             }
             accept_batch(s);
-            if (smm_damage_skip(s->part, s->base, &s->pos, &s->expected)) {
+            if (seglog_damage_skip(s->part, s->base, &s->pos, &s->expected)) {
                 resume_at(s, s->pos, s->expected);
                 return true; /* the next read starts after the corrupted range */
             }
@@ -537,7 +537,7 @@ static bool feed(struct smm_scrub *s, const uint8_t *data, size_t len)
 }
 
 /* Finish a segment that has been read completely, or no longer exists. */
-static void end_segment(struct smm_scrub *s, bool present, int64_t next_base)
+static void end_segment(struct seglog_scrub *s, bool present, int64_t next_base)
 {
     if (present && s->whole && s->pos == s->size && s->expected != next_base) {
         report_damage(s, s->limit, next_base); /* offsets are missing at its end */
@@ -548,11 +548,11 @@ static void end_segment(struct smm_scrub *s, bool present, int64_t next_base)
 }
 
 /* Read and check the next part of the segment. @return the budget that was spent */
-static size_t read_some(struct smm_scrub *s)
+static size_t read_some(struct seglog_scrub *s)
 {
     size_t got = 0;
     int64_t next_base;
-    if (s->read_pos == 0 && smm_damage_skip(s->part, s->base, &s->pos, &s->expected)) {
+    if (s->read_pos == 0 && seglog_damage_skip(s->part, s->base, &s->pos, &s->expected)) {
         resume_at(s, s->pos, s->expected);
     }
     bool present = segment_exists(s, &next_base);
@@ -578,9 +578,9 @@ static size_t read_some(struct smm_scrub *s)
     return got > 0 ? got : SEGMENT_COST;
 }
 
-void smm_inspect(struct sti_storage_partition *part, int64_t offset)
+void seglog_inspect(struct sti_storage_partition *part, int64_t offset)
 {
-    struct smm_scrub *s = calloc(1, sizeof *s + STEP_BYTES);
+    struct seglog_scrub *s = calloc(1, sizeof *s + STEP_BYTES);
     if (s == NULL) {
         return; /* the broker finds the batch again */
     }
@@ -590,7 +590,7 @@ void smm_inspect(struct sti_storage_partition *part, int64_t offset)
     s->fd = s->index.fd = s->times.fd = -1;
     s->epoch = s->before_epoch = -1;
     pthread_mutex_lock(&part->mu);
-    s->next_base = part->segs[smm_segment_find(part, offset)]->base_offset;
+    s->next_base = part->segs[seglog_segment_find(part, offset)]->base_offset;
     pthread_mutex_unlock(&part->mu);
     (void)open_segment(s);
     s->check_indexes = false; /* the scrub may be rebuilding them */
@@ -603,7 +603,7 @@ void smm_inspect(struct sti_storage_partition *part, int64_t offset)
 /* ---- the position -------------------------------------------------------------------------- */
 
 /* An error is ignored: it only makes the next process read some data again. */
-static void position_save(const struct smm_scrub *s)
+static void position_save(const struct seglog_scrub *s)
 {
     char text[POSITION_FILE_MAX];
     int len = snprintf(text, sizeof text, "%" PRIu32 " %" PRId64 " %s", s->current.bucket,
@@ -612,7 +612,7 @@ static void position_save(const struct smm_scrub *s)
     (void)sti_file_replace(s->store->dir_fd, POSITION_FILE, text, (size_t)len, false);
 }
 
-static struct position position_load(const struct smm_store *store)
+static struct position position_load(const struct seglog_store *store)
 {
     struct position position = {0};
     char *text, *at;
@@ -623,7 +623,7 @@ static struct position position_load(const struct smm_store *store)
 
     unsigned long bucket = strtoul(text, &at, 10);
     int64_t base = strtoll(at, &at, 10);
-    if (bucket < SMM_BUCKETS && base >= 0 && *at == ' ') {
+    if (bucket < SEGLOG_BUCKETS && base >= 0 && *at == ' ') {
         position.bucket = (uint32_t)bucket;
         position.base = base;
         (void)snprintf(position.name, sizeof position.name, "%s", at + 1);
@@ -636,7 +636,7 @@ static struct position position_load(const struct smm_store *store)
 /* ---- a pass -------------------------------------------------------------------------------- */
 
 /* Scrub the current partition until `budget` is spent. @return false if it is finished */
-static bool scrub_part(struct smm_scrub *s, uint64_t budget, uint64_t *spent)
+static bool scrub_part(struct seglog_scrub *s, uint64_t budget, uint64_t *spent)
 {
     while (*spent < budget) {
         if (s->fd >= 0) {
@@ -654,14 +654,14 @@ static bool scrub_part(struct smm_scrub *s, uint64_t budget, uint64_t *spent)
 }
 
 /* The next partition of the current bucket, or NULL. @locks table_mu held */
-static struct sti_storage_partition *next_in_bucket(const struct smm_scrub *s)
+static struct sti_storage_partition *next_in_bucket(const struct seglog_scrub *s)
 {
     const char *from = s->bucket == s->first.bucket ? s->first.name : "";
     struct sti_storage_partition *next = NULL;
 
     for (struct sti_storage_partition *part = s->store->table[s->bucket]; part != NULL;
          part = part->table_next) {
-        bool skipped = part->scrub_pass == SMM_SCRUB_NEVER || part->scrub_pass == s->pass ||
+        bool skipped = part->scrub_pass == SEGLOG_SCRUB_NEVER || part->scrub_pass == s->pass ||
                        strcmp(part->name, from) < 0;
         if (!skipped && (next == NULL || strcmp(part->name, next->name) < 0)) {
             next = part;
@@ -671,12 +671,12 @@ static struct sti_storage_partition *next_in_bucket(const struct smm_scrub *s)
 }
 
 /* Choose a partition, and keep it from being closed. @return false if the pass has visited all */
-static bool acquire_partition(struct smm_scrub *s)
+static bool acquire_partition(struct seglog_scrub *s)
 {
-    struct smm_store *store = s->store;
+    struct seglog_store *store = s->store;
     pthread_mutex_lock(&store->table_mu);
     bool fresh = s->part == NULL;
-    while (s->part == NULL && s->bucket < SMM_BUCKETS) {
+    while (s->part == NULL && s->bucket < SEGLOG_BUCKETS) {
         struct sti_storage_partition *part = next_in_bucket(s);
         if (part == NULL) {
             s->bucket++;
@@ -698,7 +698,7 @@ static bool acquire_partition(struct smm_scrub *s)
     return found;
 }
 
-static void release_partition(struct smm_scrub *s, bool done)
+static void release_partition(struct seglog_scrub *s, bool done)
 {
     pthread_mutex_lock(&s->store->table_mu);
     s->running = false;
@@ -709,7 +709,7 @@ static void release_partition(struct smm_scrub *s, bool done)
     pthread_mutex_unlock(&s->store->table_mu);
 }
 
-uint64_t smm_scrub_rate(const struct smm_conf *conf, uint64_t log_bytes)
+uint64_t seglog_scrub_rate(const struct seglog_conf *conf, uint64_t log_bytes)
 {
     if (conf->scrub_bytes_per_s >= 0) {
         return (uint64_t)conf->scrub_bytes_per_s;
@@ -718,7 +718,7 @@ uint64_t smm_scrub_rate(const struct smm_conf *conf, uint64_t log_bytes)
 }
 
 /* True if the pass continues in a partition that is not open. The node may still be starting. */
-static bool first_is_closed(struct smm_scrub *s)
+static bool first_is_closed(struct seglog_scrub *s)
 {
     if (s->first.name[0] == '\0' || faccessat(s->store->dir_fd, s->first.name, F_OK, 0) != 0) {
         return false;
@@ -729,13 +729,13 @@ static bool first_is_closed(struct smm_scrub *s)
     while (part != NULL && strcmp(part->name, s->first.name) != 0) {
         part = part->table_next;
     }
-    bool closed = part == NULL || part->scrub_pass == SMM_SCRUB_NEVER;
+    bool closed = part == NULL || part->scrub_pass == SEGLOG_SCRUB_NEVER;
     pthread_mutex_unlock(&s->store->table_mu);
     return closed;
 }
 
 /* @return false if the pass cannot begin yet */
-static bool begin_pass(struct smm_scrub *s)
+static bool begin_pass(struct seglog_scrub *s)
 {
     s->first = s->current = s->pass == 0 ? position_load(s->store) : (struct position){0};
     if (s->open_waits < OPEN_WAITS_MAX && first_is_closed(s)) {
@@ -749,11 +749,11 @@ static bool begin_pass(struct smm_scrub *s)
     }
 
     s->begun = true;
-    s->pass = s->pass + 1 == SMM_SCRUB_NEVER ? 1 : s->pass + 1;
+    s->pass = s->pass + 1 == SEGLOG_SCRUB_NEVER ? 1 : s->pass + 1;
     s->bucket = s->first.bucket;
     s->parts = s->segments = s->bytes = s->damaged = s->indexes = 0;
     s->begun_us = s->saved_us = sti_now_us(s->store->host);
-    s->bytes_per_s = smm_scrub_rate(s->store->conf, smm_measure(s->store));
+    s->bytes_per_s = seglog_scrub_rate(s->store->conf, seglog_measure(s->store));
 
     sti_log(s->store->host, STI_LOG_INFO, "scrub_begin",
             "scrub started: reading stored data again to find corruption",
@@ -762,7 +762,7 @@ static bool begin_pass(struct smm_scrub *s)
     return true;
 }
 
-static void end_pass(struct smm_scrub *s)
+static void end_pass(struct seglog_scrub *s)
 {
     free(s->buf);
     s->buf = NULL;
@@ -780,9 +780,9 @@ static void end_pass(struct smm_scrub *s)
 }
 
 /* Run one step. @return the delay until the next one, in microseconds */
-static uint64_t scrub_step(struct smm_scrub *s)
+static uint64_t scrub_step(struct seglog_scrub *s)
 {
-    const struct smm_conf *conf = s->store->conf;
+    const struct seglog_conf *conf = s->store->conf;
     uint64_t spent = 0;
     if (!s->begun && !begin_pass(s)) {
         return 1000000u;
@@ -804,7 +804,7 @@ static uint64_t scrub_step(struct smm_scrub *s)
     if (now_us - s->saved_us >= SAVE_INTERVAL_US) {
         s->saved_us = now_us;
         position_save(s);
-        s->bytes_per_s = smm_scrub_rate(conf, smm_measure(s->store));
+        s->bytes_per_s = seglog_scrub_rate(conf, seglog_measure(s->store));
     }
 
     /* The time of the step counts towards the rate, but a slow disk still gets a pause. */
@@ -812,9 +812,9 @@ static uint64_t scrub_step(struct smm_scrub *s)
     return period_us - MIN(now_us - began_us, period_us / 2);
 }
 
-static void scrub_run(struct smm_job *job)
+static void scrub_run(struct seglog_job *job)
 {
-    struct smm_scrub *s = job->store->scrub;
+    struct seglog_scrub *s = job->store->scrub;
     uint64_t wait_us = scrub_step(s);
     pthread_mutex_lock(&s->store->table_mu);
     if (s->stopping) {
@@ -822,20 +822,20 @@ static void scrub_run(struct smm_job *job)
         pthread_cond_broadcast(&s->idle);
         free(job);
     } else {
-        smm_job_arm(job, sti_now_us(job->store->host) + wait_us);
+        seglog_job_arm(job, sti_now_us(job->store->host) + wait_us);
     }
     pthread_mutex_unlock(&s->store->table_mu);
 }
 
 /* ---- start and stop ------------------------------------------------------------------------- */
 
-int smm_scrub_start(struct smm_store *store, struct sti_err *err)
+int seglog_scrub_start(struct seglog_store *store, struct sti_err *err)
 {
     if (store->conf->scrub_bytes_per_s == 0) {
         return STI_OK;
     }
-    struct smm_scrub *s = calloc(1, sizeof *s);
-    struct smm_job *job = s == NULL ? NULL : smm_job_new(store, NULL, scrub_run);
+    struct seglog_scrub *s = calloc(1, sizeof *s);
+    struct seglog_job *job = s == NULL ? NULL : seglog_job_new(store, NULL, scrub_run);
     if (job == NULL) {
         free(s);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", store->host->instance);
@@ -845,33 +845,33 @@ int smm_scrub_start(struct smm_store *store, struct sti_err *err)
     pthread_cond_init(&s->idle, NULL);
     s->job = job;
     store->scrub = s;
-    smm_job_arm(job, sti_now_us(store->host) + (uint64_t)store->conf->scrub_delay_ms * 1000u);
+    seglog_job_arm(job, sti_now_us(store->host) + (uint64_t)store->conf->scrub_delay_ms * 1000u);
     return STI_OK;
 }
 
-void smm_scrub_drain(struct smm_store *store)
+void seglog_scrub_drain(struct seglog_store *store)
 {
-    struct smm_scrub *s = store->scrub;
+    struct seglog_scrub *s = store->scrub;
     if (s == NULL) {
         return;
     }
     pthread_mutex_lock(&store->table_mu);
     s->stopping = true;
-    if (s->job != NULL && smm_job_cancel(s->job)) {
+    if (s->job != NULL && seglog_job_cancel(s->job)) {
         free(s->job);
         s->job = NULL;
     }
     pthread_mutex_unlock(&store->table_mu);
 }
 
-void smm_scrub_stop(struct smm_store *store)
+void seglog_scrub_stop(struct seglog_store *store)
 {
-    struct smm_scrub *s = store->scrub;
+    struct seglog_scrub *s = store->scrub;
     if (s == NULL) {
         return;
     }
 
-    smm_scrub_drain(store);
+    seglog_scrub_drain(store);
     pthread_mutex_lock(&store->table_mu);
     while (s->job != NULL) {
         pthread_cond_wait(&s->idle, &store->table_mu);
@@ -889,18 +889,18 @@ void smm_scrub_stop(struct smm_store *store)
     free(s);
 }
 
-void smm_scrub_add(struct sti_storage_partition *part)
+void seglog_scrub_add(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->store->table_mu);
     part->scrub_pass = 0;
     pthread_mutex_unlock(&part->store->table_mu);
 }
 
-void smm_scrub_remove(struct sti_storage_partition *part)
+void seglog_scrub_remove(struct sti_storage_partition *part)
 {
-    struct smm_scrub *s = part->store->scrub;
+    struct seglog_scrub *s = part->store->scrub;
     pthread_mutex_lock(&part->store->table_mu);
-    part->scrub_pass = SMM_SCRUB_NEVER;
+    part->scrub_pass = SEGLOG_SCRUB_NEVER;
     while (s != NULL && s->part == part && s->running) {
         pthread_cond_wait(&s->idle, &part->store->table_mu);
     }

@@ -16,29 +16,29 @@ enum {
     PAD_WRITE = 16384    /* larger writes get large pages in the cache, which are slow to sync */
 };
 
-struct smm_segment *smm_segment_new(struct sti_storage_partition *part, int64_t base_offset)
+struct seglog_segment *seglog_segment_new(struct sti_storage_partition *part, int64_t base_offset)
 {
-    struct smm_segment *seg = calloc(1, sizeof *seg);
+    struct seglog_segment *seg = calloc(1, sizeof *seg);
     if (seg != NULL) {
         seg->base_offset = base_offset;
         seg->serial = ++part->serial_next;
         seg->max_timestamp = -1;
         seg->last_epoch = -1;
         seg->checked_to = UINT32_MAX;
-        seg->size_max = (uint32_t)MIN(part->settings.segment_bytes, (int64_t)SMM_POS_MAX);
-        seg->index_count = SMM_INDEX_UNKNOWN;
+        seg->size_max = (uint32_t)MIN(part->settings.segment_bytes, (int64_t)SEGLOG_POS_MAX);
+        seg->index_count = SEGLOG_INDEX_UNKNOWN;
     }
     return seg;
 }
 
-int smm_segments_grow(struct sti_storage_partition *part, uint32_t more, struct sti_err *err)
+int seglog_segments_grow(struct sti_storage_partition *part, uint32_t more, struct sti_err *err)
 {
     STI_ASSERT(!mutex_is_held(&part->mu));
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
     if (part->seg_count + more > part->seg_capacity) {
         uint32_t capacity = MAX(part->seg_capacity * 2, part->seg_count + more);
-        struct smm_segment **segs = realloc(part->segs, capacity * sizeof(*segs));
+        struct seglog_segment **segs = realloc(part->segs, capacity * sizeof(*segs));
         if (segs == NULL) {
             rc = sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
         } else {
@@ -50,14 +50,14 @@ int smm_segments_grow(struct sti_storage_partition *part, uint32_t more, struct 
     return rc;
 }
 
-void smm_segment_append(struct sti_storage_partition *part, struct smm_segment *seg)
+void seglog_segment_append(struct sti_storage_partition *part, struct seglog_segment *seg)
 {
     STI_ASSERT(!part->opened || mutex_is_held(&part->mu));
     STI_ASSERT(part->seg_count < part->seg_capacity);
     part->segs[part->seg_count++] = seg;
 }
 
-uint32_t smm_segment_find(const struct sti_storage_partition *part, int64_t offset)
+uint32_t seglog_segment_find(const struct sti_storage_partition *part, int64_t offset)
 {
     STI_ASSERT(!part->opened || mutex_is_held(&part->mu) || mutex_is_held(&part->write_mu));
     uint32_t low = 0, high = part->seg_count;
@@ -72,10 +72,10 @@ uint32_t smm_segment_find(const struct sti_storage_partition *part, int64_t offs
     return low;
 }
 
-int64_t smm_segment_newest(const struct sti_storage_partition *part, int64_t base_offset,
-                           int64_t max_timestamp)
+int64_t seglog_segment_newest(const struct sti_storage_partition *part, int64_t base_offset,
+                              int64_t max_timestamp)
 {
-    char name[SMM_NAME_LEN], path[300 + SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN], path[300 + SEGLOG_NAME_LEN];
     struct stat st;
     if (max_timestamp >= STI_TIMESTAMP_MS_MIN) {
         return max_timestamp;
@@ -87,13 +87,13 @@ int64_t smm_segment_newest(const struct sti_storage_partition *part, int64_t bas
                : (int64_t)st.st_mtim.tv_sec * 1000 + st.st_mtim.tv_nsec / 1000000;
 }
 
-struct smm_segment *smm_segment_active(const struct sti_storage_partition *part)
+struct seglog_segment *seglog_segment_active(const struct sti_storage_partition *part)
 {
     return part->segs[part->seg_count - 1];
 }
 
-void smm_segment_record_batch(struct smm_segment *seg, uint32_t pos,
-                              const struct sti_batch_header *header)
+void seglog_segment_record_batch(struct seglog_segment *seg, uint32_t pos,
+                                 const struct sti_batch_header *header)
 {
     if (pos == 0) {
         seg->first_crc = header->crc;
@@ -105,7 +105,7 @@ void smm_segment_record_batch(struct smm_segment *seg, uint32_t pos,
 /* Compare the CRCs in the first and the last header with the checkpoint. The file counts as a
  * different one only if both differ; a single mismatch is an ordinary corrupted batch.
  * @return STI_OK, STI_E_DATA_LOSS (a different file), STI_E_IO */
-static int check_first_and_last(const struct smm_segment *seg, sti_log_read_fn *read, void *ctx)
+static int check_first_and_last(const struct seglog_segment *seg, sti_log_read_fn *read, void *ctx)
 {
     const uint32_t pos[] = {0, seg->last_pos}, crc[] = {seg->first_crc, seg->last_crc};
     struct sti_log_walk walk;
@@ -121,31 +121,31 @@ static int check_first_and_last(const struct smm_segment *seg, sti_log_read_fn *
     return STI_E_DATA_LOSS;
 }
 
-int smm_segment_verify(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                       int fd, struct sti_err *err)
+int seglog_segment_verify(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                          int fd, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
-    uint32_t i = smm_segment_find(part, base_offset);
-    struct smm_segment seg = *part->segs[i];
-    int64_t end = smm_segment_end(part, i);
+    uint32_t i = seglog_segment_find(part, base_offset);
+    struct seglog_segment seg = *part->segs[i];
+    int64_t end = seglog_segment_end(part, i);
     pthread_mutex_unlock(&part->mu);
     if (seg.serial != serial || seg.size == 0) {
         return STI_OK; /* deleted meanwhile, or empty */
     }
-    int rc = check_first_and_last(&seg, smm_fd_read, &fd);
+    int rc = check_first_and_last(&seg, seglog_fd_read, &fd);
     if (rc == STI_E_DATA_LOSS) { /* confirm it without the page cache */
-        struct smm_direct direct;
-        smm_direct_begin(&direct, part, base_offset, fd);
-        rc = check_first_and_last(&seg, smm_direct_read, &direct);
-        smm_direct_end(&direct);
+        struct seglog_direct direct;
+        seglog_direct_begin(&direct, part, base_offset, fd);
+        rc = check_first_and_last(&seg, seglog_direct_read, &direct);
+        seglog_direct_end(&direct);
     }
     if (rc == STI_E_DATA_LOSS) {
-        const struct smm_damage range = {.base_offset = base_offset,
-                                         .from_offset = base_offset,
-                                         .to_offset = end,
-                                         .to_pos = seg.size};
-        (void)smm_damage_found(part, serial, fd, &range);
-        smm_damage_text(part, &range, err);
+        const struct seglog_damage range = {.base_offset = base_offset,
+                                            .from_offset = base_offset,
+                                            .to_offset = end,
+                                            .to_pos = seg.size};
+        (void)seglog_damage_found(part, serial, fd, &range);
+        seglog_damage_text(part, &range, err);
         return STI_E_DATA_LOSS;
     }
     if (rc != STI_OK) {
@@ -153,21 +153,21 @@ int smm_segment_verify(struct sti_storage_partition *part, int64_t base_offset, 
                            base_offset);
     }
     pthread_mutex_lock(&part->mu);
-    i = smm_segment_find(part, base_offset);
+    i = seglog_segment_find(part, base_offset);
     part->segs[i]->unverified = part->segs[i]->unverified && part->segs[i]->serial != serial;
     pthread_mutex_unlock(&part->mu);
     return STI_OK;
 }
 
-int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *seg,
-                       struct sti_err *err)
+int seglog_segment_create(struct sti_storage_partition *part, struct seglog_segment *seg,
+                          struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     int log_fd = -1, index_fd = -1, time_fd = -1;
-    int dir_fd = smm_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     int rc = dir_fd < 0 ? errno : STI_FAULT("segment.create");
-    uint32_t spare = rc == 0 ? smm_spare_take(part, dir_fd, seg->base_offset) : 0;
+    uint32_t spare = rc == 0 ? seglog_spare_take(part, dir_fd, seg->base_offset) : 0;
     if (rc == 0) {
         sti_log_name(name, seg->base_offset, ".log");
         log_fd = openat(dir_fd, name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640);
@@ -182,17 +182,17 @@ int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *s
         time_fd = index_fd < 0 ? -1 : openat(dir_fd, name, flags, 0640);
         rc = time_fd < 0 ? errno : STI_FAULT("segment.create.after_timeindex");
     }
-    struct smm_file *file = rc == 0 ? smm_file_new(part, log_fd, seg->size_max) : NULL;
+    struct seglog_file *file = rc == 0 ? seglog_file_new(part, log_fd, seg->size_max) : NULL;
     if (rc == 0 && file == NULL) {
         rc = ENOMEM;
     }
-    smm_fd_close(index_fd);
-    smm_fd_close(time_fd);
-    smm_fd_close(dir_fd);
+    seglog_fd_close(index_fd);
+    seglog_fd_close(time_fd);
+    seglog_fd_close(dir_fd);
     if (rc != 0) {
-        smm_fd_close(log_fd);
+        seglog_fd_close(log_fd);
         if (rc != EEXIST && (log_fd >= 0 || spare > 0)) {
-            (void)smm_segment_unlink(part, seg->base_offset);
+            (void)seglog_segment_unlink(part, seg->base_offset);
         }
         return sti_err_set(err, sti_errno_status(rc), "%s: create segment %020" PRId64 ": %s",
                            part->name, seg->base_offset, strerror(rc));
@@ -202,18 +202,18 @@ int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *s
     seg->exists = true;
     part->dir_dirty = true;
     pthread_mutex_unlock(&part->mu);
-    smm_file_attach(part, seg, file);
-    smm_file_unref(file);
+    seglog_file_attach(part, seg, file);
+    seglog_file_unref(file);
     return STI_OK;
 }
 
-int smm_segment_unlink(struct sti_storage_partition *part, int64_t base_offset)
+int seglog_segment_unlink(struct sti_storage_partition *part, int64_t base_offset)
 {
     STI_ASSERT(!mutex_is_held(&part->side_mu));
     static const char *const suffixes[] = {".timeindex", ".index", ".log"};
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     int rc = 0;
-    int dir_fd = smm_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     if (dir_fd < 0) {
         return errno;
     }
@@ -228,14 +228,14 @@ int smm_segment_unlink(struct sti_storage_partition *part, int64_t base_offset)
     return rc;
 }
 
-void smm_segment_retire(struct sti_storage_partition *part, struct smm_segment *seg)
+void seglog_segment_retire(struct sti_storage_partition *part, struct seglog_segment *seg)
 {
-    smm_file_drop(part, seg);
+    seglog_file_drop(part, seg);
     free(seg);
 }
 
-int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *seg, int fd,
-                        uint64_t len)
+int seglog_segment_reserve(struct sti_storage_partition *part, struct seglog_segment *seg, int fd,
+                           uint64_t len)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     uint64_t end = seg->write_size + len;
@@ -247,7 +247,7 @@ int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *
         seg->padded_end = seg->busy_from = seg->write_size;
     }
     uint64_t step = MAX(seg->write_size, (uint32_t)RESERVE_MIN);
-    step = smm_space_step(part->store, MAX(MIN(step, (uint64_t)step_max), part->spare.step));
+    step = seglog_space_step(part->store, MAX(MIN(step, (uint64_t)step_max), part->spare.step));
     uint64_t want = MAX(end, MIN(end + step, seg->size_max));
     int rc = STI_FAULT("segment.reserve");
     for (int attempt = 0; rc == 0 && attempt < 2; attempt++) {
@@ -268,20 +268,20 @@ int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *
             rc = errno;
         }
         if (part->spare.step > 0) { /* the failed call may have taken all free space */
-            smm_spare_drop(part);
+            seglog_spare_drop(part);
             seg->reserved_end =
-                smm_segment_shrink(fd, seg->write_size) ? seg->write_size : seg->reserved_end;
+                seglog_segment_shrink(fd, seg->write_size) ? seg->write_size : seg->reserved_end;
         }
         want = end;
     }
     if (rc == ENOSPC || rc == EDQUOT || rc == EFBIG) {
-        smm_segment_unreserve(seg, fd);
+        seglog_segment_unreserve(seg, fd);
     }
     return rc;
 }
 
-void smm_segment_pad(struct sti_storage_partition *part, struct smm_segment *seg, int fd,
-                     uint64_t len)
+void seglog_segment_pad(struct sti_storage_partition *part, struct seglog_segment *seg, int fd,
+                        uint64_t len)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     /* Never pad more than was written since the last pause, so that a rare append pays nothing. */
@@ -299,27 +299,27 @@ void smm_segment_pad(struct sti_storage_partition *part, struct smm_segment *seg
     }
 }
 
-int smm_segment_unpad(struct sti_storage_partition *part, struct smm_segment *seg,
-                      struct sti_err *err)
+int seglog_segment_unpad(struct sti_storage_partition *part, struct seglog_segment *seg,
+                         struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    struct smm_file *file;
-    int rc = smm_file_acquire(part, seg->base_offset, seg->serial, &file, err);
+    struct seglog_file *file;
+    int rc = seglog_file_acquire(part, seg->base_offset, seg->serial, &file, err);
     if (rc != STI_OK) {
         return rc;
     }
-    if (smm_segment_shrink(file->log_fd, seg->write_size) && fdatasync(file->log_fd) == 0) {
+    if (seglog_segment_shrink(file->log_fd, seg->write_size) && fdatasync(file->log_fd) == 0) {
         seg->reserved_end = seg->write_size;
         seg->padded = false;
     } else {
         rc = sti_err_set(err, STI_E_IO, "%s: remove the padding of segment %020" PRId64 ": %s",
                          part->name, seg->base_offset, strerror(errno));
     }
-    smm_file_unref(file);
+    seglog_file_unref(file);
     return rc;
 }
 
-bool smm_segment_shrink(int fd, uint32_t size)
+bool seglog_segment_shrink(int fd, uint32_t size)
 {
     struct stat st;
     if (fstat(fd, &st) != 0 || ftruncate(fd, size) != 0) {
@@ -330,10 +330,10 @@ bool smm_segment_shrink(int fd, uint32_t size)
     return true;
 }
 
-void smm_segment_unreserve(struct smm_segment *seg, int fd)
+void seglog_segment_unreserve(struct seglog_segment *seg, int fd)
 {
     if (seg->reserved_end > seg->write_size && STI_FAULT("segment.give_back") == 0 &&
-        smm_segment_shrink(fd, seg->write_size)) {
+        seglog_segment_shrink(fd, seg->write_size)) {
         seg->reserved_end = seg->write_size;
     }
 }

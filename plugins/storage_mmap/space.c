@@ -1,7 +1,7 @@
 /* space.c -- reports free disk space, and releases reserved space when the disk is nearly full.
  *
  * Reserved space speeds up appends, but other partitions cannot use it. Normally a partition keeps
- * its reservation until it has been idle for idle_close_ms. When space is scarce, smm_space
+ * its reservation until it has been idle for idle_close_ms. When space is scarce, seglog_space
  * releases the reservations of all idle partitions. New reservations are limited to a fraction of
  * the free space.
  *
@@ -27,22 +27,22 @@ enum {
 };
 #define SCARCE_BYTES (UINT64_C(2) << 30)
 
-uint64_t smm_space_step(const struct smm_store *store, uint64_t step)
+uint64_t seglog_space_step(const struct seglog_store *store, uint64_t step)
 {
     uint64_t limit = atomic_load_explicit(&store->free_bytes, memory_order_relaxed) / STEP_SHARE;
     return MIN(step, limit);
 }
 
-void smm_space_unreserve(struct sti_storage_partition *part)
+void seglog_space_unreserve(struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    struct smm_segment *seg = smm_segment_active(part); /* write_mu keeps it alive */
+    struct seglog_segment *seg = seglog_segment_active(part); /* write_mu keeps it alive */
     if (!seg->exists || seg->reserved_end <= seg->write_size) {
         return;
     }
-    int fd = smm_part_file(part, seg->base_offset, ".log", O_RDWR);
+    int fd = seglog_part_file(part, seg->base_offset, ".log", O_RDWR);
     if (fd >= 0) {
-        smm_segment_unreserve(seg, fd);
+        seglog_segment_unreserve(seg, fd);
         (void)close(fd);
     }
 }
@@ -55,19 +55,19 @@ static void unreserve_if_idle(struct sti_storage_partition *part, uint64_t now_u
         return;
     }
     pthread_mutex_lock(&part->mu);
-    struct smm_segment *seg = part->seg_count == 0 ? NULL : smm_segment_active(part);
+    struct seglog_segment *seg = part->seg_count == 0 ? NULL : seglog_segment_active(part);
     bool busy =
         seg != NULL && seg->file != NULL && atomic_load(&seg->file->used_us) + IDLE_US > now_us;
     pthread_mutex_unlock(&part->mu);
     if (seg != NULL && !busy) {
-        smm_space_unreserve(part);
-        smm_spare_drop(part);
+        seglog_space_unreserve(part);
+        seglog_spare_drop(part);
     }
     pthread_mutex_unlock(&part->write_mu);
 }
 
 /* Free the reserved space of all idle partitions. table_mu is released after each bucket. */
-static void unreserve_all(struct smm_store *store)
+static void unreserve_all(struct seglog_store *store)
 {
     uint64_t now_us = sti_now_us(store->host);
     uint64_t last = atomic_load(&store->unreserved_us);
@@ -75,7 +75,7 @@ static void unreserve_all(struct smm_store *store)
         !atomic_compare_exchange_strong(&store->unreserved_us, &last, now_us)) {
         return; /* too soon, or another thread is doing it */
     }
-    for (uint32_t i = 0; i < SMM_BUCKETS; i++) {
+    for (uint32_t i = 0; i < SEGLOG_BUCKETS; i++) {
         pthread_mutex_lock(&store->table_mu);
         for (struct sti_storage_partition *part = store->table[i]; part != NULL;
              part = part->table_next) {
@@ -85,7 +85,7 @@ static void unreserve_all(struct smm_store *store)
     }
 }
 
-static int read_free_space(struct smm_store *store, struct sti_storage_space *out,
+static int read_free_space(struct seglog_store *store, struct sti_storage_space *out,
                            struct sti_err *err)
 {
     struct statvfs st;
@@ -117,12 +117,12 @@ static int read_free_space(struct smm_store *store, struct sti_storage_space *ou
     return STI_OK;
 }
 
-int smm_space(void *self, struct sti_storage_space *out, struct sti_err *err)
+int seglog_space(void *self, struct sti_storage_space *out, struct sti_err *err)
 {
-    struct smm_store *store = self;
+    struct seglog_store *store = self;
     struct sti_storage_space space = {.struct_size = sizeof space};
 
-    int rc = smm_disk_check(store, err);
+    int rc = seglog_disk_check(store, err);
     if (rc == STI_OK) {
         rc = read_free_space(store, &space, err);
     }

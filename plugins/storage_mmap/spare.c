@@ -29,7 +29,7 @@ enum {
     RETRY_US = 100000 /* delay if the writer is busy when the space is to be freed */
 };
 
-/* The log is first, as in smm_segment_create. */
+/* The log is first, as in seglog_segment_create. */
 static const struct {
     const char *name, *suffix;
 } files[] = {{STI_FILE_SPARE ".log.tmp", ".log"},
@@ -39,7 +39,7 @@ static const struct {
 
 /* ---- the files ----------------------------------------------------------------------------- */
 
-void smm_spare_unlink(int dir_fd)
+void seglog_spare_unlink(int dir_fd)
 {
     for (size_t i = 0; i < FILE_COUNT; i++) {
         (void)unlinkat(dir_fd, files[i].name, 0);
@@ -49,17 +49,17 @@ void smm_spare_unlink(int dir_fd)
 /* Create the files, and reserve `len` bytes for the log. @return false if that failed */
 static bool create_files(const struct sti_storage_partition *part, uint32_t len)
 {
-    int dir_fd = smm_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     bool ok = dir_fd >= 0;
     for (size_t i = 0; ok && i < FILE_COUNT; i++) {
         int fd = openat(dir_fd, files[i].name, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0640);
         ok = fd >= 0 && (i > 0 || fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, len) == 0);
-        smm_fd_close(fd);
+        seglog_fd_close(fd);
     }
     if (!ok && dir_fd >= 0) {
-        smm_spare_unlink(dir_fd);
+        seglog_spare_unlink(dir_fd);
     }
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     return ok;
 }
 
@@ -71,10 +71,10 @@ static bool spare_is_empty(int dir_fd)
            S_ISREG(st.st_mode) && st.st_size == 0;
 }
 
-uint32_t smm_spare_take(struct sti_storage_partition *part, int dir_fd, int64_t base_offset)
+uint32_t seglog_spare_take(struct sti_storage_partition *part, int dir_fd, int64_t base_offset)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     uint32_t bytes = atomic_load(&part->spare.bytes);
     size_t renamed = 0;
     sti_log_name(name, base_offset, ".log");
@@ -82,13 +82,13 @@ uint32_t smm_spare_take(struct sti_storage_partition *part, int dir_fd, int64_t 
         return 0; /* a rename would replace an existing log */
     }
     if (!spare_is_empty(dir_fd)) {
-        smm_spare_drop(part);
+        seglog_spare_drop(part);
         return 0;
     }
     for (; renamed < FILE_COUNT; renamed++) {
         sti_log_name(name, base_offset, files[renamed].suffix);
         if (renameat(dir_fd, files[renamed].name, dir_fd, name) != 0) {
-            smm_spare_unlink(dir_fd);
+            seglog_spare_unlink(dir_fd);
             break;
         }
     }
@@ -96,12 +96,12 @@ uint32_t smm_spare_take(struct sti_storage_partition *part, int dir_fd, int64_t 
     return renamed > 0 ? bytes : 0;
 }
 
-void smm_spare_drop(struct sti_storage_partition *part)
+void seglog_spare_drop(struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    int dir_fd = atomic_load(&part->spare.bytes) == 0 ? -1 : smm_part_dir(part);
+    int dir_fd = atomic_load(&part->spare.bytes) == 0 ? -1 : seglog_part_dir(part);
     if (dir_fd >= 0) {
-        smm_spare_unlink(dir_fd);
+        seglog_spare_unlink(dir_fd);
         (void)close(dir_fd);
         atomic_store(&part->spare.bytes, 0);
     }
@@ -109,9 +109,9 @@ void smm_spare_drop(struct sti_storage_partition *part)
 
 /* ---- the job ------------------------------------------------------------------------------- */
 
-void smm_spare_end(struct sti_storage_partition *part)
+void seglog_spare_end(struct sti_storage_partition *part)
 {
-    smm_spare_drop(part);
+    seglog_spare_drop(part);
     pthread_mutex_lock(&part->mu);
     if (part->spare.step > 0) {
         part->spare.step = 0;
@@ -121,10 +121,10 @@ void smm_spare_end(struct sti_storage_partition *part)
 }
 
 /* Create the spare files of a fast partition, or free the space of one that is no longer fast. */
-static void spare_run(struct smm_job *job)
+static void spare_run(struct seglog_job *job)
 {
     struct sti_storage_partition *part = job->part;
-    struct smm_spare *spare = &part->spare;
+    struct seglog_spare *spare = &part->spare;
     uint64_t now_us = sti_now_us(part->store->host);
     pthread_mutex_lock(&part->mu);
     bool fast = now_us < spare->until_us;
@@ -133,15 +133,15 @@ static void spare_run(struct smm_job *job)
     if (fast && atomic_load(&spare->bytes) == 0 && create_files(part, len)) {
         atomic_store(&spare->bytes, len);
     } else if (!fast && pthread_mutex_trylock(&part->write_mu) == 0) { /* a close may hold it */
-        smm_space_unreserve(part);
-        smm_spare_end(part);
+        seglog_space_unreserve(part);
+        seglog_spare_end(part);
         pthread_mutex_unlock(&part->write_mu);
     }
     pthread_mutex_lock(&part->mu);
     if (spare->step > 0 && !part->closing) {
-        smm_job_arm(job, MAX(spare->until_us, now_us + RETRY_US));
+        seglog_job_arm(job, MAX(spare->until_us, now_us + RETRY_US));
     } else {
-        atomic_store(&job->state, SMM_JOB_IDLE);
+        atomic_store(&job->state, SEGLOG_JOB_IDLE);
     }
     pthread_cond_broadcast(&part->changed);
     pthread_mutex_unlock(&part->mu);
@@ -150,7 +150,7 @@ static void spare_run(struct smm_job *job)
 /* ---- the rate ------------------------------------------------------------------------------ */
 
 /* Take one of the instance's places for fast partitions. @return false if none is free */
-static bool take_place(struct smm_store *store)
+static bool take_place(struct seglog_store *store)
 {
     if (atomic_fetch_add(&store->fast_count, 1) < FAST_MAX) {
         return true;
@@ -162,30 +162,30 @@ static bool take_place(struct smm_store *store)
 /* Let the partition reserve `step` bytes at once for a while, and have the spare files created. */
 static void mark_fast(struct sti_storage_partition *part, uint32_t step, uint64_t now_us)
 {
-    struct smm_spare *spare = &part->spare;
+    struct seglog_spare *spare = &part->spare;
     uint64_t idle_us = (uint64_t)part->store->conf->idle_close_ms * 1000u;
     pthread_mutex_lock(&part->mu);
     if (spare->job == NULL) {
-        spare->job = smm_job_new(part->store, part, spare_run);
+        spare->job = seglog_job_new(part->store, part, spare_run);
     }
     if (spare->job != NULL && (spare->step > 0 || take_place(part->store))) {
         spare->step = step;
         spare->until_us = now_us + MIN((uint64_t)FILL_US, idle_us);
-        if (atomic_load(&spare->job->state) == SMM_JOB_IDLE ||
-            (atomic_load(&spare->bytes) == 0 && smm_job_cancel(spare->job))) {
-            smm_job_post(spare->job, &part->store->turns);
+        if (atomic_load(&spare->job->state) == SEGLOG_JOB_IDLE ||
+            (atomic_load(&spare->bytes) == 0 && seglog_job_cancel(spare->job))) {
+            seglog_job_post(spare->job, &part->store->turns);
         }
     }
     pthread_mutex_unlock(&part->mu);
 }
 
-void smm_spare_count(struct sti_storage_partition *part, uint64_t len)
+void seglog_spare_count(struct sti_storage_partition *part, uint64_t len)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    struct smm_store *store = part->store;
-    struct smm_spare *spare = &part->spare;
+    struct seglog_store *store = part->store;
+    struct seglog_spare *spare = &part->spare;
     uint64_t usual = (uint64_t)store->conf->reserve_bytes_max;
-    uint64_t segment = (uint64_t)MIN(part->settings.segment_bytes, (int64_t)SMM_POS_MAX);
+    uint64_t segment = (uint64_t)MIN(part->settings.segment_bytes, (int64_t)SEGLOG_POS_MAX);
     if (spare->sample_bytes == 0) {
         spare->sample_us = sti_now_us(store->host);
     }

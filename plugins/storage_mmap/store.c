@@ -25,10 +25,10 @@
 
 /* ---- jobs ---------------------------------------------------------------------------------- */
 
-static void job_run(struct smm_job *job)
+static void job_run(struct seglog_job *job)
 {
-    int expected = SMM_JOB_POSTED;
-    if (atomic_compare_exchange_strong(&job->state, &expected, SMM_JOB_RUNNING)) {
+    int expected = SEGLOG_JOB_POSTED;
+    if (atomic_compare_exchange_strong(&job->state, &expected, SEGLOG_JOB_RUNNING)) {
         job->fn(job); /* may free the job */
     } else {
         free(job);
@@ -37,16 +37,16 @@ static void job_run(struct smm_job *job)
 
 static void job_on_timer(struct sti_task *task)
 {
-    struct smm_job *job = STI_CONTAINER_OF(task, struct smm_job, timer.task);
-    struct smm_store *store = job->store;
+    struct seglog_job *job = STI_CONTAINER_OF(task, struct seglog_job, timer.task);
+    struct seglog_store *store = job->store;
     job_run(job);
     sti_work_end(store->work);
 }
 
 static void job_on_turn(struct sti_task *task)
 {
-    struct smm_job *job = STI_CONTAINER_OF(task, struct smm_job, turn.task);
-    struct smm_store *store = job->store;
+    struct seglog_job *job = STI_CONTAINER_OF(task, struct seglog_job, turn.task);
+    struct seglog_store *store = job->store;
     struct fair_queue *queue = job->queue;
     uint64_t owner = job->turn.owner;
     job_run(job);
@@ -54,45 +54,45 @@ static void job_on_turn(struct sti_task *task)
     sti_work_end(store->work);
 }
 
-struct smm_job *smm_job_new(struct smm_store *store, struct sti_storage_partition *part,
-                            void (*fn)(struct smm_job *job))
+struct seglog_job *seglog_job_new(struct seglog_store *store, struct sti_storage_partition *part,
+                                  void (*fn)(struct seglog_job *job))
 {
-    struct smm_job *job = calloc(1, sizeof *job);
+    struct seglog_job *job = calloc(1, sizeof *job);
     if (job != NULL) {
         job->timer.task.run = job_on_timer;
         job->turn.task.run = job_on_turn;
         job->store = store;
         job->part = part;
         job->fn = fn;
-        atomic_init(&job->state, SMM_JOB_IDLE);
+        atomic_init(&job->state, SEGLOG_JOB_IDLE);
     }
     return job;
 }
 
-void smm_job_post(struct smm_job *job, struct fair_queue *queue)
+void seglog_job_post(struct seglog_job *job, struct fair_queue *queue)
 {
-    STI_ASSERT(job->state == SMM_JOB_IDLE || job->state == SMM_JOB_RUNNING);
+    STI_ASSERT(job->state == SEGLOG_JOB_IDLE || job->state == SEGLOG_JOB_RUNNING);
     sti_work_begin(job->store->work);
-    atomic_store(&job->state, SMM_JOB_POSTED);
+    atomic_store(&job->state, SEGLOG_JOB_POSTED);
     job->turn.owner = siphash_slot(0, job->part->topic_id, sizeof job->part->topic_id);
     job->queue = queue;
     fair_queue_enter(queue, &job->turn);
 }
 
-void smm_job_arm(struct smm_job *job, uint64_t due_us)
+void seglog_job_arm(struct seglog_job *job, uint64_t due_us)
 {
-    STI_ASSERT(job->state == SMM_JOB_IDLE || job->state == SMM_JOB_RUNNING);
+    STI_ASSERT(job->state == SEGLOG_JOB_IDLE || job->state == SEGLOG_JOB_RUNNING);
     sti_work_begin(job->store->work);
-    atomic_store(&job->state, SMM_JOB_POSTED);
+    atomic_store(&job->state, SEGLOG_JOB_POSTED);
     job->store->host->timer_arm(job->store->host->ctx, &job->timer, due_us);
 }
 
-bool smm_job_cancel(struct smm_job *job)
+bool seglog_job_cancel(struct seglog_job *job)
 {
     if (!job->store->host->timer_cancel(job->store->host->ctx, &job->timer)) {
         return false;
     }
-    atomic_store(&job->state, SMM_JOB_IDLE);
+    atomic_store(&job->state, SEGLOG_JOB_IDLE);
     sti_work_end(job->store->work);
     return true;
 }
@@ -103,14 +103,14 @@ enum { REMOVALS_OWNER = 0 }; /* all removals share one turn */
 
 struct removal {
     struct fair_task turn;
-    struct smm_store *store;
+    struct seglog_store *store;
     char name[96];
 };
 
 /* Delete a partition's folder and its files. A folder with a subfolder is not removed. */
-static void remove_folder(struct smm_store *store, const char *name)
+static void remove_folder(struct seglog_store *store, const char *name)
 {
-    DIR *dir = smm_dir_list(store->dir_fd, name);
+    DIR *dir = seglog_dir_list(store->dir_fd, name);
     if (dir == NULL) {
         return;
     }
@@ -133,14 +133,14 @@ static void remove_folder(struct smm_store *store, const char *name)
 static void removal_run(struct sti_task *task)
 {
     struct removal *job = STI_CONTAINER_OF(task, struct removal, turn.task);
-    struct smm_store *store = job->store;
+    struct seglog_store *store = job->store;
     remove_folder(store, job->name);
     free(job);
     fair_queue_leave(&store->turns, REMOVALS_OWNER);
     sti_work_end(store->work);
 }
 
-/* True for a name from smm_store_deleted_name: 32 hex, '-', digits, '.', 16 hex, ".deleted". */
+/* True for a name from seglog_store_deleted_name: 32 hex, '-', digits, '.', 16 hex, ".deleted". */
 static bool is_deleted_name(const char *name)
 {
     size_t i = strspn(name, "0123456789abcdef");
@@ -150,26 +150,26 @@ static bool is_deleted_name(const char *name)
     size_t digits = strspn(name + 33, "0123456789");
     const char *rest = name + 33 + digits;
     return digits > 0 && rest[0] == '.' && strspn(rest + 1, "0123456789abcdef") == 16 &&
-           strcmp(rest + 17, SMM_DELETED_SUFFIX) == 0;
+           strcmp(rest + 17, SEGLOG_DELETED_SUFFIX) == 0;
 }
 
-/* True for a name from smm_store_set_aside: a name, '.', 16 hex, ".aside". */
+/* True for a name from seglog_store_set_aside: a name, '.', 16 hex, ".aside". */
 static bool is_aside_name(const char *name)
 {
-    size_t len = strlen(name), tail = 17 + strlen(SMM_ASIDE_SUFFIX);
+    size_t len = strlen(name), tail = 17 + strlen(SEGLOG_ASIDE_SUFFIX);
     if (len <= tail || name[len - tail] != '.') {
         return false;
     }
     const char *salt = name + len - tail + 1;
-    return strspn(salt, "0123456789abcdef") == 16 && strcmp(salt + 16, SMM_ASIDE_SUFFIX) == 0;
+    return strspn(salt, "0123456789abcdef") == 16 && strcmp(salt + 16, SEGLOG_ASIDE_SUFFIX) == 0;
 }
 
-int smm_store_set_aside(struct smm_store *store, const char *name)
+int seglog_store_set_aside(struct seglog_store *store, const char *name)
 {
     char aside[256];
     uint64_t salt;
     store->host->random(store->host->ctx, &salt, sizeof salt);
-    (void)snprintf(aside, sizeof aside, "%.200s.%016" PRIx64 SMM_ASIDE_SUFFIX, name, salt);
+    (void)snprintf(aside, sizeof aside, "%.200s.%016" PRIx64 SEGLOG_ASIDE_SUFFIX, name, salt);
     if (renameat(store->dir_fd, name, store->dir_fd, aside) != 0) {
         return errno;
     }
@@ -180,7 +180,7 @@ int smm_store_set_aside(struct smm_store *store, const char *name)
     return 0;
 }
 
-void smm_store_post_removal(struct smm_store *store, const char *name)
+void seglog_store_post_removal(struct seglog_store *store, const char *name)
 {
     struct removal *job = calloc(1, sizeof *job);
     if (job == NULL) {
@@ -195,12 +195,12 @@ void smm_store_post_removal(struct smm_store *store, const char *name)
 
 /* ---- the table of open partitions ---------------------------------------------------------- */
 
-static struct sti_storage_partition **bucket_of(struct smm_store *store, const char *name)
+static struct sti_storage_partition **bucket_of(struct seglog_store *store, const char *name)
 {
-    return &store->table[hash32_text(HASH32_INIT, name) % SMM_BUCKETS];
+    return &store->table[hash32_text(HASH32_INIT, name) % SEGLOG_BUCKETS];
 }
 
-static struct sti_storage_partition *find_open(struct smm_store *store, const char *name)
+static struct sti_storage_partition *find_open(struct seglog_store *store, const char *name)
 {
     STI_ASSERT_LOCKED(&store->table_mu);
     struct sti_storage_partition *part = *bucket_of(store, name);
@@ -210,8 +210,8 @@ static struct sti_storage_partition *find_open(struct smm_store *store, const ch
     return part;
 }
 
-int smm_store_register(struct smm_store *store, struct sti_storage_partition *part,
-                       struct sti_err *err)
+int seglog_store_register(struct seglog_store *store, struct sti_storage_partition *part,
+                          struct sti_err *err)
 {
     pthread_mutex_lock(&store->table_mu);
     bool taken = find_open(store, part->name) != NULL;
@@ -225,7 +225,7 @@ int smm_store_register(struct smm_store *store, struct sti_storage_partition *pa
                  : STI_OK;
 }
 
-void smm_store_unregister(struct smm_store *store, struct sti_storage_partition *part)
+void seglog_store_unregister(struct seglog_store *store, struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&store->table_mu);
     struct sti_storage_partition **link = bucket_of(store, part->name);
@@ -239,7 +239,7 @@ void smm_store_unregister(struct smm_store *store, struct sti_storage_partition 
 /* Check that a folder belongs to the topic `topic_id`. A folder with invalid metadata counts as
  * belonging to it, because it could otherwise never be deleted.
  * @return 0; ENOENT (no such folder, or another topic's); another errno if it cannot be read */
-static int belongs_to(struct smm_store *store, const char *name, const uint8_t topic_id[16])
+static int belongs_to(struct seglog_store *store, const char *name, const uint8_t topic_id[16])
 {
     uint8_t found[16];
     struct stat st;
@@ -250,7 +250,7 @@ static int belongs_to(struct smm_store *store, const char *name, const uint8_t t
     if (fd < 0) {
         return errno;
     }
-    int rc = smm_meta_read(fd, found);
+    int rc = seglog_meta_read(fd, found);
     (void)close(fd);
     if (rc == 0) {
         return memcmp(found, topic_id, sizeof found) == 0 ? 0 : ENOENT;
@@ -258,8 +258,8 @@ static int belongs_to(struct smm_store *store, const char *name, const uint8_t t
     return rc == ENOENT || rc == EPROTO || rc == EPROTONOSUPPORT ? 0 : rc;
 }
 
-void smm_store_deleted_name(struct smm_store *store, const uint8_t topic_id[16], int32_t partition,
-                            char out[96])
+void seglog_store_deleted_name(struct seglog_store *store, const uint8_t topic_id[16],
+                               int32_t partition, char out[96])
 {
     uint64_t salt;
     int n = 0;
@@ -267,22 +267,22 @@ void smm_store_deleted_name(struct smm_store *store, const uint8_t topic_id[16],
     for (unsigned i = 0; i < 16; i++) {
         n += snprintf(out + n, 96 - (size_t)n, "%02x", topic_id[i]);
     }
-    (void)snprintf(out + n, 96 - (size_t)n, "-%" PRId32 ".%016" PRIx64 SMM_DELETED_SUFFIX,
+    (void)snprintf(out + n, 96 - (size_t)n, "-%" PRId32 ".%016" PRIx64 SEGLOG_DELETED_SUFFIX,
                    partition, salt);
 }
 
-int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_err *err)
+int seglog_store_remove(void *self, const struct sti_partition_id *id, struct sti_err *err)
 {
-    struct smm_store *store = self;
+    struct seglog_store *store = self;
     char name[300], deleted[96];
-    int rc = smm_name_format(name, sizeof name, id, err);
+    int rc = seglog_name_format(name, sizeof name, id, err);
     if (rc == STI_OK) {
-        rc = smm_disk_check_present(store, err);
+        rc = seglog_disk_check_present(store, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
-    smm_store_deleted_name(store, id->topic_id, id->partition, deleted);
+    seglog_store_deleted_name(store, id->topic_id, id->partition, deleted);
     int saved = 0;
     pthread_mutex_lock(&store->table_mu);
     const struct sti_storage_partition *part = find_open(store, name);
@@ -301,7 +301,7 @@ int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_e
     }
     if (saved == ENOENT) {
         if (faccessat(store->dir_fd, name, F_OK, 0) != 0 && errno == ENOENT) {
-            smm_journal_forget(store->journal, name); /* no other topic has the name */
+            seglog_journal_forget(store->journal, name); /* no other topic has the name */
         }
         return STI_OK;
     }
@@ -312,8 +312,8 @@ int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_e
     if (saved != 0) {
         return sti_err_set(err, STI_E_IO, "%s: remove: %s", name, strerror(saved));
     }
-    smm_journal_forget(store->journal, name);
-    smm_store_post_removal(store, deleted);
+    seglog_journal_forget(store->journal, name);
+    seglog_store_post_removal(store, deleted);
     return STI_OK;
 }
 
@@ -337,15 +337,15 @@ static bool parse_name(char *name, struct sti_partition_id *id)
     return true;
 }
 
-int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partition_id *id),
-                   void *arg, struct sti_err *err)
+int seglog_store_list(void *self, int (*visit)(void *arg, const struct sti_partition_id *id),
+                      void *arg, struct sti_err *err)
 {
-    struct smm_store *store = self;
+    struct seglog_store *store = self;
     if (store->missing) {
-        return smm_disk_check_present(store, err);
+        return seglog_disk_check_present(store, err);
     }
 
-    DIR *dir = smm_dir_list(store->dir_fd, ".");
+    DIR *dir = seglog_dir_list(store->dir_fd, ".");
     if (dir == NULL) {
         return sti_err_set(err, STI_E_IO, "list partitions: %s", strerror(errno));
     }
@@ -358,7 +358,7 @@ int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partitio
         if (part_fd < 0) {
             continue;
         }
-        int probed = smm_part_probe(part_fd, id.topic_id);
+        int probed = seglog_part_probe(part_fd, id.topic_id);
         (void)close(part_fd);
         if (probed != 0) {
             memset(id.topic_id, 0, sizeof id.topic_id);
@@ -375,16 +375,16 @@ int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partitio
 /* ---- start and stop ------------------------------------------------------------------------ */
 
 /* Resume the removals that a crash interrupted, and warn about folders that were set aside. */
-static void finish_removals(struct smm_store *store)
+static void finish_removals(struct seglog_store *store)
 {
-    DIR *dir = smm_dir_list(store->dir_fd, ".");
+    DIR *dir = seglog_dir_list(store->dir_fd, ".");
     if (dir == NULL) {
         return;
     }
     struct dirent *entry;
     while ((entry = readdir(dir)) != NULL) {
         if (is_deleted_name(entry->d_name)) {
-            smm_store_post_removal(store, entry->d_name);
+            seglog_store_post_removal(store, entry->d_name);
         } else if (is_aside_name(entry->d_name)) {
             sti_log(store->host, STI_LOG_WARN, "folder_aside",
                     "the renamed folder of an old topic still exists: remove it if its data is not "
@@ -395,39 +395,39 @@ static void finish_removals(struct smm_store *store)
     (void)closedir(dir);
 }
 
-static void read_boot_id(struct smm_store *store)
+static void read_boot_id(struct seglog_store *store)
 {
     int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
     ssize_t n = fd < 0 ? 0 : read(fd, store->boot_id, 36);
-    smm_fd_close(fd);
+    seglog_fd_close(fd);
     store->boot_id[n == 36 ? 36 : 0] = '\0';
 }
 
-int smm_store_sync_name(struct smm_store *store)
+int seglog_store_sync_name(struct seglog_store *store)
 {
     if (atomic_load(&store->name_synced)) {
         return 0;
     }
     int parent = open(store->host->node->data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     int rc = parent < 0 || fsync(parent) != 0 ? errno : 0;
-    smm_fd_close(parent);
+    seglog_fd_close(parent);
     atomic_store(&store->name_synced, rc == 0);
     return rc;
 }
 
-int smm_store_start(struct smm_store *store, struct sti_err *err)
+int seglog_store_start(struct seglog_store *store, struct sti_err *err)
 {
-    int rc = smm_folder_open(store, err);
+    int rc = seglog_folder_open(store, err);
     if (store->missing) {
         return rc;
     }
 
     if (rc == STI_OK) {
         read_boot_id(store);
-        rc = smm_journal_start(store, err);
+        rc = seglog_journal_start(store, err);
     }
     if (rc == STI_OK) {
-        rc = smm_scrub_start(store, err);
+        rc = seglog_scrub_start(store, err);
     }
     if (rc == STI_OK) {
         finish_removals(store);
@@ -438,17 +438,17 @@ int smm_store_start(struct smm_store *store, struct sti_err *err)
     return rc;
 }
 
-int smm_store_stop(struct smm_store *store, uint32_t deadline_ms, struct sti_err *err)
+int seglog_store_stop(struct seglog_store *store, uint32_t deadline_ms, struct sti_err *err)
 {
     if (store->missing) {
         return STI_OK;
     }
 
-    smm_scrub_stop(store);
-    smm_journal_stop(store->journal);
+    seglog_scrub_stop(store);
+    seglog_journal_stop(store->journal);
     pthread_mutex_lock(&store->files_mu);
     store->stopping = true;
-    if (store->sweep != NULL && smm_job_cancel(store->sweep)) {
+    if (store->sweep != NULL && seglog_job_cancel(store->sweep)) {
         free(store->sweep);
         store->sweep = NULL;
     }

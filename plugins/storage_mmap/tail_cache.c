@@ -26,38 +26,38 @@ enum {
 /* Positions in a batch header. */
 enum { LENGTH_POS = 8, EPOCH_POS = 12 };
 
-static uint32_t batch_len(const struct smm_tail *tail, uint32_t at)
+static uint32_t batch_len(const struct seglog_tail *tail, uint32_t at)
 {
     return EPOCH_POS + load_be32(tail->data + at + LENGTH_POS);
 }
 
 /* The base offset of the batch at `at`, which may be the end of the cache. */
-static int64_t offset_at(const struct sti_storage_partition *part, const struct smm_tail *tail,
+static int64_t offset_at(const struct sti_storage_partition *part, const struct seglog_tail *tail,
                          uint32_t at)
 {
     STI_ASSERT(at <= tail->len);
     return at == tail->len ? part->written_end : (int64_t)load_be64(tail->data + at);
 }
 
-void smm_tail_free(struct smm_file *file)
+void seglog_tail_free(struct seglog_file *file)
 {
     if (file != NULL && file->tail.data != NULL) {
         sti_metric_sub(file->store->metrics.tail_bytes, file->tail.capacity);
         free(file->tail.data);
-        file->tail = (struct smm_tail){0};
+        file->tail = (struct seglog_tail){0};
     }
 }
 
-void smm_tail_missed(struct sti_storage_partition *part, uint64_t serial, uint32_t pos)
+void seglog_tail_missed(struct sti_storage_partition *part, uint64_t serial, uint32_t pos)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    const struct smm_segment *seg = smm_segment_active(part);
+    const struct seglog_segment *seg = seglog_segment_active(part);
     struct sti_metric *used = part->store->metrics.tail_bytes;
     if (seg->serial != serial || seg->file == NULL || seg->size - pos > CAPACITY_MAX / 2 ||
         used == NULL) {
         return;
     }
-    struct smm_tail *tail = &seg->file->tail;
+    struct seglog_tail *tail = &seg->file->tail;
     uint32_t capacity = MIN(MAX(DISTANCES * (seg->size - pos), CAPACITY_MIN), CAPACITY_MAX);
     if (capacity <= tail->capacity) {
         return;
@@ -75,7 +75,7 @@ void smm_tail_missed(struct sti_storage_partition *part, uint64_t serial, uint32
 }
 
 /* Make room for `len` bytes. A full cache drops about half, so that few appends move bytes. */
-static void make_room(struct smm_tail *tail, uint32_t len)
+static void make_room(struct seglog_tail *tail, uint32_t len)
 {
     uint32_t at = 0, kept_max = MIN(tail->capacity / 2, tail->capacity - len);
     if (tail->len + len <= tail->capacity) {
@@ -89,7 +89,7 @@ static void make_room(struct smm_tail *tail, uint32_t len)
     memmove(tail->data, tail->data + at, tail->len);
 }
 
-static void put(struct smm_tail *tail, const uint8_t *data, uint64_t len)
+static void put(struct seglog_tail *tail, const uint8_t *data, uint64_t len)
 {
     if (len > 0) {
         memcpy(tail->data + tail->len, data, (size_t)len);
@@ -97,15 +97,15 @@ static void put(struct smm_tail *tail, const uint8_t *data, uint64_t len)
     }
 }
 
-void smm_tail_append(struct smm_file *file, struct sti_append_batch *const *batches, uint32_t count,
-                     uint64_t len)
+void seglog_tail_append(struct seglog_file *file, struct sti_append_batch *const *batches,
+                        uint32_t count, uint64_t len)
 {
     if (file == NULL || file->tail.data == NULL) {
         return;
     }
-    struct smm_tail *tail = &file->tail;
+    struct seglog_tail *tail = &file->tail;
     if (tail->unread + len > UNREAD_BYTES_MAX) {
-        smm_tail_free(file);
+        seglog_tail_free(file);
         return;
     }
     tail->unread += (uint32_t)len;
@@ -122,17 +122,17 @@ void smm_tail_append(struct smm_file *file, struct sti_append_batch *const *batc
     }
 }
 
-bool smm_tail_read(struct sti_storage_partition *part, struct sti_storage_read *op,
-                   uint32_t *end_pos)
+bool seglog_tail_read(struct sti_storage_partition *part, struct sti_storage_read *op,
+                      uint32_t *end_pos)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    const struct smm_segment *seg = smm_segment_active(part);
+    const struct seglog_segment *seg = seglog_segment_active(part);
     int64_t end = MIN(op->end_offset, part->written_end);
     if (seg->file == NULL || part->damaged || op->offset < part->log_start || op->offset >= end ||
         op->offset < offset_at(part, &seg->file->tail, 0)) {
         return false;
     }
-    struct smm_tail *tail = &seg->file->tail;
+    struct seglog_tail *tail = &seg->file->tail;
     uint32_t from = 0, to = batch_len(tail, 0);
     while (offset_at(part, tail, to) <= op->offset) {
         from = to;
@@ -143,7 +143,7 @@ bool smm_tail_read(struct sti_storage_partition *part, struct sti_storage_read *
         last = to;
         to += batch_len(tail, to);
     }
-    if (!smm_slice_copy(tail->data + from, to - from, &op->slices[0])) {
+    if (!seglog_slice_copy(tail->data + from, to - from, &op->slices[0])) {
         return false;
     }
     op->slice_count = 1;
@@ -155,7 +155,7 @@ bool smm_tail_read(struct sti_storage_partition *part, struct sti_storage_read *
     return true;
 }
 
-bool smm_tail_copy(const struct smm_file *file, uint8_t *out, uint32_t len)
+bool seglog_tail_copy(const struct seglog_file *file, uint8_t *out, uint32_t len)
 {
     bool cached = file != NULL && file->tail.data != NULL && file->tail.len >= len;
     if (cached) {

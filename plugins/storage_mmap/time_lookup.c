@@ -4,13 +4,13 @@
 #include "view.h"
 
 /* True if a time entry matches the batch that it points to. *pos is that batch's position. */
-static bool time_entry_is_valid(struct sti_storage_partition *part, struct smm_view *view,
+static bool time_entry_is_valid(struct sti_storage_partition *part, struct seglog_view *view,
                                 const struct sti_time_entry *entry, uint32_t *pos,
                                 struct sti_batch_header *header)
 {
     int64_t offset = view->base_offset + entry->rel_offset;
     return entry->timestamp >= 0 && offset < view->end_offset &&
-           smm_view_locate(part, view, offset, pos, header, NULL) == STI_OK &&
+           seglog_view_locate(part, view, offset, pos, header, NULL) == STI_OK &&
            sti_batch_last_offset(header) == offset && header->max_timestamp == entry->timestamp;
 }
 
@@ -20,25 +20,25 @@ static bool time_entry_is_valid(struct sti_storage_partition *part, struct smm_v
  * written without a time entry, so all batches up to it are older too. That holds only if this
  * process wrote both indexes: they are never synced, so a power failure can leave two versions that
  * do not belong together. */
-static uint32_t time_start(struct sti_storage_partition *part, struct smm_view *view,
+static uint32_t time_start(struct sti_storage_partition *part, struct seglog_view *view,
                            int64_t timestamp)
 {
-    struct smm_time_range range;
+    struct seglog_time_range range;
     struct sti_batch_header header = {0};
-    struct smm_walk walk;
+    struct seglog_walk walk;
     uint32_t pos = 0, at = 0;
-    smm_time_find(part, view->base_offset, view->serial, timestamp, &range);
+    seglog_time_find(part, view->base_offset, view->serial, timestamp, &range);
     if (!time_entry_is_valid(part, view, &range.older, &pos, &header)) {
         return 0;
     }
     if (view->checked_to == UINT32_MAX &&
         time_entry_is_valid(part, view, &range.reached, &at, &header) &&
         header.base_offset > view->base_offset) {
-        smm_walk_init(&walk, view->file->log_fd, view->size, false);
-        struct smm_time_range again;
-        int rc = smm_view_index_start(part, view, &walk, header.base_offset - 1, &at);
+        seglog_walk_init(&walk, view->file->log_fd, view->size, false);
+        struct seglog_time_range again;
+        int rc = seglog_view_index_start(part, view, &walk, header.base_offset - 1, &at);
         /* The lookup may have rebuilt both indexes, with different entries. */
-        smm_time_find(part, view->base_offset, view->serial, timestamp, &again);
+        seglog_time_find(part, view->base_offset, view->serial, timestamp, &again);
         if (rc == STI_OK && at > pos && again.older.rel_offset == range.older.rel_offset &&
             again.reached.rel_offset == range.reached.rel_offset) {
             pos = at;
@@ -48,13 +48,14 @@ static uint32_t time_start(struct sti_storage_partition *part, struct smm_view *
 }
 
 /* Find the first batch of the view's segment with a timestamp at or after `timestamp`. */
-static int scan_time(struct sti_storage_partition *part, struct smm_view *view, int64_t timestamp,
-                     int64_t log_start, struct sti_batch_header *header, struct sti_err *err)
+static int scan_time(struct sti_storage_partition *part, struct seglog_view *view,
+                     int64_t timestamp, int64_t log_start, struct sti_batch_header *header,
+                     struct sti_err *err)
 {
-    struct smm_iter s;
-    smm_iter_init(&s, view, time_start(part, view, timestamp), view->size);
+    struct seglog_iter s;
+    seglog_iter_init(&s, view, time_start(part, view, timestamp), view->size);
     for (;;) {
-        int rc = smm_iter_next(part, view, &s, INT64_MAX, header, err);
+        int rc = seglog_iter_next(part, view, &s, INT64_MAX, header, err);
         if (rc != STI_OK) {
             /* STI_E_DATA_LOSS means that the rest of the segment is corrupted. */
             return rc == STI_E_END || rc == STI_E_DATA_LOSS ? STI_E_NOT_FOUND : rc;
@@ -62,7 +63,7 @@ static int scan_time(struct sti_storage_partition *part, struct smm_view *view, 
         if (header->max_timestamp >= timestamp && sti_batch_last_offset(header) >= log_start) {
             return STI_OK;
         }
-        smm_iter_advance(&s, header);
+        seglog_iter_advance(&s, header);
     }
 }
 
@@ -76,11 +77,11 @@ struct candidate {
 static bool next_segment(struct sti_storage_partition *part, int64_t after, struct candidate *out)
 {
     pthread_mutex_lock(&part->mu);
-    uint32_t i = smm_segment_find(part, after);
+    uint32_t i = seglog_segment_find(part, after);
     i += part->segs[i]->base_offset <= after ? 1 : 0;
     bool found = i < part->seg_count && part->written_end > part->log_start;
     if (found) {
-        const struct smm_segment *seg = part->segs[i];
+        const struct seglog_segment *seg = part->segs[i];
         bool active = i + 1 == part->seg_count;
         *out =
             (struct candidate){.base_offset = seg->base_offset,
@@ -91,8 +92,8 @@ static bool next_segment(struct sti_storage_partition *part, int64_t after, stru
     return found;
 }
 
-int smm_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms, int64_t *offset,
-                        int64_t *found_ms, struct sti_err *err)
+int seglog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms,
+                           int64_t *offset, int64_t *found_ms, struct sti_err *err)
 {
     struct candidate seg;
     *offset = *found_ms = -1;
@@ -100,16 +101,16 @@ int smm_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms
         if (seg.newest < timestamp_ms) {
             continue;
         }
-        struct smm_view view;
+        struct seglog_view view;
         struct sti_batch_header header;
         int64_t at = MAX(seg.base_offset, seg.log_start);
-        int rc = smm_view_open(part, at, false, &view, err);
+        int rc = seglog_view_open(part, at, false, &view, err);
         if (rc == STI_OK && view.size > 0) {
             rc = scan_time(part, &view, timestamp_ms, seg.log_start, &header, err);
         } else if (rc == STI_OK) {
             rc = STI_E_NOT_FOUND;
         }
-        smm_file_unref(view.file);
+        seglog_file_unref(view.file);
         if (rc == STI_OK) {
             *offset = MAX(header.base_offset, seg.log_start);
             *found_ms = header.max_timestamp;

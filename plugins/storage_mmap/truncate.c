@@ -9,7 +9,7 @@
  * readers use that file, the remaining part is copied to `<base>.log.swap`, which is renamed over
  * it; the readers keep the old file. After each step the folder holds a prefix of the old log that
  * includes everything that must remain. A truncation in place is not synced: see `cut` in struct
- * smm_segment.
+ * seglog_segment.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -27,7 +27,7 @@
  * @param gone  returned: an array of these segments, or NULL
  * @return their number; 0 if memory has run out */
 static uint32_t detach_front(struct sti_storage_partition *part, int64_t new_start,
-                             struct smm_segment ***gone)
+                             struct seglog_segment ***gone)
 {
     uint32_t count = 0;
     pthread_mutex_lock(&part->mu);
@@ -52,25 +52,25 @@ static uint32_t detach_front(struct sti_storage_partition *part, int64_t new_sta
 /* Delete the log start marker, if there is one. */
 static void start_unmark(struct sti_storage_partition *part, int dir_fd)
 {
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     if (part->start_marker >= 0) {
-        sti_log_name(name, part->start_marker, SMM_START_SUFFIX);
+        sti_log_name(name, part->start_marker, SEGLOG_START_SUFFIX);
         (void)unlinkat(dir_fd, name, 0);
         part->start_marker = -1;
     }
 }
 
-int smm_start_write(struct sti_storage_partition *part, int64_t start)
+int seglog_start_write(struct sti_storage_partition *part, int64_t start)
 {
-    int dir_fd = smm_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     if (dir_fd < 0) {
         return errno;
     }
     pthread_mutex_lock(&part->side_mu);
-    int rc = smm_checkpoint_write(part, part->recovery_point, false, true);
+    int rc = seglog_checkpoint_write(part, part->recovery_point, false, true);
     pthread_mutex_unlock(&part->side_mu);
     if (rc == 0) {
-        rc = smm_offset_write(dir_fd, STI_FILE_LOG_START, start);
+        rc = seglog_offset_write(dir_fd, STI_FILE_LOG_START, start);
     }
     if (rc == 0) {
         start_unmark(part, dir_fd);
@@ -84,17 +84,17 @@ int smm_start_write(struct sti_storage_partition *part, int64_t start)
  * @return 0 or an errno */
 static int start_mark(struct sti_storage_partition *part, int64_t start)
 {
-    char name[SMM_NAME_LEN];
-    sti_log_name(name, start, SMM_START_SUFFIX);
-    int dir_fd = smm_part_dir(part);
+    char name[SEGLOG_NAME_LEN];
+    sti_log_name(name, start, SEGLOG_START_SUFFIX);
+    int dir_fd = seglog_part_dir(part);
     int fd = dir_fd < 0 ? -1 : openat(dir_fd, name, O_WRONLY | O_CREAT | O_CLOEXEC, 0640);
     int rc = fd < 0 || fsync(dir_fd) != 0 ? errno : 0;
-    smm_fd_close(fd);
+    seglog_fd_close(fd);
     if (rc == 0) {
         start_unmark(part, dir_fd);
         part->start_marker = start;
     }
-    smm_fd_close(dir_fd);
+    seglog_fd_close(dir_fd);
     return rc;
 }
 
@@ -107,7 +107,7 @@ static int move_start(struct sti_storage_partition *part, int64_t new_start, str
     pthread_mutex_unlock(&part->mu);
     int rc = STI_FAULT("trim.before_start");
     if (rc == 0) {
-        rc = smm_start_write(part, new_start);
+        rc = seglog_start_write(part, new_start);
     }
     if (rc != 0 && sti_errno_status(rc) == STI_E_DISK_FULL) {
         rc = start_mark(part, new_start);
@@ -117,7 +117,7 @@ static int move_start(struct sti_storage_partition *part, int64_t new_start, str
         pthread_mutex_lock(&part->mu);
         part->log_start = old_start;
         pthread_mutex_unlock(&part->mu);
-        (void)smm_start_write(part, old_start); /* one file may have the new offset */
+        (void)seglog_start_write(part, old_start); /* one file may have the new offset */
         int status = sti_errno_status(rc) == STI_E_DISK_FULL ? STI_E_DISK_FULL : STI_E_IO;
         return sti_err_set(err, status, "%s: trim: %s", part->name, strerror(rc));
     }
@@ -139,25 +139,25 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
             return rc;
         }
     }
-    if (new_start == part->written_end && smm_segment_active(part)->size > 0 && !part->poisoned &&
-        !part->damaged) {
-        (void)smm_roll(part, part->written_end, NULL);
+    if (new_start == part->written_end && seglog_segment_active(part)->size > 0 &&
+        !part->poisoned && !part->damaged) {
+        (void)seglog_roll(part, part->written_end, NULL);
     }
-    struct smm_segment **gone;
+    struct seglog_segment **gone;
     uint32_t count = detach_front(part, part->log_start, &gone);
     for (uint32_t i = 0; i < count; i++) {
-        (void)smm_segment_unlink(part, gone[i]->base_offset);
+        (void)seglog_segment_unlink(part, gone[i]->base_offset);
         STI_CRASH_POINT("trim.between_unlinks");
-        smm_segment_retire(part, gone[i]);
+        seglog_segment_retire(part, gone[i]);
     }
     free(gone);
     if (part->start_marker >= 0) { /* the disk may have space now */
-        (void)smm_start_write(part, part->log_start);
+        (void)seglog_start_write(part, part->log_start);
     }
     return STI_OK;
 }
 
-int smm_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
+int seglog_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
 {
     pthread_mutex_lock(&part->write_mu);
     int rc = trim_locked(part, new_start, err);
@@ -165,11 +165,11 @@ int smm_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_e
     return rc;
 }
 
-int smm_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
-                       uint64_t *bytes, int64_t *max_timestamp)
+int seglog_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
+                          uint64_t *bytes, int64_t *max_timestamp)
 {
     pthread_mutex_lock(&part->mu);
-    uint32_t i = smm_segment_find(part, offset);
+    uint32_t i = seglog_segment_find(part, offset);
     bool closed = i + 1 < part->seg_count;
     int64_t base_offset = part->segs[i]->base_offset;
     *end_offset = closed ? part->segs[i + 1]->base_offset : -1;
@@ -177,7 +177,7 @@ int smm_closed_segment(struct sti_storage_partition *part, int64_t offset, int64
     *max_timestamp = closed ? part->segs[i]->max_timestamp : -1;
     pthread_mutex_unlock(&part->mu);
     if (closed) {
-        *max_timestamp = smm_segment_newest(part, base_offset, *max_timestamp);
+        *max_timestamp = seglog_segment_newest(part, base_offset, *max_timestamp);
     }
     return closed ? STI_OK : STI_E_NOT_FOUND;
 }
@@ -185,28 +185,29 @@ int smm_closed_segment(struct sti_storage_partition *part, int64_t offset, int64
 /* ---- truncate ------------------------------------------------------------------------------- */
 
 /* Find the position of the batch that begins at `offset`, and the header `last` before it. */
-static int cut_position(struct sti_storage_partition *part, const struct smm_segment *seg,
-                        struct smm_file *file, int64_t offset, uint32_t *pos,
+static int cut_position(struct sti_storage_partition *part, const struct seglog_segment *seg,
+                        struct seglog_file *file, int64_t offset, uint32_t *pos,
                         struct sti_batch_header *last, struct sti_err *err)
 {
-    struct smm_walk walk;
+    struct seglog_walk walk;
     struct sti_batch_header header;
     uint32_t rel;
     *pos = 0;
     last->total_len = 0;
-    smm_walk_init(&walk, file->log_fd, seg->size, false);
+    seglog_walk_init(&walk, file->log_fd, seg->size, false);
     if (offset > seg->base_offset && seg->index_count > 0 &&
-        seg->index_count != SMM_INDEX_UNKNOWN &&
-        smm_file_index(part, seg->base_offset, seg->serial, file) >= 0 &&
-        smm_index_floor(file->index_fd, seg->index_count, (uint32_t)(offset - 1 - seg->base_offset),
-                        false, false, &rel, pos) == STI_OK &&
-        (smm_walk_header(&walk, *pos, &header, NULL) != STI_OK ||
+        seg->index_count != SEGLOG_INDEX_UNKNOWN &&
+        seglog_file_index(part, seg->base_offset, seg->serial, file) >= 0 &&
+        seglog_index_floor(file->index_fd, seg->index_count,
+                           (uint32_t)(offset - 1 - seg->base_offset), false, false, &rel,
+                           pos) == STI_OK &&
+        (seglog_walk_header(&walk, *pos, &header, NULL) != STI_OK ||
          sti_batch_last_offset(&header) != seg->base_offset + (int64_t)rel)) {
         *pos = 0;
     }
     /* The batch at `offset` is not read: it may be the corrupted one that is being removed. */
     for (int64_t next = seg->base_offset; next != offset; next = sti_batch_last_offset(last) + 1) {
-        int rc = smm_walk_header(&walk, *pos, &header, err);
+        int rc = seglog_walk_header(&walk, *pos, &header, err);
         if (rc == STI_E_END || (rc == STI_OK && header.base_offset >= offset)) {
             break;
         }
@@ -246,12 +247,12 @@ static int copy_bytes(int from, int to, uint64_t len)
         plain = true; /* copy_file_range is not supported */
         size_t want = (size_t)MIN(len - (uint64_t)in, sizeof buf);
         size_t got;
-        int rc = smm_pread(from, buf, want, (uint64_t)in, false, &got);
+        int rc = seglog_pread(from, buf, want, (uint64_t)in, false, &got);
         if (rc != 0 || got == 0) {
             return rc != 0 ? rc : EIO;
         }
 
-        rc = smm_pwrite(to, (const uint8_t *)buf, got, (uint64_t)out);
+        rc = seglog_pwrite(to, (const uint8_t *)buf, got, (uint64_t)out);
         if (rc != 0) {
             return rc;
         }
@@ -266,7 +267,7 @@ static int copy_bytes(int from, int to, uint64_t len)
  * @return 0 or an errno */
 static int make_swap(int dir_fd, int64_t base_offset, int log_fd, uint32_t len, int *fd)
 {
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     sti_log_name(name, base_offset, ".log.swap");
     *fd = openat(dir_fd, name, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0640);
     int rc = *fd < 0 ? errno : STI_FAULT("truncate.before_copy");
@@ -291,10 +292,10 @@ static int make_swap(int dir_fd, int64_t base_offset, int log_fd, uint32_t len, 
  * @locks part->mu held */
 static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int64_t offset,
                          uint32_t pos, const struct sti_batch_header *last,
-                         struct smm_segment **gone)
+                         struct seglog_segment **gone)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    struct smm_segment *seg = part->segs[first];
+    struct seglog_segment *seg = part->segs[first];
     uint32_t count = part->seg_count - first - 1;
     memcpy(gone, part->segs + first + 1, count * sizeof(*gone));
     for (uint32_t i = 0; i < count; i++) {
@@ -312,7 +313,7 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     }
     seg->cut = seg->exists ? seg->serial : 0;
     seg->unverified = false;
-    smm_tail_free(seg->file);
+    seglog_tail_free(seg->file);
     seg->pinned = true;
     /* The tail from an earlier, unsynced truncation could also reappear. */
     part->cut_epoch = MAX(part->cut_epoch, part->last_epoch);
@@ -324,21 +325,21 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
                        : first > 0         ? part->segs[first - 1]->last_epoch
                                            : -1;
     memset(part->cursors, 0, sizeof part->cursors);
-    smm_damage_drop(part, offset, INT64_MAX);
-    smm_index_fini(&part->index);
+    seglog_damage_drop(part, offset, INT64_MAX);
+    seglog_index_fini(&part->index);
     part->first_ms = pos > 0 ? -1 : 0;
     return count;
 }
 
 /* Truncate the log on disk. If `swapped`, the swap file replaces the log. @return 0 or an errno */
-static int cut_files(struct sti_storage_partition *part, int dir_fd, const struct smm_segment *seg,
-                     const struct smm_file *file, bool swapped, struct smm_segment **gone,
-                     uint32_t count)
+static int cut_files(struct sti_storage_partition *part, int dir_fd,
+                     const struct seglog_segment *seg, const struct seglog_file *file, bool swapped,
+                     struct seglog_segment **gone, uint32_t count)
 {
-    char swap[SMM_NAME_LEN], name[SMM_NAME_LEN];
+    char swap[SEGLOG_NAME_LEN], name[SEGLOG_NAME_LEN];
     int rc = STI_FAULT("truncate.before_unlink");
     for (uint32_t i = count; rc == 0 && i > 0; i--) {
-        rc = smm_segment_unlink(part, gone[i - 1]->base_offset);
+        rc = seglog_segment_unlink(part, gone[i - 1]->base_offset);
         STI_CRASH_POINT("truncate.between_unlinks");
     }
     /* Sync the deletions first. Otherwise a power failure could bring the deleted segments back
@@ -358,27 +359,28 @@ static int cut_files(struct sti_storage_partition *part, int dir_fd, const struc
 
 /* Apply the result of cut_list to the files, rebuild the indexes, and free the removed segments.
  * @param swap_fd  the file that replaces `file`; -1 to truncate `file` in place */
-static int finish_cut(struct sti_storage_partition *part, int dir_fd, struct smm_segment *seg,
-                      struct smm_file *file, int swap_fd, struct smm_segment **gone, uint32_t count)
+static int finish_cut(struct sti_storage_partition *part, int dir_fd, struct seglog_segment *seg,
+                      struct seglog_file *file, int swap_fd, struct seglog_segment **gone,
+                      uint32_t count)
 {
-    struct smm_file *old = NULL;
+    struct seglog_file *old = NULL;
     int rc = cut_files(part, dir_fd, seg, file, swap_fd >= 0, gone, count);
     pthread_mutex_lock(&part->mu);
     if (swap_fd >= 0) { /* the next user opens the new file */
-        old = smm_file_detach(seg);
+        old = seglog_file_detach(seg);
         seg->serial = ++part->serial_next; /* invalidates opens of the old file */
         part->dir_dirty = true;
     }
     seg->pinned = false;
     pthread_mutex_unlock(&part->mu);
-    smm_file_release(old);
+    seglog_file_release(old);
     if (rc == 0 && file != NULL) {
-        (void)smm_index_restart(part, seg->base_offset, NULL); /* lookups detect stale entries */
-        smm_index_fill(part, &part->index, seg->base_offset, swap_fd >= 0 ? swap_fd : file->log_fd,
-                       seg->size);
+        (void)seglog_index_restart(part, seg->base_offset, NULL); /* lookups detect stale entries */
+        seglog_index_fill(part, &part->index, seg->base_offset,
+                          swap_fd >= 0 ? swap_fd : file->log_fd, seg->size);
     }
     for (uint32_t i = 0; i < count; i++) {
-        smm_segment_retire(part, gone[i]);
+        seglog_segment_retire(part, gone[i]);
     }
     return rc;
 }
@@ -386,15 +388,15 @@ static int finish_cut(struct sti_storage_partition *part, int dir_fd, struct smm
 /* Truncate segment `first` at `pos`, and delete the later segments.
  * @param file  the segment's file; NULL if it has none */
 static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offset, uint32_t pos,
-               const struct sti_batch_header *last, struct smm_file *file, struct sti_err *err)
+               const struct sti_batch_header *last, struct seglog_file *file, struct sti_err *err)
 {
-    struct smm_segment *seg = part->segs[first];
-    struct smm_segment **gone = calloc(part->seg_count, sizeof(*gone));
-    int swap_fd = -1, dir_fd = gone == NULL ? -1 : smm_part_dir(part);
+    struct seglog_segment *seg = part->segs[first];
+    struct seglog_segment **gone = calloc(part->seg_count, sizeof(*gone));
+    int swap_fd = -1, dir_fd = gone == NULL ? -1 : seglog_part_dir(part);
     int rc = gone == NULL ? ENOMEM : dir_fd < 0 ? errno : 0;
     uint32_t count = 0;
     pthread_mutex_lock(&part->mu);
-    bool damaged = part->damaged, alone = file == NULL || smm_file_is_unshared(seg, file);
+    bool damaged = part->damaged, alone = file == NULL || seglog_file_is_unshared(seg, file);
     if (rc == 0 && alone) {
         count = cut_list(part, first, offset, pos, last, gone);
     }
@@ -411,12 +413,12 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
         rc = sti_err_set(err, sti_errno_status(rc), "%s: truncate: %s", part->name, strerror(rc));
     } else if ((rc = finish_cut(part, dir_fd, seg, file, swap_fd, gone, count)) != 0) {
         rc = sti_err_set(err, STI_E_IO, "%s: truncate: %s", part->name, strerror(rc));
-        smm_poison(part, err);
+        seglog_poison(part, err);
     } else if (damaged) {
-        smm_damage_save(part);
+        seglog_damage_save(part);
     }
-    smm_fd_close(swap_fd);
-    smm_fd_close(dir_fd);
+    seglog_fd_close(swap_fd);
+    seglog_fd_close(dir_fd);
     free(gone);
     return rc;
 }
@@ -424,7 +426,7 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
 static int truncate_locked(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    struct smm_file *file = NULL;
+    struct seglog_file *file = NULL;
     struct sti_batch_header last = {0};
     uint32_t pos = 0;
     if (part->poisoned) {
@@ -433,8 +435,8 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
     if (offset >= part->written_end && !part->damaged) {
         return STI_OK;
     }
-    uint32_t first = smm_segment_find(part, offset);
-    struct smm_segment *seg = part->segs[first];
+    uint32_t first = seglog_segment_find(part, offset);
+    struct seglog_segment *seg = part->segs[first];
     if (offset < seg->base_offset) {
         return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
                            "%s: truncate to %" PRId64 ": the log starts at %" PRId64, part->name,
@@ -442,9 +444,9 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
     }
     int rc = STI_OK;
     if (seg->exists) {
-        rc = smm_file_acquire(part, seg->base_offset, seg->serial, &file, err);
+        rc = seglog_file_acquire(part, seg->base_offset, seg->serial, &file, err);
         if (rc == STI_OK && seg->unverified && offset > seg->base_offset) {
-            rc = smm_segment_verify(part, seg->base_offset, seg->serial, file->log_fd, err);
+            rc = seglog_segment_verify(part, seg->base_offset, seg->serial, file->log_fd, err);
             if (rc != STI_OK) {
                 rc = sti_err_wrap(err, STI_E_IO, "truncate");
             }
@@ -457,7 +459,7 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
     if (rc == STI_OK && part->recovery_point > offset) {
         int64_t was = part->recovery_point;
         pthread_mutex_lock(&part->side_mu);
-        int saved = smm_checkpoint_write(part, MIN(was, seg->base_offset), false, true);
+        int saved = seglog_checkpoint_write(part, MIN(was, seg->base_offset), false, true);
         pthread_mutex_unlock(&part->side_mu);
         if (saved != 0) {
             rc = sti_err_set(err, sti_errno_status(saved), "%s: truncate: %s", part->name,
@@ -467,7 +469,7 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
     if (rc == STI_OK) {
         rc = cut(part, first, offset, pos, &last, file, err);
     }
-    smm_file_unref(file);
+    seglog_file_unref(file);
     return rc;
 }
 
@@ -475,14 +477,14 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
 static int run_locked(int (*fn)(struct sti_storage_partition *, int64_t, struct sti_err *),
                       struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
-    struct sti_err failure = {0}; /* smm_poison needs the message even if `err` is NULL */
+    struct sti_err failure = {0}; /* seglog_poison needs the message even if `err` is NULL */
     pthread_mutex_lock(&part->write_mu);
-    smm_flush_pause(part);
-    int rc = smm_journal_leave(part, &failure);
+    seglog_flush_pause(part);
+    int rc = seglog_journal_leave(part, &failure);
     if (rc == STI_OK) {
         rc = fn(part, offset, &failure);
     }
-    smm_flush_resume(part);
+    seglog_flush_resume(part);
     pthread_mutex_unlock(&part->write_mu);
     if (rc != STI_OK && err != NULL) {
         *err = failure;
@@ -490,7 +492,7 @@ static int run_locked(int (*fn)(struct sti_storage_partition *, int64_t, struct 
     return rc;
 }
 
-int smm_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
+int seglog_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     return run_locked(truncate_locked, part, offset, err);
 }
@@ -501,8 +503,8 @@ int smm_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_
  * @param gone  filled with the old segments
  * @return their number
  * @locks part->mu held */
-static uint32_t restart_log(struct sti_storage_partition *part, struct smm_segment *seg,
-                            struct smm_segment **gone)
+static uint32_t restart_log(struct sti_storage_partition *part, struct seglog_segment *seg,
+                            struct seglog_segment **gone)
 {
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t count = part->seg_count;
@@ -514,8 +516,8 @@ static uint32_t restart_log(struct sti_storage_partition *part, struct smm_segme
     part->last_epoch = -1;
     part->first_ms = 0;
     memset(part->cursors, 0, sizeof part->cursors);
-    smm_damage_drop(part, 0, INT64_MAX);
-    smm_index_fini(&part->index);
+    seglog_damage_drop(part, 0, INT64_MAX);
+    seglog_index_fini(&part->index);
     return count;
 }
 
@@ -529,12 +531,12 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
         return sti_err_set(err, offset < 0 ? STI_E_INVALID_ARGUMENT : STI_E_IO, "%s: %s",
                            part->name, offset < 0 ? "a log cannot start below 0" : "poisoned");
     }
-    struct smm_segment *seg = smm_segment_new(part, offset);
-    struct smm_segment **gone = calloc(part->seg_count, sizeof(*gone));
+    struct seglog_segment *seg = seglog_segment_new(part, offset);
+    struct seglog_segment **gone = calloc(part->seg_count, sizeof(*gone));
     int rc = seg == NULL || gone == NULL ? ENOMEM : 0;
     if (rc == 0 && part->recovery_point > oldest) {
         pthread_mutex_lock(&part->side_mu);
-        rc = smm_checkpoint_write(part, oldest, false, true);
+        rc = seglog_checkpoint_write(part, oldest, false, true);
         pthread_mutex_unlock(&part->side_mu);
     }
     if (rc != 0) {
@@ -548,30 +550,30 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
     pthread_mutex_unlock(&part->mu);
     for (uint32_t i = count; i > 0; i--) {
         if (rc == 0) {
-            rc = smm_segment_unlink(part, gone[i - 1]->base_offset);
+            rc = seglog_segment_unlink(part, gone[i - 1]->base_offset);
         }
         STI_CRASH_POINT("reset.between_unlinks");
-        smm_segment_retire(part, gone[i - 1]);
+        seglog_segment_retire(part, gone[i - 1]);
     }
     free(gone);
     if (rc == 0 && (rc = STI_FAULT("reset.before_start")) == 0 &&
-        (rc = smm_part_dir_sync(part)) == 0) {
+        (rc = seglog_part_dir_sync(part)) == 0) {
         part->recovery_point = offset;
-        rc = smm_start_write(part, offset);
+        rc = seglog_start_write(part, offset);
     }
     if (rc != 0) {
         sti_err_set(err, sti_errno_status(rc) == STI_E_DISK_FULL ? STI_E_DISK_FULL : STI_E_IO,
                     "%s: reset: %s", part->name, strerror(rc));
-        smm_poison(part, err);
+        seglog_poison(part, err);
         return err->code;
     }
     if (damaged) {
-        smm_damage_save(part);
+        seglog_damage_save(part);
     }
     return STI_OK;
 }
 
-int smm_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
+int seglog_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     return run_locked(reset_locked, part, offset, err);
 }

@@ -15,11 +15,11 @@ static void memory_usage(struct sti_storage_partition *part, struct sti_storage_
     *segments = part->seg_count;
     usage->bytes = part->bytes;
     usage->memory_bytes =
-        sizeof *part + strlen(part->name) + 1 + 2 * sizeof(struct smm_job) +
-        part->seg_capacity * sizeof(*part->segs) + part->seg_count * sizeof(struct smm_segment) +
-        part->index.capacity * SMM_INDEX_ENTRY + part->index.time_capacity * SMM_TIME_ENTRY;
+        sizeof *part + strlen(part->name) + 1 + 2 * sizeof(struct seglog_job) +
+        part->seg_capacity * sizeof(*part->segs) + part->seg_count * sizeof(struct seglog_segment) +
+        part->index.capacity * SEGLOG_INDEX_ENTRY + part->index.time_capacity * SEGLOG_TIME_ENTRY;
     for (uint32_t i = 0; i < part->seg_count; i++) {
-        const struct smm_file *file = part->segs[i]->file;
+        const struct seglog_file *file = part->segs[i]->file;
         if (file != NULL) {
             usage->open_files += file->index_fd >= 0 ? 2 : 1;
             usage->maps += atomic_load(&file->map) != NULL ? 1 : 0;
@@ -29,12 +29,12 @@ static void memory_usage(struct sti_storage_partition *part, struct sti_storage_
     pthread_mutex_unlock(&part->mu);
 }
 
-void smm_usage(struct sti_storage_partition *part, struct sti_storage_usage *out)
+void seglog_usage(struct sti_storage_partition *part, struct sti_storage_usage *out)
 {
     struct sti_storage_usage usage = {.struct_size = sizeof usage};
     uint32_t segments;
     memory_usage(part, &usage, &segments);
-    DIR *dir = smm_dir_list(part->store->dir_fd, part->name);
+    DIR *dir = seglog_dir_list(part->store->dir_fd, part->name);
     struct dirent *entry;
     while (dir != NULL && (entry = readdir(dir)) != NULL) {
         struct stat st;
@@ -49,11 +49,11 @@ void smm_usage(struct sti_storage_partition *part, struct sti_storage_usage *out
     sti_result_copy(out, &usage);
 }
 
-uint64_t smm_measure(struct smm_store *store)
+uint64_t seglog_measure(struct seglog_store *store)
 {
     uint64_t bytes = 0, memory = sizeof *store, segments = 0;
 
-    for (uint32_t i = 0; i < SMM_BUCKETS; i++) {
+    for (uint32_t i = 0; i < SEGLOG_BUCKETS; i++) {
         pthread_mutex_lock(&store->table_mu);
         for (struct sti_storage_partition *part = store->table[i]; part != NULL;
              part = part->table_next) {
@@ -74,10 +74,10 @@ uint64_t smm_measure(struct smm_store *store)
     return bytes;
 }
 
-void smm_collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
-                 void *arg)
+void seglog_collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
+                    void *arg)
 {
     (void)visitor;
     (void)arg;
-    (void)smm_measure(STI_CONTAINER_OF(collector, struct smm_store, collector));
+    (void)seglog_measure(STI_CONTAINER_OF(collector, struct seglog_store, collector));
 }

@@ -21,17 +21,17 @@ enum { ALIGN = 4096, PAUSE_US = 1000000 };
 
 /* ---- reading without the page cache --------------------------------------------------------- */
 
-int smm_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
+int seglog_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
-    struct smm_direct *direct = ctx;
+    struct seglog_direct *direct = ctx;
     *got = 0;
     if (direct->direct_fd < 0) {
         (void)posix_fadvise(direct->fd, (off_t)pos, (off_t)len, POSIX_FADV_DONTNEED);
-        return smm_pread(direct->fd, buf, len, pos, false, got);
+        return seglog_pread(direct->fd, buf, len, pos, false, got);
     }
     uint64_t from = pos - pos % ALIGN;
     size_t span = ((size_t)(pos + len - from) + ALIGN - 1) / ALIGN * ALIGN, read_len;
-    int rc = smm_pread(direct->direct_fd, direct->aligned, span, from, false, &read_len);
+    int rc = seglog_pread(direct->direct_fd, direct->aligned, span, from, false, &read_len);
     if (rc == 0 && read_len > pos - from) {
         *got = MIN(read_len - (size_t)(pos - from), len);
         memcpy(buf, direct->aligned + (pos - from), *got);
@@ -39,14 +39,14 @@ int smm_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
     return rc;
 }
 
-void smm_direct_begin(struct smm_direct *direct, const struct sti_storage_partition *part,
-                      int64_t base, int fd)
+void seglog_direct_begin(struct seglog_direct *direct, const struct sti_storage_partition *part,
+                         int64_t base, int fd)
 {
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     uint8_t probe[ALIGN] __attribute__((aligned(ALIGN)));
-    *direct = (struct smm_direct){.fd = fd, .direct_fd = -1};
-    direct->aligned = aligned_alloc(ALIGN, SMM_DIRECT_BYTES + 2 * ALIGN);
-    int dir_fd = direct->aligned == NULL ? -1 : smm_part_dir(part);
+    *direct = (struct seglog_direct){.fd = fd, .direct_fd = -1};
+    direct->aligned = aligned_alloc(ALIGN, SEGLOG_DIRECT_BYTES + 2 * ALIGN);
+    int dir_fd = direct->aligned == NULL ? -1 : seglog_part_dir(part);
     if (dir_fd >= 0) {
         sti_log_name(name, base, ".log");
         direct->direct_fd = openat(dir_fd, name, O_RDONLY | O_DIRECT | O_CLOEXEC | O_NOFOLLOW);
@@ -59,9 +59,9 @@ void smm_direct_begin(struct smm_direct *direct, const struct sti_storage_partit
     }
 }
 
-void smm_direct_end(struct smm_direct *direct)
+void seglog_direct_end(struct seglog_direct *direct)
 {
-    smm_fd_close(direct->direct_fd);
+    seglog_fd_close(direct->direct_fd);
     free(direct->aligned);
 }
 
@@ -83,15 +83,15 @@ struct place {
 static bool snapshot_place(struct sti_storage_partition *part, struct place *p)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    uint32_t i = smm_segment_find(part, part->verify_base);
-    const struct smm_segment *seg = part->segs[i];
+    uint32_t i = seglog_segment_find(part, part->verify_base);
+    const struct seglog_segment *seg = part->segs[i];
     *p = (struct place){.part = part,
                         .base_offset = part->verify_base,
                         .serial = part->verify_serial,
                         .size = seg->size,
                         .target = part->verify_pos,
                         .expected = part->verify_base};
-    p->next_base = smm_segment_end(part, i);
+    p->next_base = seglog_segment_end(part, i);
     return seg->serial == part->verify_serial && seg->exists && !seg->pinned && !part->poisoned;
 }
 
@@ -99,21 +99,21 @@ static bool snapshot_place(struct sti_storage_partition *part, struct place *p)
  * @return STI_OK, STI_E_IO */
 static int walk_to_target(struct place *p, int fd)
 {
-    struct smm_walk walk;
+    struct seglog_walk walk;
     struct sti_batch_header header;
-    smm_walk_init(&walk, fd, p->size, false);
+    seglog_walk_init(&walk, fd, p->size, false);
     for (;;) {
-        if (smm_damage_skip(p->part, p->base_offset, &p->pos, &p->expected)) {
+        if (seglog_damage_skip(p->part, p->base_offset, &p->pos, &p->expected)) {
             p->prev = p->pos;
             continue;
         }
         if (p->pos >= p->size || p->pos >= p->target) {
             return STI_OK;
         }
-        int rc = smm_walk_header(&walk, p->pos, &header, NULL);
+        int rc = seglog_walk_header(&walk, p->pos, &header, NULL);
         if (rc == STI_E_DATA_LOSS ||
             (rc == STI_OK &&
-             !smm_follows(&p->expected, header.base_offset, sti_batch_last_offset(&header)))) {
+             !seglog_follows(&p->expected, header.base_offset, sti_batch_last_offset(&header)))) {
             return STI_OK;
         }
         if (rc != STI_OK) {
@@ -128,7 +128,7 @@ static int walk_to_target(struct place *p, int fd)
 /* Find the corrupted range: it starts with the previous batch, with the batch at p->pos, or with
  * offsets that are missing at the end of the segment.
  * @return true if corruption is confirmed */
-static bool is_corrupted(struct place *p, struct sti_log_walk *walk, struct smm_damage *range)
+static bool is_corrupted(struct place *p, struct sti_log_walk *walk, struct seglog_damage *range)
 {
     struct sti_batch_header header;
     uint64_t found;
@@ -143,11 +143,11 @@ static bool is_corrupted(struct place *p, struct sti_log_walk *walk, struct smm_
             return false;
         }
     }
-    *range = (struct smm_damage){.base_offset = p->base_offset,
-                                 .from_offset = p->expected,
-                                 .to_offset = p->next_base,
-                                 .from_pos = p->pos,
-                                 .to_pos = p->size};
+    *range = (struct seglog_damage){.base_offset = p->base_offset,
+                                    .from_offset = p->expected,
+                                    .to_offset = p->next_base,
+                                    .from_pos = p->pos,
+                                    .to_pos = p->size};
     if (p->pos >= p->size) {
         return p->expected < p->next_base;
     }
@@ -168,28 +168,28 @@ static bool is_corrupted(struct place *p, struct sti_log_walk *walk, struct smm_
 static void verify_place(struct place *p)
 {
     struct sti_log_walk walk;
-    struct smm_direct direct;
-    struct smm_file *file;
-    struct smm_damage range;
-    uint8_t *buf = malloc(SMM_DIRECT_BYTES);
+    struct seglog_direct direct;
+    struct seglog_file *file;
+    struct seglog_damage range;
+    uint8_t *buf = malloc(SEGLOG_DIRECT_BYTES);
     if (buf == NULL ||
-        smm_file_acquire(p->part, p->base_offset, p->serial, &file, NULL) != STI_OK) {
+        seglog_file_acquire(p->part, p->base_offset, p->serial, &file, NULL) != STI_OK) {
         free(buf); /* the scrub reports a missing file */
         return;
     }
     if (walk_to_target(p, file->log_fd) == STI_OK) {
-        smm_direct_begin(&direct, p->part, p->base_offset, file->log_fd);
-        sti_log_walk_init(&walk, smm_direct_read, &direct, buf, SMM_DIRECT_BYTES, p->size);
+        seglog_direct_begin(&direct, p->part, p->base_offset, file->log_fd);
+        sti_log_walk_init(&walk, seglog_direct_read, &direct, buf, SEGLOG_DIRECT_BYTES, p->size);
         if (is_corrupted(p, &walk, &range)) {
-            (void)smm_damage_found(p->part, p->serial, file->log_fd, &range);
+            (void)seglog_damage_found(p->part, p->serial, file->log_fd, &range);
         }
-        smm_direct_end(&direct);
+        seglog_direct_end(&direct);
     }
-    smm_file_unref(file);
+    seglog_file_unref(file);
     free(buf);
 }
 
-static void verify_run(struct smm_job *job)
+static void verify_run(struct seglog_job *job)
 {
     struct sti_storage_partition *part = job->part;
     struct place place;
@@ -200,27 +200,27 @@ static void verify_run(struct smm_job *job)
         verify_place(&place);
     }
     pthread_mutex_lock(&part->mu);
-    atomic_store(&job->state, SMM_JOB_IDLE);
+    atomic_store(&job->state, SEGLOG_JOB_IDLE);
     pthread_cond_broadcast(&part->changed);
     pthread_mutex_unlock(&part->mu);
 }
 
-void smm_verify_schedule(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                         uint32_t pos)
+void seglog_verify_schedule(struct sti_storage_partition *part, int64_t base_offset,
+                            uint64_t serial, uint32_t pos)
 {
     uint64_t now = sti_now_us(part->store->host);
     pthread_mutex_lock(&part->mu);
     if (part->verify_job == NULL && !part->closing) {
-        part->verify_job = smm_job_new(part->store, part, verify_run);
+        part->verify_job = seglog_job_new(part->store, part, verify_run);
     }
-    if (part->verify_job != NULL && atomic_load(&part->verify_job->state) == SMM_JOB_IDLE &&
+    if (part->verify_job != NULL && atomic_load(&part->verify_job->state) == SEGLOG_JOB_IDLE &&
         !part->closing && !part->poisoned &&
         (part->verify_us == 0 || now - part->verify_us >= PAUSE_US)) {
         part->verify_base = base_offset;
         part->verify_serial = serial;
         part->verify_pos = pos;
         part->verify_us = now;
-        smm_job_post(part->verify_job, &part->store->turns);
+        seglog_job_post(part->verify_job, &part->store->turns);
     }
     pthread_mutex_unlock(&part->mu);
 }

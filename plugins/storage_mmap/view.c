@@ -30,8 +30,8 @@ static int check_range(const struct sti_storage_partition *part, int64_t offset,
                              part->name, offset, part->log_start, part->written_end);
 }
 
-int smm_read_bounds(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
-                    struct sti_err *err)
+int seglog_read_bounds(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
+                       struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
     int rc = check_range(part, offset, err);
@@ -42,7 +42,7 @@ int smm_read_bounds(struct sti_storage_partition *part, int64_t offset, int64_t 
 
 /* @locks part->mu held */
 static int take_view(struct sti_storage_partition *part, int64_t offset, bool nowait,
-                     struct smm_view *view, struct sti_err *err)
+                     struct seglog_view *view, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
     memset(view, 0, sizeof *view);
@@ -52,14 +52,14 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
         return rc;
     }
     for (uint32_t i = 0; i < part->damage_count; i++) {
-        const struct smm_damage *d = &part->damage[i];
+        const struct seglog_damage *d = &part->damage[i];
         if (offset >= d->from_offset && offset < d->to_offset) {
-            smm_damage_text(part, d, err);
+            seglog_damage_text(part, d, err);
             return STI_E_DATA_LOSS;
         }
     }
-    uint32_t i = smm_segment_find(part, offset);
-    const struct smm_segment *seg = part->segs[i];
+    uint32_t i = seglog_segment_find(part, offset);
+    const struct seglog_segment *seg = part->segs[i];
     view->active = i + 1 == part->seg_count;
     view->at_end = offset == part->written_end;
     view->base_offset = seg->base_offset;
@@ -70,9 +70,9 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     view->checked_to = seg->checked_to;
     view->unverified = seg->unverified;
     view->index_count = view->active ? part->index.flushed : seg->index_count;
-    view->end_offset = MIN(smm_segment_end(part, i), part->written_end);
+    view->end_offset = MIN(seglog_segment_end(part, i), part->written_end);
     for (uint32_t d = 0; d < part->damage_count; d++) { /* stop before a lost tail */
-        const struct smm_damage *lost = &part->damage[d];
+        const struct seglog_damage *lost = &part->damage[d];
         bool behind = lost->base_offset > seg->base_offset || /* a missing segment */
                       (lost->base_offset == seg->base_offset && lost->to_pos >= seg->size);
         if (behind && lost->from_offset < view->end_offset) {
@@ -80,10 +80,10 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
         }
     }
     if (seg->file != NULL) {
-        view->file = smm_file_ref(seg->file);
+        view->file = seglog_file_ref(seg->file);
     }
     /* Ignore a cursor at the end of the segment: the next segment may be missing. */
-    for (uint32_t c = 0; c < SMM_CURSORS; c++) {
+    for (uint32_t c = 0; c < SEGLOG_CURSORS; c++) {
         if (part->cursors[c].serial == seg->serial && part->cursors[c].offset == offset &&
             part->cursors[c].pos < seg->size) {
             view->cursor_hit = true;
@@ -96,8 +96,8 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     return STI_OK;
 }
 
-int smm_view_open(struct sti_storage_partition *part, int64_t offset, bool nowait,
-                  struct smm_view *view, struct sti_err *err)
+int seglog_view_open(struct sti_storage_partition *part, int64_t offset, bool nowait,
+                     struct seglog_view *view, struct sti_err *err)
 {
     for (int attempt = 0;; attempt++) {
         STI_CRASH_POINT("read.before_view");
@@ -113,18 +113,19 @@ int smm_view_open(struct sti_storage_partition *part, int64_t offset, bool nowai
             return STI_OK;
         }
         if (nowait) {
-            smm_file_unref(view->file);
+            seglog_file_unref(view->file);
             view->file = NULL;
             return STI_E_WOULD_BLOCK;
         }
         if (view->file == NULL) {
-            rc = smm_file_acquire(part, view->base_offset, view->serial, &view->file, err);
+            rc = seglog_file_acquire(part, view->base_offset, view->serial, &view->file, err);
         }
         if (rc == STI_OK && view->unverified) {
-            rc = smm_segment_verify(part, view->base_offset, view->serial, view->file->log_fd, err);
+            rc = seglog_segment_verify(part, view->base_offset, view->serial, view->file->log_fd,
+                                       err);
         }
         if (rc != STI_OK) {
-            smm_file_unref(view->file);
+            seglog_file_unref(view->file);
             view->file = NULL;
         }
         if (rc != STI_E_NOT_FOUND || attempt == RETRIES) {
@@ -133,8 +134,8 @@ int smm_view_open(struct sti_storage_partition *part, int64_t offset, bool nowai
     }
 }
 
-uint32_t smm_view_skip_damage(struct sti_storage_partition *part, const struct smm_view *view,
-                              uint32_t pos, uint32_t *clip)
+uint32_t seglog_view_skip_damage(struct sti_storage_partition *part, const struct seglog_view *view,
+                                 uint32_t pos, uint32_t *clip)
 {
     *clip = view->size;
     if (!part->damaged) {
@@ -142,13 +143,13 @@ uint32_t smm_view_skip_damage(struct sti_storage_partition *part, const struct s
     }
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = 0; i < part->damage_count; i++) {
-        const struct smm_damage *d = &part->damage[i];
+        const struct seglog_damage *d = &part->damage[i];
         if (d->base_offset == view->base_offset && pos >= d->from_pos && pos < d->to_pos) {
             pos = d->to_pos;
         }
     }
     for (uint32_t i = 0; i < part->damage_count; i++) {
-        const struct smm_damage *d = &part->damage[i];
+        const struct seglog_damage *d = &part->damage[i];
         if (d->base_offset == view->base_offset && d->from_pos >= pos && d->from_pos < *clip) {
             *clip = d->from_pos;
         }
@@ -159,14 +160,14 @@ uint32_t smm_view_skip_damage(struct sti_storage_partition *part, const struct s
 
 /* ---- index --------------------------------------------------------------------------------- */
 
-int smm_view_floor(struct sti_storage_partition *part, struct smm_view *view, uint32_t key,
-                   bool by_pos, uint32_t *rel_offset, uint32_t *pos)
+int seglog_view_floor(struct sti_storage_partition *part, struct seglog_view *view, uint32_t key,
+                      bool by_pos, uint32_t *rel_offset, uint32_t *pos)
 {
     *rel_offset = *pos = 0;
     if (view->active) {
         pthread_mutex_lock(&part->mu);
-        bool same = smm_segment_active(part)->serial == view->serial;
-        bool found = same && smm_index_floor_pending(&part->index, key, by_pos, rel_offset, pos);
+        bool same = seglog_segment_active(part)->serial == view->serial;
+        bool found = same && seglog_index_floor_pending(&part->index, key, by_pos, rel_offset, pos);
         if (same) {
             view->index_count = part->index.flushed;
         }
@@ -174,12 +175,12 @@ int smm_view_floor(struct sti_storage_partition *part, struct smm_view *view, ui
         if (found) {
             return STI_OK;
         }
-    } else if (view->index_count == SMM_INDEX_UNKNOWN) {
+    } else if (view->index_count == SEGLOG_INDEX_UNKNOWN) {
         if (view->nowait) {
             return STI_E_WOULD_BLOCK;
         }
-        (void)smm_index_check(part, view->base_offset, view->serial, view->file, view->size, false,
-                              &view->index_count, NULL);
+        (void)seglog_index_check(part, view->base_offset, view->serial, view->file, view->size,
+                                 false, &view->index_count, NULL);
     }
     if (view->index_count == 0) {
         return STI_OK;
@@ -189,25 +190,25 @@ int smm_view_floor(struct sti_storage_partition *part, struct smm_view *view, ui
         return STI_E_WOULD_BLOCK;
     }
     if (fd < 0 && view->active && !view->keeps_index) {
-        fd = own_fd = smm_part_file(part, view->base_offset, ".index", O_RDONLY);
+        fd = own_fd = seglog_part_file(part, view->base_offset, ".index", O_RDONLY);
     } else if (fd < 0) {
-        fd = smm_file_index(part, view->base_offset, view->serial, view->file);
+        fd = seglog_file_index(part, view->base_offset, view->serial, view->file);
     }
-    int rc =
-        fd < 0 ? STI_E_IO
-               : smm_index_floor(fd, view->index_count, key, by_pos, view->nowait, rel_offset, pos);
-    smm_fd_close(own_fd);
+    int rc = fd < 0 ? STI_E_IO
+                    : seglog_index_floor(fd, view->index_count, key, by_pos, view->nowait,
+                                         rel_offset, pos);
+    seglog_fd_close(own_fd);
     if (rc == STI_E_IO) {
         *rel_offset = *pos = 0;
     }
     return rc == STI_E_WOULD_BLOCK ? rc : STI_OK;
 }
 
-int smm_view_check_entry(struct smm_walk *walk, const struct smm_view *view, uint32_t rel_offset,
-                         uint32_t pos, bool *valid)
+int seglog_view_check_entry(struct seglog_walk *walk, const struct seglog_view *view,
+                            uint32_t rel_offset, uint32_t pos, bool *valid)
 {
     struct sti_batch_header header;
-    int rc = smm_walk_header(walk, pos, &header, NULL);
+    int rc = seglog_walk_header(walk, pos, &header, NULL);
     *valid =
         rc == STI_OK && sti_batch_last_offset(&header) == view->base_offset + (int64_t)rel_offset;
     return rc == STI_E_WOULD_BLOCK ? rc : STI_OK;
@@ -215,15 +216,15 @@ int smm_view_check_entry(struct smm_walk *walk, const struct smm_view *view, uin
 
 /* ---- where a read begins ------------------------------------------------------------------- */
 
-int smm_view_index_start(struct sti_storage_partition *part, struct smm_view *view,
-                         struct smm_walk *walk, int64_t offset, uint32_t *pos)
+int seglog_view_index_start(struct sti_storage_partition *part, struct seglog_view *view,
+                            struct seglog_walk *walk, int64_t offset, uint32_t *pos)
 {
     bool valid = true;
     uint32_t rel;
     uint32_t key = (uint32_t)(offset - view->base_offset);
-    int rc = smm_view_floor(part, view, key, false, &rel, pos);
+    int rc = seglog_view_floor(part, view, key, false, &rel, pos);
     if (rc == STI_OK && *pos > 0) {
-        rc = smm_view_check_entry(walk, view, rel, *pos, &valid);
+        rc = seglog_view_check_entry(walk, view, rel, *pos, &valid);
     }
     if (rc != STI_OK || valid) {
         return rc;
@@ -232,11 +233,11 @@ int smm_view_index_start(struct sti_storage_partition *part, struct smm_view *vi
     if (view->active || view->nowait) {
         return STI_OK;
     }
-    (void)smm_index_check(part, view->base_offset, view->serial, view->file, view->size, true,
-                          &view->index_count, NULL);
-    rc = smm_view_floor(part, view, key, false, &rel, pos);
+    (void)seglog_index_check(part, view->base_offset, view->serial, view->file, view->size, true,
+                             &view->index_count, NULL);
+    rc = seglog_view_floor(part, view, key, false, &rel, pos);
     if (rc == STI_OK && *pos > 0) {
-        rc = smm_view_check_entry(walk, view, rel, *pos, &valid);
+        rc = seglog_view_check_entry(walk, view, rel, *pos, &valid);
         if (!valid) {
             *pos = 0;
         }
@@ -253,13 +254,13 @@ enum {
 
 static int view_pread(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
-    const struct smm_view *view = ctx;
-    return smm_pread(view->file->log_fd, buf, len, pos, view->nowait, got);
+    const struct seglog_view *view = ctx;
+    return seglog_pread(view->file->log_fd, buf, len, pos, view->nowait, got);
 }
 
 /* True if the next batch, or the end of the segment, has the offset that follows this batch. */
-static bool next_batch_follows(struct sti_log_walk *walk, const struct smm_view *view, uint64_t pos,
-                               const struct sti_batch_header *header)
+static bool next_batch_follows(struct sti_log_walk *walk, const struct seglog_view *view,
+                               uint64_t pos, const struct sti_batch_header *header)
 {
     struct sti_batch_header next;
     int64_t after = sti_batch_last_offset(header) + 1;
@@ -270,7 +271,7 @@ static bool next_batch_follows(struct sti_log_walk *walk, const struct smm_view 
 /* Find the next batch at or after *pos that has a valid CRC, a base offset of at least `floor`, and
  * a matching successor.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY */
-static int find_valid_batch(struct smm_view *view, int64_t floor, uint32_t *pos,
+static int find_valid_batch(struct seglog_view *view, int64_t floor, uint32_t *pos,
                             struct sti_batch_header *header, struct sti_err *err)
 {
     struct sti_log_walk walk;
@@ -291,7 +292,7 @@ static int find_valid_batch(struct smm_view *view, int64_t floor, uint32_t *pos,
 }
 
 /* Check the CRC of the batch at `pos`. @return as sti_log_walk_prove, or STI_E_NO_MEMORY */
-static int check_crc_at(struct smm_view *view, uint32_t pos, struct sti_err *err)
+static int check_crc_at(struct seglog_view *view, uint32_t pos, struct sti_err *err)
 {
     struct sti_log_walk walk;
     struct sti_batch_header header;
@@ -305,8 +306,8 @@ static int check_crc_at(struct smm_view *view, uint32_t pos, struct sti_err *err
     return rc;
 }
 
-int smm_view_data_loss(const struct sti_storage_partition *part, const struct smm_view *view,
-                       int64_t from, int64_t to, uint32_t pos, struct sti_err *err)
+int seglog_view_data_loss(const struct sti_storage_partition *part, const struct seglog_view *view,
+                          int64_t from, int64_t to, uint32_t pos, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_DATA_LOSS,
                        "%s: offsets %" PRId64 " to %" PRId64 " are corrupted (segment %020" PRId64
@@ -314,15 +315,15 @@ int smm_view_data_loss(const struct sti_storage_partition *part, const struct sm
                        part->name, from, to - 1, view->base_offset, pos);
 }
 
-int smm_iter_find_bad(struct smm_view *view, const struct smm_iter *s, struct smm_bad_batch *out,
-                      struct sti_err *err)
+int seglog_iter_find_bad(struct seglog_view *view, const struct seglog_iter *s,
+                         struct seglog_bad_batch *out, struct sti_err *err)
 {
-    *out = (struct smm_bad_batch){.pos = s->pos,
-                                  .from = s->expected >= 0 ? s->expected : view->base_offset};
+    *out = (struct seglog_bad_batch){.pos = s->pos,
+                                     .from = s->expected >= 0 ? s->expected : view->base_offset};
     if (s->prev < s->pos) {
         int rc = check_crc_at(view, s->prev, err);
         if (rc == STI_E_DATA_LOSS) {
-            *out = (struct smm_bad_batch){.pos = s->prev, .from = s->prev_base};
+            *out = (struct seglog_bad_batch){.pos = s->prev, .from = s->prev_base};
         } else if (rc != STI_OK) {
             return rc;
         }
@@ -330,17 +331,17 @@ int smm_iter_find_bad(struct smm_view *view, const struct smm_iter *s, struct sm
     return STI_OK;
 }
 
-int smm_iter_skip_bad(struct sti_storage_partition *part, struct smm_view *view, struct smm_iter *s,
-                      const struct smm_bad_batch *bad, int64_t offset,
-                      struct sti_batch_header *header, struct sti_err *err)
+int seglog_iter_skip_bad(struct sti_storage_partition *part, struct seglog_view *view,
+                         struct seglog_iter *s, const struct seglog_bad_batch *bad, int64_t offset,
+                         struct sti_batch_header *header, struct sti_err *err)
 {
     uint32_t pos = bad->pos + 1;
     int rc = find_valid_batch(view, bad->from, &pos, header, err);
     if (rc == STI_E_NOT_FOUND) {
-        return smm_view_data_loss(part, view, bad->from, view->end_offset, bad->pos, err);
+        return seglog_view_data_loss(part, view, bad->from, view->end_offset, bad->pos, err);
     }
     if (rc == STI_OK && offset < header->base_offset) {
-        return smm_view_data_loss(part, view, bad->from, header->base_offset, bad->pos, err);
+        return seglog_view_data_loss(part, view, bad->from, header->base_offset, bad->pos, err);
     }
     if (rc == STI_OK) {
         s->pos = s->prev = pos;
@@ -349,33 +350,34 @@ int smm_iter_skip_bad(struct sti_storage_partition *part, struct smm_view *view,
     return rc;
 }
 
-int smm_iter_next(struct sti_storage_partition *part, struct smm_view *view, struct smm_iter *s,
-                  int64_t offset, struct sti_batch_header *header, struct sti_err *err)
+int seglog_iter_next(struct sti_storage_partition *part, struct seglog_view *view,
+                     struct seglog_iter *s, int64_t offset, struct sti_batch_header *header,
+                     struct sti_err *err)
 {
-    uint32_t clip, at = smm_view_skip_damage(part, view, s->pos, &clip);
+    uint32_t clip, at = seglog_view_skip_damage(part, view, s->pos, &clip);
     if (at != s->pos) { /* a known corrupted range was skipped */
         s->pos = s->prev = at;
         s->expected = -1;
     }
-    int rc = smm_walk_header(&s->walk, s->pos, header, err);
-    if (rc != STI_E_DATA_LOSS && (rc != STI_OK || smm_iter_follows(s, header))) {
+    int rc = seglog_walk_header(&s->walk, s->pos, header, err);
+    if (rc != STI_E_DATA_LOSS && (rc != STI_OK || seglog_iter_follows(s, header))) {
         return rc;
     }
-    struct smm_bad_batch bad;
-    rc = smm_iter_find_bad(view, s, &bad, err);
+    struct seglog_bad_batch bad;
+    rc = seglog_iter_find_bad(view, s, &bad, err);
     if (rc != STI_OK) {
         return rc;
     }
-    smm_verify_schedule(part, view->base_offset, view->serial, bad.pos);
+    seglog_verify_schedule(part, view->base_offset, view->serial, bad.pos);
     s->pos = s->prev = bad.pos;
-    return smm_iter_skip_bad(part, view, s, &bad, offset, header, err);
+    return seglog_iter_skip_bad(part, view, s, &bad, offset, header, err);
 }
 
 /* Confirm that the batch at s->pos contains `offset`. Its last offset may be corrupted, so the next
  * batch or the CRC must agree. A corrupted batch is skipped.
- * @return as smm_iter_next */
-static int confirm_batch(struct sti_storage_partition *part, struct smm_view *view,
-                         struct smm_iter *s, int64_t offset, struct sti_batch_header *header,
+ * @return as seglog_iter_next */
+static int confirm_batch(struct sti_storage_partition *part, struct seglog_view *view,
+                         struct seglog_iter *s, int64_t offset, struct sti_batch_header *header,
                          struct sti_err *err)
 {
     if (header->base_offset == offset || next_batch_follows(&s->walk.log, view, s->pos, header)) {
@@ -385,41 +387,41 @@ static int confirm_batch(struct sti_storage_partition *part, struct smm_view *vi
     if (rc != STI_E_DATA_LOSS) {
         return rc;
     }
-    smm_verify_schedule(part, view->base_offset, view->serial, s->pos);
-    struct smm_bad_batch bad = {.pos = s->pos, .from = header->base_offset};
-    return smm_iter_skip_bad(part, view, s, &bad, offset, header, err);
+    seglog_verify_schedule(part, view->base_offset, view->serial, s->pos);
+    struct seglog_bad_batch bad = {.pos = s->pos, .from = header->base_offset};
+    return seglog_iter_skip_bad(part, view, s, &bad, offset, header, err);
 }
 
-int smm_view_locate(struct sti_storage_partition *part, struct smm_view *view, int64_t offset,
-                    uint32_t *pos, struct sti_batch_header *header, struct sti_err *err)
+int seglog_view_locate(struct sti_storage_partition *part, struct seglog_view *view, int64_t offset,
+                       uint32_t *pos, struct sti_batch_header *header, struct sti_err *err)
 {
-    struct smm_iter s;
+    struct seglog_iter s;
     uint8_t buf[LOCATE_BUF];
-    smm_iter_init(&s, view, 0, view->size);
+    seglog_iter_init(&s, view, 0, view->size);
     *pos = 0;
     int rc = STI_OK;
     if (offset > view->base_offset) {
         sti_log_walk_init(&s.walk.log, view_pread, view, buf, sizeof buf, view->size);
-        rc = smm_view_index_start(part, view, &s.walk, offset, pos);
+        rc = seglog_view_index_start(part, view, &s.walk, offset, pos);
         s.pos = s.prev = *pos;
         s.expected = *pos == 0 ? view->base_offset : -1;
     }
     while (rc == STI_OK) {
-        rc = smm_iter_next(part, view, &s, offset, header, err);
+        rc = seglog_iter_next(part, view, &s, offset, header, err);
         if (rc == STI_OK && sti_batch_last_offset(header) >= offset) {
             rc = confirm_batch(part, view, &s, offset, header, err);
         }
         if (rc != STI_OK || sti_batch_last_offset(header) >= offset) {
             break;
         }
-        smm_iter_advance(&s, header);
+        seglog_iter_advance(&s, header);
     }
     *pos = s.pos;
     if (rc == STI_E_END || (rc == STI_OK && header->base_offset > offset)) {
-        smm_verify_schedule(part, view->base_offset, view->serial, s.pos);
-        rc = smm_view_data_loss(part, view,
-                                s.expected >= 0 && s.expected <= offset ? s.expected : offset,
-                                rc == STI_OK ? header->base_offset : view->end_offset, s.pos, err);
+        seglog_verify_schedule(part, view->base_offset, view->serial, s.pos);
+        rc = seglog_view_data_loss(
+            part, view, s.expected >= 0 && s.expected <= offset ? s.expected : offset,
+            rc == STI_OK ? header->base_offset : view->end_offset, s.pos, err);
     }
     return rc;
 }

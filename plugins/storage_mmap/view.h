@@ -9,9 +9,9 @@
 
 #include "storage_mmap.h"
 
-/* A snapshot of a segment. Fields without a comment are copies from struct smm_segment. */
-struct smm_view {
-    struct smm_file *file; /* a reference, or NULL */
+/* A snapshot of a segment. Fields without a comment are copies from struct seglog_segment. */
+struct seglog_view {
+    struct seglog_file *file; /* a reference, or NULL */
     int64_t base_offset;
     int64_t end_offset; /* the offset after the last published batch */
     uint64_t serial;
@@ -21,7 +21,7 @@ struct smm_view {
     int32_t last_epoch;  /* leader epoch of the segment's last batch */
     uint32_t checked_from, checked_to;
     bool active, cursor_hit, nowait;
-    bool cold; /* as in struct smm_cursor */
+    bool cold; /* as in struct seglog_cursor */
     bool unverified;
     bool keeps_index; /* more reads will follow: leave the index of the active segment open */
     bool fresh;       /* cursor_hit, and all bytes from there on have just been written */
@@ -30,8 +30,8 @@ struct smm_view {
 };
 
 /* An iterator over the batch headers of a segment. */
-struct smm_iter {
-    struct smm_walk walk;
+struct seglog_iter {
+    struct seglog_walk walk;
     uint32_t pos;     /* position of the next batch */
     uint32_t prev;    /* position of the previous batch, or `pos` */
     int64_t expected; /* the base offset that the next batch must have; -1: unknown */
@@ -39,16 +39,16 @@ struct smm_iter {
 };
 
 /* Start at position `pos`. The iterator reads nothing at or after position `limit`. */
-static inline void smm_iter_init(struct smm_iter *s, const struct smm_view *view, uint32_t pos,
-                                 uint64_t limit)
+static inline void seglog_iter_init(struct seglog_iter *s, const struct seglog_view *view,
+                                    uint32_t pos, uint64_t limit)
 {
-    smm_walk_init(&s->walk, view->file->log_fd, limit, view->nowait);
+    seglog_walk_init(&s->walk, view->file->log_fd, limit, view->nowait);
     s->pos = s->prev = pos;
     s->expected = pos == 0 ? view->base_offset : -1;
 }
 
 /* Move past the batch at s->pos, whose header is `header`. */
-static inline void smm_iter_advance(struct smm_iter *s, const struct sti_batch_header *header)
+static inline void seglog_iter_advance(struct seglog_iter *s, const struct sti_batch_header *header)
 {
     s->prev = s->pos;
     s->prev_base = header->base_offset;
@@ -57,67 +57,69 @@ static inline void smm_iter_advance(struct smm_iter *s, const struct sti_batch_h
 }
 
 /* True if the batch at s->pos has the expected base offset. */
-static inline bool smm_iter_follows(const struct smm_iter *s, const struct sti_batch_header *header)
+static inline bool seglog_iter_follows(const struct seglog_iter *s,
+                                       const struct sti_batch_header *header)
 {
     int64_t next = s->expected;
-    return smm_follows(&next, header->base_offset, sti_batch_last_offset(header));
+    return seglog_follows(&next, header->base_offset, sti_batch_last_offset(header));
 }
 
 /* The place of a corrupted batch. */
-struct smm_bad_batch {
+struct seglog_bad_batch {
     uint32_t pos;
     int64_t from; /* its first offset */
 };
 
 /* Check that `offset` is in the log, and limit *end_offset to the written end.
  * @return STI_OK, STI_E_OFFSET_OUT_OF_RANGE */
-int smm_read_bounds(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
-                    struct sti_err *err);
+int seglog_read_bounds(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
+                       struct sti_err *err);
 /* Take a view of the segment that holds `offset`. The caller drops view->file, which is NULL after
  * an error.
  * @return STI_OK, STI_E_OFFSET_OUT_OF_RANGE, STI_E_DATA_LOSS, STI_E_WOULD_BLOCK, STI_E_IO,
  * STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, STI_E_DISK_FULL */
-int smm_view_open(struct sti_storage_partition *part, int64_t offset, bool nowait,
-                  struct smm_view *view, struct sti_err *err);
+int seglog_view_open(struct sti_storage_partition *part, int64_t offset, bool nowait,
+                     struct seglog_view *view, struct sti_err *err);
 /* Return `pos`, or the end of the known corrupted range that contains it.
  * @param clip  out: the start of the next corrupted range, or the size of the segment */
-uint32_t smm_view_skip_damage(struct sti_storage_partition *part, const struct smm_view *view,
-                              uint32_t pos, uint32_t *clip);
-/* Like smm_index_floor, for both the pending entries and the file. *pos is 0 if nothing is found.
+uint32_t seglog_view_skip_damage(struct sti_storage_partition *part, const struct seglog_view *view,
+                                 uint32_t pos, uint32_t *clip);
+/* Like seglog_index_floor, for both the pending entries and the file. *pos is 0 if nothing is found.
  * @return STI_OK, STI_E_WOULD_BLOCK */
-int smm_view_floor(struct sti_storage_partition *part, struct smm_view *view, uint32_t key,
-                   bool by_pos, uint32_t *rel_offset, uint32_t *pos);
+int seglog_view_floor(struct sti_storage_partition *part, struct seglog_view *view, uint32_t key,
+                      bool by_pos, uint32_t *rel_offset, uint32_t *pos);
 /* Set *valid if an index entry points to a batch whose last offset is `rel_offset`.
  * @return STI_OK, STI_E_WOULD_BLOCK */
-int smm_view_check_entry(struct smm_walk *walk, const struct smm_view *view, uint32_t rel_offset,
-                         uint32_t pos, bool *valid);
+int seglog_view_check_entry(struct seglog_walk *walk, const struct seglog_view *view,
+                            uint32_t rel_offset, uint32_t pos, bool *valid);
 /* Use the index to find a position at or before the batch with `offset`. A wrong entry yields
  * position 0, or causes a rebuild if the segment is closed and the view may wait.
  * @return STI_OK, STI_E_WOULD_BLOCK */
-int smm_view_index_start(struct sti_storage_partition *part, struct smm_view *view,
-                         struct smm_walk *walk, int64_t offset, uint32_t *pos);
+int seglog_view_index_start(struct sti_storage_partition *part, struct seglog_view *view,
+                            struct seglog_walk *walk, int64_t offset, uint32_t *pos);
 /* Describe the corrupted offsets [from, to) in `err`. @return STI_E_DATA_LOSS */
-int smm_view_data_loss(const struct sti_storage_partition *part, const struct smm_view *view,
-                       int64_t from, int64_t to, uint32_t pos, struct sti_err *err);
+int seglog_view_data_loss(const struct sti_storage_partition *part, const struct seglog_view *view,
+                          int64_t from, int64_t to, uint32_t pos, struct sti_err *err);
 /* Find the corrupted batch when there is no valid header at s->pos. It is the previous batch if
  * that one fails its CRC, because a wrong length or offset there misleads the iterator.
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY */
-int smm_iter_find_bad(struct smm_view *view, const struct smm_iter *s, struct smm_bad_batch *out,
-                      struct sti_err *err);
+int seglog_iter_find_bad(struct seglog_view *view, const struct seglog_iter *s,
+                         struct seglog_bad_batch *out, struct sti_err *err);
 /* Move to the first valid batch after `bad`, and return its header.
  * @return STI_OK; STI_E_DATA_LOSS (there is none, or `offset` was skipped); STI_E_WOULD_BLOCK;
  * STI_E_IO; STI_E_NO_MEMORY */
-int smm_iter_skip_bad(struct sti_storage_partition *part, struct smm_view *view, struct smm_iter *s,
-                      const struct smm_bad_batch *bad, int64_t offset,
-                      struct sti_batch_header *header, struct sti_err *err);
+int seglog_iter_skip_bad(struct sti_storage_partition *part, struct seglog_view *view,
+                         struct seglog_iter *s, const struct seglog_bad_batch *bad, int64_t offset,
+                         struct sti_batch_header *header, struct sti_err *err);
 /* Read the header of the next batch, skipping corrupted ranges.
- * @return STI_OK; STI_E_END; STI_E_DATA_LOSS (as smm_iter_skip_bad); STI_E_WOULD_BLOCK; STI_E_IO;
+ * @return STI_OK; STI_E_END; STI_E_DATA_LOSS (as seglog_iter_skip_bad); STI_E_WOULD_BLOCK; STI_E_IO;
  * STI_E_NO_MEMORY */
-int smm_iter_next(struct sti_storage_partition *part, struct smm_view *view, struct smm_iter *s,
-                  int64_t offset, struct sti_batch_header *header, struct sti_err *err);
+int seglog_iter_next(struct sti_storage_partition *part, struct seglog_view *view,
+                     struct seglog_iter *s, int64_t offset, struct sti_batch_header *header,
+                     struct sti_err *err);
 /* Find the position and header of the batch that contains `offset`, which is in the view.
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
-int smm_view_locate(struct sti_storage_partition *part, struct smm_view *view, int64_t offset,
-                    uint32_t *pos, struct sti_batch_header *header, struct sti_err *err);
+int seglog_view_locate(struct sti_storage_partition *part, struct seglog_view *view, int64_t offset,
+                       uint32_t *pos, struct sti_batch_header *header, struct sti_err *err);
 
 #endif /* STORAGE_MMAP_VIEW_H */

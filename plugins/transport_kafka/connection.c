@@ -37,14 +37,14 @@ struct input {
     size_t len;
 };
 
-static struct kfk_conn *conn_of(struct net_conn *base)
+static struct kafka_conn *conn_of(struct net_conn *base)
 {
-    return STI_CONTAINER_OF(base, struct kfk_conn, base);
+    return STI_CONTAINER_OF(base, struct kafka_conn, base);
 }
 
-void kfk_conn_fail(struct kfk_conn *conn, enum kfk_close why, const char *reason)
+void kafka_conn_fail(struct kafka_conn *conn, enum kafka_close why, const char *reason)
 {
-    struct kfk_listener *listener = conn->listener;
+    struct kafka_listener *listener = conn->listener;
     if (conn->ending || conn->base.closed) {
         return;
     }
@@ -56,7 +56,7 @@ void kfk_conn_fail(struct kfk_conn *conn, enum kfk_close why, const char *reason
     net_schedule_flush(&conn->base);
 }
 
-void kfk_conn_log_drop(const struct kfk_conn *conn, const char *reason)
+void kafka_conn_log_drop(const struct kafka_conn *conn, const char *reason)
 {
     sti_log(conn->listener->host, STI_LOG_WARN, "produce_dropped",
             "a Produce request was dropped at the end of its connection: with acks=0 its records "
@@ -66,38 +66,39 @@ void kfk_conn_log_drop(const struct kfk_conn *conn, const char *reason)
 
 /* ---- pauses ---------------------------------------------------------------------------------- */
 
-static bool has_complete_frame(const struct kfk_conn *conn)
+static bool has_complete_frame(const struct kafka_conn *conn)
 {
     return conn->frame != NULL && conn->frame->funded && conn->have == conn->frame->len;
 }
 
-static bool must_wait(const struct kfk_conn *conn)
+static bool must_wait(const struct kafka_conn *conn)
 {
     int64_t active_max = conn->listener->conf->requests_per_connection_max;
     return conn->holder != NULL || conn->ending || conn->throttled_us != 0 ||
            conn->active >= (conn->session.authenticated ? active_max : 1) ||
            produce_window_is_full(&conn->window, WINDOW_BASE_BYTES) ||
            conn->unsent_bytes > UNSENT_BYTES_MAX || net_waiter_is_queued(&conn->waiter) ||
-           (conn->running > 0 && has_complete_frame(conn) && !kfk_frame_overlaps(conn->frame));
+           (conn->running > 0 && has_complete_frame(conn) && !kafka_frame_overlaps(conn->frame));
 }
 
-static bool is_paused_by_query(const struct kfk_conn *conn)
+static bool is_paused_by_query(const struct kafka_conn *conn)
 {
-    return conn->paused && conn->holder != NULL && (conn->holder->api->flags & KFK_API_QUERY) != 0;
+    return conn->paused && conn->holder != NULL &&
+           (conn->holder->api->flags & KAFKA_API_QUERY) != 0;
 }
 
 /* A producer with acks=0 may close its connection right after its last request. So the end of the
  * input closes a paused connection only if a request waits, such as a Fetch or a slow query. */
-static void pause_reading(struct kfk_conn *conn)
+static void pause_reading(struct kafka_conn *conn)
 {
     conn->paused = true;
-    bool waits = conn->holder != NULL && kfk_request_is_waiting(conn->holder);
+    bool waits = conn->holder != NULL && kafka_request_is_waiting(conn->holder);
     bool slow = is_paused_by_query(conn) &&
                 net_now_us(&conn->base) >= conn->holder->context.received_us + SLOW_QUERY_US;
     net_pause_reading(&conn->base, waits || slow);
 }
 
-void kfk_conn_update(struct kfk_conn *conn)
+void kafka_conn_update(struct kafka_conn *conn)
 {
     if (conn->base.closed || conn->reading || !conn->paused) {
         return;
@@ -112,7 +113,7 @@ void kfk_conn_update(struct kfk_conn *conn)
 }
 
 /* When a frame that has begun to arrive counts as stalled; UINT64_MAX: never. */
-static uint64_t stall_us(const struct kfk_conn *conn)
+static uint64_t stall_us(const struct kafka_conn *conn)
 {
     uint64_t timeout_us = (uint64_t)conn->listener->conf->stall_timeout_ms * 1000;
     bool arriving = (conn->frame != NULL || conn->have > 0) && !conn->paused && !conn->ending;
@@ -122,7 +123,7 @@ static uint64_t stall_us(const struct kfk_conn *conn)
 
 /* When to check the credentials of a connection that holds memory of its client, or the age of its
  * query; UINT64_MAX: never. All connections get the same time, so that one pass serves them. */
-static uint64_t recheck_us(const struct kfk_conn *conn)
+static uint64_t recheck_us(const struct kafka_conn *conn)
 {
     bool holds = conn->listener->auth && (conn->frame != NULL || conn->active > 0);
     return holds || is_paused_by_query(conn)
@@ -132,7 +133,7 @@ static uint64_t recheck_us(const struct kfk_conn *conn)
 
 /* End a connection whose credentials were revoked. It could otherwise keep the shares of its user
  * for ever, by sending or reading slowly. */
-static void recheck(struct kfk_conn *conn)
+static void recheck(struct kafka_conn *conn)
 {
     struct net_conn *base = &conn->base;
     struct sti_err err = {0};
@@ -140,10 +141,10 @@ static void recheck(struct kfk_conn *conn)
         return;
     }
     conn->checked_us = net_now_us(base);
-    if (kfk_session_recheck(&conn->session, &err) == STI_OK) {
+    if (kafka_session_recheck(&conn->session, &err) == STI_OK) {
         return;
     }
-    kfk_conn_fail(conn, KFK_CLOSE_UNAUTHENTICATED, err.msg);
+    kafka_conn_fail(conn, KAFKA_CLOSE_UNAUTHENTICATED, err.msg);
     if (base->draining) {
         net_conn_close(base);
     } else {
@@ -151,9 +152,9 @@ static void recheck(struct kfk_conn *conn)
     }
 }
 
-uint64_t kfk_conn_check_idle(struct kfk_conn *conn)
+uint64_t kafka_conn_check_idle(struct kafka_conn *conn)
 {
-    const struct kfk_session *session = &conn->session;
+    const struct kafka_session *session = &conn->session;
     if (conn->active > 0 || conn->base.closed) {
         return UINT64_MAX;
     }
@@ -167,21 +168,21 @@ uint64_t kfk_conn_check_idle(struct kfk_conn *conn)
 
 static uint64_t on_check(struct net_conn *base)
 {
-    struct kfk_conn *conn = conn_of(base);
+    struct kafka_conn *conn = conn_of(base);
     if (conn->throttled_us != 0 && net_now_us(base) >= conn->throttled_us) {
         conn->throttled_us = 0;
-        kfk_conn_update(conn);
+        kafka_conn_update(conn);
     } else if (is_paused_by_query(conn) && !base->close_on_eof) {
         pause_reading(conn);
     }
     if (net_now_us(base) >= stall_us(conn)) {
-        kfk_conn_fail(conn, KFK_CLOSE_STALLED, "the rest of a request did not arrive in time");
+        kafka_conn_fail(conn, KAFKA_CLOSE_STALLED, "the rest of a request did not arrive in time");
     }
     if (recheck_us(conn) != UINT64_MAX) {
         recheck(conn);
     }
 
-    uint64_t idle_us = kfk_conn_check_idle(conn);
+    uint64_t idle_us = kafka_conn_check_idle(conn);
     uint64_t due_us = MIN(stall_us(conn), recheck_us(conn));
     due_us = MIN(due_us, idle_us);
     return conn->throttled_us != 0 ? MIN(conn->throttled_us, due_us) : due_us;
@@ -191,12 +192,12 @@ static uint64_t on_check(struct net_conn *base)
 
 static void on_funded(struct net_waiter *waiter)
 {
-    kfk_conn_update(STI_CONTAINER_OF(waiter, struct kfk_conn, waiter));
+    kafka_conn_update(STI_CONTAINER_OF(waiter, struct kafka_conn, waiter));
 }
 
 /* Create a buffer that is charged in full, unless a limit that is not in `ignore` prevents that.
  * @return NULL if memory has run out */
-static struct net_buffer *buffer_new(struct kfk_conn *conn, size_t len, unsigned ignore)
+static struct net_buffer *buffer_new(struct kafka_conn *conn, size_t len, unsigned ignore)
 {
     struct pool_account *account = conn->session.account;
     uint64_t bytes = sizeof(struct net_buffer) + len;
@@ -211,15 +212,15 @@ static struct net_buffer *buffer_new(struct kfk_conn *conn, size_t len, unsigned
 }
 
 /* The first bytes of other protocols read as the size of a very large frame. */
-static const char *why_too_large(const struct kfk_conn *conn)
+static const char *why_too_large(const struct kafka_conn *conn)
 {
     if (memcmp(conn->size, "\x16\x03", 2) == 0) {
         return "the client uses TLS, but this port does not";
     }
-    if (memcmp(conn->size, "PRI ", KFK_SIZE_BYTES) == 0) {
+    if (memcmp(conn->size, "PRI ", KAFKA_SIZE_BYTES) == 0) {
         return "the client uses gRPC, but this port is for Kafka clients";
     }
-    if (memcmp(conn->size, "GET ", KFK_SIZE_BYTES) == 0) {
+    if (memcmp(conn->size, "GET ", KAFKA_SIZE_BYTES) == 0) {
         return "the client uses HTTP, but this port is for Kafka clients";
     }
     return "a request exceeds max_message_bytes, or the client uses another protocol";
@@ -227,44 +228,46 @@ static const char *why_too_large(const struct kfk_conn *conn)
 
 /* Check the size of a frame, and get its buffer. A login never waits for memory, so clients without
  * credentials cannot keep users out by holding it. The limit on connections bounds these buffers. */
-static void frame_begin(struct kfk_conn *conn)
+static void frame_begin(struct kafka_conn *conn)
 {
-    struct kfk_session *session = &conn->session;
+    struct kafka_session *session = &conn->session;
     uint32_t len = load_be32(conn->size);
     conn->have = 0;
     if (len > conn->listener->conf->max_message_bytes) {
-        kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE, why_too_large(conn));
+        kafka_conn_fail(conn, KAFKA_CLOSE_TOO_LARGE, why_too_large(conn));
         return;
     }
-    uint64_t part = kfk_request_part(conn->listener);
+    uint64_t part = kafka_request_part(conn->listener);
     if (part > 0 && len > part) {
-        kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE, "a request exceeds a quarter of memory_bytes_max");
+        kafka_conn_fail(conn, KAFKA_CLOSE_TOO_LARGE,
+                        "a request exceeds a quarter of memory_bytes_max");
         return;
     }
-    if (len > KFK_PUBLIC_BYTES_MAX && (!session->authenticated || session->exchanging) &&
-        kfk_session_check(session, "request", NULL) != STI_OK) {
-        kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE, "a request before authentication exceeds 64 KiB");
+    if (len > KAFKA_PUBLIC_BYTES_MAX && (!session->authenticated || session->exchanging) &&
+        kafka_session_check(session, "request", NULL) != STI_OK) {
+        kafka_conn_fail(conn, KAFKA_CLOSE_TOO_LARGE,
+                        "a request before authentication exceeds 64 KiB");
         return;
     }
 
     bool login = !session->authenticated && len <= LOGIN_BYTES_MAX;
     if (!login && !session->authenticated && pool_is_tight(session->account)) {
         /* An anonymous client that the node admits need not wait behind the others. */
-        (void)kfk_session_check(session, "request", NULL);
+        (void)kafka_session_check(session, "request", NULL);
     }
 
     bool skips_queue = login || len <= SMALL_FRAME_BYTES;
     conn->frame = skips_queue ? buffer_new(conn, len, login ? ~0u : 0)
                               : net_buffer_new(&conn->base, session->account, len, 0);
     if (conn->frame == NULL) {
-        kfk_conn_fail(conn, KFK_CLOSE_FAILED, "out of memory");
+        kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, "out of memory");
     } else {
         (void)net_buffer_fund(conn->frame, &conn->waiter, on_funded);
     }
 }
 
 /* Move input into frames, and start their requests while *frames_left allows it. */
-static void consume(struct kfk_conn *conn, struct input *input, unsigned *frames_left)
+static void consume(struct kafka_conn *conn, struct input *input, unsigned *frames_left)
 {
     while (*frames_left > 0 && !must_wait(conn)) {
         struct net_buffer *frame = conn->frame;
@@ -272,36 +275,36 @@ static void consume(struct kfk_conn *conn, struct input *input, unsigned *frames
             conn->frame = NULL;
             conn->have = 0;
             --*frames_left;
-            kfk_request_begin(conn, frame);
+            kafka_request_begin(conn, frame);
             continue;
         }
         if (input->len == 0) {
             return;
         }
-        size_t len = MIN(input->len, (frame != NULL ? frame->len : KFK_SIZE_BYTES) - conn->have);
+        size_t len = MIN(input->len, (frame != NULL ? frame->len : KAFKA_SIZE_BYTES) - conn->have);
         memcpy((frame != NULL ? frame->data : conn->size) + conn->have, input->data, len);
         conn->have += len;
         input->data += len;
         input->len -= len;
-        if (frame == NULL && conn->have == KFK_SIZE_BYTES) {
+        if (frame == NULL && conn->have == KAFKA_SIZE_BYTES) {
             frame_begin(conn);
         }
     }
 }
 
 /* Keep input that cannot be used now. It is already in memory, so no limit applies. */
-static void keep_rest(struct kfk_conn *conn, struct input input)
+static void keep_rest(struct kafka_conn *conn, struct input input)
 {
     conn->rest = buffer_new(conn, input.len, ~0u);
     conn->rest_pos = 0;
     if (conn->rest == NULL) {
-        kfk_conn_fail(conn, KFK_CLOSE_FAILED, "out of memory");
+        kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, "out of memory");
     } else {
         memcpy(conn->rest->data, input.data, input.len);
     }
 }
 
-static void consume_rest(struct kfk_conn *conn, unsigned *frames_left)
+static void consume_rest(struct kafka_conn *conn, unsigned *frames_left)
 {
     struct net_buffer *rest = conn->rest;
     struct input input = {rest->data + conn->rest_pos, rest->len - conn->rest_pos};
@@ -315,15 +318,15 @@ static void consume_rest(struct kfk_conn *conn, unsigned *frames_left)
 
 /* Read once, and consume what has arrived.
  * @return 1 if the socket may have more; 0 if not; -1 if the connection has ended */
-static int read_once(struct kfk_conn *conn, unsigned *frames_left)
+static int read_once(struct kafka_conn *conn, unsigned *frames_left)
 {
     struct net_buffer *frame = conn->frame;
     size_t missing = frame != NULL ? frame->len - conn->have : 0;
     bool reads_ahead = conn->session.authenticated && !pool_is_tight(conn->session.account) &&
-                       (frame == NULL || frame->len <= KFK_READ_BYTES);
-    uint8_t *area = conn->listener->read_areas + (size_t)conn->base.loop_index * KFK_READ_BYTES;
+                       (frame == NULL || frame->len <= KAFKA_READ_BYTES);
+    uint8_t *area = conn->listener->read_areas + (size_t)conn->base.loop_index * KAFKA_READ_BYTES;
     struct iovec iov[2] = {{frame != NULL ? frame->data + conn->have : NULL, missing},
-                           {area, reads_ahead ? KFK_READ_BYTES : SHORT_READ_BYTES}};
+                           {area, reads_ahead ? KAFKA_READ_BYTES : SHORT_READ_BYTES}};
     ssize_t got = missing > 0 ? net_read(&conn->base, iov, 2) : net_read(&conn->base, iov + 1, 1);
     if (got <= 0) {
         return (int)got;
@@ -340,7 +343,7 @@ static int read_once(struct kfk_conn *conn, unsigned *frames_left)
 }
 
 /* True if there is input that epoll does not report. */
-static bool has_input(const struct kfk_conn *conn)
+static bool has_input(const struct kafka_conn *conn)
 {
     return conn->rest != NULL || has_complete_frame(conn) || net_read_pending(&conn->base);
 }
@@ -348,7 +351,7 @@ static bool has_input(const struct kfk_conn *conn)
 /* A turn that continues with earlier input does not read from the socket. */
 static bool on_read(struct net_conn *base)
 {
-    struct kfk_conn *conn = conn_of(base);
+    struct kafka_conn *conn = conn_of(base);
     unsigned frames_left = FRAMES_PER_TURN;
     bool waited = must_wait(conn);
     int more = has_input(conn) ? 0 : 1;
@@ -369,7 +372,7 @@ static bool on_read(struct net_conn *base)
     }
     if (waited || has_input(conn) || net_waiter_is_queued(&conn->waiter)) {
         pause_reading(conn);
-        kfk_conn_update(conn); /* resumes at once if only the turn is over */
+        kafka_conn_update(conn); /* resumes at once if only the turn is over */
     }
     net_check_at(base, MIN(stall_us(conn), recheck_us(conn)));
     return true;
@@ -380,13 +383,13 @@ static bool on_read(struct net_conn *base)
 static void on_sent(struct net_mark *mark, bool sent)
 {
     (void)sent;
-    kfk_request_free(STI_CONTAINER_OF(mark, struct kfk_request, mark));
+    kafka_request_free(STI_CONTAINER_OF(mark, struct kafka_request, mark));
 }
 
 static enum net_fill on_fill(struct net_conn *base)
 {
-    struct kfk_conn *conn = conn_of(base);
-    LIST_FOR_EACH_SAFE (request, &conn->queue, struct kfk_request, node) {
+    struct kafka_conn *conn = conn_of(base);
+    LIST_FOR_EACH_SAFE (request, &conn->queue, struct kafka_request, node) {
         if (conn->finished || !request->ended) {
             break;
         }
@@ -408,7 +411,7 @@ static enum net_fill on_fill(struct net_conn *base)
 
 /* ---- open and close -------------------------------------------------------------------------- */
 
-static void find_local_host(struct kfk_conn *conn)
+static void find_local_host(struct kafka_conn *conn)
 {
     union {
         struct sockaddr any;
@@ -433,7 +436,7 @@ static void find_local_host(struct kfk_conn *conn)
 /* The protocol has no message that refuses a connection, so a refused one is just closed. */
 static bool on_open(struct net_conn *base)
 {
-    struct kfk_conn *conn = conn_of(base);
+    struct kafka_conn *conn = conn_of(base);
     pthread_mutexattr_t attr;
     if (base->refusal != NULL || base->lacks_tls) {
         return false;
@@ -449,14 +452,14 @@ static bool on_open(struct net_conn *base)
     if (conn->listener->advertise_local) {
         find_local_host(conn);
     }
-    return kfk_session_init(&conn->session, conn->listener, base);
+    return kafka_session_init(&conn->session, conn->listener, base);
 }
 
-void kfk_conn_leave(struct kfk_conn *conn)
+void kafka_conn_leave(struct kafka_conn *conn)
 {
     if (atomic_fetch_sub_explicit(&conn->users, 1, memory_order_acq_rel) == 1) {
         struct sti_work *work = conn->listener->work;
-        kfk_session_fini(&conn->session);
+        kafka_session_fini(&conn->session);
         pthread_mutex_destroy(&conn->cancel_mu);
         net_conn_unref(&conn->base);
         sti_work_end(work);
@@ -465,21 +468,21 @@ void kfk_conn_leave(struct kfk_conn *conn)
 
 static void on_drain(struct net_conn *base)
 {
-    struct kfk_conn *conn = conn_of(base);
+    struct kafka_conn *conn = conn_of(base);
     conn->ending = true;
-    LIST_FOR_EACH (request, &conn->queue, struct kfk_request, node) {
-        kfk_request_cancel(request);
+    LIST_FOR_EACH (request, &conn->queue, struct kafka_request, node) {
+        kafka_request_cancel(request);
     }
 }
 
 static bool is_produce_at(const struct net_buffer *input, uint64_t pos)
 {
     return input != NULL && pos + sizeof(int16_t) <= input->len &&
-           load_be16(input->data + pos) == kfk_schema_produce.key;
+           load_be16(input->data + pos) == kafka_schema_produce.key;
 }
 
 /* True if the input that waits in conn->rest has the start of a Produce request. */
-static bool rest_has_produce(const struct kfk_conn *conn)
+static bool rest_has_produce(const struct kafka_conn *conn)
 {
     const struct net_buffer *rest = conn->rest;
     uint64_t pos = conn->rest_pos;
@@ -489,9 +492,9 @@ static bool rest_has_produce(const struct kfk_conn *conn)
         }
         pos += conn->frame->len - conn->have;
     }
-    for (; rest != NULL && pos + KFK_SIZE_BYTES <= rest->len;
-         pos += KFK_SIZE_BYTES + (uint64_t)load_be32(rest->data + pos)) {
-        if (is_produce_at(rest, pos + KFK_SIZE_BYTES)) {
+    for (; rest != NULL && pos + KAFKA_SIZE_BYTES <= rest->len;
+         pos += KAFKA_SIZE_BYTES + (uint64_t)load_be32(rest->data + pos)) {
+        if (is_produce_at(rest, pos + KAFKA_SIZE_BYTES)) {
             return true;
         }
     }
@@ -500,13 +503,13 @@ static bool rest_has_produce(const struct kfk_conn *conn)
 
 static void on_closed(struct net_conn *base)
 {
-    struct kfk_conn *conn = conn_of(base);
+    struct kafka_conn *conn = conn_of(base);
     if (conn->listener == NULL) {
         return;
     }
     net_waiter_cancel(&conn->waiter);
-    if ((has_complete_frame(conn) && kfk_frame_overlaps(conn->frame)) || rest_has_produce(conn)) {
-        kfk_conn_log_drop(conn, "it had not begun when the connection closed");
+    if ((has_complete_frame(conn) && kafka_frame_overlaps(conn->frame)) || rest_has_produce(conn)) {
+        kafka_conn_log_drop(conn, "it had not begun when the connection closed");
     }
     if (conn->frame != NULL) {
         net_buffer_free(conn->frame);
@@ -514,21 +517,21 @@ static void on_closed(struct net_conn *base)
     if (conn->rest != NULL) {
         net_buffer_free(conn->rest);
     }
-    LIST_FOR_EACH_SAFE (request, &conn->queue, struct kfk_request, node) {
+    LIST_FOR_EACH_SAFE (request, &conn->queue, struct kafka_request, node) {
         list_remove(&request->node);
         if (request->ended) {
-            kfk_request_free(request);
+            kafka_request_free(request);
         } else {
-            kfk_request_cancel(request); /* it is freed when its handler ends */
+            kafka_request_cancel(request); /* it is freed when its handler ends */
         }
     }
-    kfk_conn_leave(conn);
+    kafka_conn_leave(conn);
 }
 
-const struct net_protocol kfk_protocol = {.conn_size = sizeof(struct kfk_conn),
-                                          .open = on_open,
-                                          .read = on_read,
-                                          .fill = on_fill,
-                                          .drain = on_drain,
-                                          .closed = on_closed,
-                                          .check = on_check};
+const struct net_protocol kafka_protocol = {.conn_size = sizeof(struct kafka_conn),
+                                            .open = on_open,
+                                            .read = on_read,
+                                            .fill = on_fill,
+                                            .drain = on_drain,
+                                            .closed = on_closed,
+                                            .check = on_check};

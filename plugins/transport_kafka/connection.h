@@ -9,15 +9,15 @@
 #include "request.h"
 
 enum {
-    KFK_SIZE_BYTES = 4,       /* the size in front of each frame */
-    KFK_READ_BYTES = 64 << 10 /* the most that is read beyond the current frame */
+    KAFKA_SIZE_BYTES = 4,       /* the size in front of each frame */
+    KAFKA_READ_BYTES = 64 << 10 /* the most that is read beyond the current frame */
 };
 
 /* Only the loop uses these fields, unless a comment says otherwise. */
-struct kfk_conn {
+struct kafka_conn {
     struct net_conn base; /* first */
-    struct kfk_listener *listener;
-    struct kfk_session session;
+    struct kafka_listener *listener;
+    struct kafka_session session;
     char local_host[INET6_ADDRSTRLEN]; /* constant; "" unless listener->advertise_local */
     atomic_uint users;                 /* any thread: the requests, and the loop until `closed` */
     /* Any thread. Keeps a handler from ending while its `cancel` runs. It is recursive, because
@@ -25,7 +25,7 @@ struct kfk_conn {
     pthread_mutex_t cancel_mu;
 
     /* input */
-    uint8_t size[KFK_SIZE_BYTES];
+    uint8_t size[KAFKA_SIZE_BYTES];
     struct net_buffer *frame; /* the frame that is arriving; NULL until its size has arrived */
     size_t have;              /* bytes received of `size` or of `frame` */
     struct net_waiter waiter; /* for the memory of `frame` */
@@ -38,44 +38,44 @@ struct kfk_conn {
     uint64_t checked_us;   /* the last check of the credentials */
 
     /* requests */
-    struct list queue;          /* those that are not completely in the output, in order */
-    struct kfk_request *holder; /* the request that the next one waits for, or NULL */
-    uint32_t running;           /* requests whose handlers have not ended */
-    uint32_t active;            /* those, and requests whose responses have not been sent */
+    struct list queue;            /* those that are not completely in the output, in order */
+    struct kafka_request *holder; /* the request that the next one waits for, or NULL */
+    uint32_t running;             /* requests whose handlers have not ended */
+    uint32_t active;              /* those, and requests whose responses have not been sent */
     uint64_t unsent_bytes;
     struct produce_window window; /* of the running requests */
     bool finished;                /* the last response is in the output */
 };
 
-extern const struct net_protocol kfk_protocol;
+extern const struct net_protocol kafka_protocol;
 
 /* ---- connection.c */
 
 /* Read no further request, and close after the responses to the earlier ones. */
-void kfk_conn_fail(struct kfk_conn *conn, enum kfk_close why, const char *reason);
+void kafka_conn_fail(struct kafka_conn *conn, enum kafka_close why, const char *reason);
 /* A request has made progress: continue reading, if that is possible now. */
-void kfk_conn_update(struct kfk_conn *conn);
+void kafka_conn_update(struct kafka_conn *conn);
 /* Mark a connection without requests as idle, unless it may hold locks of a queue, which a close would
  * end. @return the time at which to call this again, or UINT64_MAX */
-uint64_t kfk_conn_check_idle(struct kfk_conn *conn);
+uint64_t kafka_conn_check_idle(struct kafka_conn *conn);
 /* Drop one of conn->users. @thread any */
-void kfk_conn_leave(struct kfk_conn *conn);
+void kafka_conn_leave(struct kafka_conn *conn);
 
 /* ---- request.c */
 
 /* The most bytes of memory_bytes_max that one frame, or one arena, may take; 0: no limit. */
-uint64_t kfk_request_part(const struct kfk_listener *listener);
+uint64_t kafka_request_part(const struct kafka_listener *listener);
 /* True if the frame has a request that may start while earlier ones run. */
-bool kfk_frame_overlaps(const struct net_buffer *frame);
+bool kafka_frame_overlaps(const struct net_buffer *frame);
 /* Take over a complete frame, and start its request. */
-void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame);
+void kafka_request_begin(struct kafka_conn *conn, struct net_buffer *frame);
 /* True if the request waits for something that only its client needs. */
-bool kfk_request_is_waiting(const struct kfk_request *request);
+bool kafka_request_is_waiting(const struct kafka_request *request);
 /* The connection drains or has closed: make the request end soon. */
-void kfk_request_cancel(struct kfk_request *request);
+void kafka_request_cancel(struct kafka_request *request);
 /* Log that a Produce request of a connection that ends may not be stored. */
-void kfk_conn_log_drop(const struct kfk_conn *conn, const char *reason);
+void kafka_conn_log_drop(const struct kafka_conn *conn, const char *reason);
 /* Free a request that has ended and is not in the queue. */
-void kfk_request_free(struct kfk_request *request);
+void kafka_request_free(struct kafka_request *request);
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_CONNECTION_H */

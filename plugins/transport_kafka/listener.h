@@ -12,12 +12,12 @@
 #include "streamit/metrics.h"
 
 enum {
-    KFK_HOST_SIZE = 256, /* bytes for a host name, with the terminating zero */
-    KFK_API_KEYS = 128   /* above the key of every API that is served */
+    KAFKA_HOST_SIZE = 256, /* bytes for a host name, with the terminating zero */
+    KAFKA_API_KEYS = 128   /* above the key of every API that is served */
 };
 
 /* The options; plugin.c has their rows. */
-struct kfk_conf {
+struct kafka_conf {
     const char *host, *advertised_host;
     int64_t port, advertised_port;
     int64_t poller_threads, gather_us;
@@ -30,42 +30,42 @@ struct kfk_conf {
 };
 
 /* Why the node has closed or refused a connection. */
-enum kfk_close {
-    KFK_CLOSE_MALFORMED,
-    KFK_CLOSE_TOO_LARGE,
-    KFK_CLOSE_UNSUPPORTED,
-    KFK_CLOSE_UNAUTHENTICATED,
-    KFK_CLOSE_FAILED, /* the failure of a request could not be reported in a response */
-    KFK_CLOSE_STALLED,
-    KFK_CLOSE_EVICTED,
-    KFK_CLOSE_CONNECTIONS,
-    KFK_CLOSE_ADDRESS,
-    KFK_CLOSE_REASONS
+enum kafka_close {
+    KAFKA_CLOSE_MALFORMED,
+    KAFKA_CLOSE_TOO_LARGE,
+    KAFKA_CLOSE_UNSUPPORTED,
+    KAFKA_CLOSE_UNAUTHENTICATED,
+    KAFKA_CLOSE_FAILED, /* the failure of a request could not be reported in a response */
+    KAFKA_CLOSE_STALLED,
+    KAFKA_CLOSE_EVICTED,
+    KAFKA_CLOSE_CONNECTIONS,
+    KAFKA_CLOSE_ADDRESS,
+    KAFKA_CLOSE_REASONS
 };
 
 /* The metrics of one API. Any loop may create them; `requests` is set last. */
-struct kfk_api_metrics {
+struct kafka_api_metrics {
     struct sti_metric *_Atomic requests, *_Atomic received_bytes, *_Atomic sent_bytes;
     struct sti_histogram *_Atomic duration_us;
 };
 
-struct kfk_metrics {
-    struct kfk_api_metrics apis[KFK_API_KEYS];
-    struct sti_metric *connections, *in_flight, *closed[KFK_CLOSE_REASONS];
+struct kafka_metrics {
+    struct kafka_api_metrics apis[KAFKA_API_KEYS];
+    struct sti_metric *connections, *in_flight, *closed[KAFKA_CLOSE_REASONS];
     struct sti_collector collector;
     struct net_stats reported; /* what `closed` already has of the counters of the loops */
 };
 
-enum { KFK_ORPHAN_SLOTS = 2048 };
+enum { KAFKA_ORPHAN_SLOTS = 2048 };
 
 /* A handler may read the fields up to `advertised_port`. They are constant while the loops run. */
-struct kfk_listener {
+struct kafka_listener {
     const struct sti_host *host;
-    const struct kfk_conf *conf;
+    const struct kafka_conf *conf;
     struct sti_binding broker;
     bool auth;  /* the node has an auth plugin */
     bool oauth; /* it has one with STI_AUTH_OAUTH */
-    char advertised_host[KFK_HOST_SIZE];
+    char advertised_host[KAFKA_HOST_SIZE];
     atomic_int advertised_port; /* 0: it does not listen yet */
 
     bool advertise_local;     /* advertise the address that the client has connected to */
@@ -74,26 +74,27 @@ struct kfk_listener {
     struct tls *tls;
     struct net *net;
     uint32_t loops;
-    uint8_t *read_areas;     /* KFK_READ_BYTES for each loop */
+    uint8_t *read_areas;     /* KAFKA_READ_BYTES for each loop */
     struct sti_work *work;   /* the connections that are open or have requests left */
-    struct fair_queue turns; /* for kfk_offload */
-    _Atomic uint64_t orphan_owners[KFK_ORPHAN_SLOTS]; /* see client_key_slot */
-    atomic_uint orphans[KFK_ORPHAN_SLOTS];            /* requests of closed connections */
+    struct fair_queue turns; /* for kafka_offload */
+    _Atomic uint64_t orphan_owners[KAFKA_ORPHAN_SLOTS]; /* see client_key_slot */
+    atomic_uint orphans[KAFKA_ORPHAN_SLOTS];            /* requests of closed connections */
     struct net_named_pool unread;
     struct net_memory memory;
     struct resource_pool fetch_sessions;
     char fetch_session_option[NET_OPTION_NAME_SIZE];
-    struct kfk_metrics metrics;
+    struct kafka_metrics metrics;
 };
 
 /* ---- metrics.c */
 
 /* Create the metrics. Call this before the loops start. */
-void kfk_metrics_init(struct kfk_listener *listener);
+void kafka_metrics_init(struct kafka_listener *listener);
 /* The metrics of an API. They are created on first use, because most APIs are rare. */
-struct kfk_api_metrics *kfk_metrics_of(struct kfk_listener *listener, const struct kfk_schema *api);
+struct kafka_api_metrics *kafka_metrics_of(struct kafka_listener *listener,
+                                           const struct kafka_schema *api);
 /* Start and end the reports of connections, memory and unread bytes. */
-void kfk_metrics_publish(struct kfk_listener *listener);
-void kfk_metrics_unpublish(struct kfk_listener *listener);
+void kafka_metrics_publish(struct kafka_listener *listener);
+void kafka_metrics_unpublish(struct kafka_listener *listener);
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_LISTENER_H */

@@ -5,10 +5,11 @@
 
 enum { LABELS_SIZE = 256 };
 
-struct kfk_api_metrics *kfk_metrics_of(struct kfk_listener *listener, const struct kfk_schema *api)
+struct kafka_api_metrics *kafka_metrics_of(struct kafka_listener *listener,
+                                           const struct kafka_schema *api)
 {
     const struct sti_host *host = listener->host;
-    struct kfk_api_metrics *metrics = &listener->metrics.apis[api->key];
+    struct kafka_api_metrics *metrics = &listener->metrics.apis[api->key];
     char labels[LABELS_SIZE];
     if (metrics->requests != NULL) {
         return metrics;
@@ -28,24 +29,24 @@ struct kfk_api_metrics *kfk_metrics_of(struct kfk_listener *listener, const stru
     return metrics;
 }
 
-void kfk_metrics_init(struct kfk_listener *listener)
+void kafka_metrics_init(struct kafka_listener *listener)
 {
-    static const char *const reasons[KFK_CLOSE_REASONS] = {
-        [KFK_CLOSE_MALFORMED] = "malformed",
-        [KFK_CLOSE_TOO_LARGE] = "too_large",
-        [KFK_CLOSE_UNSUPPORTED] = "unsupported",
-        [KFK_CLOSE_UNAUTHENTICATED] = "unauthenticated",
-        [KFK_CLOSE_FAILED] = "failed",
-        [KFK_CLOSE_STALLED] = "stalled",
-        [KFK_CLOSE_EVICTED] = "evicted",
-        [KFK_CLOSE_CONNECTIONS] = "connections_max",
-        [KFK_CLOSE_ADDRESS] = "connections_per_address_max"};
+    static const char *const reasons[KAFKA_CLOSE_REASONS] = {
+        [KAFKA_CLOSE_MALFORMED] = "malformed",
+        [KAFKA_CLOSE_TOO_LARGE] = "too_large",
+        [KAFKA_CLOSE_UNSUPPORTED] = "unsupported",
+        [KAFKA_CLOSE_UNAUTHENTICATED] = "unauthenticated",
+        [KAFKA_CLOSE_FAILED] = "failed",
+        [KAFKA_CLOSE_STALLED] = "stalled",
+        [KAFKA_CLOSE_EVICTED] = "evicted",
+        [KAFKA_CLOSE_CONNECTIONS] = "connections_max",
+        [KAFKA_CLOSE_ADDRESS] = "connections_per_address_max"};
     const struct sti_host *host = listener->host;
-    struct kfk_metrics *metrics = &listener->metrics;
+    struct kafka_metrics *metrics = &listener->metrics;
     char labels[LABELS_SIZE];
-    (void)kfk_metrics_of(listener, &kfk_schema_produce);
-    (void)kfk_metrics_of(listener, &kfk_schema_fetch);
-    for (int i = 0; i < KFK_CLOSE_REASONS; i++) {
+    (void)kafka_metrics_of(listener, &kafka_schema_produce);
+    (void)kafka_metrics_of(listener, &kafka_schema_fetch);
+    for (int i = 0; i < KAFKA_CLOSE_REASONS; i++) {
         (void)snprintf(labels, sizeof labels, "listener=\"%s\",reason=\"%s\"", host->instance,
                        reasons[i]);
         metrics->closed[i] = host->metric(
@@ -63,23 +64,23 @@ void kfk_metrics_init(struct kfk_listener *listener)
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
-    struct kfk_listener *listener =
-        STI_CONTAINER_OF(collector, struct kfk_listener, metrics.collector);
+    struct kafka_listener *listener =
+        STI_CONTAINER_OF(collector, struct kafka_listener, metrics.collector);
     struct sti_metric **closed = listener->metrics.closed;
     struct net_stats now, *before = &listener->metrics.reported;
     (void)visitor;
     (void)arg;
     net_stats(listener->net, &now);
     sti_metric_set(listener->metrics.connections, now.connections);
-    sti_metric_add(closed[KFK_CLOSE_STALLED], now.stalled_total - before->stalled_total);
-    sti_metric_add(closed[KFK_CLOSE_EVICTED], now.evicted_total - before->evicted_total);
-    sti_metric_add(closed[KFK_CLOSE_CONNECTIONS], now.refused_total - before->refused_total);
-    sti_metric_add(closed[KFK_CLOSE_ADDRESS],
+    sti_metric_add(closed[KAFKA_CLOSE_STALLED], now.stalled_total - before->stalled_total);
+    sti_metric_add(closed[KAFKA_CLOSE_EVICTED], now.evicted_total - before->evicted_total);
+    sti_metric_add(closed[KAFKA_CLOSE_CONNECTIONS], now.refused_total - before->refused_total);
+    sti_metric_add(closed[KAFKA_CLOSE_ADDRESS],
                    now.refused_address_total - before->refused_address_total);
     *before = now;
 }
 
-void kfk_metrics_publish(struct kfk_listener *listener)
+void kafka_metrics_publish(struct kafka_listener *listener)
 {
     const struct sti_host *host = listener->host;
     listener->published = true;
@@ -90,7 +91,7 @@ void kfk_metrics_publish(struct kfk_listener *listener)
     pool_publish(&listener->unread.pool, host);
 }
 
-void kfk_metrics_unpublish(struct kfk_listener *listener)
+void kafka_metrics_unpublish(struct kafka_listener *listener)
 {
     const struct sti_host *host = listener->host;
     if (!listener->published) {

@@ -11,7 +11,7 @@
 
 static void destroy(void *self)
 {
-    struct kfk_listener *listener = self;
+    struct kafka_listener *listener = self;
     net_free(listener->net);
     tls_free(listener->tls);
     net_memory_fini(&listener->memory);
@@ -32,7 +32,7 @@ static bool is_reachable(const char *host)
            strcmp(host, "::") != 0 && strcmp(host, "[::]") != 0;
 }
 
-static void fetch_sessions_init(struct kfk_listener *listener)
+static void fetch_sessions_init(struct kafka_listener *listener)
 {
     const struct sti_host *host = listener->host;
     (void)snprintf(listener->fetch_session_option, NET_OPTION_NAME_SIZE,
@@ -48,7 +48,7 @@ static void fetch_sessions_init(struct kfk_listener *listener)
 static int create(const struct sti_host *host, const void *options, void **self,
                   struct sti_err *err)
 {
-    const struct kfk_conf *conf = options;
+    const struct kafka_conf *conf = options;
     *self = NULL;
     if (conf->advertised_host != NULL && !is_reachable(conf->advertised_host)) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -56,7 +56,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
                            "connect to, without a protocol; the port belongs in advertised_port",
                            conf->advertised_host);
     }
-    struct kfk_listener *listener = calloc(1, sizeof *listener);
+    struct kafka_listener *listener = calloc(1, sizeof *listener);
     if (listener == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
     }
@@ -68,7 +68,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     fetch_sessions_init(listener);
     listener->work = sti_work_new();
     listener->loops = cores_poller_threads(conf->poller_threads);
-    listener->read_areas = malloc((size_t)listener->loops * KFK_READ_BYTES);
+    listener->read_areas = malloc((size_t)listener->loops * KAFKA_READ_BYTES);
     int rc = listener->work != NULL && listener->read_areas != NULL
                  ? tls_new(host, &conf->tls, TLS_PORT_KAFKA, &listener->tls, err)
                  : sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
@@ -82,12 +82,12 @@ static int create(const struct sti_host *host, const void *options, void **self,
 
 static uint32_t offers(void *self)
 {
-    return net_listener_offers(&((struct kfk_listener *)self)->conf->tls);
+    return net_listener_offers(&((struct kafka_listener *)self)->conf->tls);
 }
 
 static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
 {
-    struct kfk_listener *listener = self;
+    struct kafka_listener *listener = self;
     out->port = atomic_load(&listener->advertised_port);
     bool dialed = out->port != 0 && listener->advertise_local &&
                   listener->broker.vtable->minor >= STI_BROKER_MINOR_DIALED;
@@ -99,14 +99,14 @@ static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
 
 static void on_auth(void *arg, const struct sti_binding *binding)
 {
-    struct kfk_listener *listener = arg;
+    struct kafka_listener *listener = arg;
     listener->auth = true;
     listener->oauth |= (binding->vtable->caps & STI_AUTH_OAUTH) != 0;
 }
 
-static int listen_for_clients(struct kfk_listener *listener, int *port, struct sti_err *err)
+static int listen_for_clients(struct kafka_listener *listener, int *port, struct sti_err *err)
 {
-    const struct kfk_conf *conf = listener->conf;
+    const struct kafka_conf *conf = listener->conf;
     struct net_conf net = {
         .thread_name = "kafka",
         .loops = listener->loops,
@@ -121,23 +121,23 @@ static int listen_for_clients(struct kfk_listener *listener, int *port, struct s
         .handshake_ms = (uint32_t)conf->stall_timeout_ms,
         .tls = listener->tls};
     net_listener_limit(listener->host, conf->connections_max, &net);
-    int rc = net_new(listener->host, &net, &kfk_protocol, listener, &listener->net, err);
+    int rc = net_new(listener->host, &net, &kafka_protocol, listener, &listener->net, err);
     return rc == STI_OK ? net_listen(listener->net, conf->host, port, err) : rc;
 }
 
 static int start(void *self, struct sti_err *err)
 {
-    struct kfk_listener *listener = self;
+    struct kafka_listener *listener = self;
     const struct sti_host *host = listener->host;
-    const struct kfk_conf *conf = listener->conf;
-    char address[KFK_HOST_SIZE + 16];
+    const struct kafka_conf *conf = listener->conf;
+    char address[KAFKA_HOST_SIZE + 16];
     int port = (int)conf->port;
     host->each(host->ctx, STI_AUTH_ID, on_auth, listener);
     host->random(host->ctx, &listener->connection_base, sizeof listener->connection_base);
     listener->advertise_local =
         !address_advertised_host(listener->advertised_host, sizeof listener->advertised_host,
                                  conf->advertised_host, conf->host);
-    kfk_metrics_init(listener);
+    kafka_metrics_init(listener);
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
                         &listener->broker, err);
     if (rc == STI_OK && listener->auth) {
@@ -149,7 +149,7 @@ static int start(void *self, struct sti_err *err)
     }
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
     atomic_store(&listener->advertised_port, advertised);
-    kfk_metrics_publish(listener);
+    kafka_metrics_publish(listener);
     tls_start(listener->tls);
     address_format(address, sizeof address, conf->host, port);
     net_listener_announce(host, &listener->broker, address, listener->advertised_host, advertised);
@@ -162,8 +162,8 @@ static int start(void *self, struct sti_err *err)
 
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
-    struct kfk_listener *listener = self;
-    return tls_reload(listener->tls, &((const struct kfk_conf *)conf)->tls, err);
+    struct kafka_listener *listener = self;
+    return tls_reload(listener->tls, &((const struct kafka_conf *)conf)->tls, err);
 }
 
 /* The protocol cannot announce a shutdown. Each connection closes after its last response, which
@@ -171,7 +171,7 @@ static int reload(void *self, const void *conf, struct sti_err *err)
  * left to the broker, which must close all partitions. */
 static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct kfk_listener *listener = self;
+    struct kafka_listener *listener = self;
     if (listener->host->node_state(listener->host->ctx) == STI_NODE_READY) { /* after a reload */
         net_hand_over(listener->net, deadline_ms / 2);
     }
@@ -180,20 +180,20 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct kfk_listener *listener = self;
+    struct kafka_listener *listener = self;
     tls_stop(listener->tls);
-    kfk_metrics_unpublish(listener);
+    kafka_metrics_unpublish(listener);
     int rc = net_stop(listener->net, deadline_ms, err);
     return rc == STI_OK ? sti_work_wait(listener->work, deadline_ms, err) : rc;
 }
 
-#define INT(name, ...) OPTION_INT(struct kfk_conf, #name, name, __VA_ARGS__)
+#define INT(name, ...) OPTION_INT(struct kafka_conf, #name, name, __VA_ARGS__)
 
 static const struct sti_option *const options[] = {
-    OPTION_STRING(struct kfk_conf, "host", host, "0.0.0.0", 0, 250,
+    OPTION_STRING(struct kafka_conf, "host", host, "0.0.0.0", 0, 250,
                   "Address to listen on. 0.0.0.0: all addresses, including IPv6."),
     INT(port, "9092", 0, 65535, NULL, "TCP port to listen on. 0: any free port."),
-    OPTION_STRING(struct kfk_conf, "advertised_host", advertised_host, NULL, 0, 250,
+    OPTION_STRING(struct kafka_conf, "advertised_host", advertised_host, NULL, 0, 250,
                   "Host name that clients are told to connect to. Default: `host`. If that is "
                   "0.0.0.0, a single node uses the local address of the connection, and a node "
                   "of a cluster the name of the machine."),
@@ -241,7 +241,7 @@ static const struct sti_option *const options[] = {
     INT(reauthentication_ms, "0", 0, 2592000000, "ms",
         "A client that has used SASL must log in again within this time, or its connection closes "
         "at its next request. 0: never. A new password closes connections in any case."),
-    TLS_CLIENT_OPTION_ROWS(struct kfk_conf),
+    TLS_CLIENT_OPTION_ROWS(struct kafka_conf),
     NULL};
 
 static const struct sti_transport transport = {.iface = {.struct_size = sizeof transport,
@@ -278,7 +278,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .license = "Apache-2.0",
     .summary = "The Kafka protocol, for unmodified Kafka clients and tools.",
     .options = options,
-    .conf_size = sizeof(struct kfk_conf),
+    .conf_size = sizeof(struct kafka_conf),
     .provides = provides,
     .needs = needs,
     .life = &life};

@@ -41,45 +41,45 @@ static const char closing[] = "the connection is closing";
 static const char too_large[] =
     "a request and its response need more than 256 MiB, or a quarter of memory_bytes_max";
 
-static void advance(struct kfk_request *request);
+static void advance(struct kafka_request *request);
 
-static bool overlaps(const struct kfk_request *request)
+static bool overlaps(const struct kafka_request *request)
 {
-    return (request->api->flags & KFK_API_OVERLAPS) != 0;
+    return (request->api->flags & KAFKA_API_OVERLAPS) != 0;
 }
 
-static bool has_work_left(const struct kfk_request *request)
+static bool has_work_left(const struct kafka_request *request)
 {
-    return request->step != NULL && request->step != kfk_respond;
+    return request->step != NULL && request->step != kafka_respond;
 }
 
-static struct kfk_api_metrics *metrics_of(const struct kfk_request *request)
+static struct kafka_api_metrics *metrics_of(const struct kafka_request *request)
 {
-    return kfk_metrics_of(request->listener, request->api->schema);
+    return kafka_metrics_of(request->listener, request->api->schema);
 }
 
-uint64_t kfk_request_part(const struct kfk_listener *listener)
+uint64_t kafka_request_part(const struct kafka_listener *listener)
 {
     uint64_t total = listener->memory.clients.limits.total;
     return total == 0 ? 0 : MAX(total / REQUEST_PART, PART_BYTES_MIN);
 }
 
-static uint64_t arena_bytes_max(const struct kfk_request *request)
+static uint64_t arena_bytes_max(const struct kafka_request *request)
 {
-    uint64_t part = kfk_request_part(request->listener);
+    uint64_t part = kafka_request_part(request->listener);
     return part == 0 ? ARENA_BYTES_MAX : MIN(part, ARENA_BYTES_MAX);
 }
 
 /* ---- the end of a request -------------------------------------------------------------------- */
 
-static atomic_uint *orphans_of(const struct kfk_request *request)
+static atomic_uint *orphans_of(const struct kafka_request *request)
 {
-    struct kfk_listener *listener = request->listener;
+    struct kafka_listener *listener = request->listener;
     uint64_t owner = client_key_of(&request->context);
-    return &listener->orphans[client_key_slot(listener->orphan_owners, KFK_ORPHAN_SLOTS, owner)];
+    return &listener->orphans[client_key_slot(listener->orphan_owners, KAFKA_ORPHAN_SLOTS, owner)];
 }
 
-static void release_frame(struct kfk_request *request)
+static void release_frame(struct kafka_request *request)
 {
     if (request->frame != NULL) {
         struct sti_slice slice = net_buffer_slice(request->frame);
@@ -89,9 +89,9 @@ static void release_frame(struct kfk_request *request)
 }
 
 /* Free a request that no longer counts in its connection. @thread any */
-static void destroy(struct kfk_request *request)
+static void destroy(struct kafka_request *request)
 {
-    struct kfk_conn *conn = request->conn;
+    struct kafka_conn *conn = request->conn;
     if (request->release != NULL) {
         request->release(request);
     }
@@ -104,26 +104,26 @@ static void destroy(struct kfk_request *request)
     net_budget_wake(&conn->base);
     sti_metric_sub(request->listener->metrics.in_flight, 1);
     free(request);
-    kfk_conn_leave(conn);
+    kafka_conn_leave(conn);
 }
 
-void kfk_request_free(struct kfk_request *request)
+void kafka_request_free(struct kafka_request *request)
 {
-    struct kfk_conn *conn = request->conn;
+    struct kafka_conn *conn = request->conn;
     conn->unsent_bytes -= request->out_bytes;
     conn->active--;
 
-    uint64_t idle_us = kfk_conn_check_idle(conn);
+    uint64_t idle_us = kafka_conn_check_idle(conn);
     if (idle_us != UINT64_MAX) {
         net_check_at(&conn->base, idle_us);
     }
 
-    kfk_conn_update(conn);
+    kafka_conn_update(conn);
     destroy(request);
 }
 
 /* Let the next request of the connection start. */
-static void unhold(struct kfk_request *request)
+static void unhold(struct kafka_request *request)
 {
     if (request->conn->holder == request) {
         request->conn->holder = NULL;
@@ -132,7 +132,7 @@ static void unhold(struct kfk_request *request)
 
 /* Free the memory of a request that ends its connection without a response. It may be far over the
  * client's share, and the connection stays open until the earlier responses have been read. */
-static void discard(struct kfk_request *request)
+static void discard(struct kafka_request *request)
 {
     if (request->release != NULL) {
         request->release(request);
@@ -144,9 +144,9 @@ static void discard(struct kfk_request *request)
 }
 
 /* The handler has ended: queue the response. */
-static void finish(struct kfk_request *request)
+static void finish(struct kafka_request *request)
 {
-    struct kfk_conn *conn = request->conn;
+    struct kafka_conn *conn = request->conn;
     uint64_t now_us = sti_now_us(request->listener->host);
     request->ended = true;
     unhold(request);
@@ -162,10 +162,10 @@ static void finish(struct kfk_request *request)
     sti_histogram_record(metrics_of(request)->duration_us, now_us - request->context.received_us);
     if (overlaps(request) && (conn->base.closed || conn->ending) &&
         (has_work_left(request) || request->close_reason != NULL)) {
-        kfk_conn_log_drop(conn, request->close_reason != NULL ? request->close_reason : closing);
+        kafka_conn_log_drop(conn, request->close_reason != NULL ? request->close_reason : closing);
     }
     if (conn->base.closed) {
-        kfk_request_free(request);
+        kafka_request_free(request);
         return;
     }
     if (conn->session.authenticated) { /* also right after a login */
@@ -177,33 +177,33 @@ static void finish(struct kfk_request *request)
         net_check_at(&conn->base, conn->throttled_us);
     }
     if (request->close_reason != NULL) {
-        kfk_conn_fail(conn, KFK_CLOSE_FAILED, request->close_reason);
+        kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, request->close_reason);
     }
     if (request->close_reason != NULL && request->out_count == 0) {
         discard(request);
     }
     net_schedule_flush(&conn->base);
-    kfk_conn_update(conn);
+    kafka_conn_update(conn);
 }
 
 /* ---- steps ----------------------------------------------------------------------------------- */
 
 static void on_posted(struct net_task *task)
 {
-    struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, task);
+    struct kafka_request *request = STI_CONTAINER_OF(task, struct kafka_request, task);
     request->delayed = false;
     advance(request);
 }
 
 /* Continue the request on the loop, or free it if the loop has stopped. @thread any */
-static void post(struct kfk_request *request)
+static void post(struct kafka_request *request)
 {
     struct net_conn *base = &request->conn->base;
     request->task.run = on_posted;
     net_conn_ref(base);
     if (!net_post(base, &request->task)) {
         if (request->orphaned && has_work_left(request)) {
-            kfk_conn_log_drop(request->conn, "the node is stopping");
+            kafka_conn_log_drop(request->conn, "the node is stopping");
         }
         destroy(request);
     }
@@ -212,21 +212,21 @@ static void post(struct kfk_request *request)
 
 static void on_timer(struct sti_task *task)
 {
-    post(STI_CONTAINER_OF(task, struct kfk_request, timer.task));
+    post(STI_CONTAINER_OF(task, struct kafka_request, timer.task));
 }
 
 /* An offloaded step both returns and ends, in either order. The later event posts the request.
  * @return true if the caller must post it, or the step was not offloaded */
-static bool offload_leave(struct kfk_request *request)
+static bool offload_leave(struct kafka_request *request)
 {
     return atomic_load(&request->offload_refs) == 0 ||
            atomic_fetch_sub(&request->offload_refs, 1) == 1;
 }
 
 /* Give the request back to the loop. `step` is the next one, or NULL if the handler has ended. */
-static void end_step(struct kfk_request *request, void (*step)(struct kfk_request *request))
+static void end_step(struct kafka_request *request, void (*step)(struct kafka_request *request))
 {
-    struct kfk_conn *conn = request->conn;
+    struct kafka_conn *conn = request->conn;
     request->step = step;
     if (net_on_loop(&conn->base) && request->in_step) {
         request->pending = false;
@@ -242,22 +242,24 @@ static void end_step(struct kfk_request *request, void (*step)(struct kfk_reques
 }
 
 /* True if the request counts for request_percentage. A login does not, as in Kafka. */
-static bool is_timed(const struct kfk_request *request)
+static bool is_timed(const struct kafka_request *request)
 {
     return sti_broker_limits_time(&request->listener->broker) &&
-           ((request->api->flags & KFK_API_PUBLIC) == 0 ||
-            (request->api->schema == &kfk_schema_api_versions && request->session->authenticated));
+           ((request->api->flags & KAFKA_API_PUBLIC) == 0 ||
+            (request->api->schema == &kafka_schema_api_versions &&
+             request->session->authenticated));
 }
 
 /* @return the throttle time of the client, in ms */
-static uint32_t charge_time(struct kfk_request *request, uint64_t time_us)
+static uint32_t charge_time(struct kafka_request *request, uint64_t time_us)
 {
-    return kfk_broker(request)->charge_time(kfk_broker_self(request), &request->context, time_us);
+    return kafka_broker(request)->charge_time(kafka_broker_self(request), &request->context,
+                                              time_us);
 }
 
 static void on_turn(struct sti_task *task)
 {
-    struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, turn.task);
+    struct kafka_request *request = STI_CONTAINER_OF(task, struct kafka_request, turn.task);
     uint64_t began_us = is_timed(request) ? sti_now_us(request->listener->host) : 0;
     request->step(request);
     if (began_us != 0) {
@@ -270,7 +272,7 @@ static void on_turn(struct sti_task *task)
 }
 
 /* Hand the request to a timer or to the executor, if its next step asks for that. */
-static bool defer(struct kfk_request *request)
+static bool defer(struct kafka_request *request)
 {
     const struct sti_host *host = request->listener->host;
     if (request->offloads) {
@@ -293,7 +295,7 @@ static bool defer(struct kfk_request *request)
 }
 
 /* Run the next step. @return true if it has ended before it returned */
-static bool run_step(struct kfk_request *request)
+static bool run_step(struct kafka_request *request)
 {
     request->step_ended = false;
     request->in_step = request->pending = true;
@@ -306,9 +308,9 @@ static bool run_step(struct kfk_request *request)
 }
 
 /* Run steps until the handler ends or waits. The loop has the request. */
-static void advance(struct kfk_request *request)
+static void advance(struct kafka_request *request)
 {
-    struct kfk_conn *conn = request->conn;
+    struct kafka_conn *conn = request->conn;
     for (unsigned steps = 0; request->step != NULL && (!conn->base.closed || request->orphaned);
          steps++) {
         conn->holder = conn->holder == NULL ? request : conn->holder;
@@ -319,15 +321,15 @@ static void advance(struct kfk_request *request)
             continue;
         }
         if (conn->base.draining) {
-            kfk_request_cancel(request);
+            kafka_request_cancel(request);
         }
-        kfk_conn_update(conn);
+        kafka_conn_update(conn);
         return;
     }
     finish(request);
 }
 
-bool kfk_request_is_waiting(const struct kfk_request *request)
+bool kafka_request_is_waiting(const struct kafka_request *request)
 {
     return !overlaps(request) && (request->cancel != NULL || request->delayed);
 }
@@ -335,7 +337,7 @@ bool kfk_request_is_waiting(const struct kfk_request *request)
 /* Let a Produce request that waits outlive its connection, because a client with acks=0 does not
  * repeat it. It still waits for its quota. The limit on connections no longer bounds such requests,
  * so they have their own. @return false if the client has too many */
-static bool orphan(struct kfk_request *request)
+static bool orphan(struct kafka_request *request)
 {
     request->orphaned = atomic_fetch_add(orphans_of(request), 1) < ORPHANS_MAX;
     if (!request->orphaned) {
@@ -344,9 +346,9 @@ static bool orphan(struct kfk_request *request)
     return request->orphaned;
 }
 
-void kfk_request_cancel(struct kfk_request *request)
+void kafka_request_cancel(struct kafka_request *request)
 {
-    struct kfk_conn *conn = request->conn;
+    struct kafka_conn *conn = request->conn;
     const struct sti_host *host = request->listener->host;
     if (conn->base.closed && !overlaps(request)) { /* an append with acks=0 must complete */
         __atomic_store_n(&request->context.cancelled, 1, __ATOMIC_RELAXED);
@@ -362,7 +364,7 @@ void kfk_request_cancel(struct kfk_request *request)
         return;
     }
     pthread_mutex_lock(&conn->cancel_mu);
-    void (*cancel)(struct kfk_request *) = request->pending ? request->cancel : NULL;
+    void (*cancel)(struct kafka_request *) = request->pending ? request->cancel : NULL;
     if (cancel != NULL) {
         request->cancel = NULL;
         cancel(request);
@@ -370,14 +372,14 @@ void kfk_request_cancel(struct kfk_request *request)
     pthread_mutex_unlock(&conn->cancel_mu);
 }
 
-void kfk_continue(struct kfk_request *request, uint32_t delay_ms,
-                  void (*step)(struct kfk_request *request))
+void kafka_continue(struct kafka_request *request, uint32_t delay_ms,
+                    void (*step)(struct kafka_request *request))
 {
     request->delay_ms = delay_ms;
     end_step(request, step);
 }
 
-void kfk_warn(const struct kfk_request *request, const char *event, const char *reason)
+void kafka_warn(const struct kafka_request *request, const char *event, const char *reason)
 {
     sti_log(request->listener->host, STI_LOG_WARN, event, reason,
             STI_F_STR("api", request->api->schema->name),
@@ -385,46 +387,46 @@ void kfk_warn(const struct kfk_request *request, const char *event, const char *
             STI_F_STR("peer", request->context.peer));
 }
 
-void kfk_retry_after(struct kfk_request *request, uint32_t retry_after_ms,
-                     void (*step)(struct kfk_request *request))
+void kafka_retry_after(struct kafka_request *request, uint32_t retry_after_ms,
+                       void (*step)(struct kafka_request *request))
 {
     const struct sti_host *host = request->listener->host;
     if (retry_after_ms == 0 && request->starved_us == 0) { /* the client is told nothing */
         request->starved_us = sti_now_us(host);
-        kfk_warn(request, "request_delayed",
-                 "a Kafka request waits because its client has used up a share, for example "
-                 "node.audit_bytes_per_client_max");
+        kafka_warn(request, "request_delayed",
+                   "a Kafka request waits because its client has used up a share, for example "
+                   "node.audit_bytes_per_client_max");
     }
-    kfk_continue(request, retry_after_ms > 0 ? retry_after_ms : THROTTLED_MS, step);
+    kafka_continue(request, retry_after_ms > 0 ? retry_after_ms : THROTTLED_MS, step);
 }
 
-void kfk_offload(struct kfk_request *request, void (*step)(struct kfk_request *request))
+void kafka_offload(struct kafka_request *request, void (*step)(struct kafka_request *request))
 {
     request->offloads = true;
     end_step(request, step);
 }
 
-void kfk_conclude(struct kfk_request *request, void (*last)(struct kfk_request *request))
+void kafka_conclude(struct kafka_request *request, void (*last)(struct kafka_request *request))
 {
     if (request->arena.spent > LOOP_BYTES_MAX) {
-        kfk_offload(request, last);
+        kafka_offload(request, last);
     } else {
         last(request);
     }
 }
 
-static void each_step(struct kfk_request *request)
+static void each_step(struct kafka_request *request)
 {
     if (request->each.next < request->each.count) {
         request->each.begin(request, request->each.next++);
     } else {
-        kfk_conclude(request, request->each.finish);
+        kafka_conclude(request, request->each.finish);
     }
 }
 
-void kfk_each(struct kfk_request *request, uint32_t count,
-              void (*begin)(struct kfk_request *request, uint32_t i),
-              void (*finish_step)(struct kfk_request *request))
+void kafka_each(struct kafka_request *request, uint32_t count,
+                void (*begin)(struct kafka_request *request, uint32_t i),
+                void (*finish_step)(struct kafka_request *request))
 {
     request->each.next = 0;
     request->each.count = count;
@@ -433,7 +435,7 @@ void kfk_each(struct kfk_request *request, uint32_t count,
     end_step(request, each_step);
 }
 
-void kfk_each_next(struct kfk_request *request)
+void kafka_each_next(struct kafka_request *request)
 {
     end_step(request, each_step);
 }
@@ -441,59 +443,59 @@ void kfk_each_next(struct kfk_request *request)
 /* ---- responses ------------------------------------------------------------------------------- */
 
 /* The response to a raw SASL token is the next token alone. */
-static int encode_token(struct kfk_request *request, struct kfk_encoded *out)
+static int encode_token(struct kafka_request *request, struct kafka_encoded *out)
 {
-    const struct kfk_sasl_authenticate_response *response = request->response;
-    if (response->error_code != KFK_NONE) {
+    const struct kafka_sasl_authenticate_response *response = request->response;
+    if (response->error_code != KAFKA_NONE) {
         request->close_reason = "SASL authentication failed";
         return STI_OK;
     }
-    size_t len = KFK_SIZE_BYTES + (size_t)response->auth_bytes.len;
+    size_t len = KAFKA_SIZE_BYTES + (size_t)response->auth_bytes.len;
     uint8_t *frame = net_arena_alloc_raw(&request->arena, len);
-    struct sti_slice *slice = kfk_alloc(request, 1, sizeof *slice);
+    struct sti_slice *slice = kafka_alloc(request, 1, sizeof *slice);
     if (frame == NULL || slice == NULL) {
         return STI_E_NO_MEMORY;
     }
     store_be32(frame, response->auth_bytes.len);
     if (response->auth_bytes.len > 0) {
-        memcpy(frame + KFK_SIZE_BYTES, response->auth_bytes.data, response->auth_bytes.len);
+        memcpy(frame + KAFKA_SIZE_BYTES, response->auth_bytes.data, response->auth_bytes.len);
     }
     *slice = sti_slice_borrow(frame, len);
-    *out = (struct kfk_encoded){.slices = slice, .count = 1, .len = len};
+    *out = (struct kafka_encoded){.slices = slice, .count = 1, .len = len};
     return STI_OK;
 }
 
 /* Throttle a client that the calls of this request have found over its quota. */
-static void apply_quota_delay(struct kfk_request *request)
+static void apply_quota_delay(struct kafka_request *request)
 {
     if (is_timed(request)) {
         charge_time(request, 0); /* not every request calls the broker */
     }
-    kfk_throttle(request, __atomic_load_n(&request->quota_delay_ms, __ATOMIC_RELAXED));
+    kafka_throttle(request, __atomic_load_n(&request->quota_delay_ms, __ATOMIC_RELAXED));
 }
 
-void kfk_respond(struct kfk_request *request)
+void kafka_respond(struct kafka_request *request)
 {
-    const struct kfk_schema *schema = request->api->schema;
-    struct kfk_encoded encoded = {.count = 0};
+    const struct kafka_schema *schema = request->api->schema;
+    struct kafka_encoded encoded = {.count = 0};
     apply_quota_delay(request);
     if (request->throttle_ms > 0) {
-        kfk_set_throttle_time(schema, request->response, (int32_t)request->throttle_ms);
+        kafka_set_throttle_time(schema, request->response, (int32_t)request->throttle_ms);
     }
     int rc = request->raw ? encode_token(request, &encoded)
-                          : kfk_encode_response(schema, request->version, request->correlation_id,
-                                                request->response, &request->arena,
-                                                kfk_room(request), &encoded);
+                          : kafka_encode_response(schema, request->version, request->correlation_id,
+                                                  request->response, &request->arena,
+                                                  kafka_room(request), &encoded);
     if (rc == STI_E_THROTTLED) { /* it cannot wait: the response may point to borrowed memory */
-        kfk_disconnect(request, encoded.err.msg);
+        kafka_disconnect(request, encoded.err.msg);
         return;
     }
     if (rc == STI_E_RESOURCE_EXHAUSTED) {
-        kfk_disconnect(request, too_large);
+        kafka_disconnect(request, too_large);
         return;
     }
     if (rc != STI_OK) {
-        kfk_disconnect(request, rc == STI_E_NO_MEMORY ? no_memory : "a response is too large");
+        kafka_disconnect(request, rc == STI_E_NO_MEMORY ? no_memory : "a response is too large");
         return;
     }
     request->out = encoded.slices;
@@ -502,31 +504,31 @@ void kfk_respond(struct kfk_request *request)
     end_step(request, NULL);
 }
 
-void kfk_respond_and_close(struct kfk_request *request, const char *reason)
+void kafka_respond_and_close(struct kafka_request *request, const char *reason)
 {
     request->close_reason = reason;
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-void kfk_respond_nothing(struct kfk_request *request)
+void kafka_respond_nothing(struct kafka_request *request)
 {
     apply_quota_delay(request);
     end_step(request, NULL);
 }
 
-void kfk_disconnect(struct kfk_request *request, const char *reason)
+void kafka_disconnect(struct kafka_request *request, const char *reason)
 {
-    const char *copy = kfk_strdup(request, reason);
+    const char *copy = kafka_strdup(request, reason);
     request->close_reason = copy != NULL ? copy : no_memory;
     end_step(request, NULL);
 }
 
-void kfk_throttle(struct kfk_request *request, uint32_t ms)
+void kafka_throttle(struct kafka_request *request, uint32_t ms)
 {
     request->throttle_ms = MAX(request->throttle_ms, MIN(ms, (uint32_t)INT32_MAX));
 }
 
-void kfk_node_address(const struct kfk_request *request, const char **host, int32_t *port)
+void kafka_node_address(const struct kafka_request *request, const char **host, int32_t *port)
 {
     const char *local = request->conn->local_host;
     if (*host == NULL || (*host)[0] == '\0') {
@@ -535,21 +537,22 @@ void kfk_node_address(const struct kfk_request *request, const char **host, int3
     }
 }
 
-int kfk_node_find(struct kfk_request *request, int32_t node_id, const char **host, int32_t *port)
+int kafka_node_find(struct kafka_request *request, int32_t node_id, const char **host,
+                    int32_t *port)
 {
-    char name[KFK_HOST_SIZE];
+    char name[KAFKA_HOST_SIZE];
     struct sti_node_info node = {.struct_size = sizeof node};
-    int rc = kfk_broker(request)->find_node(kfk_broker_self(request), &request->context, node_id,
-                                            name, &node);
+    int rc = kafka_broker(request)->find_node(kafka_broker_self(request), &request->context,
+                                              node_id, name, &node);
     if (rc != STI_OK) {
         return rc;
     }
-    *host = node_id == request->listener->host->node->node_id ? "" : kfk_strdup(request, name);
+    *host = node_id == request->listener->host->node->node_id ? "" : kafka_strdup(request, name);
     *port = node.port;
     if (*host == NULL) {
         return STI_E_NO_MEMORY;
     }
-    kfk_node_address(request, host, port);
+    kafka_node_address(request, host, port);
     return STI_OK;
 }
 
@@ -557,32 +560,32 @@ int kfk_node_find(struct kfk_request *request, int32_t node_id, const char **hos
 
 /* Try again later, at longer intervals. The wait is limited, because requests that hold their
  * frames could otherwise wait for each other forever. */
-static void wait_for_memory(struct kfk_request *request, const struct sti_err *err,
-                            void (*again)(struct kfk_request *request))
+static void wait_for_memory(struct kafka_request *request, const struct sti_err *err,
+                            void (*again)(struct kafka_request *request))
 {
     uint64_t now_us = sti_now_us(request->listener->host);
     uint64_t timeout_ms = (uint64_t)request->listener->conf->stall_timeout_ms;
     request->starved_us = request->starved_us != 0 ? request->starved_us : now_us;
     uint64_t waited_ms = (now_us - request->starved_us) / 1000;
     if (timeout_ms > 0 && waited_ms >= timeout_ms) {
-        kfk_disconnect(request, err->msg);
+        kafka_disconnect(request, err->msg);
     } else {
-        kfk_continue(request, (uint32_t)MIN(RETRY_MS_MIN + waited_ms / 4, RETRY_MS_MAX), again);
+        kafka_continue(request, (uint32_t)MIN(RETRY_MS_MIN + waited_ms / 4, RETRY_MS_MAX), again);
     }
 }
 
-uint64_t kfk_room(const struct kfk_request *request)
+uint64_t kafka_room(const struct kafka_request *request)
 {
     uint64_t max = arena_bytes_max(request);
     return max - MIN(request->arena.spent, max);
 }
 
-bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
-                 void (*again)(struct kfk_request *request))
+bool kafka_reserve(struct kafka_request *request, uint64_t bytes,
+                   void (*again)(struct kafka_request *request))
 {
     struct sti_err err;
     if (request->arena.spent + bytes > arena_bytes_max(request)) {
-        kfk_disconnect(request, too_large);
+        kafka_disconnect(request, too_large);
         return false;
     }
     if (net_arena_reserve(&request->arena, bytes, &err) != STI_OK) {
@@ -594,40 +597,40 @@ bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
 
 /* ---- the start of a request ------------------------------------------------------------------ */
 
-static void reject(struct kfk_request *request, enum kfk_close why, const char *problem)
+static void reject(struct kafka_request *request, enum kafka_close why, const char *problem)
 {
     char reason[128];
     (void)snprintf(reason, sizeof reason, "a request (%s, version %d) %s",
                    request->api->schema->name, request->version, problem);
-    kfk_conn_fail(request->conn, why, reason);
-    kfk_respond_nothing(request);
+    kafka_conn_fail(request->conn, why, reason);
+    kafka_respond_nothing(request);
 }
 
-static int decode_body(struct kfk_request *request)
+static int decode_body(struct kafka_request *request)
 {
     struct sti_slice slice = net_buffer_slice(request->frame);
     struct cursor in = cursor_of_slices(&slice, 1);
-    struct kfk_header header;
+    struct kafka_header header;
     if (request->raw) {
-        struct kfk_sasl_authenticate_request *body =
-            KFK_NEW(request, kfk_sasl_authenticate_request, 1);
+        struct kafka_sasl_authenticate_request *body =
+            KAFKA_NEW(request, kafka_sasl_authenticate_request, 1);
         if (body == NULL) {
             return STI_E_NO_MEMORY;
         }
-        body->auth_bytes = (struct kfk_bytes){slice.data, (uint32_t)slice.len};
+        body->auth_bytes = (struct kafka_bytes){slice.data, (uint32_t)slice.len};
         request->body = body;
         return STI_OK;
     }
-    (void)kfk_decode_header(&in, &header);
+    (void)kafka_decode_header(&in, &header);
     if (header.version != request->version) {
-        return STI_OK; /* see kfk_handle_api_versions */
+        return STI_OK; /* see kafka_handle_api_versions */
     }
-    return kfk_decode_request(request->api->schema, request->version, &in, &request->arena,
-                              request->decode_bytes, &request->body);
+    return kafka_decode_request(request->api->schema, request->version, &in, &request->arena,
+                                request->decode_bytes, &request->body);
 }
 
 /* The first step. */
-static void decode(struct kfk_request *request)
+static void decode(struct kafka_request *request)
 {
     struct net_arena_mark mark = net_arena_mark(&request->arena);
     struct sti_err err;
@@ -640,49 +643,49 @@ static void decode(struct kfk_request *request)
         !request->arena.unchecked) {
         net_arena_rewind(&request->arena, mark);
         request->decode_bytes *= DECODE_FACTOR;
-        kfk_continue(request, 0, decode);
+        kafka_continue(request, 0, decode);
     } else if (rc == STI_E_RESOURCE_EXHAUSTED) {
-        reject(request, KFK_CLOSE_TOO_LARGE, "needs too much memory when decoded");
+        reject(request, KAFKA_CLOSE_TOO_LARGE, "needs too much memory when decoded");
     } else if (rc == STI_E_MESSAGE_TOO_LARGE) {
-        reject(request, KFK_CLOSE_TOO_LARGE, "has more than 100000 items");
+        reject(request, KAFKA_CLOSE_TOO_LARGE, "has more than 100000 items");
     } else if (rc == STI_E_INVALID_ARGUMENT) {
-        reject(request, KFK_CLOSE_MALFORMED, "is malformed");
-    } else if (rc != STI_OK || (request->response = kfk_new(
+        reject(request, KAFKA_CLOSE_MALFORMED, "is malformed");
+    } else if (rc != STI_OK || (request->response = kafka_new(
                                     &request->arena, request->api->schema->response, 1)) == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     } else {
         request->api->handle(request);
     }
 }
 
-bool kfk_frame_overlaps(const struct net_buffer *frame)
+bool kafka_frame_overlaps(const struct net_buffer *frame)
 {
-    const struct kfk_served *api =
-        frame->len >= 2 ? kfk_served_find((int16_t)load_be16(frame->data)) : NULL;
-    return api != NULL && (api->flags & KFK_API_OVERLAPS) != 0;
+    const struct kafka_served *api =
+        frame->len >= 2 ? kafka_served_find((int16_t)load_be16(frame->data)) : NULL;
+    return api != NULL && (api->flags & KAFKA_API_OVERLAPS) != 0;
 }
 
 /* Read the header, and check that the client may send this request.
  * @return its API; NULL if the connection has failed */
-static const struct kfk_served *admit(struct kfk_conn *conn, struct net_buffer *frame,
-                                      struct kfk_header *header)
+static const struct kafka_served *admit(struct kafka_conn *conn, struct net_buffer *frame,
+                                        struct kafka_header *header)
 {
     struct sti_slice slice = net_buffer_slice(frame);
     struct cursor in = cursor_of_slices(&slice, 1);
     struct sti_err err;
     if (conn->session.raw_tokens) {
-        *header = (struct kfk_header){.key = kfk_schema_sasl_authenticate.key};
-    } else if (!kfk_decode_header(&in, header)) {
-        kfk_conn_fail(conn, KFK_CLOSE_MALFORMED, "the header of a request is malformed");
+        *header = (struct kafka_header){.key = kafka_schema_sasl_authenticate.key};
+    } else if (!kafka_decode_header(&in, header)) {
+        kafka_conn_fail(conn, KAFKA_CLOSE_MALFORMED, "the header of a request is malformed");
         return NULL;
     }
-    const struct kfk_served *api = kfk_served_find(header->key);
+    const struct kafka_served *api = kafka_served_find(header->key);
     bool known = api != NULL && header->version >= api->schema->version_min &&
                  header->version <= api->schema->version_max;
-    if (!known && (api == NULL || api->schema != &kfk_schema_api_versions)) {
+    if (!known && (api == NULL || api->schema != &kafka_schema_api_versions)) {
         (void)snprintf(err.msg, sizeof err.msg, "API key %d is not supported in version %d",
                        header->key, header->version);
-        kfk_conn_fail(conn, KFK_CLOSE_UNSUPPORTED, err.msg);
+        kafka_conn_fail(conn, KAFKA_CLOSE_UNSUPPORTED, err.msg);
         return NULL;
     }
     if (!known) {
@@ -692,26 +695,26 @@ static const struct kfk_served *admit(struct kfk_conn *conn, struct net_buffer *
     conn->checked_us = net_now_us(&conn->base);
     /* An idle client renews an expired token only before its next request. It gets one attempt. */
     if (conn->session.token_expires &&
-        api->schema == (conn->session.exchanging ? &kfk_schema_sasl_authenticate
-                                                 : &kfk_schema_sasl_handshake)) {
+        api->schema == (conn->session.exchanging ? &kafka_schema_sasl_authenticate
+                                                 : &kafka_schema_sasl_handshake)) {
         return api;
     }
-    int rc = (api->flags & KFK_API_PUBLIC) != 0
-                 ? kfk_session_recheck(&conn->session, &err)
-                 : kfk_session_check(&conn->session, api->schema->name, &err);
+    int rc = (api->flags & KAFKA_API_PUBLIC) != 0
+                 ? kafka_session_recheck(&conn->session, &err)
+                 : kafka_session_check(&conn->session, api->schema->name, &err);
     if (rc != STI_OK) {
-        kfk_conn_fail(conn, KFK_CLOSE_UNAUTHENTICATED, err.msg);
+        kafka_conn_fail(conn, KAFKA_CLOSE_UNAUTHENTICATED, err.msg);
         return NULL;
     }
     return api;
 }
 
 /* @return NULL if memory has run out */
-static struct kfk_request *request_new(struct kfk_conn *conn, const struct kfk_header *header)
+static struct kafka_request *request_new(struct kafka_conn *conn, const struct kafka_header *header)
 {
-    struct kfk_session *session = &conn->session;
+    struct kafka_session *session = &conn->session;
     size_t client_id_size = MIN(header->client_id.len, (size_t)CLIENT_ID_MAX) + 1;
-    struct kfk_request *request = calloc(1, sizeof *request + client_id_size);
+    struct kafka_request *request = calloc(1, sizeof *request + client_id_size);
     if (request == NULL) {
         return NULL;
     }
@@ -742,13 +745,13 @@ static struct kfk_request *request_new(struct kfk_conn *conn, const struct kfk_h
     return request;
 }
 
-void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame)
+void kafka_request_begin(struct kafka_conn *conn, struct net_buffer *frame)
 {
-    struct kfk_header header;
-    const struct kfk_served *api = admit(conn, frame, &header);
-    struct kfk_request *request = api != NULL ? request_new(conn, &header) : NULL;
+    struct kafka_header header;
+    const struct kafka_served *api = admit(conn, frame, &header);
+    struct kafka_request *request = api != NULL ? request_new(conn, &header) : NULL;
     if (request == NULL) {
-        kfk_conn_fail(conn, KFK_CLOSE_FAILED, no_memory); /* unless it has failed already */
+        kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, no_memory); /* unless it has failed already */
         net_buffer_free(frame);
         return;
     }
@@ -775,7 +778,7 @@ void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame)
     list_push_back(&conn->queue, &request->node);
     sti_metric_add(conn->listener->metrics.in_flight, 1);
     sti_metric_add(metrics_of(request)->requests, 1);
-    sti_metric_add(metrics_of(request)->received_bytes, KFK_SIZE_BYTES + frame->len);
+    sti_metric_add(metrics_of(request)->received_bytes, KAFKA_SIZE_BYTES + frame->len);
     if (is_timed(request)) { /* another connection must not evade a long throttle time */
         uint32_t ms = charge_time(request, 0);
         request->delay_ms = ms > OVERDRAFT_MS ? ms - OVERDRAFT_MS : 0;
@@ -784,7 +787,7 @@ void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame)
     advance(request);
 }
 
-const char *kfk_shown(struct kfk_request *request, const char *text)
+const char *kafka_shown(struct kafka_request *request, const char *text)
 {
     size_t len = strlen(text);
     uint8_t *copy = (uint8_t *)net_arena_strndup(&request->arena, text, len);
@@ -794,7 +797,7 @@ const char *kfk_shown(struct kfk_request *request, const char *text)
             continue;
         }
         uint32_t point;
-        bool zero = copy[at] == KFK_ZERO_FIRST && copy[at + 1] == KFK_ZERO_SECOND;
+        bool zero = copy[at] == KAFKA_ZERO_FIRST && copy[at + 1] == KAFKA_ZERO_SECOND;
         step = zero ? 2 : utf8_decode(copy + at, len - at, &point);
         if (step == 0) {
             copy[at] = '?';

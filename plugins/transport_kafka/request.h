@@ -3,15 +3,15 @@
  * The handler of an API (api/api_versions.c) is the first step of a request, and is called on the loop of
  * the connection. Each step leads to exactly one of these calls, at once or later, on any thread:
  *
- *     kfk_respond, kfk_respond_and_close, kfk_respond_nothing, kfk_disconnect    end the handler
- *     kfk_continue, kfk_retry_after, kfk_offload, kfk_each, kfk_each_next,
- *     kfk_conclude, a failed kfk_reserve                                         name the next step
+ *     kafka_respond, kafka_respond_and_close, kafka_respond_nothing, kafka_disconnect    end the handler
+ *     kafka_continue, kafka_retry_after, kafka_offload, kafka_each, kafka_each_next,
+ *     kafka_conclude, a failed kafka_reserve                                         name the next step
  *
  * After that call the request may be gone, unless the caller is still inside a step.
  * Likewise, a step must not use the arena after it has made a call whose `done` may use it.
  *
  * Order. The next request of the connection starts when the handler has ended. With
- * KFK_API_OVERLAPS it starts earlier: when a step on the loop returns without having named a next
+ * KAFKA_API_OVERLAPS it starts earlier: when a step on the loop returns without having named a next
  * step. Responses are sent in the order of the requests.
  *
  * When the connection has closed, no further step runs, and the response is dropped. `release` runs
@@ -25,35 +25,35 @@
 #include "lib/net/output.h"
 #include "session.h"
 
-struct kfk_conn;
+struct kafka_conn;
 struct net_buffer;
 
-struct kfk_request {
-    struct kfk_listener *listener;
-    struct kfk_session *session; /* of the connection */
-    struct sti_request context;  /* for calls of the broker */
-    struct net_arena arena;      /* charged to the client; freed after `release` */
-    const struct kfk_served *api;
+struct kafka_request {
+    struct kafka_listener *listener;
+    struct kafka_session *session; /* of the connection */
+    struct sti_request context;    /* for calls of the broker */
+    struct net_arena arena;        /* charged to the client; freed after `release` */
+    const struct kafka_served *api;
     int16_t version;
     uint32_t retry_after_ms; /* the broker sets it through `context` */
-    void *body;     /* struct kfk_X_request; its bytes and records last until the handler ends */
-    void *response; /* struct kfk_X_response, with its defaults */
+    void *body;     /* struct kafka_X_request; its bytes and records last until the handler ends */
+    void *response; /* struct kafka_X_response, with its defaults */
     void *state;    /* for the handler */
 
     /* Optional, for a request that waits. Set it in a step on the loop. If the connection closes or
      * drains, it is cleared and called on the loop, but only between the return of a step and the
      * call that ends the step. That call waits for it, so it never runs after a `done` has
      * returned. It may make that call itself. */
-    void (*cancel)(struct kfk_request *request);
+    void (*cancel)(struct kafka_request *request);
     /* Optional: the response has been sent or dropped. Runs on the loop, unless that has stopped. */
-    void (*release)(struct kfk_request *request);
+    void (*release)(struct kafka_request *request);
 
     /* The rest is private. */
-    struct kfk_conn *conn;
+    struct kafka_conn *conn;
     struct list_node node; /* in conn->queue */
     struct net_buffer *frame;
     int32_t correlation_id;
-    bool raw; /* see kfk_session.raw_tokens */
+    bool raw; /* see kafka_session.raw_tokens */
 
     bool in_step;    /* @thread loop: a step is on the stack */
     bool step_ended; /* @thread loop: and it has already ended */
@@ -62,7 +62,7 @@ struct kfk_request {
     bool orphaned;   /* @thread loop: it continues although its connection has closed */
     bool pending;    /* a step has begun and not ended. @locks conn->cancel_mu, or in a step */
 
-    void (*step)(struct kfk_request *request); /* the next one; NULL: the handler ends */
+    void (*step)(struct kafka_request *request); /* the next one; NULL: the handler ends */
     uint32_t delay_ms, throttle_ms;
     uint32_t quota_delay_ms; /* the broker raises it atomically, through `context` */
     bool offloads;
@@ -74,8 +74,8 @@ struct kfk_request {
     uint64_t decode_bytes;    /* the memory that the next attempt to decode it may use */
     struct {
         uint32_t next, count;
-        void (*begin)(struct kfk_request *request, uint32_t i);
-        void (*finish)(struct kfk_request *request);
+        void (*begin)(struct kafka_request *request, uint32_t i);
+        void (*finish)(struct kafka_request *request);
     } each;
 
     const struct sti_slice *out; /* the part of the response that is not in the output yet */
@@ -87,46 +87,47 @@ struct kfk_request {
 
 /* ---- the broker ------------------------------------------------------------------------------ */
 
-static inline const struct sti_broker *kfk_broker(const struct kfk_request *request)
+static inline const struct sti_broker *kafka_broker(const struct kafka_request *request)
 {
     return sti_broker_of(&request->listener->broker);
 }
 
-static inline void *kfk_broker_self(const struct kfk_request *request)
+static inline void *kafka_broker_self(const struct kafka_request *request)
 {
     return request->listener->broker.self;
 }
 
 /* A reload can put this plugin before an older broker.
  * @return STI_OK; STI_E_UNSUPPORTED if it lacks queue groups and the settings of groups */
-static inline int kfk_check_queues(const struct kfk_request *request, struct sti_err *err)
+static inline int kafka_check_queues(const struct kafka_request *request, struct sti_err *err)
 {
-    return STI_IFACE_HAS(kfk_broker(request), queue_open)
+    return STI_IFACE_HAS(kafka_broker(request), queue_open)
                ? STI_OK
                : sti_err_set(err, STI_E_UNSUPPORTED, "this node has no queue groups: upgrade it");
 }
 
 /* If *host is NULL or "", which stands for this node, replace it and *port by the address that this
  * client should use. The host lasts as long as the request. */
-void kfk_node_address(const struct kfk_request *request, const char **host, int32_t *port);
+void kafka_node_address(const struct kafka_request *request, const char **host, int32_t *port);
 
 /* Find the address that this client should use for a node. The host lasts as long as the request.
  * @return STI_OK; STI_E_NOT_FOUND if the node lacks this listener; STI_E_NO_MEMORY */
-int kfk_node_find(struct kfk_request *request, int32_t node_id, const char **host, int32_t *port);
+int kafka_node_find(struct kafka_request *request, int32_t node_id, const char **host,
+                    int32_t *port);
 
 /* ---- memory; the functions return NULL only if it has run out -------------------------------- */
 
 /* An array of `struct type`, with its defaults. */
-#define KFK_NEW(request, type, count)                                                              \
-    ((struct type *)kfk_new(&(request)->arena, &type##_type, count))
+#define KAFKA_NEW(request, type, count)                                                            \
+    ((struct type *)kafka_new(&(request)->arena, &type##_type, count))
 
 /* A zeroed array. */
-static inline void *kfk_alloc(struct kfk_request *request, size_t count, size_t size)
+static inline void *kafka_alloc(struct kafka_request *request, size_t count, size_t size)
 {
     return net_arena_alloc(&request->arena, count, size);
 }
 
-static inline const char *kfk_strdup(struct kfk_request *request, const char *text)
+static inline const char *kafka_strdup(struct kafka_request *request, const char *text)
 {
     return net_arena_strndup(&request->arena, text, strlen(text));
 }
@@ -134,18 +135,18 @@ static inline const char *kfk_strdup(struct kfk_request *request, const char *te
 /* Copy a text that another client has chosen, with a question mark for each byte that is not UTF-8.
  * Some clients fail on a whole response that has such a byte.
  * @return NULL if memory has run out */
-const char *kfk_shown(struct kfk_request *request, const char *text);
+const char *kafka_shown(struct kafka_request *request, const char *text);
 
 /* Charge the client for `bytes` before allocating them. Call this for each size that the client
  * controls, and before the request has an effect.
  * @return false if the client has used up its share. The step has then ended: `again` is the next
  * one. The connection closes instead if the request has waited for stall_timeout_ms, or needs more
  * than 256 MiB or a quarter of memory_bytes_max in all */
-bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
-                 void (*again)(struct kfk_request *request));
+bool kafka_reserve(struct kafka_request *request, uint64_t bytes,
+                   void (*again)(struct kafka_request *request));
 
 /* The bytes that the request may still allocate before it exceeds the limit for one request. */
-uint64_t kfk_room(const struct kfk_request *request);
+uint64_t kafka_room(const struct kafka_request *request);
 
 /* ---- ending the handler ---------------------------------------------------------------------- */
 
@@ -156,50 +157,50 @@ uint64_t kfk_room(const struct kfk_request *request);
  * A `done` of the broker may run on a thread that other clients wait for, such as a coordinator, and
  * no share limits that time. So a response that repeats the items of its request is encoded in a
  * later step. */
-void kfk_respond(struct kfk_request *request);
+void kafka_respond(struct kafka_request *request);
 
-/* Like kfk_respond, and close the connection afterwards. `reason` is for the log, and must last as
+/* Like kafka_respond, and close the connection afterwards. `reason` is for the log, and must last as
  * long as the arena. */
-void kfk_respond_and_close(struct kfk_request *request, const char *reason);
+void kafka_respond_and_close(struct kafka_request *request, const char *reason);
 
 /* Send no response, as for Produce with acks=0. */
-void kfk_respond_nothing(struct kfk_request *request);
+void kafka_respond_nothing(struct kafka_request *request);
 
 /* Send no response, and close the connection after the responses to earlier requests. */
-void kfk_disconnect(struct kfk_request *request, const char *reason);
+void kafka_disconnect(struct kafka_request *request, const char *reason);
 
 /* Before the handler ends: set throttle_time_ms of the response, and read nothing from the
  * connection for that long after it. The longest of several times applies. */
-void kfk_throttle(struct kfk_request *request, uint32_t ms);
+void kafka_throttle(struct kafka_request *request, uint32_t ms);
 
 /* ---- further steps --------------------------------------------------------------------------- */
 
 /* Run `step` on the loop, after the delay. A connection that drains does not wait for a delay: it
  * closes without a response. */
-void kfk_continue(struct kfk_request *request, uint32_t delay_ms,
-                  void (*step)(struct kfk_request *request));
+void kafka_continue(struct kafka_request *request, uint32_t delay_ms,
+                    void (*step)(struct kafka_request *request));
 
 /* Log a warning about a request whose response has no place for the reason. @thread any */
-void kfk_warn(const struct kfk_request *request, const char *event, const char *reason);
+void kafka_warn(const struct kafka_request *request, const char *event, const char *reason);
 
-/* kfk_continue for a call that the broker has throttled. `retry_after_ms` is the broker's time, or 0
+/* kafka_continue for a call that the broker has throttled. `retry_after_ms` is the broker's time, or 0
  * if it has given none, as when its audit log is full. */
-void kfk_retry_after(struct kfk_request *request, uint32_t retry_after_ms,
-                     void (*step)(struct kfk_request *request));
+void kafka_retry_after(struct kafka_request *request, uint32_t retry_after_ms,
+                       void (*step)(struct kafka_request *request));
 
 /* Run `step` on the executor, where clients take turns. It is for work that would delay a loop,
  * and its time counts for request_percentage. `cancel` is not called for such a step. */
-void kfk_offload(struct kfk_request *request, void (*step)(struct kfk_request *request));
+void kafka_offload(struct kafka_request *request, void (*step)(struct kafka_request *request));
 
 /* End a step on the loop with `last`, which builds and encodes the response. It runs on the executor
  * if the request holds much memory, because nothing interrupts it. */
-void kfk_conclude(struct kfk_request *request, void (*last)(struct kfk_request *request));
+void kafka_conclude(struct kafka_request *request, void (*last)(struct kafka_request *request));
 
-/* Run `begin` as a step for each of `count` items, and then `finish` as in kfk_conclude. The step of
- * an item ends with kfk_each_next. */
-void kfk_each(struct kfk_request *request, uint32_t count,
-              void (*begin)(struct kfk_request *request, uint32_t i),
-              void (*finish)(struct kfk_request *request));
-void kfk_each_next(struct kfk_request *request);
+/* Run `begin` as a step for each of `count` items, and then `finish` as in kafka_conclude. The step of
+ * an item ends with kafka_each_next. */
+void kafka_each(struct kafka_request *request, uint32_t count,
+                void (*begin)(struct kafka_request *request, uint32_t i),
+                void (*finish)(struct kafka_request *request));
+void kafka_each_next(struct kafka_request *request);
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_REQUEST_H */

@@ -33,15 +33,15 @@ static void sasl_free(void *sasl)
     }
 }
 
-void kfk_handle_sasl_handshake(struct kfk_request *request)
+void kafka_handle_sasl_handshake(struct kafka_request *request)
 {
-    const struct kfk_sasl_handshake_request *body = request->body;
-    struct kfk_sasl_handshake_response *response = request->response;
-    struct kfk_session *session = request->session;
+    const struct kafka_sasl_handshake_request *body = request->body;
+    struct kafka_sasl_handshake_response *response = request->response;
+    struct kafka_session *session = request->session;
     uint32_t mechanism = 0, offered = request->listener->oauth ? MECHANISMS : OAUTHBEARER;
     if (session->exchanging) {
-        response->error_code = KFK_ILLEGAL_SASL_STATE;
-        kfk_respond_and_close(request, "a second SaslHandshake during a login");
+        response->error_code = KAFKA_ILLEGAL_SASL_STATE;
+        kafka_respond_and_close(request, "a second SaslHandshake during a login");
         return;
     }
     if (!request->listener->auth) {
@@ -51,8 +51,8 @@ void kfk_handle_sasl_handshake(struct kfk_request *request)
     }
     if (!request->listener->auth || (session->logged_in && !session->token_expires &&
                                      request->listener->conf->reauthentication_ms == 0)) {
-        response->error_code = KFK_ILLEGAL_SASL_STATE;
-        kfk_respond(request);
+        response->error_code = KAFKA_ILLEGAL_SASL_STATE;
+        kafka_respond(request);
         return;
     }
     response->mechanisms = mechanisms;
@@ -61,13 +61,13 @@ void kfk_handle_sasl_handshake(struct kfk_request *request)
         mechanism++;
     }
     if (mechanism == offered) {
-        response->error_code = KFK_UNSUPPORTED_SASL_MECHANISM;
-        kfk_respond_and_close(request, "the SASL mechanism is not supported");
+        response->error_code = KAFKA_UNSUPPORTED_SASL_MECHANISM;
+        kafka_respond_and_close(request, "the SASL mechanism is not supported");
         return;
     }
     struct sasl *sasl = calloc(1, sizeof *sasl);
     if (sasl == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
     sasl->mechanism = mechanism;
@@ -76,35 +76,35 @@ void kfk_handle_sasl_handshake(struct kfk_request *request)
     session->sasl_free = sasl_free;
     session->exchanging = true;
     session->raw_tokens = request->version == 0;
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-static void fail(struct kfk_request *request, int status, const struct sti_err *err)
+static void fail(struct kafka_request *request, int status, const struct sti_err *err)
 {
-    struct kfk_sasl_authenticate_response *response = request->response;
-    const char *reason = kfk_strdup(request, err->msg);
+    struct kafka_sasl_authenticate_response *response = request->response;
+    const char *reason = kafka_strdup(request, err->msg);
     if (reason == NULL || (status != STI_E_UNAUTHENTICATED && status != STI_E_UNSUPPORTED)) {
-        kfk_disconnect(request, reason == NULL ? "out of memory" : reason);
+        kafka_disconnect(request, reason == NULL ? "out of memory" : reason);
         return;
     }
-    response->error_code = KFK_SASL_AUTHENTICATION_FAILED;
+    response->error_code = KAFKA_SASL_AUTHENTICATION_FAILED;
     response->error_message = reason;
-    kfk_respond_and_close(request, reason);
+    kafka_respond_and_close(request, reason);
 }
 
 /* The broker has checked a message. @thread loop */
-static void checked(struct kfk_request *request)
+static void checked(struct kafka_request *request)
 {
-    struct kfk_sasl_authenticate_response *response = request->response;
-    struct kfk_session *session = request->session;
+    struct kafka_sasl_authenticate_response *response = request->response;
+    struct kafka_session *session = request->session;
     struct sasl *sasl = session->sasl;
     struct sti_login *call = &sasl->call;
     int64_t lifetime_ms = request->listener->conf->reauthentication_ms;
     bool complete = sasl->mechanism == PLAIN || sasl->exchange.complete;
     int rc = call->status;
     if (rc == STI_OK && complete) {
-        rc = kfk_session_login(session, "session", "", call->token.text,
-                               (uint32_t)strlen(call->token.text), &call->err);
+        rc = kafka_session_login(session, "session", "", call->token.text,
+                                 (uint32_t)strlen(call->token.text), &call->err);
     }
     if (rc != STI_OK) {
         fail(request, rc, &call->err);
@@ -124,8 +124,8 @@ static void checked(struct kfk_request *request)
             session->token_expires && (lifetime_ms == 0 || token_ms < lifetime_ms);
         response->session_lifetime_ms = token_ends_first ? token_ms : lifetime_ms;
     }
-    response->auth_bytes = (struct kfk_bytes){sasl->exchange.reply, sasl->exchange.reply_len};
-    kfk_respond(request);
+    response->auth_bytes = (struct kafka_bytes){sasl->exchange.reply, sasl->exchange.reply_len};
+    kafka_respond(request);
     sasl_free(complete ? sasl : NULL);
 }
 
@@ -133,12 +133,12 @@ static void on_login(struct sti_login *call)
 {
     const struct sti_credentials *credentials = call->credentials;
     explicit_bzero((void *)(uintptr_t)credentials->secret, credentials->secret_len);
-    kfk_continue(call->user, 0, checked);
+    kafka_continue(call->user, 0, checked);
 }
 
 /* With a `cancel`, the connection closes when its client does. The broker then sees
  * context.cancelled, so an abandoned login takes no turn. */
-static void on_cancel(struct kfk_request *request)
+static void on_cancel(struct kafka_request *request)
 {
     (void)request;
 }
@@ -162,19 +162,19 @@ static int plain_parse(struct sti_credentials *credentials, struct sti_err *err)
     return STI_OK;
 }
 
-void kfk_handle_sasl_authenticate(struct kfk_request *request)
+void kafka_handle_sasl_authenticate(struct kafka_request *request)
 {
-    const struct kfk_sasl_authenticate_request *body = request->body;
-    struct kfk_sasl_authenticate_response *response = request->response;
+    const struct kafka_sasl_authenticate_request *body = request->body;
+    struct kafka_sasl_authenticate_response *response = request->response;
     struct sasl *sasl = request->session->sasl;
     struct sti_err err = {0};
     if (sasl == NULL) {
-        response->error_code = KFK_ILLEGAL_SASL_STATE;
+        response->error_code = KAFKA_ILLEGAL_SASL_STATE;
         response->error_message = "SaslAuthenticate needs a SaslHandshake before it";
         if (request->session->authenticated) {
-            kfk_respond(request);
+            kafka_respond(request);
         } else {
-            kfk_respond_and_close(request, response->error_message);
+            kafka_respond_and_close(request, response->error_message);
         }
         return;
     }
@@ -192,7 +192,7 @@ void kfk_handle_sasl_authenticate(struct kfk_request *request)
     int rc = sasl->mechanism == PLAIN ? plain_parse(&sasl->credentials, &err) : STI_OK;
     if (rc == STI_OK) {
         request->cancel = on_cancel;
-        rc = kfk_broker(request)->login(kfk_broker_self(request), &sasl->call, &err);
+        rc = kafka_broker(request)->login(kafka_broker_self(request), &sasl->call, &err);
     }
     if (rc != STI_OK) {
         fail(request, rc, &err);

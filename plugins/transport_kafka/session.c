@@ -32,8 +32,8 @@ static void login_free(char *login, uint32_t secret_len)
     }
 }
 
-bool kfk_session_init(struct kfk_session *session, struct kfk_listener *listener,
-                      const struct net_conn *conn)
+bool kafka_session_init(struct kafka_session *session, struct kafka_listener *listener,
+                        const struct net_conn *conn)
 {
     const char *certificate = conn->tls != NULL ? tls_name(conn->tls) : NULL;
     const char *subject = conn->tls != NULL ? tls_subject(conn->tls) : "";
@@ -54,14 +54,14 @@ bool kfk_session_init(struct kfk_session *session, struct kfk_listener *listener
     /* Without credentials the check waits for a request that needs it. Otherwise each client that
      * is about to use SASL would leave a failure in the audit log. */
     if ((certificate != NULL || !listener->auth) &&
-        kfk_session_check(session, "connect", NULL) == STI_OK) {
+        kafka_session_check(session, "connect", NULL) == STI_OK) {
         return true;
     }
     session->account = net_memory_open(&listener->memory, NULL);
     return session->account != NULL;
 }
 
-void kfk_session_fini(struct kfk_session *session)
+void kafka_session_fini(struct kafka_session *session)
 {
     if (session->sasl_free != NULL) {
         session->sasl_free(session->sasl);
@@ -77,7 +77,7 @@ void kfk_session_fini(struct kfk_session *session)
     pool_close(session->unread);
 }
 
-static int other_principal(const struct kfk_session *session, struct sti_err *err)
+static int other_principal(const struct kafka_session *session, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAUTHENTICATED,
                        "the connection belongs to %.150s and cannot change its principal",
@@ -85,10 +85,10 @@ static int other_principal(const struct kfk_session *session, struct sti_err *er
 }
 
 /* Check credentials, and make their principal that of the session. */
-static int authenticate(struct kfk_session *session, const struct sti_credentials *credentials,
+static int authenticate(struct kafka_session *session, const struct sti_credentials *credentials,
                         bool may_change, struct sti_err *err)
 {
-    struct kfk_listener *listener = session->listener;
+    struct kafka_listener *listener = session->listener;
     char principal[sizeof session->principal], owner[CLIENT_NAME_SIZE];
     int rc =
         sti_broker_of(&listener->broker)
@@ -115,7 +115,7 @@ static int authenticate(struct kfk_session *session, const struct sti_credential
     return STI_OK;
 }
 
-int kfk_session_check(struct kfk_session *session, const char *target, struct sti_err *err)
+int kafka_session_check(struct kafka_session *session, const char *target, struct sti_err *err)
 {
     struct sti_credentials credentials = session->credentials;
     if (session->exchanging || session->raw_tokens) {
@@ -129,7 +129,7 @@ int kfk_session_check(struct kfk_session *session, const char *target, struct st
     return authenticate(session, &credentials, !session->authenticated, err);
 }
 
-int kfk_session_recheck(const struct kfk_session *session, struct sti_err *err)
+int kafka_session_recheck(const struct kafka_session *session, struct sti_err *err)
 {
     const struct sti_binding *broker = &session->listener->broker;
     char principal[sizeof session->principal];
@@ -145,8 +145,8 @@ int kfk_session_recheck(const struct kfk_session *session, struct sti_err *err)
                : other_principal(session, err);
 }
 
-int kfk_session_login(struct kfk_session *session, const char *mechanism, const char *identity,
-                      const void *secret, uint32_t secret_len, struct sti_err *err)
+int kafka_session_login(struct kafka_session *session, const char *mechanism, const char *identity,
+                        const void *secret, uint32_t secret_len, struct sti_err *err)
 {
     struct sti_credentials credentials = session->credentials;
     char *login = login_new(&credentials, identity, secret, secret_len);

@@ -1,10 +1,10 @@
 /* session.h -- who the client of a connection is.
  *
  * A connection starts with the credentials of its TLS certificate, or with none. SASL replaces them
- * with kfk_session_login. The broker checks the credentials again before each request that is not
- * KFK_API_PUBLIC, and the connection closes if they are not valid. Until a check has succeeded, a
- * request has at most KFK_PUBLIC_BYTES_MAX, and the connection counts as unused: it is the first to
- * be evicted, and is closed after stall_timeout_ms. After that, kfk_session_recheck also covers
+ * with kafka_session_login. The broker checks the credentials again before each request that is not
+ * KAFKA_API_PUBLIC, and the connection closes if they are not valid. Until a check has succeeded, a
+ * request has at most KAFKA_PUBLIC_BYTES_MAX, and the connection counts as unused: it is the first to
+ * be evicted, and is closed after stall_timeout_ms. After that, kafka_session_recheck also covers
  * public requests, and those that take long.
  *
  * Threads. A request that does not overlap has the session for itself until its handler ends, and
@@ -15,13 +15,13 @@
 
 #include "listener.h"
 
-enum { KFK_PUBLIC_BYTES_MAX = 64 << 10 };
+enum { KAFKA_PUBLIC_BYTES_MAX = 64 << 10 };
 
-struct kfk_session {
+struct kafka_session {
     /* For the handlers of SASL. */
     void *sasl;                    /* their state */
     void (*sasl_free)(void *sasl); /* optional; runs when the session ends */
-    bool exchanging;               /* a login has begun: only KFK_API_PUBLIC is served */
+    bool exchanging;               /* a login has begun: only KAFKA_API_PUBLIC is served */
     /* After SaslHandshake 0, frames are tokens without Kafka headers. Each reaches the handler of
      * SaslAuthenticate as a request of version 0. Of the response only auth_bytes is sent, and an
      * error closes the connection. The handler clears this flag with the last token. */
@@ -39,10 +39,10 @@ struct kfk_session {
     uint64_t share_locks_end_us; /* the share session has no locks after this time */
 
     /* Handlers may read the rest. */
-    struct kfk_listener *listener;
+    struct kafka_listener *listener;
     struct sti_credentials credentials;
     bool authenticated; /* a check of the credentials has succeeded */
-    bool logged_in;     /* kfk_session_login has succeeded */
+    bool logged_in;     /* kafka_session_login has succeeded */
     char principal[STI_PRINCIPAL_MAX + 1];
     struct pool_account *account; /* unauthenticated clients have one in common */
     struct pool_account *unread;  /* in listener->unread; NULL until it has authenticated */
@@ -50,26 +50,26 @@ struct kfk_session {
 };
 
 /* Start the session of a connection that has just opened. @return false if memory has run out */
-bool kfk_session_init(struct kfk_session *session, struct kfk_listener *listener,
-                      const struct net_conn *conn);
+bool kafka_session_init(struct kafka_session *session, struct kafka_listener *listener,
+                        const struct net_conn *conn);
 
-/* Free a session, also after a failed kfk_session_init. */
-void kfk_session_fini(struct kfk_session *session);
+/* Free a session, also after a failed kafka_session_init. */
+void kafka_session_fini(struct kafka_session *session);
 
 /* Have the broker check the credentials.
  * @param target  the name of the request, for the audit log
  * @return as sti_broker.authenticate; STI_E_NO_MEMORY */
-int kfk_session_check(struct kfk_session *session, const char *target, struct sti_err *err);
+int kafka_session_check(struct kafka_session *session, const char *target, struct sti_err *err);
 
 /* Check that credentials which the broker has accepted were not revoked since. This succeeds for a
  * session without any, during a login, and after `expires_us`. @thread any
  * @return as sti_broker.authenticate */
-int kfk_session_recheck(const struct kfk_session *session, struct sti_err *err);
+int kafka_session_recheck(const struct kafka_session *session, struct sti_err *err);
 
 /* Replace the credentials, if the broker accepts the new ones. A later login must have the same
  * principal. `mechanism` is a constant; the identity and the secret are copied.
- * @return as kfk_session_check */
-int kfk_session_login(struct kfk_session *session, const char *mechanism, const char *identity,
-                      const void *secret, uint32_t secret_len, struct sti_err *err);
+ * @return as kafka_session_check */
+int kafka_session_login(struct kafka_session *session, const char *mechanism, const char *identity,
+                        const void *secret, uint32_t secret_len, struct sti_err *err);
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_SESSION_H */

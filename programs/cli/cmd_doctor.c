@@ -782,7 +782,7 @@ static int check_machine(struct doctor *d, const char *config)
     struct system_limits machine;
     struct sti_err err;
     char *dir;
-    int rc = krn_node_folder(config, &dir, &d->node, &err);
+    int rc = kernel_node_folder(config, &dir, &d->node, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }

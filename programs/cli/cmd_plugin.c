@@ -224,7 +224,7 @@ static int run_check(struct cli *cli, int argc, char **argv)
         return cli_usage(cli, "expected a plugin file");
     }
     sti_err_clear(&err);
-    int rc = krn_plugin_check(argv[optind], cli->json, &text, &err);
+    int rc = kernel_plugin_check(argv[optind], cli->json, &text, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }

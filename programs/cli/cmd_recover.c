@@ -84,7 +84,7 @@ static int folder_open(struct folder *f, const char *config)
     struct sti_err err;
     char instance[PATH_MAX + 32], *data_dir;
     int32_t node_id;
-    int rc = krn_node_folder(config, &data_dir, &node_id, &err);
+    int rc = kernel_node_folder(config, &data_dir, &node_id, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }

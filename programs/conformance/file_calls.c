@@ -76,26 +76,26 @@ EXPORT long syscall(long number, ...)
 static int open_any(int dir_fd, const char *path, int flags, mode_t mode)
 {
     struct stat st;
-    int fd = pwr_boot_id(path);
+    int fd = power_boot_id(path);
     if (fd >= 0) {
         return fd;
     }
     bool reads = (flags & (O_ACCMODE | O_CREAT | O_TRUNC)) == O_RDONLY;
-    struct pwr_object *folder = reads ? NULL : pwr_enter_folder(dir_fd, path);
+    struct power_object *folder = reads ? NULL : power_enter_folder(dir_fd, path);
     if (folder == NULL) {
         return (int)kernel()(SYS_openat, dir_fd, path, flags, mode);
     }
     bool nameless = (flags & O_TMPFILE) == O_TMPFILE;
     bool is_new = nameless || fstatat(dir_fd, path, &st, 0) != 0;
-    pwr_tick(false);
+    power_tick(false);
     fd = (int)kernel()(SYS_openat, dir_fd, path, flags, mode);
     if (fd >= 0) {
-        struct pwr_object *file = pwr_opened(folder, fd, is_new);
+        struct power_object *file = power_opened(folder, fd, is_new);
         if ((flags & O_TRUNC) != 0) {
-            pwr_resized(file, 0);
+            power_resized(file, 0);
         }
     }
-    pwr_leave();
+    power_leave();
     return fd;
 }
 
@@ -148,16 +148,16 @@ ALIAS(__openat_2) int __openat64_2(int dir_fd, const char *path, int flags);
 /* Record a file that the C library has opened internally. `fd` is -1 if that failed. */
 static void note_opened(const char *path, int fd)
 {
-    struct pwr_object *folder = fd < 0 ? NULL : pwr_enter_folder(AT_FDCWD, path);
+    struct power_object *folder = fd < 0 ? NULL : power_enter_folder(AT_FDCWD, path);
     if (folder != NULL) {
-        pwr_opaque(pwr_opened(folder, fd, false));
-        pwr_leave();
+        power_opaque(power_opened(folder, fd, false));
+        power_leave();
     }
 }
 
 EXPORT FILE *fopen(const char *path, const char *mode)
 {
-    int fd = pwr_boot_id(path);
+    int fd = power_boot_id(path);
     if (fd >= 0) {
         return fdopen(fd, mode);
     }
@@ -172,10 +172,10 @@ ALIAS(fopen) FILE *fopen64(const char *path, const char *mode);
 /* Record that later changes of the file may bypass the intercepted calls. */
 static void note_opaque(int fd)
 {
-    struct pwr_object *file = pwr_enter_fd(fd);
+    struct power_object *file = power_enter_fd(fd);
     if (file != NULL) {
-        pwr_opaque(file);
-        pwr_leave();
+        power_opaque(file);
+        power_leave();
     }
 }
 
@@ -213,18 +213,18 @@ ALIAS(mkstemp) int mkstemp64(char *path);
 /* Writes to a watched file are serialized, so that a sync never sees half of one. */
 static ssize_t write_any(int fd, const struct iovec *iov, int count, off_t pos, int flags)
 {
-    struct pwr_object *file = pwr_enter_fd(fd);
+    struct power_object *file = power_enter_fd(fd);
     if (file != NULL) {
-        pwr_tick(false);
+        power_tick(false);
     }
     ssize_t n = pos < 0 && flags == 0
                     ? kernel()(SYS_writev, fd, iov, count)
                     : kernel()(SYS_pwritev2, fd, iov, count, (unsigned long)pos, 0UL, flags);
     if (file != NULL && n > 0) {
-        pwr_written(file, fd, pos, n, (flags & (RWF_DSYNC | RWF_SYNC)) != 0);
+        power_written(file, fd, pos, n, (flags & (RWF_DSYNC | RWF_SYNC)) != 0);
     }
     if (file != NULL) {
-        pwr_leave();
+        power_leave();
     }
     return n;
 }
@@ -263,16 +263,16 @@ ssize_t pwritev64v2(int fd, const struct iovec *iov, int count, off_t pos, int f
 
 EXPORT int ftruncate(int fd, off_t size)
 {
-    struct pwr_object *file = pwr_enter_fd(fd);
+    struct power_object *file = power_enter_fd(fd);
     if (file == NULL) {
         return (int)kernel()(SYS_ftruncate, fd, size);
     }
-    pwr_tick(false);
+    power_tick(false);
     long rc = kernel()(SYS_ftruncate, fd, size);
     if (rc == 0) {
-        pwr_resized(file, size);
+        power_resized(file, size);
     }
-    pwr_leave();
+    power_leave();
     return (int)rc;
 }
 ALIAS(ftruncate) int ftruncate64(int fd, off_t size);
@@ -323,8 +323,8 @@ ALIAS(sendfile) ssize_t sendfile64(int to, int from, off_t *pos, size_t len);
 
 EXPORT int renameat2(int from_fd, const char *from, int to_fd, const char *to, unsigned flags)
 {
-    struct pwr_names names = pwr_names_begin(from_fd, from, to_fd, to);
-    return pwr_names_end(&names, kernel()(SYS_renameat2, from_fd, from, to_fd, to, flags));
+    struct power_names names = power_names_begin(from_fd, from, to_fd, to);
+    return power_names_end(&names, kernel()(SYS_renameat2, from_fd, from, to_fd, to, flags));
 }
 
 EXPORT int renameat(int from_fd, const char *from, int to_fd, const char *to)
@@ -339,8 +339,8 @@ EXPORT int rename(const char *from, const char *to)
 
 EXPORT int linkat(int from_fd, const char *from, int to_fd, const char *to, int flags)
 {
-    struct pwr_names names = pwr_names_begin(to_fd, to, -1, NULL);
-    return pwr_names_end(&names, kernel()(SYS_linkat, from_fd, from, to_fd, to, flags));
+    struct power_names names = power_names_begin(to_fd, to, -1, NULL);
+    return power_names_end(&names, kernel()(SYS_linkat, from_fd, from, to_fd, to, flags));
 }
 
 EXPORT int link(const char *from, const char *to)
@@ -350,8 +350,8 @@ EXPORT int link(const char *from, const char *to)
 
 EXPORT int unlinkat(int dir_fd, const char *path, int flags)
 {
-    struct pwr_names names = pwr_names_begin(dir_fd, path, -1, NULL);
-    return pwr_names_end(&names, kernel()(SYS_unlinkat, dir_fd, path, flags));
+    struct power_names names = power_names_begin(dir_fd, path, -1, NULL);
+    return power_names_end(&names, kernel()(SYS_unlinkat, dir_fd, path, flags));
 }
 
 EXPORT int unlink(const char *path)
@@ -372,8 +372,8 @@ EXPORT int remove(const char *path)
 
 EXPORT int mkdirat(int dir_fd, const char *path, mode_t mode)
 {
-    struct pwr_names names = pwr_names_begin(dir_fd, path, -1, NULL);
-    return pwr_names_end(&names, kernel()(SYS_mkdirat, dir_fd, path, mode));
+    struct power_names names = power_names_begin(dir_fd, path, -1, NULL);
+    return power_names_end(&names, kernel()(SYS_mkdirat, dir_fd, path, mode));
 }
 
 EXPORT int mkdir(const char *path, mode_t mode)
@@ -385,31 +385,31 @@ EXPORT int mkdir(const char *path, mode_t mode)
 
 EXPORT int fsync(int fd)
 {
-    struct pwr_object *object = pwr_enter_fd(fd);
+    struct power_object *object = power_enter_fd(fd);
     if (object == NULL) {
-        return pwr_is_simulated() ? 0 : (int)kernel()(SYS_fsync, fd);
+        return power_is_simulated() ? 0 : (int)kernel()(SYS_fsync, fd);
     }
-    pwr_tick(true);
-    pwr_synced(object, fd);
-    pwr_leave();
+    power_tick(true);
+    power_synced(object, fd);
+    power_leave();
     return 0;
 }
 ALIAS(fsync) int fdatasync(int fd);
 
 EXPORT int msync(void *at, size_t len, int flags)
 {
-    bool seen = (flags & MS_SYNC) != 0 && pwr_map_synced(at, len);
+    bool seen = (flags & MS_SYNC) != 0 && power_map_synced(at, len);
     return seen ? 0 : (int)kernel()(SYS_msync, at, len, flags);
 }
 
 EXPORT int syncfs(int fd)
 {
-    return pwr_all_synced() ? 0 : (int)kernel()(SYS_syncfs, fd);
+    return power_all_synced() ? 0 : (int)kernel()(SYS_syncfs, fd);
 }
 
 EXPORT void sync(void)
 {
-    if (!pwr_all_synced()) {
+    if (!power_all_synced()) {
         (void)kernel()(SYS_sync);
     }
 }

@@ -19,22 +19,22 @@
 
 enum { DRAIN_MS = 15000 };
 
-struct cfm_host {
-    struct krn_log *log;
-    struct krn_node *node;
+struct conform_host {
+    struct kernel_log *log;
+    struct kernel_node *node;
     char *config;
     const char **sets;
     uint32_t stop_ms;
 };
 
-static const struct cfm_args *running;
+static const struct conform_args *running;
 static int log_fd = STDERR_FILENO;
 
 /* ---- the instance that stands in for the broker --------------------------------------------- */
 
 static struct sti_requirement need = {.struct_size = sizeof(struct sti_requirement)};
 static const struct sti_host *own_host;
-static const struct cfm_broker *broker; /* NULL unless the suite has one */
+static const struct conform_broker *broker; /* NULL unless the suite has one */
 
 static int own_create(const struct sti_host *host, const void *conf, void **self,
                       struct sti_err *err)
@@ -122,11 +122,10 @@ static int write_config(const char *path, const char *data_dir, int32_t node_id,
     }
     fputs("node: { data_dir = ", out);
     print_quoted(out, data_dir);
-    fprintf(
-        out,
-        "; node_id = %d; executor_threads = %d; drain_timeout_ms = %u; };\nplugins: { " CFM_SUBJECT
-        ": { file = ",
-        (int)node_id, CFM_THREADS, stop_ms);
+    fprintf(out,
+            "; node_id = %d; executor_threads = %d; drain_timeout_ms = %u; };\nplugins: "
+            "{ " CONFORM_SUBJECT ": { file = ",
+            (int)node_id, CONFORM_THREADS, stop_ms);
     print_quoted(out, running->file);
     fputs("; };", out);
     for (size_t i = 0; running->extras != NULL && running->extras[i] != NULL; i++) {
@@ -140,13 +139,13 @@ static int write_config(const char *path, const char *data_dir, int32_t node_id,
 
 static void on_missed(void *arg, const char *instance, const char *phase)
 {
-    const struct cfm_host *host = arg;
-    CFM_FAIL("%s of '%s' did not return within %u ms", phase, instance, host->stop_ms);
+    const struct conform_host *host = arg;
+    CONFORM_FAIL("%s of '%s' did not return within %u ms", phase, instance, host->stop_ms);
 }
 
 static bool names_dir(const char *set)
 {
-    return strcmp(set + strcspn(set, "="), "=" CFM_DIR_WORD) == 0;
+    return strcmp(set + strcspn(set, "="), "=" CONFORM_DIR_WORD) == 0;
 }
 
 /* Turn --set KEY=VALUE and the suite's own options `more` into overrides for the instance. */
@@ -162,9 +161,10 @@ static const char **make_sets(const char *dir, const char *const *more, size_t *
         char *text;
         const char *set = i < running->set_count ? running->sets[i] : more[i - running->set_count];
         int key_len = (int)strcspn(set, "=");
-        if ((names_dir(set) ? asprintf(&text, "plugins." CFM_SUBJECT ".%.*s=%s/data/" CFM_SUBJECT,
-                                       key_len, set, dir)
-                            : asprintf(&text, "plugins." CFM_SUBJECT ".%s", set)) < 0) {
+        if ((names_dir(set)
+                 ? asprintf(&text, "plugins." CONFORM_SUBJECT ".%.*s=%s/data/" CONFORM_SUBJECT,
+                            key_len, set, dir)
+                 : asprintf(&text, "plugins." CONFORM_SUBJECT ".%s", set)) < 0) {
             abort();
         }
         sets[i] = text;
@@ -180,8 +180,8 @@ static void free_sets(const char **sets)
     free((void *)sets);
 }
 
-static int node_open(struct cfm_host *host, const char *dir, const char *data_dir, int32_t node_id,
-                     const char *const *more, struct sti_err *err)
+static int node_open(struct conform_host *host, const char *dir, const char *data_dir,
+                     int32_t node_id, const char *const *more, struct sti_err *err)
 {
     static const struct sti_plugin *const builtins[] = {&own_plugin, NULL};
     static const struct sti_plugin *const none[] = {NULL};
@@ -190,35 +190,35 @@ static int node_open(struct cfm_host *host, const char *dir, const char *data_di
         abort();
     }
     host->stop_ms = host->stop_ms == 0 ? DRAIN_MS : host->stop_ms;
-    host->log = krn_log_new(log_fd, KRN_LOG_TEXT, STI_LOG_DEBUG);
+    host->log = kernel_log_new(log_fd, KERNEL_LOG_TEXT, STI_LOG_DEBUG);
     host->sets = make_sets(dir, more, &set_count);
     if (host->log == NULL || host->sets == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    struct krn_node_args node_args = {.config_path = host->config,
-                                      .sets = host->sets,
-                                      .set_count = set_count,
-                                      .builtins = need.iface == NULL ? none : builtins,
-                                      .log = host->log,
-                                      .missed = on_missed,
-                                      .missed_arg = host};
+    struct kernel_node_args node_args = {.config_path = host->config,
+                                         .sets = host->sets,
+                                         .set_count = set_count,
+                                         .builtins = need.iface == NULL ? none : builtins,
+                                         .log = host->log,
+                                         .missed = on_missed,
+                                         .missed_arg = host};
     int rc = write_config(host->config, data_dir, node_id, host->stop_ms, err);
     if (rc == STI_OK) {
-        rc = krn_node_open(&node_args, &host->node, err);
+        rc = kernel_node_open(&node_args, &host->node, err);
     }
     return rc;
 }
 
-static void node_free(struct cfm_host *host)
+static void node_free(struct conform_host *host)
 {
-    krn_node_free(host->node);
-    krn_log_free(host->log);
+    kernel_node_free(host->node);
+    kernel_log_free(host->log);
     free_sets(host->sets);
     free(host->config);
-    *host = (struct cfm_host){0};
+    *host = (struct conform_host){0};
 }
 
-void cfm_host_setup(const struct cfm_args *args, const struct cfm_suite *suite, int fd)
+void conform_host_setup(const struct conform_args *args, const struct conform_suite *suite, int fd)
 {
     running = args;
     log_fd = fd;
@@ -230,64 +230,68 @@ void cfm_host_setup(const struct cfm_args *args, const struct cfm_suite *suite, 
     own_plugin.provides = broker == NULL ? NULL : broker->provides;
 }
 
-static int node_start(struct cfm_host *host, const char *dir, const char *data_dir, int32_t node_id,
-                      const char *const *more, struct sti_binding *subject, struct sti_err *err)
+static int node_start(struct conform_host *host, const char *dir, const char *data_dir,
+                      int32_t node_id, const char *const *more, struct sti_binding *subject,
+                      struct sti_err *err)
 {
     int rc = node_open(host, dir, data_dir, node_id, more, err);
-    rc = rc == STI_OK ? krn_node_start(host->node, err) : rc;
+    rc = rc == STI_OK ? kernel_node_start(host->node, err) : rc;
     if (rc == STI_E_CONFIG && more != NULL) {
-        cfm_skip("the case needs an option of the plugin: %s", err->msg);
+        conform_skip("the case needs an option of the plugin: %s", err->msg);
     }
     if (rc == STI_OK) {
-        int bound = own_host->bind(own_host->ctx, need.iface, CFM_SUBJECT, need.major, need.minor,
-                                   subject, err);
-        CFM_EXPECT(bound == STI_OK, "the instance does not start: %s", err->msg);
+        int bound = own_host->bind(own_host->ctx, need.iface, CONFORM_SUBJECT, need.major,
+                                   need.minor, subject, err);
+        CONFORM_EXPECT(bound == STI_OK, "the instance does not start: %s", err->msg);
     }
     return rc;
 }
 
 static void must_start(int rc, const struct sti_err *err)
 {
-    CFM_EXPECT(rc == STI_OK, "the instance does not start: %s: %s", sti_status_name(rc), err->msg);
+    CONFORM_EXPECT(rc == STI_OK, "the instance does not start: %s: %s", sti_status_name(rc),
+                   err->msg);
 }
 
-static void node_stop(struct cfm_host *host)
+static void node_stop(struct conform_host *host)
 {
     struct sti_err err = {0};
-    int rc = krn_node_stop(host->node, &err);
-    CFM_EXPECT(rc == STI_OK, "the instance does not stop: %s: %s", sti_status_name(rc), err.msg);
+    int rc = kernel_node_stop(host->node, &err);
+    CONFORM_EXPECT(rc == STI_OK, "the instance does not stop: %s: %s", sti_status_name(rc),
+                   err.msg);
     node_free(host);
 }
 
-static int start(struct cfm *cfm, struct sti_err *err)
+static int start(struct conform *conform, struct sti_err *err)
 {
-    static struct cfm_host host;
-    host.stop_ms = cfm->stop_ms;
-    int rc = node_start(&host, cfm->dir, cfm->data_dir, 1, cfm->sets, &cfm->subject, err);
+    static struct conform_host host;
+    host.stop_ms = conform->stop_ms;
+    int rc = node_start(&host, conform->dir, conform->data_dir, 1, conform->sets, &conform->subject,
+                        err);
     if (rc != STI_OK) {
         node_free(&host);
         return rc;
     }
     for (size_t i = 0; i < running->set_count; i++) {
         if (names_dir(running->sets[i])) {
-            (void)mkdir(cfm->instance_dir, 0750);
+            (void)mkdir(conform->instance_dir, 0750);
         }
     }
-    cfm->node = &host;
-    cfm->host = own_host;
+    conform->node = &host;
+    conform->host = own_host;
     return STI_OK;
 }
 
-void cfm_start(struct cfm *cfm)
+void conform_start(struct conform *conform)
 {
     struct sti_err err = {0};
-    int rc = start(cfm, &err);
+    int rc = start(conform, &err);
     must_start(rc, &err);
 }
 
-int cfm_try_start(struct cfm *cfm)
+int conform_try_start(struct conform *conform)
 {
-    return cfm_answered("start", start(cfm, &cfm->start_err), &cfm->start_err);
+    return conform_answered("start", start(conform, &conform->start_err), &conform->start_err);
 }
 
 static void note_flags(void *flags, const char *file, const struct sti_plugin *desc)
@@ -296,36 +300,36 @@ static void note_flags(void *flags, const char *file, const struct sti_plugin *d
     *(uint32_t *)flags = desc->flags;
 }
 
-void cfm_need_live(void)
+void conform_need_live(void)
 {
     uint32_t flags = 0;
-    (void)krn_plugin_visit(running->file, note_flags, &flags, NULL);
+    (void)kernel_plugin_visit(running->file, note_flags, &flags, NULL);
     if ((flags & STI_PLUGIN_LIVE) == 0) {
-        cfm_skip("needs the flag STI_PLUGIN_LIVE");
+        conform_skip("needs the flag STI_PLUGIN_LIVE");
     }
 }
 
-void cfm_replace(struct cfm *cfm)
+void conform_replace(struct conform *conform)
 {
     struct sti_err err = {0};
-    int rc = krn_node_replace(cfm->node->node, CFM_SUBJECT, &err);
-    CFM_EXPECT(rc == STI_OK, "the instance does not start beside its predecessor: %s", err.msg);
-    CFM_EQ(own_host->bind(own_host->ctx, need.iface, CFM_SUBJECT, need.major, need.minor,
-                          &cfm->subject, &err),
-           STI_OK);
+    int rc = kernel_node_replace(conform->node->node, CONFORM_SUBJECT, &err);
+    CONFORM_EXPECT(rc == STI_OK, "the instance does not start beside its predecessor: %s", err.msg);
+    CONFORM_EQ(own_host->bind(own_host->ctx, need.iface, CONFORM_SUBJECT, need.major, need.minor,
+                              &conform->subject, &err),
+               STI_OK);
 }
 
-const char *cfm_address(const struct cfm *cfm)
+const char *conform_address(const struct conform *conform)
 {
-    return krn_node_address(cfm->node->node, CFM_SUBJECT);
+    return kernel_node_address(conform->node->node, CONFORM_SUBJECT);
 }
 
-void cfm_stop(struct cfm *cfm)
+void conform_stop(struct conform *conform)
 {
-    node_stop(cfm->node);
-    cfm->node = NULL;
-    cfm->host = NULL;
-    cfm->subject = (struct sti_binding){0};
+    node_stop(conform->node);
+    conform->node = NULL;
+    conform->host = NULL;
+    conform->subject = (struct sti_binding){0};
 }
 
 /* ---- several nodes -------------------------------------------------------------------------- */
@@ -340,41 +344,41 @@ static void make_identity(const char *data_dir, unsigned cluster, int32_t node_i
     int len = snprintf(text, sizeof text, "format_version=%d\ncluster_id=%032x\nnode_id=%d\n",
                        DATADIR_IDENTITY_FORMAT, cluster, (int)node_id);
     FILE *out = mkdir(data_dir, 0700) == 0 || errno == EEXIST ? fopen(path, "we") : NULL;
-    CFM_EXPECT(out != NULL, "%s: %s", path, strerror(errno));
+    CONFORM_EXPECT(out != NULL, "%s: %s", path, strerror(errno));
     fprintf(out, "%scrc32=%08x\n", text, datadir_identity_sum(text, (size_t)len));
-    CFM_EXPECT(fclose(out) == 0, "%s: %s", path, strerror(errno));
+    CONFORM_EXPECT(fclose(out) == 0, "%s: %s", path, strerror(errno));
     free(path);
 }
 
-void cfm_node_start(struct cfm *cfm, unsigned cluster, int32_t node_id, const char *const *sets,
-                    struct cfm_node *out)
+void conform_node_start(struct conform *conform, unsigned cluster, int32_t node_id,
+                        const char *const *sets, struct conform_node *out)
 {
     char *data_dir;
-    struct cfm_host *host = calloc(1, sizeof *host);
-    if (host == NULL || asprintf(&data_dir, "%s/node-%d", cfm->dir, (int)node_id) < 0) {
+    struct conform_host *host = calloc(1, sizeof *host);
+    if (host == NULL || asprintf(&data_dir, "%s/node-%d", conform->dir, (int)node_id) < 0) {
         abort();
     }
     make_identity(data_dir, cluster, node_id);
     struct sti_err err = {0};
     struct sti_binding subject = {0};
-    int rc = node_start(host, cfm->dir, data_dir, node_id, sets, &subject, &err);
+    int rc = node_start(host, conform->dir, data_dir, node_id, sets, &subject, &err);
     must_start(rc, &err);
-    *out = (struct cfm_node){.host = own_host, .subject = subject, .node = host};
+    *out = (struct conform_node){.host = own_host, .subject = subject, .node = host};
     free(data_dir);
 }
 
-void cfm_node_stop(struct cfm_node *node)
+void conform_node_stop(struct conform_node *node)
 {
     node_stop(node->node);
     free(node->node);
-    *node = (struct cfm_node){0};
+    *node = (struct conform_node){0};
 }
 
 /* ---- the probe ------------------------------------------------------------------------------ */
 
 static void describe(void *arg, const char *file, const struct sti_plugin *desc)
 {
-    struct cfm_subject *out = arg;
+    struct conform_subject *out = arg;
     (void)file;
     (void)snprintf(out->name, sizeof out->name, "%s", desc->name);
     (void)snprintf(out->version, sizeof out->version, "%s", desc->version);
@@ -391,18 +395,19 @@ static void describe(void *arg, const char *file, const struct sti_plugin *desc)
     }
 }
 
-void cfm_host_probe(const struct cfm_args *args, const char *dir, struct cfm_subject *out)
+void conform_host_probe(const struct conform_args *args, const char *dir,
+                        struct conform_subject *out)
 {
-    struct cfm_host host = {0};
+    struct conform_host host = {0};
     struct sti_err err = {0};
     running = args;
     need.iface = NULL;
     log_fd = args->log ? STDERR_FILENO : open("/dev/null", O_WRONLY | O_CLOEXEC);
-    int rc = krn_plugin_visit(args->file, describe, out, &err);
-    for (const struct cfm_suite *const *suite = cfm_suites; *suite != NULL; suite++) {
+    int rc = kernel_plugin_visit(args->file, describe, out, &err);
+    for (const struct conform_suite *const *suite = conform_suites; *suite != NULL; suite++) {
         for (uint32_t i = 0; i < out->iface_count && (*suite)->broker != NULL; i++) {
             if (strcmp(out->ifaces[i].id, (*suite)->iface) == 0) {
-                cfm_host_setup(args, *suite, log_fd); /* the plugin needs this broker to load */
+                conform_host_setup(args, *suite, log_fd); /* the plugin needs this broker to load */
             }
         }
     }
@@ -410,7 +415,7 @@ void cfm_host_probe(const struct cfm_args *args, const char *dir, struct cfm_sub
         rc = node_open(&host, dir, dir, 1, NULL, &err);
     }
     if (rc == STI_OK) {
-        rc = krn_node_check(host.node, &err);
+        rc = kernel_node_check(host.node, &err);
     }
     out->status = rc;
     (void)snprintf(out->msg, sizeof out->msg, "%s", err.msg);

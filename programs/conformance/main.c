@@ -15,17 +15,17 @@
 
 enum { EXIT_USAGE = 2 };
 
-const struct cfm_suite *const cfm_suites[] = {&cfm_storage_suite,
-                                              &cfm_metrics_suite,
-                                              &cfm_peer_suite,
-                                              &cfm_metadata_suite,
-                                              &cfm_assignment_suite,
-                                              &cfm_auth_suite,
-                                              &cfm_objects_suite,
-                                              &cfm_replication_suite,
-                                              &cfm_transport_suite,
-                                              &cfm_validator_suite,
-                                              NULL};
+const struct conform_suite *const conform_suites[] = {&conform_storage_suite,
+                                                      &conform_metrics_suite,
+                                                      &conform_peer_suite,
+                                                      &conform_metadata_suite,
+                                                      &conform_assignment_suite,
+                                                      &conform_auth_suite,
+                                                      &conform_objects_suite,
+                                                      &conform_replication_suite,
+                                                      &conform_transport_suite,
+                                                      &conform_validator_suite,
+                                                      NULL};
 
 static void print_help(void)
 {
@@ -85,8 +85,8 @@ static bool parse_number(const char *text, uint64_t *out)
 
 static bool is_suite(const char *name)
 {
-    for (size_t i = 0; cfm_suites[i] != NULL; i++) {
-        if (strcmp(cfm_suites[i]->name, name) == 0) {
+    for (size_t i = 0; conform_suites[i] != NULL; i++) {
+        if (strcmp(conform_suites[i]->name, name) == 0) {
             return true;
         }
     }
@@ -95,8 +95,8 @@ static bool is_suite(const char *name)
 
 static bool is_case(const char *name)
 {
-    for (size_t i = 0; cfm_suites[i] != NULL; i++) {
-        const struct cfm_suite *suite = cfm_suites[i];
+    for (size_t i = 0; conform_suites[i] != NULL; i++) {
+        const struct conform_suite *suite = conform_suites[i];
         size_t len = strlen(suite->name);
         bool prefixed = strncmp(name, suite->name, len) == 0 && name[len] == '.';
         for (size_t j = 0; j < suite->case_count; j++) {
@@ -148,7 +148,7 @@ static const struct option options[] = {
     {NULL, 0, NULL, 0}};
 
 /* @return -1 to continue, or an exit status */
-static int take_outage(struct cfm_args *args)
+static int take_outage(struct conform_args *args)
 {
     static const char *outages[OUTAGES_MAX + 1];
     static size_t count;
@@ -161,7 +161,7 @@ static int take_outage(struct cfm_args *args)
 }
 
 /* @return -1 to continue, or an exit status */
-static int take_request(struct cfm_args *args)
+static int take_request(struct conform_args *args)
 {
     static uint8_t bytes[REQUEST_MAX + 1];
     FILE *file = fopen(optarg, "re");
@@ -176,7 +176,7 @@ static int take_request(struct cfm_args *args)
 }
 
 /* Parse an option that has a value. @return -1 to continue, or an exit status */
-static int take_value(struct cfm_args *args, int opt, const char **sets, const char **cases)
+static int take_value(struct conform_args *args, int opt, const char **sets, const char **cases)
 {
     static const char *extras[WITHS_MAX + 1];
     switch (opt) {
@@ -233,7 +233,7 @@ static int take_value(struct cfm_args *args, int opt, const char **sets, const c
 }
 
 /* Parse the command line, and set *file to the plugin. @return -1 to continue, or an exit status */
-static int parse_args(int argc, char **argv, struct cfm_args *args, const char **sets,
+static int parse_args(int argc, char **argv, struct conform_args *args, const char **sets,
                       const char **cases, const char **file)
 {
     int opt, status = -1;
@@ -243,7 +243,7 @@ static int parse_args(int argc, char **argv, struct cfm_args *args, const char *
             print_help();
             return 0;
         case LIST:
-            cfm_list();
+            conform_list();
             return 0;
         case FULL:
             args->full = true;
@@ -272,11 +272,11 @@ static int run(int argc, char **argv, const char **sets, const char **cases)
 {
     const char *tmp = getenv("TMPDIR"), *file;
     char path[PATH_MAX], dir[PATH_MAX];
-    struct cfm_args args = {.sets = sets,
-                            .cases = cases,
-                            .dir = tmp == NULL ? "/tmp" : tmp,
-                            .repeat = 1,
-                            .timeout_s = 30};
+    struct conform_args args = {.sets = sets,
+                                .cases = cases,
+                                .dir = tmp == NULL ? "/tmp" : tmp,
+                                .repeat = 1,
+                                .timeout_s = 30};
     if (getrandom(&args.seed, sizeof args.seed, 0) != (ssize_t)sizeof args.seed) {
         args.seed = 1;
     }
@@ -295,7 +295,7 @@ static int run(int argc, char **argv, const char **sets, const char **cases)
     }
     args.file = path;
     args.dir = dir;
-    return cfm_run(&args);
+    return conform_run(&args);
 }
 
 int main(int argc, char **argv)

@@ -1,9 +1,9 @@
 /* power.c -- simulates a power failure with a model of the disk.
  *
- * cfm_power_watch starts to observe the file calls of this process (file_calls.c). The model keeps
+ * conform_power_watch starts to observe the file calls of this process (file_calls.c). The model keeps
  * the last synced contents of each file, and every list of names that each folder has had since its
  * last sync. At the failure, the process writes a folder that the disk could contain, and exits.
- * cfm_power_back installs that folder and changes the boot ID.
+ * conform_power_back installs that folder and changes the boot ID.
  *
  * The model allows the worst that ext4 and xfs may do:
  *
@@ -45,13 +45,13 @@ struct listing {
     size_t count;
     struct name {
         char *text;
-        struct pwr_object *object;
+        struct power_object *object;
     } names[];
 };
 
-struct pwr_object {
-    struct pwr_object *next; /* in its hash bucket */
-    ino_t inode;             /* 0: deleted, so the number may be reused */
+struct power_object {
+    struct power_object *next; /* in its hash bucket */
+    ino_t inode;               /* 0: deleted, so the number may be reused */
     bool is_folder;
     char *path; /* its path at the power failure; NULL if it has no name */
     /* For a file: its contents at the last sync. */
@@ -68,7 +68,7 @@ struct pwr_object {
 /* A name that moved from one folder to another. */
 struct move {
     struct move *next;
-    struct pwr_object *from, *to;
+    struct power_object *from, *to;
     uint64_t gone, there; /* the first listings of both folders that show the move */
 };
 
@@ -81,11 +81,11 @@ struct outcome {
 static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
 static _Thread_local bool inside; /* this thread's calls come from the model itself */
 static _Atomic bool watching;
-static struct pwr_object *objects[BUCKETS], *root;
+static struct power_object *objects[BUCKETS], *root;
 static struct move *moves;
 static uint64_t listings;
 static uint32_t calls_left; /* calls until the power fails */
-static struct cfm dice;     /* holds the state of the model's random numbers */
+static struct conform dice; /* holds the state of the model's random numbers */
 static const char *root_path;
 static char *after; /* the folder with the state after the failure */
 static struct outcome *outcome;
@@ -101,26 +101,26 @@ static void *need(void *memory)
     return memory;
 }
 
-static struct pwr_object *find_inode(ino_t inode, bool is_folder)
+static struct power_object *find_inode(ino_t inode, bool is_folder)
 {
-    struct pwr_object *o = objects[inode % BUCKETS];
+    struct power_object *o = objects[inode % BUCKETS];
     while (o != NULL && (o->inode != inode || o->is_folder != is_folder)) {
         o = o->next;
     }
     return o;
 }
 
-static struct pwr_object *find(const struct stat *st)
+static struct power_object *find(const struct stat *st)
 {
     return find_inode(st->st_ino, S_ISDIR(st->st_mode));
 }
 
 /* Add a file or a folder to the model.
  * @param name  for a folder, its name in dir_fd; NULL for a file */
-static struct pwr_object *add(const struct stat *st, int dir_fd, const char *name)
+static struct power_object *add(const struct stat *st, int dir_fd, const char *name)
 {
-    struct pwr_object *o = need(calloc(1, sizeof *o)), **bucket = &objects[st->st_ino % BUCKETS];
-    *o = (struct pwr_object){
+    struct power_object *o = need(calloc(1, sizeof *o)), **bucket = &objects[st->st_ino % BUCKETS];
+    *o = (struct power_object){
         .next = *bucket, .inode = st->st_ino, .is_folder = S_ISDIR(st->st_mode), .cut = NO_CUT};
     o->synced = o->newest = need(calloc(1, sizeof(struct listing)));
     o->fd = name == NULL ? -1 : openat(dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -172,10 +172,11 @@ static uint8_t *read_all(int fd, size_t *size)
 /* ---- names ---------------------------------------------------------------------------------- */
 
 /* The model's object for a directory entry; NULL unless the entry is a file or a folder. */
-static struct pwr_object *entry_object(const struct pwr_object *folder, const struct dirent *entry)
+static struct power_object *entry_object(const struct power_object *folder,
+                                         const struct dirent *entry)
 {
     struct stat st;
-    struct pwr_object *object = NULL;
+    struct power_object *object = NULL;
     if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0) {
         return NULL;
     }
@@ -192,7 +193,7 @@ static struct pwr_object *entry_object(const struct pwr_object *folder, const st
 }
 
 /* Record the current names of a folder as its newest listing. */
-static void list(struct pwr_object *folder)
+static void list(struct power_object *folder)
 {
     size_t capacity = folder->newest->count + 8;
     struct listing *l = need(malloc(sizeof *l + capacity * sizeof l->names[0]));
@@ -201,7 +202,7 @@ static void list(struct pwr_object *folder)
     const struct dirent *entry;
     *l = (struct listing){.number = ++listings};
     while (dir != NULL && (entry = readdir(dir)) != NULL) {
-        struct pwr_object *object = entry_object(folder, entry);
+        struct power_object *object = entry_object(folder, entry);
         if (object == NULL) {
             continue;
         }
@@ -219,7 +220,7 @@ static void list(struct pwr_object *folder)
 }
 
 /* Record that the current names of a folder are synced. */
-static void names_synced(struct pwr_object *folder)
+static void names_synced(struct power_object *folder)
 {
     while (folder->synced != folder->newest) {
         struct listing *old = folder->synced;
@@ -231,7 +232,7 @@ static void names_synced(struct pwr_object *folder)
     }
 }
 
-static bool has(const struct listing *l, const struct pwr_object *object)
+static bool has(const struct listing *l, const struct power_object *object)
 {
     size_t i = 0;
     while (i < l->count && l->names[i].object != object) {
@@ -252,69 +253,69 @@ static bool enter(void)
     return true;
 }
 
-void pwr_leave(void)
+void power_leave(void)
 {
     inside = false;
     (void)pthread_mutex_unlock(&mu);
 }
 
-struct pwr_object *pwr_enter_fd(int fd)
+struct power_object *power_enter_fd(int fd)
 {
     struct stat st;
-    struct pwr_object *object = NULL;
+    struct power_object *object = NULL;
     if (!watching || inside || fstat(fd, &st) != 0 ||
         (!S_ISREG(st.st_mode) && !S_ISDIR(st.st_mode)) || !enter()) {
         return NULL;
     }
     object = find(&st);
     if (object == NULL) {
-        pwr_leave();
+        power_leave();
     }
     return object;
 }
 
 /* The watched folder that contains `path`. The model must be locked. */
-static struct pwr_object *folder_of(int dir_fd, const char *path)
+static struct power_object *folder_of(int dir_fd, const char *path)
 {
     struct stat st;
     const char *slash = strrchr(path, '/');
     char *parent = need(slash == NULL ? strdup(".") : strndup(path, (size_t)(slash - path) + 1));
-    struct pwr_object *folder = fstatat(dir_fd, parent, &st, 0) == 0 ? find(&st) : NULL;
+    struct power_object *folder = fstatat(dir_fd, parent, &st, 0) == 0 ? find(&st) : NULL;
     free(parent);
     return folder;
 }
 
-struct pwr_object *pwr_enter_folder(int dir_fd, const char *path)
+struct power_object *power_enter_folder(int dir_fd, const char *path)
 {
     if (!enter()) {
         return NULL;
     }
-    struct pwr_object *folder = folder_of(dir_fd, path);
+    struct power_object *folder = folder_of(dir_fd, path);
     if (folder == NULL) {
-        pwr_leave();
+        power_leave();
     }
     return folder;
 }
 
-void pwr_tick(bool is_sync)
+void power_tick(bool is_sync)
 {
     if (--calls_left > 0) {
         return;
     }
     calls_left = UINT32_MAX;
-    pwr_leave();
+    power_leave();
     if (is_sync) {
         /* Delay the sync, so that an engine that reports it too early is caught. */
         (void)usleep(30000);
     }
-    cfm_power_cut();
+    conform_power_cut();
 }
 
-struct pwr_object *pwr_opened(struct pwr_object *folder, int fd, bool is_new)
+struct power_object *power_opened(struct power_object *folder, int fd, bool is_new)
 {
     struct stat st = {0};
     (void)fstat(fd, &st);
-    struct pwr_object *file = find(&st);
+    struct power_object *file = find(&st);
     if (file != NULL && is_new) {
         file->inode = 0; /* a deleted file had the same inode number */
     }
@@ -325,7 +326,7 @@ struct pwr_object *pwr_opened(struct pwr_object *folder, int fd, bool is_new)
     return file;
 }
 
-static void changed(struct pwr_object *file, off_t from, off_t to)
+static void changed(struct power_object *file, off_t from, off_t to)
 {
     bool first = file->from == file->to;
     if (first || from < file->from) {
@@ -336,7 +337,7 @@ static void changed(struct pwr_object *file, off_t from, off_t to)
     }
 }
 
-void pwr_resized(struct pwr_object *file, off_t size)
+void power_resized(struct power_object *file, off_t size)
 {
     if (file->cut == NO_CUT || size < file->cut) {
         file->cut = size;
@@ -344,13 +345,13 @@ void pwr_resized(struct pwr_object *file, off_t size)
     changed(file, size, INT64_MAX);
 }
 
-void pwr_opaque(struct pwr_object *file)
+void power_opaque(struct power_object *file)
 {
     file->opaque = true;
 }
 
 /* Sync a range of a file, and with `whole` also its size. */
-static void sync_range(struct pwr_object *file, int fd, off_t pos, off_t end, bool whole)
+static void sync_range(struct power_object *file, int fd, off_t pos, off_t end, bool whole)
 {
     struct stat st = {0};
     int again = open_again(fd);
@@ -373,7 +374,7 @@ static void sync_range(struct pwr_object *file, int fd, off_t pos, off_t end, bo
     (void)close(again);
 }
 
-void pwr_written(struct pwr_object *file, int fd, off_t pos, ssize_t len, bool is_synced)
+void power_written(struct power_object *file, int fd, off_t pos, ssize_t len, bool is_synced)
 {
     struct stat st;
     int flags = fcntl(fd, F_GETFL);
@@ -388,7 +389,7 @@ void pwr_written(struct pwr_object *file, int fd, off_t pos, ssize_t len, bool i
     }
 }
 
-void pwr_synced(struct pwr_object *object, int fd)
+void power_synced(struct power_object *object, int fd)
 {
     if (object->is_folder) {
         list(object);
@@ -408,9 +409,9 @@ void pwr_synced(struct pwr_object *object, int fd)
 
 /* ---- names that change ---------------------------------------------------------------------- */
 
-struct pwr_names pwr_names_begin(int from_fd, const char *from, int to_fd, const char *to)
+struct power_names power_names_begin(int from_fd, const char *from, int to_fd, const char *to)
 {
-    struct pwr_names names = {0};
+    struct power_names names = {0};
     struct stat st;
     if (!enter()) {
         return names;
@@ -418,10 +419,10 @@ struct pwr_names pwr_names_begin(int from_fd, const char *from, int to_fd, const
     names.from = folder_of(from_fd, from);
     names.to = to == NULL ? names.from : folder_of(to_fd, to);
     if (names.from == NULL && names.to == NULL) {
-        pwr_leave();
+        power_leave();
         return names;
     }
-    pwr_tick(false);
+    power_tick(false);
     if (fstatat(to == NULL ? from_fd : to_fd, to == NULL ? from : to, &st, AT_SYMLINK_NOFOLLOW) ==
             0 &&
         (S_ISDIR(st.st_mode) || st.st_nlink == 1)) {
@@ -430,9 +431,9 @@ struct pwr_names pwr_names_begin(int from_fd, const char *from, int to_fd, const
     return names;
 }
 
-int pwr_names_end(struct pwr_names *names, long result)
+int power_names_end(struct power_names *names, long result)
 {
-    struct pwr_object *from = names->from, *to = names->to, *victim = names->victim;
+    struct power_object *from = names->from, *to = names->to, *victim = names->victim;
     if (from == NULL && to == NULL) {
         return (int)result;
     }
@@ -455,7 +456,7 @@ int pwr_names_end(struct pwr_names *names, long result)
         (to == NULL || !has(to->newest, victim))) {
         victim->inode = 0;
     }
-    pwr_leave();
+    power_leave();
     return (int)result;
 }
 
@@ -476,7 +477,7 @@ static void sync_map(const char *line, uintptr_t from, uintptr_t to)
         return;
     }
     int fd = open(path, O_RDONLY | O_CLOEXEC);
-    struct pwr_object *file = fd >= 0 && fstat(fd, &st) == 0 ? find(&st) : NULL;
+    struct power_object *file = fd >= 0 && fstat(fd, &st) == 0 ? find(&st) : NULL;
     if (file != NULL) {
         uintptr_t first = MAX(start, from);
         uintptr_t last = MIN(end, to);
@@ -487,13 +488,13 @@ static void sync_map(const char *line, uintptr_t from, uintptr_t to)
     }
 }
 
-bool pwr_map_synced(const void *at, size_t len)
+bool power_map_synced(const void *at, size_t len)
 {
     char line[4400];
     if (!enter()) {
         return false;
     }
-    pwr_tick(true);
+    power_tick(true);
     FILE *maps = fopen("/proc/self/maps", "re");
     while (maps != NULL && fgets(line, sizeof line, maps) != NULL) {
         line[strcspn(line, "\n")] = '\0';
@@ -502,13 +503,13 @@ bool pwr_map_synced(const void *at, size_t len)
     if (maps != NULL) {
         (void)fclose(maps);
     }
-    pwr_leave();
+    power_leave();
     return true;
 }
 
 /* Visit all files and folders that have a name now. A folder comes before its contents. */
-static void survey(struct pwr_object *folder, const char *path,
-                   void (*visit)(struct pwr_object *object, const char *path))
+static void survey(struct power_object *folder, const char *path,
+                   void (*visit)(struct power_object *object, const char *path))
 {
     list(folder);
     const struct listing *l = folder->newest;
@@ -527,25 +528,25 @@ static void survey(struct pwr_object *folder, const char *path,
     visit(folder, path);
 }
 
-static void sync_one(struct pwr_object *object, const char *path)
+static void sync_one(struct power_object *object, const char *path)
 {
     int fd = object->is_folder ? -1 : open(path, O_RDONLY | O_CLOEXEC);
     if (object->is_folder || fd >= 0) {
-        pwr_synced(object, fd);
+        power_synced(object, fd);
     }
     if (fd >= 0) {
         (void)close(fd);
     }
 }
 
-bool pwr_all_synced(void)
+bool power_all_synced(void)
 {
     if (!enter()) {
         return false;
     }
-    pwr_tick(true);
+    power_tick(true);
     survey(root, root_path, sync_one);
-    pwr_leave();
+    power_leave();
     return true;
 }
 
@@ -555,7 +556,7 @@ enum mood { NOTHING, EVERYTHING, MIXED }; /* how much unsynced data survives */
 
 static uint32_t below(size_t n)
 {
-    return cfm_below(&dice, n > UINT32_MAX ? UINT32_MAX : (uint32_t)n);
+    return conform_below(&dice, n > UINT32_MAX ? UINT32_MAX : (uint32_t)n);
 }
 
 static enum mood mood_of(enum mood mood)
@@ -573,7 +574,7 @@ static void copy_sector(uint8_t *out, const uint8_t *from, size_t pos, size_t le
 }
 
 /* Make the surviving contents of a file, from its synced and its newest bytes. */
-static uint8_t *mix(const struct pwr_object *file, const uint8_t *now, size_t now_size,
+static uint8_t *mix(const struct power_object *file, const uint8_t *now, size_t now_size,
                     size_t *size)
 {
     size_t sector = below(2) == 0 ? 512 : BLOCK, cut = SIZE_MAX;
@@ -602,7 +603,7 @@ static uint8_t *mix(const struct pwr_object *file, const uint8_t *now, size_t no
     return out;
 }
 
-static void write_file(const struct pwr_object *file, const char *path, enum mood mood)
+static void write_file(const struct power_object *file, const char *path, enum mood mood)
 {
     static const uint8_t zeros[BLOCK];
     int from = file->path == NULL ? -1 : open(file->path, O_RDONLY | O_CLOEXEC);
@@ -623,17 +624,17 @@ static void write_file(const struct pwr_object *file, const char *path, enum moo
         ok = memcmp(data + pos, zeros, len) == 0 ||
              pwrite(to, data + pos, len, (off_t)pos) == (ssize_t)len;
     }
-    CFM_EXPECT(ok, "%s: %s", path, strerror(errno));
+    CONFORM_EXPECT(ok, "%s: %s", path, strerror(errno));
     free(now);
     free(mixed);
     (void)close(from);
     (void)close(to);
 }
 
-static void write_folder(const struct pwr_object *folder, const char *path, enum mood mood)
+static void write_folder(const struct power_object *folder, const char *path, enum mood mood)
 {
     const struct listing *l = folder->chosen;
-    CFM_EXPECT(mkdir(path, 0750) == 0, "%s: %s", path, strerror(errno));
+    CONFORM_EXPECT(mkdir(path, 0750) == 0, "%s: %s", path, strerror(errno));
     for (size_t i = 0; i < l->count; i++) {
         char *name;
         if (asprintf(&name, "%s/%s", path, l->names[i].text) < 0) {
@@ -649,7 +650,7 @@ static void write_folder(const struct pwr_object *folder, const char *path, enum
 }
 
 /* Choose the listing of a folder that survives the failure, not older than `least`. */
-static void choose(struct pwr_object *folder, uint64_t least, enum mood mood)
+static void choose(struct power_object *folder, uint64_t least, enum mood mood)
 {
     struct listing *l = folder->synced;
     uint32_t count = 0;
@@ -684,7 +685,7 @@ static void settle_moves(void)
 }
 
 /* True if a file has changed outside the ranges of the observed writes. */
-static bool changed_unseen(const struct pwr_object *file, const char *path)
+static bool changed_unseen(const struct power_object *file, const char *path)
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     size_t size, from = (size_t)file->from, to = (size_t)file->to;
@@ -701,7 +702,7 @@ static bool changed_unseen(const struct pwr_object *file, const char *path)
     return differs;
 }
 
-static void note_path(struct pwr_object *object, const char *path)
+static void note_path(struct power_object *object, const char *path)
 {
     free(object->path);
     object->path = need(strdup(path));
@@ -730,7 +731,7 @@ static void detect_io_uring(void)
     }
 }
 
-void cfm_power_cut(void)
+void conform_power_cut(void)
 {
     (void)enter(); /* never unlocked: this stops all other threads */
     detect_io_uring();
@@ -740,7 +741,7 @@ void cfm_power_cut(void)
         mood = MIXED;
     }
     for (size_t i = 0; i < BUCKETS; i++) {
-        for (struct pwr_object *o = objects[i]; o != NULL; o = o->next) {
+        for (struct power_object *o = objects[i]; o != NULL; o = o->next) {
             if (o->is_folder) {
                 choose(o, 0, mood);
             }
@@ -758,20 +759,20 @@ void cfm_power_cut(void)
 /* ---- before and after it -------------------------------------------------------------------- */
 
 /* Engines detect a reboot by the new boot ID. */
-static void boot(struct cfm *cfm)
+static void boot(struct conform *conform)
 {
     (void)snprintf(boot_id, sizeof boot_id, "%08x-0000-4000-8000-%08x0000\n",
-                   cfm_below(cfm, UINT32_MAX), cfm_below(cfm, UINT32_MAX));
+                   conform_below(conform, UINT32_MAX), conform_below(conform, UINT32_MAX));
 }
 
-bool pwr_is_simulated(void)
+bool power_is_simulated(void)
 {
     return boot_id[0] != '\0';
 }
 
-int pwr_boot_id(const char *path)
+int power_boot_id(const char *path)
 {
-    if (!pwr_is_simulated() || strcmp(path, "/proc/sys/kernel/random/boot_id") != 0) {
+    if (!power_is_simulated() || strcmp(path, "/proc/sys/kernel/random/boot_id") != 0) {
         return -1;
     }
     int fd = memfd_create("boot_id", MFD_CLOEXEC);
@@ -782,57 +783,59 @@ int pwr_boot_id(const char *path)
     return fd;
 }
 
-void cfm_power_begin(struct cfm *cfm)
+void conform_power_begin(struct conform *conform)
 {
     outcome =
         mmap(NULL, sizeof *outcome, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    CFM_CHECK(outcome != MAP_FAILED);
-    if (asprintf(&after, "%s/after", cfm->dir) < 0) {
+    CONFORM_CHECK(outcome != MAP_FAILED);
+    if (asprintf(&after, "%s/after", conform->dir) < 0) {
         abort();
     }
-    boot(cfm);
+    boot(conform);
 }
 
 /* Everything that exists at the start counts as synced. */
-static void sync_first(struct pwr_object *object, const char *path)
+static void sync_first(struct power_object *object, const char *path)
 {
     changed(object, 0, INT64_MAX);
     sync_one(object, path);
 }
 
-void cfm_power_watch(struct cfm *cfm, uint32_t calls)
+void conform_power_watch(struct conform *conform, uint32_t calls)
 {
     struct stat st;
-    CFM_EXPECT(dlsym(RTLD_DEFAULT, "fsync") == (void *)(uintptr_t)fsync,
-               "the calls of plugins do not reach this program");
-    (void)mkdir(cfm->data_dir, 0750);
-    CFM_EXPECT(stat(cfm->data_dir, &st) == 0, "%s: %s", cfm->data_dir, strerror(errno));
-    dice.random = ((uint64_t)cfm_below(cfm, UINT32_MAX) << 32) + cfm_below(cfm, UINT32_MAX);
+    CONFORM_EXPECT(dlsym(RTLD_DEFAULT, "fsync") == (void *)(uintptr_t)fsync,
+                   "the calls of plugins do not reach this program");
+    (void)mkdir(conform->data_dir, 0750);
+    CONFORM_EXPECT(stat(conform->data_dir, &st) == 0, "%s: %s", conform->data_dir, strerror(errno));
+    dice.random =
+        ((uint64_t)conform_below(conform, UINT32_MAX) << 32) + conform_below(conform, UINT32_MAX);
     calls_left = calls;
     inside = true;
-    root = add(&st, AT_FDCWD, cfm->data_dir);
-    root_path = cfm->data_dir;
+    root = add(&st, AT_FDCWD, conform->data_dir);
+    root_path = conform->data_dir;
     survey(root, root_path, sync_first);
     inside = false;
     watching = true;
 }
 
-void cfm_power_back(struct cfm *cfm)
+void conform_power_back(struct conform *conform)
 {
-    CFM_EXPECT(outcome->over, "the process died before the power went");
+    CONFORM_EXPECT(outcome->over, "the process died before the power went");
     outcome->over = false;
     if (outcome->doubt[0] != '\0') {
-        cfm_skip("durability cannot be proved: %s", outcome->doubt);
+        conform_skip("durability cannot be proved: %s", outcome->doubt);
     }
-    cfm_remove_dir(cfm->data_dir);
-    CFM_EXPECT(rename(after, cfm->data_dir) == 0, "%s: %s", after, strerror(errno));
-    boot(cfm);
+    conform_remove_dir(conform->data_dir);
+    CONFORM_EXPECT(rename(after, conform->data_dir) == 0, "%s: %s", after, strerror(errno));
+    boot(conform);
 }
 
-void cfm_power_end(void)
+void conform_power_end(void)
 {
     if (!outcome->has_files) {
-        cfm_skip("durability cannot be proved: the plugin keeps no files in its folder; the death "
-                 "of its process was tested");
+        conform_skip(
+            "durability cannot be proved: the plugin keeps no files in its folder; the death "
+            "of its process was tested");
     }
 }

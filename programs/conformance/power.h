@@ -10,50 +10,50 @@
 #include <stdbool.h>
 #include <sys/types.h>
 
-struct pwr_object; /* a file or a folder */
+struct power_object; /* a file or a folder */
 
-/* Lock the model for a call on a watched object; pwr_leave unlocks it. If the object is not
+/* Lock the model for a call on a watched object; power_leave unlocks it. If the object is not
  * watched, the result is NULL and nothing is locked. */
-struct pwr_object *pwr_enter_fd(int fd);                           /* the watched file or folder */
-struct pwr_object *pwr_enter_folder(int dir_fd, const char *path); /* the parent of `path` */
-void pwr_leave(void);
+struct power_object *power_enter_fd(int fd); /* the watched file or folder */
+struct power_object *power_enter_folder(int dir_fd, const char *path); /* the parent of `path` */
+void power_leave(void);
 
 /* The following functions require the lock. */
 
 /* Count a call that is about to change or sync something. The power may fail here. */
-void pwr_tick(bool is_sync);
+void power_tick(bool is_sync);
 
 /* Record that `fd` was opened for writing in `folder`; `is_new` if it was created.
  * @return the file */
-struct pwr_object *pwr_opened(struct pwr_object *folder, int fd, bool is_new);
+struct power_object *power_opened(struct power_object *folder, int fd, bool is_new);
 /* Record a new size of the file. */
-void pwr_resized(struct pwr_object *file, off_t size);
+void power_resized(struct power_object *file, off_t size);
 /* Record a write of `len` bytes.
  * @param pos  -1: at the descriptor's position
  * @param is_synced  the call's own flags made the write synchronous */
-void pwr_written(struct pwr_object *file, int fd, off_t pos, ssize_t len, bool is_synced);
+void power_written(struct power_object *file, int fd, off_t pos, ssize_t len, bool is_synced);
 /* Record that the file can change unobserved from now on, through a map or a stdio stream. */
-void pwr_opaque(struct pwr_object *file);
+void power_opaque(struct power_object *file);
 /* Record the sync of a file or a folder. */
-void pwr_synced(struct pwr_object *object, int fd);
+void power_synced(struct power_object *object, int fd);
 
 /* For a call that changes names: call `begin`, make the call, and pass its result through `end`. */
-struct pwr_names {
-    struct pwr_object *from, *to; /* folders; `to` is NULL unless a name is moved or linked */
-    struct pwr_object *victim;    /* the object that loses its last name if the call succeeds */
+struct power_names {
+    struct power_object *from, *to; /* folders; `to` is NULL unless a name is moved or linked */
+    struct power_object *victim;    /* the object that loses its last name if the call succeeds */
 };
-struct pwr_names pwr_names_begin(int from_fd, const char *from, int to_fd, const char *to);
-int pwr_names_end(struct pwr_names *names, long result);
+struct power_names power_names_begin(int from_fd, const char *from, int to_fd, const char *to);
+int power_names_end(struct power_names *names, long result);
 
 /* Record msync and syncfs. Both lock the model themselves. @return false if nothing is watched */
-bool pwr_map_synced(const void *at, size_t len);
-bool pwr_all_synced(void);
+bool power_map_synced(const void *at, size_t len);
+bool power_all_synced(void);
 
 /* True while the disk is simulated. Syncs then need not reach the real disk. */
-bool pwr_is_simulated(void);
+bool power_is_simulated(void);
 
 /* If `path` is the kernel's boot ID and a reboot was simulated, open the simulated ID.
  * @return a descriptor, or -1 */
-int pwr_boot_id(const char *path);
+int power_boot_id(const char *path);
 
 #endif /* STREAMIT_CONFORM_POWER_H */

@@ -38,7 +38,7 @@ struct page {
     char reason[1200];
     char step[256];
     char error[400]; /* the plugin's message, if its last call failed */
-    struct cfm_subject subject;
+    struct conform_subject subject;
 };
 
 static struct page *page;
@@ -65,7 +65,7 @@ static void claim_outcome(void)
     }
 }
 
-_Noreturn void cfm_fail(const char *file, int line, const char *fmt, ...)
+_Noreturn void conform_fail(const char *file, int line, const char *fmt, ...)
 {
     const char *slash = strrchr(file, '/');
     char text[600];
@@ -82,7 +82,7 @@ _Noreturn void cfm_fail(const char *file, int line, const char *fmt, ...)
     end_case(FAILED);
 }
 
-_Noreturn void cfm_skip(const char *fmt, ...)
+_Noreturn void conform_skip(const char *fmt, ...)
 {
     va_list args;
     claim_outcome();
@@ -92,7 +92,7 @@ _Noreturn void cfm_skip(const char *fmt, ...)
     end_case(SKIPPED);
 }
 
-void cfm_step(const char *fmt, ...)
+void conform_step(const char *fmt, ...)
 {
     va_list args;
     va_start(args, fmt);
@@ -102,7 +102,7 @@ void cfm_step(const char *fmt, ...)
     va_end(args);
 }
 
-int cfm_answered(const char *call, int status, const struct sti_err *err)
+int conform_answered(const char *call, int status, const struct sti_err *err)
 {
     pthread_mutex_lock(&step_mu);
     if (atomic_load(&page->outcome) == RUNNING) {
@@ -116,45 +116,45 @@ int cfm_answered(const char *call, int status, const struct sti_err *err)
     return status;
 }
 
-void cfm_check_eq(const char *file, int line, const char *what, int64_t got, int64_t want)
+void conform_check_eq(const char *file, int line, const char *what, int64_t got, int64_t want)
 {
     if (got != want) {
-        cfm_fail(file, line, "%s is %" PRId64 ", expected %" PRId64, what, got, want);
+        conform_fail(file, line, "%s is %" PRId64 ", expected %" PRId64, what, got, want);
     }
 }
 
-void cfm_check_status(const char *file, int line, const char *what, int got, int want)
+void conform_check_status(const char *file, int line, const char *what, int got, int want)
 {
     if (got != want) {
-        cfm_fail(file, line, "%s is %s, expected %s", what, sti_status_name(got),
-                 sti_status_name(want));
+        conform_fail(file, line, "%s is %s, expected %s", what, sti_status_name(got),
+                     sti_status_name(want));
     }
 }
 
-uint32_t cfm_below(struct cfm *cfm, uint32_t below)
+uint32_t conform_below(struct conform *conform, uint32_t below)
 {
     /* splitmix64 */
-    uint64_t z = (cfm->random += UINT64_C(0x9e3779b97f4a7c15));
+    uint64_t z = (conform->random += UINT64_C(0x9e3779b97f4a7c15));
     z = (z ^ (z >> 30)) * UINT64_C(0xbf58476d1ce4e5b9);
     z = (z ^ (z >> 27)) * UINT64_C(0x94d049bb133111eb);
     return (uint32_t)((z ^ (z >> 31)) >> 32) % below;
 }
 
-bool cfm_one_in(struct cfm *cfm, uint32_t n)
+bool conform_one_in(struct conform *conform, uint32_t n)
 {
-    return cfm_below(cfm, n) == 0;
+    return conform_below(conform, n) == 0;
 }
 
-pid_t cfm_fork(void (*run)(void *arg, int fd), void *arg, int *out)
+pid_t conform_fork(void (*run)(void *arg, int fd), void *arg, int *out)
 {
     int ends[2];
     pid_t parent = getpid();
     if (pipe2(ends, O_CLOEXEC) != 0) {
-        CFM_FAIL("pipe: %s", strerror(errno));
+        CONFORM_FAIL("pipe: %s", strerror(errno));
     }
     pid_t pid = fork();
     if (pid < 0) {
-        CFM_FAIL("fork: %s", strerror(errno));
+        CONFORM_FAIL("fork: %s", strerror(errno));
     }
     if (pid == 0) {
         (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
@@ -175,23 +175,23 @@ static int reap(pid_t pid)
     int status;
     while (waitpid(pid, &status, 0) < 0) {
         if (errno != EINTR) {
-            CFM_FAIL("waitpid: %s", strerror(errno));
+            CONFORM_FAIL("waitpid: %s", strerror(errno));
         }
     }
     if (WIFEXITED(status) && WEXITSTATUS(status) != EXIT_PASSED) {
         if (atomic_load(&page->outcome) != RUNNING) {
             _exit(EXIT_FAILED); /* the child has reported the reason */
         }
-        CFM_FAIL("the process to be killed exited with status %d", WEXITSTATUS(status));
+        CONFORM_FAIL("the process to be killed exited with status %d", WEXITSTATUS(status));
     }
     if (WIFSIGNALED(status) && WTERMSIG(status) != SIGKILL) {
-        CFM_FAIL("the process to be killed ended by %s by itself (%s)", strsignal(WTERMSIG(status)),
-                 page->step);
+        CONFORM_FAIL("the process to be killed ended by %s by itself (%s)",
+                     strsignal(WTERMSIG(status)), page->step);
     }
     return status;
 }
 
-void cfm_kill(pid_t pid)
+void conform_kill(pid_t pid)
 {
     (void)kill(pid, SIGKILL);
     (void)reap(pid);
@@ -207,7 +207,7 @@ static int remove_one(const char *path, const struct stat *st, int type, struct 
     return remove(path);
 }
 
-void cfm_remove_dir(const char *path)
+void conform_remove_dir(const char *path)
 {
     (void)nftw(path, remove_one, 16, FTW_DEPTH | FTW_PHYS);
 }
@@ -232,34 +232,34 @@ static char *text_of(const char *fmt, ...)
 }
 
 /* Run a case in the child process. Its allocations last until the process exits. */
-static void run_case(const struct cfm_args *args, const struct cfm_suite *suite,
-                     const struct cfm_case *c, const char *dir, uint64_t caps)
+static void run_case(const struct conform_args *args, const struct conform_suite *suite,
+                     const struct conform_case *c, const char *dir, uint64_t caps)
 {
     static char *data_dir, *instance_dir;
-    static struct cfm cfm;
+    static struct conform conform;
     int log_fd = STDERR_FILENO;
     data_dir = text_of("%s/data", dir);
-    instance_dir = text_of("%s/" CFM_SUBJECT, data_dir);
+    instance_dir = text_of("%s/" CONFORM_SUBJECT, data_dir);
     if (!args->log) {
         char *log = text_of("%s/log", dir);
         log_fd = open(log, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
         free(log);
     }
     (void)signal(SIGPIPE, SIG_IGN);
-    cfm = (struct cfm){.dir = dir,
-                       .data_dir = data_dir,
-                       .instance_dir = instance_dir,
-                       .random = seed_of(args->seed, c->name),
-                       .caps = caps,
-                       .answer_s = args->timeout_s,
-                       .outages = args->outages,
-                       .validator_config =
-                           args->validator_config != NULL ? args->validator_config : "",
-                       .request = args->request,
-                       .request_len = args->request_len,
-                       .rounds = args->full ? ROUNDS_FULL : 1};
-    cfm_host_setup(args, suite, log_fd);
-    c->run(&cfm);
+    conform = (struct conform){.dir = dir,
+                               .data_dir = data_dir,
+                               .instance_dir = instance_dir,
+                               .random = seed_of(args->seed, c->name),
+                               .caps = caps,
+                               .answer_s = args->timeout_s,
+                               .outages = args->outages,
+                               .validator_config =
+                                   args->validator_config != NULL ? args->validator_config : "",
+                               .request = args->request,
+                               .request_len = args->request_len,
+                               .rounds = args->full ? ROUNDS_FULL : 1};
+    conform_host_setup(args, suite, log_fd);
+    c->run(&conform);
     atomic_store(&page->outcome, PASSED);
 }
 
@@ -383,7 +383,7 @@ static void read_log(struct remains *r)
     FILE *log = fopen(path, "re");
     while (log != NULL && getline(&line, &capacity, log) > 0) {
         if (sscanf(line, "%*s %7s %15s", level, component) == 2 &&
-            strcmp(component, CFM_SUBJECT) == 0 &&
+            strcmp(component, CONFORM_SUBJECT) == 0 &&
             (strcmp(level, "warn") == 0 || strcmp(level, "error") == 0)) {
             line[strcspn(line, "\n")] = '\0';
             free(r->log[0]);
@@ -398,7 +398,7 @@ static void read_log(struct remains *r)
     free(path);
 }
 
-static void report_json(const struct cfm_suite *suite, const struct cfm_case *c, bool first,
+static void report_json(const struct conform_suite *suite, const struct conform_case *c, bool first,
                         uint64_t ms, const struct remains *remains)
 {
     static const char *const words[] = {
@@ -428,7 +428,7 @@ static void report_json(const struct cfm_suite *suite, const struct cfm_case *c,
     putchar('}');
 }
 
-static void report_text(const struct cfm_suite *suite, const struct cfm_case *c,
+static void report_text(const struct conform_suite *suite, const struct conform_case *c,
                         const struct remains *remains)
 {
     printf("%s %s.%s%s%s\n", word_of(atomic_load(&page->outcome)), suite->name, c->name,
@@ -463,7 +463,8 @@ static void count(struct tally *tally)
 /* ---- cases ---------------------------------------------------------------------------------- */
 
 /* Skip a case if the plugin lacks a capability that it needs, and report which one. */
-static bool skip_by_caps(const struct cfm_suite *suite, const struct cfm_case *c, uint64_t caps)
+static bool skip_by_caps(const struct conform_suite *suite, const struct conform_case *c,
+                         uint64_t caps)
 {
     uint64_t missing = c->caps & ~caps;
     if (missing == 0) {
@@ -480,8 +481,8 @@ static bool skip_by_caps(const struct cfm_suite *suite, const struct cfm_case *c
     return true;
 }
 
-static bool one_case(const struct cfm_args *args, const struct cfm_suite *suite,
-                     const struct cfm_case *c, const char *base, uint64_t caps,
+static bool one_case(const struct conform_args *args, const struct conform_suite *suite,
+                     const struct conform_case *c, const char *base, uint64_t caps,
                      struct remains *remains)
 {
     time_t timeout_s = c->timeout_s == 0 ? TIMEOUT_S : c->timeout_s;
@@ -508,13 +509,13 @@ static bool one_case(const struct cfm_args *args, const struct cfm_suite *suite,
         read_log(remains);
         return true;
     }
-    cfm_remove_dir(dir);
+    conform_remove_dir(dir);
     free(dir);
     return keep_running;
 }
 
-static bool is_wanted(const struct cfm_args *args, const struct cfm_suite *suite,
-                      const struct cfm_case *c)
+static bool is_wanted(const struct conform_args *args, const struct conform_suite *suite,
+                      const struct conform_case *c)
 {
     size_t len = strlen(suite->name);
     bool wanted = args->case_count == 0;
@@ -526,11 +527,11 @@ static bool is_wanted(const struct cfm_args *args, const struct cfm_suite *suite
     return wanted;
 }
 
-static void run_suite(const struct cfm_args *args, const struct cfm_suite *suite, const char *base,
-                      uint64_t caps, struct tally *tally)
+static void run_suite(const struct conform_args *args, const struct conform_suite *suite,
+                      const char *base, uint64_t caps, struct tally *tally)
 {
     for (size_t i = 0; i < suite->case_count && !tally->interrupted; i++) {
-        const struct cfm_case *c = &suite->cases[i];
+        const struct conform_case *c = &suite->cases[i];
         if (!is_wanted(args, suite, c)) {
             continue;
         }
@@ -560,8 +561,8 @@ static void run_suite(const struct cfm_args *args, const struct cfm_suite *suite
 static bool is_testable(void)
 {
     for (uint32_t i = 0; i < page->subject.iface_count; i++) {
-        for (size_t j = 0; cfm_suites[j] != NULL; j++) {
-            if (strcmp(page->subject.ifaces[i].id, cfm_suites[j]->iface) == 0) {
+        for (size_t j = 0; conform_suites[j] != NULL; j++) {
+            if (strcmp(page->subject.ifaces[i].id, conform_suites[j]->iface) == 0) {
                 return true;
             }
         }
@@ -570,7 +571,7 @@ static bool is_testable(void)
 }
 
 /* Check in a child process that the daemon would accept the plugin. */
-static int probe(const struct cfm_args *args, const char *base)
+static int probe(const struct conform_args *args, const char *base)
 {
     pid_t pid = fork_child();
     if (pid == 0) {
@@ -578,12 +579,12 @@ static int probe(const struct cfm_args *args, const char *base)
         if (mkdir(dir, 0700) != 0) {
             _exit(EXIT_FAILED);
         }
-        cfm_host_probe(args, dir, &page->subject);
+        conform_host_probe(args, dir, &page->subject);
         _exit(EXIT_PASSED);
     }
     int status = pid < 0 ? -1 : wait_child(pid, TIMEOUT_S);
     char *dir = text_of("%s/probe", base);
-    cfm_remove_dir(dir);
+    conform_remove_dir(dir);
     free(dir);
     if (status < 0 || !WIFEXITED(status) || WEXITSTATUS(status) != EXIT_PASSED) {
         fprintf(stderr, "streamit-conform: %s: %s while it was loaded\n", args->file,
@@ -597,7 +598,7 @@ static int probe(const struct cfm_args *args, const char *base)
     return EXIT_PASSED;
 }
 
-static bool caps_of(const struct cfm_suite *suite, uint64_t *caps)
+static bool caps_of(const struct conform_suite *suite, uint64_t *caps)
 {
     for (uint32_t i = 0; i < page->subject.iface_count; i++) {
         if (strcmp(page->subject.ifaces[i].id, suite->iface) == 0) {
@@ -608,9 +609,9 @@ static bool caps_of(const struct cfm_suite *suite, uint64_t *caps)
     return false;
 }
 
-static void print_head(const struct cfm_args *args)
+static void print_head(const struct conform_args *args)
 {
-    const struct cfm_subject *subject = &page->subject;
+    const struct conform_subject *subject = &page->subject;
     if (!args->json) {
         printf("%s %s: seed %" PRIu64 "%s\n", subject->name, subject->version, args->seed,
                args->full ? ", long runs" : "");
@@ -627,9 +628,9 @@ static void print_head(const struct cfm_args *args)
 }
 
 /* Report the plugin's interfaces that have no suite as skipped. */
-static int report_untested(const struct cfm_args *args)
+static int report_untested(const struct conform_args *args)
 {
-    const struct cfm_subject *subject = &page->subject;
+    const struct conform_subject *subject = &page->subject;
     print_head(args);
     for (uint32_t i = 0; i < subject->iface_count; i++) {
         printf(args->json ? "%s\n  {\"name\":\"%s\",\"status\":\"skipped\",\"reason\":\"%s\"}"
@@ -643,7 +644,7 @@ static int report_untested(const struct cfm_args *args)
     return EXIT_PASSED;
 }
 
-static int run_all(const struct cfm_args *args, const char *base)
+static int run_all(const struct conform_args *args, const char *base)
 {
     struct tally tally = {0};
     unsigned suites = 0;
@@ -654,14 +655,14 @@ static int run_all(const struct cfm_args *args, const char *base)
     if (!is_testable() && page->subject.iface_count > 0 && args->suite == NULL) {
         return report_untested(args);
     }
-    for (size_t i = 0; cfm_suites[i] != NULL; i++) {
+    for (size_t i = 0; conform_suites[i] != NULL; i++) {
         uint64_t caps;
-        if ((args->suite == NULL || strcmp(args->suite, cfm_suites[i]->name) == 0) &&
-            caps_of(cfm_suites[i], &caps)) {
+        if ((args->suite == NULL || strcmp(args->suite, conform_suites[i]->name) == 0) &&
+            caps_of(conform_suites[i], &caps)) {
             if (suites++ == 0) {
                 print_head(args);
             }
-            run_suite(args, cfm_suites[i], base, caps, &tally);
+            run_suite(args, conform_suites[i], base, caps, &tally);
         }
     }
     if (suites == 0) {
@@ -681,7 +682,7 @@ static int run_all(const struct cfm_args *args, const char *base)
     return tally.interrupted ? EXIT_INTERRUPTED : tally.failed > 0 ? EXIT_FAILED : EXIT_PASSED;
 }
 
-int cfm_run(const struct cfm_args *args)
+int conform_run(const struct conform_args *args)
 {
     sigset_t set;
     sigemptyset(&set);
@@ -690,7 +691,7 @@ int cfm_run(const struct cfm_args *args)
     sigaddset(&set, SIGTERM);
     (void)sigprocmask(SIG_BLOCK, &set, NULL);
     page = mmap(NULL, sizeof *page, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    struct cfm_args run = *args;
+    struct conform_args run = *args;
     int status = EXIT_PASSED;
     for (uint64_t i = 0; i < args->repeat && status == EXIT_PASSED; i++) {
         char *base = text_of("%s/streamit-conform-XXXXXX", args->dir);
@@ -708,12 +709,12 @@ int cfm_run(const struct cfm_args *args)
     return status;
 }
 
-void cfm_list(void)
+void conform_list(void)
 {
-    for (size_t i = 0; cfm_suites[i] != NULL; i++) {
-        for (size_t j = 0; j < cfm_suites[i]->case_count; j++) {
-            const struct cfm_case *c = &cfm_suites[i]->cases[j];
-            printf("%s.%-28s %s\n", cfm_suites[i]->name, c->name, c->promise);
+    for (size_t i = 0; conform_suites[i] != NULL; i++) {
+        for (size_t j = 0; j < conform_suites[i]->case_count; j++) {
+            const struct conform_case *c = &conform_suites[i]->cases[j];
+            printf("%s.%-28s %s\n", conform_suites[i]->name, c->name, c->promise);
         }
     }
 }

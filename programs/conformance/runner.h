@@ -6,7 +6,7 @@
 
 #include "conform.h"
 
-struct cfm_args {
+struct conform_args {
     const char *file; /* absolute path of the plugin under test */
     const char *const *sets;
     size_t set_count;
@@ -26,7 +26,7 @@ struct cfm_args {
 };
 
 /* The plugin's descriptor, as the kernel loaded it. It lives in shared memory. */
-struct cfm_subject {
+struct conform_subject {
     int status; /* result of the load; the other fields are valid only with STI_OK */
     char msg[512];
     char name[80], version[80], summary[256];
@@ -39,14 +39,15 @@ struct cfm_subject {
 };
 
 /* Configure the node for the case that this process runs. Log lines go to `fd`. */
-void cfm_host_setup(const struct cfm_args *args, const struct cfm_suite *suite, int fd);
+void conform_host_setup(const struct conform_args *args, const struct conform_suite *suite, int fd);
 /* Load, check, create and destroy the plugin, like `streamitd --check`. `dir` is a scratch
  * folder. */
-void cfm_host_probe(const struct cfm_args *args, const char *dir, struct cfm_subject *out);
+void conform_host_probe(const struct conform_args *args, const char *dir,
+                        struct conform_subject *out);
 
 /* Run the selected cases and print the report. @return the exit status */
-int cfm_run(const struct cfm_args *args);
+int conform_run(const struct conform_args *args);
 /* Print the cases. */
-void cfm_list(void);
+void conform_list(void);
 
 #endif /* STREAMIT_CONFORM_RUNNER_H */

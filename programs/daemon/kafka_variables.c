@@ -273,7 +273,7 @@ static int single_node_check(const struct environment *env, struct sti_err *err)
 
 /* ---- options ------------------------------------------------------------------------------- */
 
-static void settings_apply(const struct environment *env, struct krn_config *config)
+static void settings_apply(const struct environment *env, struct kernel_config *config)
 {
     for (const struct setting *row = settings; row->key != NULL; row++) {
         struct variable *var = find(env, row->key);
@@ -289,23 +289,25 @@ static void settings_apply(const struct environment *env, struct krn_config *con
         } else if (isdigit((unsigned char)value[0])) {
             value = apr_pstrcat(env->pool, value, row->unit, NULL);
         }
-        krn_config_override(config, row->option, value, var->name);
+        kernel_config_override(config, row->option, value, var->name);
         var->option = row->option;
     }
 }
 
 /* Set `host` and `port` of an instance, or with a prefix `advertised_host` and `advertised_port`. */
-static void address_apply(struct krn_config *config, const char *instance, const char *prefix,
+static void address_apply(struct kernel_config *config, const char *instance, const char *prefix,
                           const struct listener *address, struct variable *from)
 {
-    apr_pool_t *pool = krn_config_pool(config);
+    apr_pool_t *pool = kernel_config_pool(config);
     const char *path = apr_pstrcat(pool, "plugins.", instance, ".", prefix, NULL);
-    krn_config_override(config, apr_pstrcat(pool, path, "host", NULL), address->host, from->name);
-    krn_config_override(config, apr_pstrcat(pool, path, "port", NULL), address->port, from->name);
+    kernel_config_override(config, apr_pstrcat(pool, path, "host", NULL), address->host,
+                           from->name);
+    kernel_config_override(config, apr_pstrcat(pool, path, "port", NULL), address->port,
+                           from->name);
     from->option = "plugins." INSTANCE "*";
 }
 
-static void listener_apply(const struct environment *env, struct krn_config *config,
+static void listener_apply(const struct environment *env, struct kernel_config *config,
                            const struct listeners *list, size_t index, bool is_main)
 {
     struct listener bound = list->items[index];
@@ -317,7 +319,7 @@ static void listener_apply(const struct environment *env, struct krn_config *con
     if (list == &env->advertised || bound.host[0] == '\0') {
         bound.host = "0.0.0.0";
     }
-    krn_config_instance_add(config, instance, INSTANCE ".so");
+    kernel_config_instance_add(config, instance, INSTANCE ".so");
     address_apply(config, instance, "", &bound, list->from);
     if (advertised != NULL) {
         address_apply(config, instance, "advertised_", advertised, env->advertised.from);
@@ -341,23 +343,23 @@ static bool has_wildcard(const struct listeners *list)
 
 /* Give `host` to the gRPC, HTTP and other client ports that have none of their own. They give access
  * to the same records, so their default of all addresses would bypass the restriction of `from`. */
-static int other_ports_restrict(struct krn_config *config, const char *host,
+static int other_ports_restrict(struct kernel_config *config, const char *host,
                                 const struct variable *from, struct sti_err *err)
 {
-    apr_pool_t *pool = krn_config_pool(config);
+    apr_pool_t *pool = kernel_config_pool(config);
 
-    for (size_t i = 0; i < krn_config_instance_count(config); i++) {
-        const char *instance = krn_config_instance(config, i), *file, *where;
-        int status = krn_config_instance_file(config, pool, instance, &file, &where, err);
+    for (size_t i = 0; i < kernel_config_instance_count(config); i++) {
+        const char *instance = kernel_config_instance(config, i), *file, *where;
+        int status = kernel_config_instance_file(config, pool, instance, &file, &where, err);
         if (status != STI_OK) {
             return status;
         }
 
         const char *section = apr_pstrcat(pool, "plugins.", instance, NULL);
         bool serves_clients = matches(file, "?(*/)@(transport_@(grpc|kafka)|metrics_prom)*([!/])");
-        if (serves_clients && krn_config_where(config, pool, section, "host") == NULL) {
-            krn_config_override(config, apr_pstrcat(pool, section, ".host", NULL), host,
-                                from->name);
+        if (serves_clients && kernel_config_where(config, pool, section, "host") == NULL) {
+            kernel_config_override(config, apr_pstrcat(pool, section, ".host", NULL), host,
+                                   from->name);
         }
     }
     return STI_OK;
@@ -366,7 +368,7 @@ static int other_ports_restrict(struct krn_config *config, const char *host,
 /* Replace the Kafka listeners of the file. As in Kafka's image, the advertised ports are also the
  * ones to listen on, unless others are given. The listener on port 9092, or else the first one,
  * takes the instance without a suffix. */
-static int listeners_apply(const struct environment *env, struct krn_config *config,
+static int listeners_apply(const struct environment *env, struct kernel_config *config,
                            struct sti_err *err)
 {
     const struct listeners *list = env->bound.count > 0 ? &env->bound : &env->advertised;
@@ -379,9 +381,9 @@ static int listeners_apply(const struct environment *env, struct krn_config *con
         }
     }
 
-    for (size_t i = krn_config_instance_count(config); list->count > 0 && i-- > 0;) {
-        if (matches(krn_config_instance(config, i), INSTANCE "_*")) {
-            krn_config_instance_remove(config, i);
+    for (size_t i = kernel_config_instance_count(config); list->count > 0 && i-- > 0;) {
+        if (matches(kernel_config_instance(config, i), INSTANCE "_*")) {
+            kernel_config_instance_remove(config, i);
         }
     }
 
@@ -414,24 +416,26 @@ static const char *instead_of(const char *key)
     return hint->instead;
 }
 
-static void report(const struct variable *var, struct krn_log *log)
+static void report(const struct variable *var, struct kernel_log *log)
 {
     const char *instead = instead_of(var->key);
     if (var->option != NULL) {
-        krn_log_event(log, STI_LOG_INFO, "variable_applied", "a variable of Kafka sets an option",
-                      STI_F_STR("variable", var->name), STI_F_STR("option", var->option));
+        kernel_log_event(log, STI_LOG_INFO, "variable_applied",
+                         "a variable of Kafka sets an option", STI_F_STR("variable", var->name),
+                         STI_F_STR("option", var->option));
     } else if (instead == NULL) {
-        krn_log_event(log, STI_LOG_INFO, "variable_ignored", "a variable of Kafka is not needed",
-                      STI_F_STR("variable", var->name));
+        kernel_log_event(log, STI_LOG_INFO, "variable_ignored", "a variable of Kafka is not needed",
+                         STI_F_STR("variable", var->name));
     } else {
-        krn_log_event(log, STI_LOG_WARN, "variable_ignored", "a variable of Kafka has no effect",
-                      STI_F_STR("variable", var->name), STI_F_STR("use", instead));
+        kernel_log_event(log, STI_LOG_WARN, "variable_ignored", "a variable of Kafka has no effect",
+                         STI_F_STR("variable", var->name), STI_F_STR("use", instead));
     }
 }
 
-int kafka_variables(struct krn_config *config, bool apply, struct krn_log *log, struct sti_err *err)
+int kafka_variables(struct kernel_config *config, bool apply, struct kernel_log *log,
+                    struct sti_err *err)
 {
-    struct environment env = {.pool = krn_config_pool(config)};
+    struct environment env = {.pool = kernel_config_pool(config)};
     env.variables = variables_read(env.pool);
     int status = apply ? single_node_check(&env, err) : STI_OK;
     if (status == STI_OK) {

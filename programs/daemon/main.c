@@ -117,7 +117,7 @@ static int parse_args(int argc, char **argv, struct args *args)
             if (strcmp(optarg, "json") != 0 && strcmp(optarg, "text") != 0) {
                 return usage("--log-format: expected json or text");
             }
-            args->log_format = optarg[0] == 'j' ? KRN_LOG_JSON : KRN_LOG_TEXT;
+            args->log_format = optarg[0] == 'j' ? KERNEL_LOG_JSON : KERNEL_LOG_TEXT;
             break;
         default:
             return usage("unknown or incomplete option");
@@ -190,10 +190,10 @@ static void wake_main_thread(void)
 
 static void deadline_missed(void *arg, const char *instance, const char *phase)
 {
-    struct krn_log *log = arg;
-    krn_log_event(log, STI_LOG_ERROR, "drain_deadline_missed",
-                  "the stop made no progress for node.drain_timeout_ms: ending the process",
-                  STI_F_STR("instance", instance), STI_F_STR("phase", phase));
+    struct kernel_log *log = arg;
+    kernel_log_event(log, STI_LOG_ERROR, "drain_deadline_missed",
+                     "the stop made no progress for node.drain_timeout_ms: ending the process",
+                     STI_F_STR("instance", instance), STI_F_STR("phase", phase));
     _exit(EXIT_OTHER);
 }
 
@@ -213,11 +213,11 @@ static int exit_status(int status)
 
 /* Handle signals until the node must stop. The systemd watchdog is fed only while urgent tasks run,
  * because without them the node cannot respond to the controller either. */
-static void serve(struct krn_node *node, const sigset_t *waited)
+static void serve(struct kernel_node *node, const sigset_t *waited)
 {
     enum { WATCHDOG_MS = 2000 };
-    struct heap heap = {.memory_bytes = krn_node_memory_bytes(node)};
-    long wait_ms = heap_trim(&heap, krn_node_activity(node)), unfed_ms = 0;
+    struct heap heap = {.memory_bytes = kernel_node_memory_bytes(node)};
+    long wait_ms = heap_trim(&heap, kernel_node_activity(node)), unfed_ms = 0;
     for (;;) {
         const struct timespec wait = {wait_ms / 1000, wait_ms % 1000 * 1000000};
         int sig = sigtimedwait(waited, NULL, &wait);
@@ -226,16 +226,16 @@ static void serve(struct krn_node *node, const sigset_t *waited)
         }
         if (sig == SIGHUP) {
             struct sti_err err = {0};
-            (void)krn_node_reload(node, &err);
+            (void)kernel_node_reload(node, &err);
         } else if (sig == SIGUSR1) {
-            krn_node_serve_call(node);
+            kernel_node_serve_call(node);
         } else if (sig < 0 && errno == EAGAIN) {
             unfed_ms += wait_ms;
-            wait_ms = heap_trim(&heap, krn_node_activity(node));
+            wait_ms = heap_trim(&heap, kernel_node_activity(node));
         }
         if (sig > 0 || unfed_ms >= WATCHDOG_MS) { /* a signal restarts the wait */
             unfed_ms = 0;
-            if (notify_wanted() && krn_node_responds(node)) {
+            if (notify_wanted() && kernel_node_responds(node)) {
                 notify_healthy("WATCHDOG=1");
             }
         }
@@ -243,9 +243,9 @@ static void serve(struct krn_node *node, const sigset_t *waited)
 }
 
 /* Print example commands for a new user. The CLI is in the same folder as this program. */
-static void print_first_steps(struct krn_node *node, const char *program)
+static void print_first_steps(struct kernel_node *node, const char *program)
 {
-    const char *port = strrchr(krn_node_address(node, "transport_grpc"), ':');
+    const char *port = strrchr(kernel_node_address(node, "transport_grpc"), ':');
     int len = (int)strlen(program) - 1; /* without the "d" of streamitd */
     printf("\nThe node is ready. Try it from another terminal, in the same folder:\n\n");
     if (port != NULL && strcmp(port, ":8080") != 0) {
@@ -256,11 +256,11 @@ static void print_first_steps(struct krn_node *node, const char *program)
            "  %.*s consume --topic greetings --from beginning --until-end\n\n"
            "README.md has more. Ctrl-C stops the node.\n",
            len, program, len, program, len, program);
-    port = strrchr(krn_node_address(node, "transport_kafka"), ':');
+    port = strrchr(kernel_node_address(node, "transport_kafka"), ':');
     if (port != NULL) {
         printf("Kafka clients: bootstrap.servers=localhost%s\n", port);
     }
-    port = strrchr(krn_node_address(node, "metrics_prom"), ':');
+    port = strrchr(kernel_node_address(node, "metrics_prom"), ':');
     if (port != NULL) {
         printf("Web console: http://localhost%s/\n", port);
     }
@@ -268,11 +268,11 @@ static void print_first_steps(struct krn_node *node, const char *program)
     (void)fflush(stdout);
 }
 
-static int run(struct krn_node *node, const struct args *args, struct krn_log *log,
+static int run(struct kernel_node *node, const struct args *args, struct kernel_log *log,
                const sigset_t *waited, struct sti_err *err)
 {
     pthread_t thread;
-    int status = krn_node_start(node, err);
+    int status = kernel_node_start(node, err);
     if (status != STI_OK) {
         return status;
     }
@@ -286,46 +286,47 @@ static int run(struct krn_node *node, const struct args *args, struct krn_log *l
     if (pthread_create(&thread, NULL, second_signal, NULL) == 0) {
         (void)pthread_detach(thread);
     }
-    status = krn_node_stop(node, err);
+    status = kernel_node_stop(node, err);
     if (status != STI_OK) {
-        krn_log_event(log, STI_LOG_ERROR, "stop_incomplete", err->msg);
+        kernel_log_event(log, STI_LOG_ERROR, "stop_incomplete", err->msg);
         _exit(EXIT_OTHER); /* a plugin may still be running, so free nothing */
     }
     return STI_OK;
 }
 
-static int run_mode(const struct args *args, struct krn_log *log, const sigset_t *waited)
+static int run_mode(const struct args *args, struct kernel_log *log, const sigset_t *waited)
 {
     static const struct sti_plugin *const builtins[] = {&sti_broker_plugin, NULL};
-    const struct krn_node_args node_args = {.config_path = args->config_path,
-                                            .sets = args->sets,
-                                            .set_count = args->set_count,
-                                            .builtins = builtins,
-                                            .log = log,
-                                            .missed = deadline_missed,
-                                            .missed_arg = log,
-                                            .precheck = precheck,
-                                            .kafka_variables = kafka_variables,
-                                            .wake = wake_main_thread};
-    struct krn_node *node;
+    const struct kernel_node_args node_args = {.config_path = args->config_path,
+                                               .sets = args->sets,
+                                               .set_count = args->set_count,
+                                               .builtins = builtins,
+                                               .log = log,
+                                               .missed = deadline_missed,
+                                               .missed_arg = log,
+                                               .precheck = precheck,
+                                               .kafka_variables = kafka_variables,
+                                               .wake = wake_main_thread};
+    struct kernel_node *node;
     struct sti_err err = {0};
     bool serves = !args->check && !args->list;
-    int status = krn_node_open(&node_args, &node, &err);
+    int status = kernel_node_open(&node_args, &node, &err);
     if (status == STI_OK && args->check) {
-        status = krn_node_check(node, &err);
+        status = kernel_node_check(node, &err);
         if (status == STI_OK) {
-            printf("%s is valid: %zu plugins\n", args->config_path, krn_node_instance_count(node));
+            printf("%s is valid: %zu plugins\n", args->config_path,
+                   kernel_node_instance_count(node));
         }
     } else if (status == STI_OK && args->list) {
-        status = krn_node_list(node, stdout, args->json, &err);
+        status = kernel_node_list(node, stdout, args->json, &err);
     } else if (status == STI_OK) {
         status = run(node, args, log, waited, &err);
     }
-    krn_node_free(node);
+    kernel_node_free(node);
     if (status != STI_OK && serves) {
-        krn_log_event(log, STI_LOG_ERROR,
-                      exit_status(status) == EXIT_REFUSED ? "refused" : "start_failed", err.msg,
-                      STI_F_STR("code", sti_status_name(status)));
+        kernel_log_event(log, STI_LOG_ERROR,
+                         exit_status(status) == EXIT_REFUSED ? "refused" : "start_failed", err.msg,
+                         STI_F_STR("code", sti_status_name(status)));
     } else if (status != STI_OK) {
         char masked[2 * sizeof err.msg];
         secret_mask(err.msg, masked, sizeof masked);
@@ -348,21 +349,21 @@ int main(int argc, char **argv)
         print_help(stdout);
         status = EXIT_STOPPED;
     } else if (status < 0 && args.version) {
-        printf("streamitd %s (plugin ABI %d.%d%s%s)\n", krn_version(), STI_ABI_MAJOR, STI_ABI_MINOR,
-               krn_commit()[0] == '\0' ? "" : ", commit ", krn_commit());
+        printf("streamitd %s (plugin ABI %d.%d%s%s)\n", kernel_version(), STI_ABI_MAJOR,
+               STI_ABI_MINOR, kernel_commit()[0] == '\0' ? "" : ", commit ", kernel_commit());
         status = EXIT_STOPPED;
     } else if (status < 0) {
         int format = args.log_format >= 0         ? args.log_format
-                     : isatty(STDERR_FILENO) != 0 ? KRN_LOG_TEXT
-                                                  : KRN_LOG_JSON;
+                     : isatty(STDERR_FILENO) != 0 ? KERNEL_LOG_TEXT
+                                                  : KERNEL_LOG_JSON;
         block_signals(&waited);
         if (args.check || args.list) {
             allow_termination();
         }
         tune_process();
-        struct krn_log *log = krn_log_new(STDERR_FILENO, format, STI_LOG_INFO);
+        struct kernel_log *log = kernel_log_new(STDERR_FILENO, format, STI_LOG_INFO);
         status = log == NULL ? EXIT_OTHER : run_mode(&args, log, &waited);
-        krn_log_free(log);
+        kernel_log_free(log);
     }
     free(args.sets);
     return status;

@@ -35,7 +35,7 @@ static void program_path(char path[PATH_MAX])
 }
 
 /* Start the check with `fd` as its output. @return 0 or an errno */
-static int check_start(const struct krn_node_args *args, int fd, pid_t *pid)
+static int check_start(const struct kernel_node_args *args, int fd, pid_t *pid)
 {
     char program[PATH_MAX];
     posix_spawn_file_actions_t files;
@@ -68,10 +68,10 @@ static int check_start(const struct krn_node_args *args, int fd, pid_t *pid)
 /* Read the output until its end, and keep the last part in `text`. Returns false at the timeout. */
 static bool output_read(int fd, char text[OUTPUT_BYTES])
 {
-    uint64_t due_us = krn_clock_us(STI_CLOCK_MONOTONIC) + TIMEOUT_US, now_us;
+    uint64_t due_us = kernel_clock_us(STI_CLOCK_MONOTONIC) + TIMEOUT_US, now_us;
     struct pollfd wanted = {.fd = fd, .events = POLLIN};
     size_t len = strlen(text);
-    while ((now_us = krn_clock_us(STI_CLOCK_MONOTONIC)) < due_us) {
+    while ((now_us = kernel_clock_us(STI_CLOCK_MONOTONIC)) < due_us) {
         if (len == OUTPUT_BYTES - 1) {
             len -= OUTPUT_BYTES / 2;
             memmove(text, text + OUTPUT_BYTES / 2, len + 1);
@@ -100,7 +100,7 @@ static bool reap(pid_t pid, int *status)
     return false;
 }
 
-int precheck(const struct krn_node_args *args, struct sti_err *err)
+int precheck(const struct kernel_node_args *args, struct sti_err *err)
 {
     char text[OUTPUT_BYTES] = "\n";
     int fds[2] = {-1, -1}, status = 0;

@@ -11,11 +11,12 @@
 static const uint8_t *answer;
 static size_t answer_len;
 
-int __wrap_cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err);
-struct cl_topic *__wrap_cl_topic_get(struct sti_client *client, const char *name);
+int __wrap_client_request_run(struct sti_client *client, struct client_request *req,
+                              struct sti_err *err);
+struct client_topic *__wrap_client_topic_get(struct sti_client *client, const char *name);
 
 /* There are no other servers on which to look up a topic. */
-struct cl_topic *__wrap_cl_topic_get(struct sti_client *client, const char *name)
+struct client_topic *__wrap_client_topic_get(struct sti_client *client, const char *name)
 {
     (void)client;
     (void)name;
@@ -23,10 +24,11 @@ struct cl_topic *__wrap_cl_topic_get(struct sti_client *client, const char *name
 }
 
 /* Use the input as the server's response. */
-int __wrap_cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err)
+int __wrap_client_request_run(struct sti_client *client, struct client_request *req,
+                              struct sti_err *err)
 {
     (void)client;
-    int rc = cl_response_parse(req, answer, answer_len);
+    int rc = client_response_parse(req, answer, answer_len);
     if (rc != STI_OK) {
         *err = req->failure.err;
     }
@@ -106,7 +108,7 @@ static void found(struct sti_client *client, bool leader)
     FUZZ_EXPECT(rc == STI_OK || err.msg[0] != '\0');
 }
 
-static void fetched_row(void *arg, struct cl_fetch_row *row)
+static void fetched_row(void *arg, struct client_fetch_row *row)
 {
     uint8_t byte;
     size_t left = row->batches.left;
@@ -115,7 +117,7 @@ static void fetched_row(void *arg, struct cl_fetch_row *row)
     FUZZ_EXPECT(!row->has_error || memchr(row->failure.err.msg, 0, sizeof row->failure.err.msg));
     FUZZ_EXPECT(left <= answer_len);
     for (; left > 0; left--) {
-        FUZZ_EXPECT(cl_cursor_copy(&row->batches, &byte, 1));
+        FUZZ_EXPECT(client_cursor_copy(&row->batches, &byte, 1));
     }
 }
 
@@ -130,16 +132,16 @@ static void fetched(void)
         slices[count++] = grpc_slice_from_static_buffer(answer + pos, n);
         pos += n;
     }
-    (void)cl_decode_fetch(cl_cursor_make(slices, count), fetched_row, NULL);
+    (void)client_decode_fetch(client_cursor_make(slices, count), fetched_row, NULL);
 }
 
 /* Deliver an error status with details in a trailer. */
 static void failed(void)
 {
-    struct cl_failure failure;
+    struct client_failure failure;
     uint8_t status = fuzz_byte(&answer, &answer_len) % 18;
-    cl_failure_from_status(&failure, "127.0.0.1:1", (grpc_status_code)status, (const char *)answer,
-                           answer_len, answer, answer_len);
+    client_failure_from_status(&failure, "127.0.0.1:1", (grpc_status_code)status,
+                               (const char *)answer, answer_len, answer, answer_len);
     FUZZ_EXPECT(failure.err.code != STI_OK && strlen(failure.err.msg) < sizeof failure.err.msg);
 }
 

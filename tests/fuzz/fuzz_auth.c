@@ -17,7 +17,7 @@ enum { STEPS_MAX = 40, TOKEN = 8, AUTHORIZE, CERTIFICATE, ENTRY, SCRAM, VERIFIER
 static struct acl *acl;
 static struct catalog catalog = {.mu = PTHREAD_MUTEX_INITIALIZER};
 static char *texts[4];
-static struct cat_strings added = {.items = texts}, removed = {.items = texts + 2};
+static struct catalog_strings added = {.items = texts}, removed = {.items = texts + 2};
 
 static void on_add(struct sti_auth_change *change, const char *entry)
 {
@@ -55,15 +55,15 @@ static void manage(int what, const struct sti_acl *rule, const struct sti_verifi
                                                .visit_user = on_user,
                                                .visit_acl = on_acl};
     struct sti_auth_change change = {.add = on_add, .remove = on_remove};
-    struct cat_image *next;
+    struct catalog_image *next;
     size_t len;
     int verdict;
     if (acl_manage(acl, &command, &change, NULL) == STI_OK && added.count + removed.count > 0) {
-        uint8_t *bytes = cat_encode_access(change.version, &removed, &added, &len);
-        FUZZ_EXPECT(cat_apply(catalog.image, catalog.image->index + 1, bytes, len, &next, &verdict,
-                              NULL) == STI_OK &&
+        uint8_t *bytes = catalog_encode_access(change.version, &removed, &added, &len);
+        FUZZ_EXPECT(catalog_apply(catalog.image, catalog.image->index + 1, bytes, len, &next,
+                                  &verdict, NULL) == STI_OK &&
                     verdict == STI_OK);
-        cat_publish(&catalog, next);
+        catalog_publish(&catalog, next);
         FUZZ_EXPECT(acl_load(acl, next->access->version, next->access->entries, next->access->count,
                              NULL) == STI_OK);
         FUZZ_EXPECT(what == STI_ACCESS_DELETE_VERIFIER ||
@@ -262,7 +262,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
                                          .entries_max = 30};
     FUZZ_EXPECT(sti_plugin.life->create(fuzz_world("auth_acl", 0), &conf, (void **)&acl, NULL) ==
                 STI_OK);
-    catalog.image = cat_image_copy(NULL, 0);
+    catalog.image = catalog_image_copy(NULL, 0);
     for (int step = 0; step < STEPS_MAX && len > 0; step++) {
         int what = fuzz_byte(&data, &len) % KINDS;
         uint8_t operation = fuzz_byte(&data, &len), resource = fuzz_byte(&data, &len);
@@ -294,7 +294,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         free(first);
         free(second);
     }
-    cat_unref(catalog.image);
+    catalog_unref(catalog.image);
     sti_plugin.life->destroy(acl);
     return 0;
 }

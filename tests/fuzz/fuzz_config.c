@@ -61,22 +61,22 @@ enum { SETS_MAX = 16 };
 
 static void read_config(apr_pool_t *pool, const char *path, const char *const *sets, size_t count)
 {
-    struct krn_config *config;
+    struct kernel_config *config;
     struct sti_err err;
     void *conf = NULL;
     sti_err_clear(&err);
-    int rc = krn_config_read(pool, path, sets, count, builtins, roots, &config, &err);
+    int rc = kernel_config_read(pool, path, sets, count, builtins, roots, &config, &err);
     if (rc == STI_OK) {
-        for (size_t i = 0; i < krn_config_instance_count(config); i++) {
-            const char *file, *where, *name = krn_config_instance(config, i);
-            (void)krn_config_instance_file(config, pool, name, &file, &where, &err);
+        for (size_t i = 0; i < kernel_config_instance_count(config); i++) {
+            const char *file, *where, *name = kernel_config_instance(config, i);
+            (void)kernel_config_instance_file(config, pool, name, &file, &where, &err);
         }
-        rc = krn_config_section(config, pool, "plugins.x", "metrics_prom", options,
-                                sizeof(struct conf), &conf, &err);
+        rc = kernel_config_section(config, pool, "plugins.x", "metrics_prom", options,
+                                   sizeof(struct conf), &conf, &err);
         if (rc == STI_OK) {
             const struct conf *filled = conf;
             FUZZ_EXPECT(filled->port >= 0 && filled->port <= 65535 && filled->bytes >= 0);
-            rc = krn_config_finish(config, &err);
+            rc = kernel_config_finish(config, &err);
         }
     }
     FUZZ_EXPECT(rc == STI_OK || rc == STI_E_CONFIG);

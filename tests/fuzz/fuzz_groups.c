@@ -27,26 +27,26 @@ static uint8_t *take(const uint8_t **data, size_t *left, uint32_t *len)
 
 static void check_queue_state(uint8_t *data, uint32_t len)
 {
-    struct grp_queue_record record;
-    struct grp_queue_range *ranges;
+    struct group_queue_record record;
+    struct group_queue_range *ranges;
     struct buffer again = {.len = 0};
-    if (grp_queue_decode(data, len, &record, &ranges) == STI_OK) {
-        const struct grp_partition p = {.metadata = (char *)data, .metadata_len = len};
+    if (group_queue_decode(data, len, &record, &ranges) == STI_OK) {
+        const struct group_partition p = {.metadata = (char *)data, .metadata_len = len};
         int64_t last = -1, unfinished = 0;
         for (uint32_t i = 0; i < record.state.range_count; i++) {
             FUZZ_EXPECT(last < ranges[i].first && ranges[i].first <= ranges[i].last);
             last = ranges[i].last;
             unfinished += last - ranges[i].first + 1;
         }
-        FUZZ_EXPECT(last < record.state.end && grp_queue_count(&p, 0).unfinished == unfinished);
-        grp_queue_encode(&again, &record);
-        FUZZ_EXPECT(again.len <= len && grp_queue_is_valid(again.data, again.len, record.offset));
+        FUZZ_EXPECT(last < record.state.end && group_queue_count(&p, 0).unfinished == unfinished);
+        group_queue_encode(&again, &record);
+        FUZZ_EXPECT(again.len <= len && group_queue_is_valid(again.data, again.len, record.offset));
     }
     free(again.data);
     free(ranges);
 }
 
-static void read_input(struct grp_table *table, const uint8_t *data, size_t len)
+static void read_input(struct group_table *table, const uint8_t *data, size_t len)
 {
     while (len > 0) {
         struct sti_err err;
@@ -60,34 +60,34 @@ static void read_input(struct grp_table *table, const uint8_t *data, size_t len)
                                           .value = gone ? NULL : value,
                                           .key_len = key_len,
                                           .value_len = gone ? 0 : value_len};
-        int rc = grp_read_record(table, &record, &err);
+        int rc = group_read_record(table, &record, &err);
         FUZZ_EXPECT(rc == STI_OK || rc == STI_E_UNSUPPORTED || rc == STI_E_CORRUPT_BATCH);
         check_queue_state(value, value_len);
         free(key);
         free(value);
     }
-    GRP_FOR_EACH (group, table) {
+    GROUP_FOR_EACH (group, table) {
         /* Two members with one instance id would get the same key. No coordinator admits them. */
         for (uint32_t i = group->member_count; group->classic == NULL && i > 0; i--) {
-            struct grp_member *member = group->members[i - 1];
+            struct group_member *member = group->members[i - 1];
             if (member->instance_id[0] != '\0' &&
-                grp_find_instance(group, member->instance_id) != member) {
-                grp_remove_member(group, member);
+                group_find_instance(group, member->instance_id) != member) {
+                group_remove_member(group, member);
             }
         }
-        grp_set_stored(group, INT32_MAX);
+        group_set_stored(group, INT32_MAX);
     }
-    FUZZ_EXPECT(grp_read_end(table, NULL) == STI_OK);
+    FUZZ_EXPECT(group_read_end(table, NULL) == STI_OK);
 }
 
 /* Encode the whole table as one batch. */
-static void write_table(const struct grp_table *table, struct sti_batch_builder *builder)
+static void write_table(const struct group_table *table, struct sti_batch_builder *builder)
 {
-    GRP_FOR_EACH (group, table) {
+    GROUP_FOR_EACH (group, table) {
         for (uint32_t t = 0; t < group->topic_count; t++) {
-            const struct grp_topic *topic = group->topics[t];
+            const struct group_topic *topic = group->topics[t];
             for (int32_t i = 0; i < topic->count; i++) {
-                const struct grp_partition *p = &topic->partitions[i];
+                const struct group_partition *p = &topic->partitions[i];
                 struct sti_group_row row = {.topic = topic->name,
                                             .partition = i,
                                             .offset = p->offset,
@@ -96,51 +96,51 @@ static void write_table(const struct grp_table *table, struct sti_batch_builder 
                                             .metadata_len = p->metadata_len};
                 memcpy(row.topic_id, topic->id, sizeof row.topic_id);
                 if (p->offset >= 0) {
-                    FUZZ_EXPECT(grp_write_offset(builder, group->name, group, &row, NULL, 0,
-                                                 NULL) == STI_OK);
+                    FUZZ_EXPECT(group_write_offset(builder, group->name, group, &row, NULL, 0,
+                                                   NULL) == STI_OK);
                 }
             }
         }
         group->split = false; /* all parts are written */
         group->stored_epoch = -1;
-        FUZZ_EXPECT(grp_write_group(builder, group, 1, NULL) == STI_OK);
+        FUZZ_EXPECT(group_write_group(builder, group, 1, NULL) == STI_OK);
     }
 }
 
-static void read_batch(struct grp_table *table, const uint8_t *data, size_t len)
+static void read_batch(struct group_table *table, const uint8_t *data, size_t len)
 {
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_record record;
     struct sti_err err;
     FUZZ_EXPECT(sti_batch_iter_init(&iter, data, len, STI_BATCH_INFLATED_MAX, NULL) == STI_OK);
     while (sti_batch_iter_next(&iter, &record, NULL) == STI_OK) {
-        FUZZ_EXPECT(grp_read_record(table, &record, &err) == STI_OK);
+        FUZZ_EXPECT(group_read_record(table, &record, &err) == STI_OK);
     }
     sti_batch_iter_fini(&iter);
-    FUZZ_EXPECT(grp_read_end(table, NULL) == STI_OK);
+    FUZZ_EXPECT(group_read_end(table, NULL) == STI_OK);
 }
 
 /* Remove the members of each classic group one by one, with a new generation after each. */
-static void rebalance_all(const struct grp_table *table)
+static void rebalance_all(const struct group_table *table)
 {
-    GRP_FOR_EACH (group, table) {
+    GROUP_FOR_EACH (group, table) {
         while (group->classic != NULL && group->member_count > 0) {
             for (uint32_t i = 0; i < group->member_count; i++) {
-                struct grp_classic_member *member = group->members[i]->classic;
+                struct group_classic_member *member = group->members[i]->classic;
                 FUZZ_EXPECT(member != NULL && group->members[i]->subscription == NULL);
                 member->joined = member->protocol_count > 0;
             }
-            grp_classic_next_generation(group, 0);
-            grp_classic_remove(group, group->members[0], 0);
+            group_classic_next_generation(group, 0);
+            group_classic_remove(group, group->members[0], 0);
         }
-        FUZZ_EXPECT(group->classic == NULL || group->classic->phase == GRP_EMPTY);
+        FUZZ_EXPECT(group->classic == NULL || group->classic->phase == GROUP_EMPTY);
     }
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
-    struct grp_table first = {.partitions_max = PARTITIONS_MAX};
-    struct grp_table second = {.partitions_max = PARTITIONS_MAX};
+    struct group_table first = {.partitions_max = PARTITIONS_MAX};
+    struct group_table second = {.partitions_max = PARTITIONS_MAX};
     struct sti_batch_builder *builder[2];
     const uint8_t *written[2];
     size_t lens[2];
@@ -151,7 +151,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         if (sti_batch_builder_count(builder[i]) == 0) {
             FUZZ_EXPECT(i == 0);
             sti_batch_builder_free(builder[0]);
-            grp_clear(&first);
+            group_clear(&first);
             return 0;
         }
         FUZZ_EXPECT(sti_batch_builder_finish(builder[i], &written[i], &lens[i], NULL) == STI_OK);
@@ -167,7 +167,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     sti_batch_builder_free(builder[0]);
     sti_batch_builder_free(builder[1]);
     rebalance_all(&first);
-    grp_clear(&first);
-    grp_clear(&second);
+    group_clear(&first);
+    group_clear(&second);
     return 0;
 }

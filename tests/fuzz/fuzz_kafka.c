@@ -9,35 +9,35 @@
 #include "codec.h"
 #include "fuzz.h"
 
-static const struct kfk_schema *choose_schema(int16_t key)
+static const struct kafka_schema *choose_schema(int16_t key)
 {
-    const struct kfk_schema *schema = kfk_schema_find(key);
+    const struct kafka_schema *schema = kafka_schema_find(key);
     size_t count = 1;
-    while (kfk_schemas[count] != NULL) {
+    while (kafka_schemas[count] != NULL) {
         count++;
     }
-    return schema != NULL ? schema : kfk_schemas[(uint16_t)key % count];
+    return schema != NULL ? schema : kafka_schemas[(uint16_t)key % count];
 }
 
 /* @return the bytes in one piece, which the caller frees */
-static uint8_t *encode(const struct kfk_schema *schema, const struct kfk_type *type,
+static uint8_t *encode(const struct kafka_schema *schema, const struct kafka_type *type,
                        int16_t version, const void *message, struct net_arena *arena, size_t *len)
 {
-    struct kfk_encoded out;
-    FUZZ_EXPECT(kfk_encode(schema, type, version, message, arena, &out) == STI_OK);
+    struct kafka_encoded out;
+    FUZZ_EXPECT(kafka_encode(schema, type, version, message, arena, &out) == STI_OK);
     uint8_t *bytes = slices_join(out.slices, out.count, len);
     FUZZ_EXPECT(bytes != NULL && *len == out.len);
     return bytes;
 }
 
-static void check_round_trip(const struct kfk_schema *schema, const struct kfk_type *type,
+static void check_round_trip(const struct kafka_schema *schema, const struct kafka_type *type,
                              int16_t version, const void *message, struct net_arena *arena)
 {
     size_t first_len, second_len;
     uint8_t *first = encode(schema, type, version, message, arena, &first_len);
     struct cursor in = cursor_of_bytes(first, first_len);
     void *copy;
-    FUZZ_EXPECT(kfk_decode(schema, type, version, &in, arena, UINT64_MAX, &copy) == STI_OK);
+    FUZZ_EXPECT(kafka_decode(schema, type, version, &in, arena, UINT64_MAX, &copy) == STI_OK);
     FUZZ_EXPECT(in.left == 0);
     uint8_t *second = encode(schema, type, version, copy, arena, &second_len);
     FUZZ_EXPECT(first_len == second_len && memcmp(first, second, first_len) == 0);
@@ -50,26 +50,26 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     uint64_t limit = fuzz_byte(&data, &len);
     uint64_t bytes_max = limit == 0 ? UINT32_MAX : limit * 16;
     struct cursor body = cursor_of_bytes(data, len);
-    struct kfk_header header;
-    if (!kfk_decode_header(&body, &header)) {
+    struct kafka_header header;
+    if (!kafka_decode_header(&body, &header)) {
         return 0;
     }
-    const struct kfk_schema *schema = choose_schema(header.key);
+    const struct kafka_schema *schema = choose_schema(header.key);
     int16_t version = (int16_t)((uint16_t)header.version % (schema->version_max + 1));
     for (int side = 0; side < 2; side++) {
-        const struct kfk_type *type = side == 0 ? schema->request : schema->response;
+        const struct kafka_type *type = side == 0 ? schema->request : schema->response;
         struct cursor in = body;
         struct net_arena arena = {0};
         void *message;
-        int rc = side == 0 ? kfk_decode_request(schema, version, &in, &arena, bytes_max, &message)
-                           : kfk_decode(schema, type, version, &in, &arena, bytes_max, &message);
+        int rc = side == 0 ? kafka_decode_request(schema, version, &in, &arena, bytes_max, &message)
+                           : kafka_decode(schema, type, version, &in, &arena, bytes_max, &message);
         /* The arena's blocks add some bytes to both bounds. */
         FUZZ_EXPECT(arena.spent <= 8192 + 2 * bytes_max && arena.spent <= 8192 + 100 * len);
         if (rc == STI_OK) {
             check_round_trip(schema, type, version, message, &arena);
         } else {
             FUZZ_EXPECT(rc == STI_E_INVALID_ARGUMENT || rc == STI_E_RESOURCE_EXHAUSTED ||
-                        (rc == STI_E_MESSAGE_TOO_LARGE && len > KFK_ITEMS_MAX));
+                        (rc == STI_E_MESSAGE_TOO_LARGE && len > KAFKA_ITEMS_MAX));
             FUZZ_EXPECT(message == NULL);
         }
         net_arena_fini(&arena);

@@ -10,7 +10,7 @@ enum { DIGITS_MAX = 19, VALUE_MAX = 100, NAME_LEN = sizeof STI_EXPECTED_OFFSET_H
 
 static int64_t parse(const uint8_t *headers, size_t len)
 {
-    return brk_offset_header_parse(
+    return broker_offset_header_parse(
         &(struct sti_record){.headers = headers, .headers_len = (uint32_t)len});
 }
 

@@ -30,7 +30,7 @@ static uint8_t *frame_of(const uint8_t *data, size_t len, bool seals)
 
 static void key_check(const uint8_t *data, size_t len)
 {
-    char key[TIER_KEY_SIZE] = "", folder[CAT_FOLDER_SIZE];
+    char key[TIER_KEY_SIZE] = "", folder[CATALOG_FOLDER_SIZE];
     struct tier_object name;
     enum tier_kind kind;
     int32_t partition;
@@ -46,7 +46,7 @@ static void key_check(const uint8_t *data, size_t len)
 static struct tier_object name_of(enum tier_kind kind, const uint8_t *data, size_t len)
 {
     Streamit__Internal__Manifest *m =
-        brk_frame_unpack(&streamit__internal__manifest__descriptor, data, len);
+        broker_frame_unpack(&streamit__internal__manifest__descriptor, data, len);
     struct tier_object name = {.start = 0};
     if (m != NULL && m->row != NULL) {
         name = (struct tier_object){
@@ -81,10 +81,10 @@ static void objects_check(const struct tier_manifest *manifest)
 static void head_check(const struct tier_manifest *manifest)
 {
     const Streamit__Internal__Manifest *m = manifest->message;
-    const struct cat_remote *row = &manifest->row;
+    const struct catalog_remote *row = &manifest->row;
     int64_t age_ms;
     FUZZ_EXPECT(0 <= row->start && row->start <= row->end && row->end < INT64_MAX - INT32_MAX);
-    FUZZ_EXPECT(row->version < INT64_MAX && row->epoch < INT32_MAX - 2 * CAT_RECOVERED_EPOCHS);
+    FUZZ_EXPECT(row->version < INT64_MAX && row->epoch < INT32_MAX - 2 * CATALOG_RECOVERED_EPOCHS);
     FUZZ_EXPECT(row->first_bytes <= row->bytes && row->bytes < INT64_MAX);
     FUZZ_EXPECT(!__builtin_sub_overflow(NOW_MS, row->time_ms, &age_ms));
     FUZZ_EXPECT(!__builtin_sub_overflow(NOW_MS, row->first_timestamp, &age_ms));
@@ -113,7 +113,7 @@ static void manifest_check(enum tier_kind kind, const uint8_t *data, size_t len)
                                             manifest.count, &len);
     FUZZ_EXPECT(encoded != NULL);
     /* An input with padding may get more memory for its decoding than its shortest form. */
-    void *fits = brk_frame_unpack(&streamit__internal__manifest__descriptor, encoded, len);
+    void *fits = broker_frame_unpack(&streamit__internal__manifest__descriptor, encoded, len);
     if (fits != NULL) {
         FUZZ_EXPECT(tier_manifest_decode(kind, &name, encoded, len, &again));
         FUZZ_EXPECT(again.count == manifest.count && again.row.end == manifest.row.end);
@@ -129,7 +129,7 @@ static void manifest_check(enum tier_kind kind, const uint8_t *data, size_t len)
 
 static tier_index *index_of(const uint8_t *data, size_t len)
 {
-    tier_index *raw = brk_frame_unpack(&streamit__internal__remote_index__descriptor, data, len);
+    tier_index *raw = broker_frame_unpack(&streamit__internal__remote_index__descriptor, data, len);
     struct tier_object object = {.end = 1, .bytes = 1};
     if (raw != NULL && raw->n_ends > 0 && raw->n_positions > 0) {
         object = (struct tier_object){.end = raw->ends[raw->n_ends - 1],

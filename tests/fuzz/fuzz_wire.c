@@ -50,9 +50,9 @@ static ProtobufCMessage *unpack(struct net_arena *arena, const ProtobufCMessageD
 {
     struct sti_err err;
     sti_err_clear(&err);
-    int rc = gsv_wire_check(type, data, len, FIELDS_MAX, &err);
+    int rc = rpc_wire_check(type, data, len, FIELDS_MAX, &err);
     FUZZ_EXPECT(rc == STI_OK || (rc == STI_E_INVALID_ARGUMENT && err.msg[0] != '\0'));
-    ProtobufCAllocator allocator = gsv_arena_allocator(arena);
+    ProtobufCAllocator allocator = rpc_arena_allocator(arena);
     return rc == STI_OK ? protobuf_c_message_unpack(type, &allocator, len, data) : NULL;
 }
 
@@ -92,13 +92,13 @@ static size_t scatter(const uint8_t *data, size_t len, size_t pieces,
     return count;
 }
 
-static void same_rows(const struct gsv_produce *a, const struct gsv_produce *b)
+static void same_rows(const struct rpc_produce *a, const struct rpc_produce *b)
 {
     FUZZ_EXPECT(a->call.row_count == b->call.row_count && a->call.acks == b->call.acks &&
                 a->call.timeout_ms == b->call.timeout_ms && a->id == b->id &&
                 a->answered == b->answered && a->record_bytes == b->record_bytes);
     for (uint32_t i = 0; i < a->call.row_count; i++) {
-        const struct gsv_produce_row *x = &a->rows[i], *y = &b->rows[i];
+        const struct rpc_produce_row *x = &a->rows[i], *y = &b->rows[i];
         FUZZ_EXPECT(strcmp(x->topic, y->topic) == 0 && x->row.partition == y->row.partition &&
                     x->record_count == y->record_count && x->codec == y->codec);
         FUZZ_EXPECT(memcmp(x->row.topic_id, y->row.topic_id, sizeof x->row.topic_id) == 0);
@@ -108,25 +108,25 @@ static void same_rows(const struct gsv_produce *a, const struct gsv_produce *b)
 }
 
 /* Decode the same bytes with protobuf-c, and compare the results. */
-static void as_protobuf(enum gsv_produce_kind kind, const struct gsv_produce *produce,
+static void as_protobuf(enum rpc_produce_kind kind, const struct rpc_produce *produce,
                         const uint8_t *data, size_t len)
 {
     struct net_arena arena = {0};
     ProtobufCMessage *whole =
         unpack(&arena,
-               kind == GSV_PRODUCE_UNARY ? &streamit__v1__produce_request__descriptor
+               kind == RPC_PRODUCE_UNARY ? &streamit__v1__produce_request__descriptor
                                          : &streamit__v1__produce_stream_request__descriptor,
                data, len);
     if (whole != NULL) {
         const Streamit__V1__ProduceRequest *unary = (const void *)whole;
         const Streamit__V1__ProduceStreamRequest *streamed = (const void *)whole;
-        size_t rows = kind == GSV_PRODUCE_UNARY ? unary->n_partitions : streamed->n_partitions;
+        size_t rows = kind == RPC_PRODUCE_UNARY ? unary->n_partitions : streamed->n_partitions;
         Streamit__V1__ProducePartition **partitions =
-            kind == GSV_PRODUCE_UNARY ? unary->partitions : streamed->partitions;
+            kind == RPC_PRODUCE_UNARY ? unary->partitions : streamed->partitions;
         FUZZ_EXPECT(rows == produce->call.row_count);
-        FUZZ_EXPECT(kind == GSV_PRODUCE_UNARY || streamed->id == produce->id);
+        FUZZ_EXPECT(kind == RPC_PRODUCE_UNARY || streamed->id == produce->id);
         for (size_t i = 0; i < rows; i++) {
-            const struct gsv_produce_row *row = &produce->rows[i];
+            const struct rpc_produce_row *row = &produce->rows[i];
             FUZZ_EXPECT(strcmp(partitions[i]->topic, row->topic) == 0);
             FUZZ_EXPECT(partitions[i]->partition == row->row.partition);
             FUZZ_EXPECT(partitions[i]->batch.len ==
@@ -137,18 +137,18 @@ static void as_protobuf(enum gsv_produce_kind kind, const struct gsv_produce *pr
     net_arena_fini(&arena);
 }
 
-static void records(struct net_arena *arena, struct gsv_produce *produce)
+static void records(struct net_arena *arena, struct rpc_produce *produce)
 {
-    struct gsv_batches batches;
+    struct rpc_batches batches;
     struct sti_err err;
     uint64_t copied;
     sti_err_clear(&err);
     int rc =
-        gsv_records_encode(arena, produce, BATCH_BYTES_MAX, 1700000000000, &batches, &copied, &err);
+        rpc_records_encode(arena, produce, BATCH_BYTES_MAX, 1700000000000, &batches, &copied, &err);
     FUZZ_EXPECT(rc == STI_OK || rc == STI_E_INVALID_ARGUMENT || rc == STI_E_MESSAGE_TOO_LARGE);
     FUZZ_EXPECT(rc == STI_OK || err.msg[0] != '\0');
     for (uint32_t i = 0; rc == STI_OK && i < produce->call.row_count; i++) {
-        const struct gsv_produce_row *row = &produce->rows[i];
+        const struct rpc_produce_row *row = &produce->rows[i];
         struct sti_batch_header header;
         if (row->record_count > 0) {
             FUZZ_EXPECT(row->row.slice_count == 1);
@@ -158,21 +158,21 @@ static void records(struct net_arena *arena, struct gsv_produce *produce)
             FUZZ_EXPECT((uint32_t)header.record_count == row->record_count);
         }
     }
-    gsv_batches_free(&batches);
+    rpc_batches_free(&batches);
 }
 
-static void produce(enum gsv_produce_kind kind, const uint8_t *data, size_t len, size_t pieces)
+static void produce(enum rpc_produce_kind kind, const uint8_t *data, size_t len, size_t pieces)
 {
     struct net_arena arena = {0};
     struct sti_slice whole = sti_slice_borrow(data, len), spans[SPANS_MAX];
-    struct gsv_produce *a = NULL, *b = NULL;
+    struct rpc_produce *a = NULL, *b = NULL;
     struct sti_err err;
     sti_err_clear(&err);
     size_t count = scatter(data, len, pieces, spans);
-    int rc = gsv_produce_decode(&arena, kind, &whole, 1, ROWS_MAX, &a, &err);
+    int rc = rpc_produce_decode(&arena, kind, &whole, 1, ROWS_MAX, &a, &err);
     FUZZ_EXPECT(rc == STI_OK || rc == STI_E_INVALID_ARGUMENT || rc == STI_E_RESOURCE_EXHAUSTED);
     FUZZ_EXPECT(rc == STI_OK || err.msg[0] != '\0');
-    FUZZ_EXPECT(gsv_produce_decode(&arena, kind, spans, count, ROWS_MAX, &b, &err) == rc);
+    FUZZ_EXPECT(rpc_produce_decode(&arena, kind, spans, count, ROWS_MAX, &b, &err) == rc);
     if (rc == STI_OK) {
         same_rows(a, b);
         as_protobuf(kind, a, data, len);
@@ -193,7 +193,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         message(types[which], data, len);
         message(access_types[pieces % 4], data, len);
     } else {
-        produce(which == TYPES ? GSV_PRODUCE_UNARY : GSV_PRODUCE_STREAMED, data, len, pieces);
+        produce(which == TYPES ? RPC_PRODUCE_UNARY : RPC_PRODUCE_STREAMED, data, len, pieces);
     }
     return 0;
 }

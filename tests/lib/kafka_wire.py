@@ -84,10 +84,10 @@ def _read_tables():
     for path in sorted(glob.glob(os.path.join(TABLES, "*.def"))):
         with open(path, encoding="utf-8") as file:
             text = file.read()
-        for name, rows in re.findall(r"^KFK_STRUCT\((\w+),\n    \((.*?)\)\)\n(?=\S)", text, re.M | re.S):
+        for name, rows in re.findall(r"^KAFKA_STRUCT\((\w+),\n    \((.*?)\)\)\n(?=\S)", text, re.M | re.S):
             structs[name] = [_parse_row(row, structs) for row in rows.split("),\n    (")]
         for title, name, key, first, last, flexible in re.findall(
-                r"^KFK_API\((\w+), (\w+),\s+KEY\((\d+)\), VERSIONS\((\d+), (\d+)\), \w+(?:\((\d+))?", text, re.M):
+                r"^KAFKA_API\((\w+), (\w+),\s+KEY\((\d+)\), VERSIONS\((\d+), (\d+)\), \w+(?:\((\d+))?", text, re.M):
             apis[title] = Api(title, int(key), range(int(first), int(last) + 1), int(flexible or NEVER),
                               structs[name + "_request"], structs[name + "_response"])
     return apis

@@ -26,7 +26,7 @@ struct metric_entry {
 };
 
 struct test_host {
-    struct krn_executor *executor, *urgent_executor;
+    struct kernel_executor *executor, *urgent_executor;
     struct sti_strand urgent;
     struct sti_node node;
     pthread_mutex_t mu;
@@ -92,7 +92,7 @@ static bool host_log_enabled(void *ctx, int level)
 static uint64_t host_clock_us(void *ctx, int clock_id)
 {
     (void)ctx;
-    return krn_clock_us(clock_id);
+    return kernel_clock_us(clock_id);
 }
 
 static void host_random(void *ctx, void *buf, size_t len)
@@ -105,40 +105,40 @@ static void host_random(void *ctx, void *buf, size_t len)
 
 static void host_post(void *ctx, struct sti_task *task)
 {
-    krn_executor_post(host_of(ctx)->executor, task);
+    kernel_executor_post(host_of(ctx)->executor, task);
 }
 
 static void host_strand_init(void *ctx, struct sti_strand *strand)
 {
-    krn_strand_init(host_of(ctx)->executor, strand);
+    kernel_strand_init(host_of(ctx)->executor, strand);
 }
 
 static void host_strand_post(void *ctx, struct sti_strand *strand, struct sti_task *task)
 {
     (void)ctx;
-    krn_strand_post(strand, task);
+    kernel_strand_post(strand, task);
 }
 
 static bool host_strand_try_run(void *ctx, struct sti_strand *strand, struct sti_task *task)
 {
     (void)ctx;
-    return krn_strand_try_run(strand, task);
+    return kernel_strand_try_run(strand, task);
 }
 
 static void host_strand_fini(void *ctx, struct sti_strand *strand)
 {
     (void)ctx;
-    krn_strand_fini(strand);
+    kernel_strand_fini(strand);
 }
 
 static void host_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
 {
-    krn_timer_arm(host_of(ctx)->executor, timer, due_us);
+    kernel_timer_arm(host_of(ctx)->executor, timer, due_us);
 }
 
 static bool host_timer_cancel(void *ctx, struct sti_timer *timer)
 {
-    return krn_timer_cancel(host_of(ctx)->executor, timer);
+    return kernel_timer_cancel(host_of(ctx)->executor, timer);
 }
 
 static struct metric_entry *metric_find(struct test_host *th, const char *name, const char *labels)
@@ -298,11 +298,11 @@ struct test_host *test_host_new(const char *data_dir, uint32_t threads_max)
 {
     struct test_host *th = calloc(1, sizeof *th);
     struct sti_err err;
-    if (th == NULL || krn_executor_new(&th->executor, threads_max, &err) != STI_OK ||
-        krn_executor_new(&th->urgent_executor, 1, &err) != STI_OK) {
+    if (th == NULL || kernel_executor_new(&th->executor, threads_max, &err) != STI_OK ||
+        kernel_executor_new(&th->urgent_executor, 1, &err) != STI_OK) {
         abort();
     }
-    krn_strand_init(th->urgent_executor, &th->urgent);
+    kernel_strand_init(th->urgent_executor, &th->urgent);
     pthread_mutex_init(&th->mu, NULL);
     th->node = (struct sti_node){.struct_size = sizeof(struct sti_node),
                                  .node_id = 1,
@@ -317,8 +317,8 @@ struct test_host *test_host_new(const char *data_dir, uint32_t threads_max)
 
 void test_host_free(struct test_host *th)
 {
-    krn_executor_free(th->executor);
-    krn_executor_free(th->urgent_executor);
+    kernel_executor_free(th->executor);
+    kernel_executor_free(th->urgent_executor);
     for (size_t i = 0; i < th->metric_count; i++) {
         free(th->metrics[i]);
     }
@@ -462,9 +462,9 @@ void test_host_settle(struct test_host *th, struct sti_strand *strand)
     pthread_mutex_init(&s.mu, NULL);
     pthread_cond_init(&s.done_cond, NULL);
     if (strand != NULL) {
-        krn_strand_post(strand, &s.task);
+        kernel_strand_post(strand, &s.task);
     } else {
-        krn_executor_post(th->executor, &s.task);
+        kernel_executor_post(th->executor, &s.task);
     }
     pthread_mutex_lock(&s.mu);
     while (!s.done) {

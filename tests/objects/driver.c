@@ -137,7 +137,7 @@ static void begin(const struct sti_binding *store, struct call *call, const char
     }
 }
 
-static void serve(struct krn_node *node, const struct sti_binding *store)
+static void serve(struct kernel_node *node, const struct sti_binding *store)
 {
     char line[5000];
     while (fgets(line, sizeof line, stdin) != NULL) {
@@ -153,7 +153,7 @@ static void serve(struct krn_node *node, const struct sti_binding *store)
         if (strcmp(words[1], "cancel") == 0) {
             sti_objects_of(store)->cancel(store->self, &call->call);
         } else if (strcmp(words[1], "reload") == 0) {
-            answer(call, krn_node_reload(node, &err), &err);
+            answer(call, kernel_node_reload(node, &err), &err);
         } else {
             (void)snprintf(call->key, sizeof call->key, "%s", words[2]);
             call->call.timeout_ms = (uint32_t)strtoul(words[3], NULL, 10);
@@ -216,28 +216,29 @@ int main(int argc, char **argv)
                                              .license = "Apache-2.0",
                                              .summary = "Calls an object store for a test.",
                                              .life = &life};
-    struct krn_node_args args = {.config_path = argv[argc - 1],
-                                 .builtins = (const struct sti_plugin *const[]){&plugin, NULL},
-                                 .log = krn_log_new(STDERR_FILENO, KRN_LOG_TEXT, STI_LOG_DEBUG),
-                                 .missed = on_missed};
-    struct krn_node *node = NULL;
+    struct kernel_node_args args = {
+        .config_path = argv[argc - 1],
+        .builtins = (const struct sti_plugin *const[]){&plugin, NULL},
+        .log = kernel_log_new(STDERR_FILENO, KERNEL_LOG_TEXT, STI_LOG_DEBUG),
+        .missed = on_missed};
+    struct kernel_node *node = NULL;
     struct sti_binding store;
     struct sti_err err = {0};
     (void)signal(SIGPIPE, SIG_IGN);
     (void)setvbuf(stdout, NULL, _IOLBF, 0);
-    int rc = krn_node_open(&args, &node, &err);
-    rc = rc != STI_OK ? rc : krn_node_start(node, &err);
+    int rc = kernel_node_open(&args, &node, &err);
+    rc = rc != STI_OK ? rc : kernel_node_start(node, &err);
     rc = rc != STI_OK
              ? rc
              : host->bind(host->ctx, STI_OBJECTS_ID, NULL, STI_OBJECTS_MAJOR, 0, &store, &err);
     answer(&calls[0], rc, &err); /* the start is call 0 */
     if (rc == STI_OK) {
         serve(node, &store);
-        rc = krn_node_stop(node, &err);
+        rc = kernel_node_stop(node, &err);
     } else {
         rc = STI_OK;
     }
-    krn_node_free(node);
-    krn_log_free(args.log);
+    kernel_node_free(node);
+    kernel_log_free(args.log);
     return rc == STI_OK ? 0 : 1;
 }

@@ -14,17 +14,17 @@ function(sim_program name)
   target_sources(${name} PRIVATE backups.c handles.c machine.c mirrors.c mixed.c moves.c space.c store.c tiers.c
     transactions/between.c transactions/calls.c transactions/clients.c transactions/outcomes.c transactions/replicas.c)
   target_link_options(${name} PRIVATE LINKER:--wrap=fstatvfs64,--wrap=getrusage,--wrap=mincore,--wrap=preadv64v2
-    LINKER:--wrap=brk_transactions_ask,--wrap=brk_query_call,--wrap=brk_remote_update,--wrap=tier_report_damage)
+    LINKER:--wrap=broker_transactions_ask,--wrap=broker_query_call,--wrap=broker_remote_update,--wrap=tier_report_damage)
   target_link_libraries(${name} PRIVATE streamit_flags ${plugins} streamit_broker streamit_kernel streamit_batch streamit_engine
     streamit_proto_internal validator_schema_id_cache streamit_test_host streamit_virtual_host)
   target_compile_definitions(${name} PRIVATE SIM_CLUSTER=${SIM_CLUSTER})
   set_target_properties(${name} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
   target_sources(${name} PRIVATE loaded.c racks.c validator.c)
-  target_link_options(${name} PRIVATE LINKER:--wrap=brk_readable_range,--wrap=brk_replication_notify,--wrap=brk_set_high_watermark)
+  target_link_options(${name} PRIVATE LINKER:--wrap=broker_readable_range,--wrap=broker_replication_notify,--wrap=broker_set_high_watermark)
   target_sources(${name} PRIVATE queues/admin.c queues/between.c queues/records.c queues/workers.c)
-  target_link_options(${name} PRIVATE LINKER:--wrap=grp_queue_store,--wrap=que_dead_letters_write)
+  target_link_options(${name} PRIVATE LINKER:--wrap=group_queue_store,--wrap=queue_dead_letters_write)
   target_sources(${name} PRIVATE zones.c)
-  target_link_options(${name} PRIVATE LINKER:--wrap=mra_open)
+  target_link_options(${name} PRIVATE LINKER:--wrap=quorum_open)
 endfunction()
 sim_program(sim_cluster)
 

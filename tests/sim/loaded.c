@@ -94,7 +94,7 @@ static int load(const char *file, struct sti_err *err)
     }
     /* Before the kernel's check, which would otherwise load the plugin's libraries first. */
     void *library = dlopen(path, RTLD_NOW | RTLD_LOCAL);
-    int rc = krn_plugin_visit(path, check_interface, &has_many, err);
+    int rc = kernel_plugin_visit(path, check_interface, &has_many, err);
     if (rc != STI_OK) {
         return rc;
     }

@@ -98,7 +98,7 @@ MUTANTS = [
     (12, ISR, "return part->durable ? synced_end : written_end;", "return part->durable && !MUTANT(12) ? synced_end : written_end;"),
     # A follower cuts what its leader has not.
     (13, LOG_CHANGE, "rc = log->vt->truncate(log->store, offset, err);",
-     "rc = MUTANT(13) && change->reason == BRK_CHANGE_LEADER ? STI_OK : log->vt->truncate(log->store, offset, err);"),
+     "rc = MUTANT(13) && change->reason == BROKER_CHANGE_LEADER ? STI_OK : log->vt->truncate(log->store, offset, err);"),
     # All replicas remember the same producers, and take no batch twice.
     (14, SEQUENCES, "if (rc == STI_OK && !batch->replicated &&", "if (rc == STI_OK && !batch->replicated && !MUTANT(14) &&"),
     # A leader that is replaced does not acknowledge what it has written.
@@ -116,11 +116,11 @@ MUTANTS = [
     # Where a group begins is decided once.
     (20, GROUPS, "topic->ready = is_started(topic, &all) || topic->ready;", "topic->ready = (is_started(topic, &all) && !MUTANT(20)) || topic->ready;"),
     # A dead voter is removed before its replacement gets a vote.
-    (21, VOTERS, "survey) || has_dead_voter(mra)", "survey) || (has_dead_voter(mra) && !MUTANT(21))"),
+    (21, VOTERS, "survey) || has_dead_voter(quorum)", "survey) || (has_dead_voter(quorum) && !MUTANT(21))"),
     # A restored member asks enough voters that one of them has every committed entry.
     (22, RESTORED, "if (reported < needed) {", "if (reported < (MUTANT(22) ? 1 : needed)) {"),
     # A member that hears of a start that it has forgotten is a copy.
-    (23, RESTORED, "if (number > mra->starts.previous &&", "if (!MUTANT(23) && number > mra->starts.previous &&"),
+    (23, RESTORED, "if (number > quorum->starts.previous &&", "if (!MUTANT(23) && number > quorum->starts.previous &&"),
     # A leader forgets the acknowledgements of a follower that has lost entries.
     (24, MESSAGES, "if (result->rejected == 0 ||", "if (MUTANT(24) || result->rejected == 0 ||"),
     # A replica whose node has crashed leads only after the logs were compared.
@@ -130,8 +130,8 @@ MUTANTS = [
     # The log of one restarted replica proves nothing.
     (27, RESTART, "(complete & online) >= 2", "(complete & online) >= (MUTANT(27) ? 1 : 2)"),
     # The longest log leads after a restart.
-    (28, RESTART, "brk_candidate_compare(p, &ends[i], &ends[best]) > 0",
-     "(!MUTANT(28) && brk_candidate_compare(p, &ends[i], &ends[best]) > 0)"),
+    (28, RESTART, "broker_candidate_compare(p, &ends[i], &ends[best]) > 0",
+     "(!MUTANT(28) && broker_candidate_compare(p, &ends[i], &ends[best]) > 0)"),
     # A replica that is older than the removal of tombstones copies the log again. This bug needs --tombstones.
     (29, LOG_CHANGE, "bool stale = behind &&", "bool stale = !MUTANT(29) && behind &&"),
     # An election after a restart waits until each missing replica has been down for a session.
@@ -190,7 +190,7 @@ MUTANTS = [
     # A commit is refused if a partition has lost records.
     (82, RULES, "!has_loss(shard, txn);", "(MUTANT(82) || !has_loss(shard, txn));"),
     # In the old protocol, an END on another connection must be repeated.
-    (83, RULES, "if (keeps_epoch(call) && !brk_caller_admit(", "if (keeps_epoch(call) && !MUTANT(83) && !brk_caller_admit("),
+    (83, RULES, "if (keeps_epoch(call) && !broker_caller_admit(", "if (keeps_epoch(call) && !MUTANT(83) && !broker_caller_admit("),
     # An aborted transaction is listed before its marker can be read. Here it is listed with the next batch.
     (84, STABLE, "int64_t end = collect(&part->transactions.index.aborted, MAX(from, since), to, out);",
      "struct txnindex_spans listed = part->transactions.index.aborted;"
@@ -207,13 +207,13 @@ MUTANTS = [
     # The following need --tiered. No key is written twice.
     (90, PUBLISH, "commit->row.nonce = (uint64_t)publish->attempt", "commit->row.nonce = MUTANT(90) ? commit->row.version : (uint64_t)publish->attempt"),
     # An upload ends at or below the high watermark.
-    (91, TIERING, "int64_t stable = brk_uploadable_end(log->part);",
-     "int64_t stable = MUTANT(91) ? atomic_load(&log->part->offsets.written_end) : brk_uploadable_end(log->part);"),
+    (91, TIERING, "int64_t stable = broker_uploadable_end(log->part);",
+     "int64_t stable = MUTANT(91) ? atomic_load(&log->part->offsets.written_end) : broker_uploadable_end(log->part);"),
     # Only the present leader commits.
     (92, COMMITS, "if (row->epoch != topic->partitions[c->partition].leader_epoch ||",
      "if ((row->epoch != topic->partitions[c->partition].leader_epoch && !MUTANT(92)) ||"),
     # A replica trims only below the remote end.
-    (93, RETENTION, "return tiered_start(part, log, state, limit.offset);", "return tiered_start(part, log, state, MUTANT(93) && brk_has_remote(part) ? INT64_MAX : limit.offset);"),
+    (93, RETENTION, "return tiered_start(part, log, state, limit.offset);", "return tiered_start(part, log, state, MUTANT(93) && broker_has_remote(part) ? INT64_MAX : limit.offset);"),
     # The epochs of a replica begin with those of its base. Only the unclean elections of --transactions show this.
     (94, EPOCHS, "if (base == NULL) {", "if (base == NULL || MUTANT(94)) {"),
     # So do its producers.
@@ -221,7 +221,7 @@ MUTANTS = [
     # A sweep leaves the objects of later versions.
     (96, SWEEP, "? object->version <= sweep->view.row.version", "? MUTANT(96) || object->version <= sweep->view.row.version"),
     # The following also need --transactions. A leader whose log ends below the remote end starts a new one there.
-    (97, REMOTE, "return match == BRK_ENDS_EARLIER || match == BRK_DIFFERS ?", "return !MUTANT(97) && (match == BRK_ENDS_EARLIER || match == BRK_DIFFERS) ?"),
+    (97, REMOTE, "return match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS ?", "return !MUTANT(97) && (match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS) ?"),
     # A log with another epoch before the remote end does not continue the remote log.
     (98, BASE, "return header.leader_epoch == last_epoch ?", "return MUTANT(98) || header.leader_epoch == last_epoch ?"),
     # An index lists the aborted transactions of its object.
@@ -240,9 +240,9 @@ MUTANTS = [
     (104, PUBLISH, "bool is_local = view->leads &&", "bool is_local = !MUTANT(104) && view->leads &&"),
     # The following need --conditional. The condition is checked where the offsets are assigned, not before the queue.
     (64, APPEND, "bool run_inline = false;",
-     "bool run_inline = false; if (MUTANT(64) && batches->expected_offset == brk_log_end(part)) { batches->conditional = false; }"),
+     "bool run_inline = false; if (MUTANT(64) && batches->expected_offset == broker_log_end(part)) { batches->conditional = false; }"),
     # The check for duplicates comes before the condition.
-    (65, SEQUENCES, "int64_t first = -1;", "int64_t first = -1; if (MUTANT(65) && brk_conditions_check(part, batch, err) != STI_OK) { return BRK_UNWRITTEN; }"),
+    (65, SEQUENCES, "int64_t first = -1;", "int64_t first = -1; if (MUTANT(65) && broker_conditions_check(part, batch, err) != STI_OK) { return BROKER_UNWRITTEN; }"),
     # A conflict names only a log end that is committed.
     (66, APPEND, "batch->duplicate = status ==", "batch->acks = MUTANT(66) && batch->conflicts ? STI_ACKS_NONE : batch->acks; batch->duplicate = status =="),
     # The following need --racks. A follower serves only below its high watermark.
@@ -250,14 +250,14 @@ MUTANTS = [
      "reader->follows = range->until_us != 0; if (MUTANT(106) && reader->follows) { reader->end = range->high_watermark = range->written_end; }"),
     # It serves only after it has compared its log with that of the present leader. This also needs --transactions.
     (107, READERS, "if (!allows_follower_reads(part, now_us) || !is_in_sync(part)) {",
-     "if (MUTANT(107) && !part->offsets.high_known && brk_can_append(part) && is_in_sync(part)) { return now_us + 1000000; }"
+     "if (MUTANT(107) && !part->offsets.high_known && broker_can_append(part) && is_in_sync(part)) { return now_us + 1000000; }"
      "if (!allows_follower_reads(part, now_us) || !is_in_sync(part)) {"),
     # The following need --moves. The new copy is synced before the switch.
-    (110, MOVE, "&& brk_is_durable(&move->to)) {", "&& !MUTANT(110) && brk_is_durable(&move->to)) {"),
+    (110, MOVE, "&& broker_is_durable(&move->to)) {", "&& !MUTANT(110) && broker_is_durable(&move->to)) {"),
     # The old copy is closed after its last read.
-    (111, MOVE, "if (brk_log_retire(old, &move->unused)) {",
+    (111, MOVE, "if (broker_log_retire(old, &move->unused)) {",
      "if (MUTANT(111) && old->refs > 1) { (void)old->vt->close(old->store, NULL); move->copy = NULL; }"
-     "if (move->copy == NULL || brk_log_retire(old, &move->unused)) {"),
+     "if (move->copy == NULL || broker_log_retire(old, &move->unused)) {"),
     # Appends that a move holds do not count as a hung disk.
     (112, HUNG_DISK, "!now->held_by_move", "(MUTANT(112) || !now->held_by_move)"),
     # The following need --consumer-protocol. A member keeps a revoked partition while it lists it as owned.
@@ -265,7 +265,7 @@ MUTANTS = [
     # A heartbeat without that list releases nothing.
     (116, HEARTBEAT, ": call->owned == NULL ? 0", ": call->owned == NULL && !MUTANT(116) ? 0"),
     # The following need --full-disks. The sequence numbers of a batch that did not fit are not used up.
-    (120, APPEND, "brk_sequence_failed(part, batches);", "if (!MUTANT(120) || status != STI_E_DISK_FULL) { brk_sequence_failed(part, batches); }"),
+    (120, APPEND, "broker_sequence_failed(part, batches);", "if (!MUTANT(120) || status != STI_E_DISK_FULL) { broker_sequence_failed(part, batches); }"),
     # Appends resume when the disk has space again.
     (121, DISKSPACE, "&& free_bytes < limits->refuse_until)", "&& (MUTANT(121) || free_bytes < limits->refuse_until))"),
     # The following need --validator. A refusal takes effect after the check for duplicates.
@@ -275,7 +275,7 @@ MUTANTS = [
     (126, "broker/topics/validators.c", "} else if (rc != STI_OK) {", "} else if (rc != STI_OK && (call.found || !MUTANT(126))) {"),
     # No batch overtakes one of its connection that waits for the validator.
     (127, "broker/requests/produce.c", "p->pause.task.run = pause_ended;",
-     "if (MUTANT(127)) { brk_produce_dequeue(p); brk_produce_hold(p); } p->pause.task.run = pause_ended;"),
+     "if (MUTANT(127)) { broker_produce_dequeue(p); broker_produce_hold(p); } p->pause.task.run = pause_ended;"),
     # An unknown schema id is not refused from the cache.
     (128, "plugins/validator_schema_id/cache.c", "entry->began_us > batch->received_us",
      "(entry->began_us > batch->received_us || (MUTANT(128) && entry->result == SCHEMA_UNKNOWN))"),
@@ -287,12 +287,12 @@ MUTANTS = [
     # The state is cut where the log has lost its tail.
     (132, QUEUE_STATE, "if (range.diverges) {", "if (range.diverges && !MUTANT(132)) {"),
     # The start is the stored one, and not the end of the log at the first fetch. The leader cuts a state that is beyond that end.
-    (133, QUEUE_STORE, "int rc = grp_queue_get(p, record, &ranges);",
-     "int rc = grp_queue_get(p, record, &ranges);"
+    (133, QUEUE_STORE, "int rc = group_queue_get(p, record, &ranges);",
+     "int rc = group_queue_get(p, record, &ranges);"
      "if (MUTANT(133) && record->version == 0 && p->offset > 0) { record->offset = record->state.end += 1000; record->state.last_epoch = -1; }"),
     # A record is finished only when its dead letter is acknowledged.
-    (134, "broker/queues/jobs.c", "const struct que_dead_letters *call = &job->letters;",
-     "struct que_dead_letters *call = &job->letters; if (MUTANT(134) && call->status != STI_OK) { call->status = STI_OK; call->end = INT64_MAX; }"),
+    (134, "broker/queues/jobs.c", "const struct queue_dead_letters *call = &job->letters;",
+     "struct queue_dead_letters *call = &job->letters; if (MUTANT(134) && call->status != STI_OK) { call->status = STI_OK; call->end = INT64_MAX; }"),
     # Only the holder of a lock can release it.
     (135, QUEUE_RECORDS, "if (is_held_by(record, holder)) { held++;",
      "if (is_held_by(record, MUTANT(135) && ack->type == STI_QUEUE_RELEASE ? record->holder : holder)) { held++;"),
@@ -317,7 +317,7 @@ def plant(name):
     text = (ROOT / name).read_text(encoding="utf-8")
     errors = []
     for number, _, old, new in (row for row in MUTANTS if row[1] == name):
-        found = re.findall(r"\s+".join(re.escape(word) for word in old.split()), text)
+        found = re.findall(r"\s*".join(map(re.escape, re.findall(r"\w+|\S", old))), text)
         if len(found) == 1:
             text = text.replace(found[0], new)
         else:

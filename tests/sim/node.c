@@ -63,7 +63,7 @@ static const void *conf_of(const struct sim *sim, const struct part *part)
         abort();
     }
     void *conf = sim_alloc(plugin->conf_size);
-    int rc = krn_option_defaults(pool, plugin->options, part->instance, conf, &err);
+    int rc = kernel_option_defaults(pool, plugin->options, part->instance, conf, &err);
     for (const char *const *set = part->sets; rc == STI_OK && *set != NULL; set++) {
         const char *value = strchr(*set, '=') + 1;
         const struct sti_option *const *opt = plugin->options;
@@ -72,13 +72,13 @@ static const void *conf_of(const struct sim *sim, const struct part *part)
             opt++;
         }
         rc = *opt == NULL ? sti_err_set(&err, STI_E_CONFIG, "no option %s", *set)
-                          : krn_option_store_text(pool, *opt, part->instance, value, conf, &err);
+                          : kernel_option_store_text(pool, *opt, part->instance, value, conf, &err);
     }
     if (rc != STI_OK) {
         sim_fail(sim, "options of %s: %s", part->instance, err.msg);
     }
     if (plugin == &sti_broker_plugin && sim->tight) {
-        ((struct brk_conf *)conf)->transactions.first_epoch = LATE_EPOCH;
+        ((struct broker_conf *)conf)->transactions.first_epoch = LATE_EPOCH;
     }
     return conf;
 }
@@ -293,7 +293,7 @@ void sim_network_limit(struct sim *sim, uint64_t bytes_per_second)
 }
 
 /* The members of a set of replicas, as bits of node ids. */
-static uint32_t nodes_of(const struct cat_partition *p, uint32_t set)
+static uint32_t nodes_of(const struct catalog_partition *p, uint32_t set)
 {
     uint32_t nodes = 0;
     for (uint32_t i = 0; i < p->replica_count; i++) {
@@ -313,11 +313,11 @@ static struct replicas replicas_of(const struct sim_node *node, const char *name
 {
     struct replicas found = {.covered = true, .all_in_sync = true};
     const struct broker *broker = node->broker;
-    const struct cat_image *image = broker == NULL ? NULL : cat_get(broker->catalog);
-    const struct cat_topic *topic = image == NULL ? NULL : cat_find(image, name);
+    const struct catalog_image *image = broker == NULL ? NULL : catalog_get(broker->catalog);
+    const struct catalog_topic *topic = image == NULL ? NULL : catalog_find(image, name);
     found.exists = topic != NULL;
     for (int32_t i = 0; found.exists && i < topic->partition_count; i++) {
-        const struct cat_partition *p = &topic->partitions[i];
+        const struct catalog_partition *p = &topic->partitions[i];
         uint32_t isr_count = (uint32_t)__builtin_popcount(p->isr);
         if (i < SIM_PARTITIONS_MAX) {
             found.isr_counts[i] = isr_count;
@@ -328,7 +328,7 @@ static struct replicas replicas_of(const struct sim_node *node, const char *name
         found.all_in_sync = found.all_in_sync && isr_count == p->replica_count;
     }
     if (image != NULL) {
-        cat_unref(image);
+        catalog_unref(image);
     }
     return found;
 }
@@ -336,8 +336,8 @@ static struct replicas replicas_of(const struct sim_node *node, const char *name
 /* Like replicas_of for SIM_TOPIC, but `covered` and `all_in_sync` include the other topics. */
 static struct replicas replicas_of_all(const struct sim_node *node, uint32_t nodes)
 {
-    static const char *const others[] = {BRK_OFFSETS_TOPIC, CAT_TRANSACTIONS_TOPIC, SIM_COPIES,
-                                         SIM_LATEST, SIM_RECENT};
+    static const char *const others[] = {BROKER_OFFSETS_TOPIC, CATALOG_TRANSACTIONS_TOPIC,
+                                         SIM_COPIES, SIM_LATEST, SIM_RECENT};
     struct replicas all = replicas_of(node, SIM_TOPIC, nodes);
     for (size_t i = 0; i < sizeof others / sizeof *others; i++) {
         struct replicas other = replicas_of(node, others[i], nodes);
@@ -381,11 +381,11 @@ bool sim_node_wants_storage(const struct sim_node *node, const char *topic, cons
     if (broker == NULL) {
         return false;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *found = cat_find(image, topic);
-    const char *wanted = found == NULL ? NULL : cat_setting(found, "storage", NULL);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *found = catalog_find(image, topic);
+    const char *wanted = found == NULL ? NULL : catalog_setting(found, "storage", NULL);
     bool wants = strcmp(wanted != NULL ? wanted : "storage", instance) == 0;
-    cat_unref(image);
+    catalog_unref(image);
     return wants;
 }
 
@@ -396,11 +396,11 @@ bool sim_node_is_replica(const struct sim_node *node, const char *topic, int32_t
         return node->id > node->sim->controllers;
     }
 
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *found = cat_find(image, topic);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *found = catalog_find(image, topic);
     bool is_replica =
-        found != NULL && cat_replica_index(&found->partitions[partition], node->id) >= 0;
-    cat_unref(image);
+        found != NULL && catalog_replica_index(&found->partitions[partition], node->id) >= 0;
+    catalog_unref(image);
     return is_replica;
 }
 

@@ -15,7 +15,7 @@ static struct sim *racked; /* NULL in other scenarios */
 static struct led {
     int64_t watermark;
     int32_t epoch;
-} led[TX_LOGS][SIM_PARTITIONS_MAX];
+} led[SIMTXN_LOGS][SIM_PARTITIONS_MAX];
 
 const char *sim_rack_option(const struct sim_node *node)
 {
@@ -40,54 +40,54 @@ const char *sim_rack_of(const struct sim *sim, uint32_t client)
 static struct led *led_of(const char *topic, int32_t partition)
 {
     int log = 0;
-    while (log < TX_LOGS - 1 && strcmp(tx_partitions[log].topic, topic) != 0) {
+    while (log < SIMTXN_LOGS - 1 && strcmp(simtxn_partitions[log].topic, topic) != 0) {
         log++;
     }
     return &led[log][partition];
 }
 
-SIM_WRAP(void, brk_set_high_watermark, void *ctx, uint32_t generation, int64_t offset,
+SIM_WRAP(void, broker_set_high_watermark, void *ctx, uint32_t generation, int64_t offset,
          int32_t replicas, int32_t synced)
 {
-    const struct brk_partition *part = ctx;
+    const struct broker_partition *part = ctx;
     if (racked != NULL && part->leads && !sti_topic_is_internal(part->topic)) {
         int64_t *highest = &led_of(part->topic, part->index)->watermark;
         *highest = MAX(*highest, offset);
     }
-    __real_brk_set_high_watermark(ctx, generation, offset, replicas, synced);
+    __real_broker_set_high_watermark(ctx, generation, offset, replicas, synced);
 }
 
-SIM_WRAP(void, brk_replication_notify, struct brk_partition *part)
+SIM_WRAP(void, broker_replication_notify, struct broker_partition *part)
 {
     if (racked != NULL && part->leads && !sti_topic_is_internal(part->topic)) {
         int32_t *highest = &led_of(part->topic, part->index)->epoch;
         *highest = MAX(*highest, part->role->leader_epoch);
     }
-    __real_brk_replication_notify(part);
+    __real_broker_replication_notify(part);
 }
 
 /* Get the state of a machine's replica.
  * @return false unless it is online, and leads in the row's epoch */
 static bool leads(const struct sim_node *node, const struct sti_fetch_row *row,
-                  struct brk_partition_snapshot *out)
+                  struct broker_partition_snapshot *out)
 {
-    struct brk_partition *part;
-    if (node->broker == NULL || brk_lookup(node->broker, row->topic, row->topic_id, row->partition,
-                                           &part, NULL) != STI_OK) {
+    struct broker_partition *part;
+    if (node->broker == NULL || broker_lookup(node->broker, row->topic, row->topic_id,
+                                              row->partition, &part, NULL) != STI_OK) {
         return false;
     }
-    *out = brk_partition_snapshot(part);
-    brk_partition_unref(part);
+    *out = broker_partition_snapshot(part);
+    broker_partition_unref(part);
     return out->leads && out->leader_epoch == row->current_leader_epoch &&
-           out->state == BRK_PART_ONLINE;
+           out->state == BROKER_PART_ONLINE;
 }
 
 /* If a follower has compared its log, its leader has begun the epoch, and has all its records. */
-SIM_WRAP(int, brk_readable_range, struct brk_partition *part, struct brk_reader *reader,
-         struct sti_fetch_row *row, struct brk_range *range, struct sti_err *err)
+SIM_WRAP(int, broker_readable_range, struct broker_partition *part, struct broker_reader *reader,
+         struct sti_fetch_row *row, struct broker_range *range, struct sti_err *err)
 {
-    struct brk_partition_snapshot leader;
-    int rc = __real_brk_readable_range(part, reader, row, range, err);
+    struct broker_partition_snapshot leader;
+    int rc = __real_broker_readable_range(part, reader, row, range, err);
     if (rc != STI_OK || !reader->follows) {
         return rc;
     }
@@ -108,7 +108,7 @@ SIM_WRAP(int, brk_readable_range, struct brk_partition *part, struct brk_reader 
 bool sim_racks_check(const struct sim_node *node, const struct sti_fetch_row *row)
 {
     struct sim *sim = node->sim;
-    struct brk_partition_snapshot own;
+    struct broker_partition_snapshot own;
     if (!sim->racks || row->status != STI_OK) {
         return false;
     }

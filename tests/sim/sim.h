@@ -154,8 +154,8 @@ struct sim {
     struct sim_clients *clients;
     struct sim_faults *faults;
     struct sim_group *group;
-    struct tx_clients *tx_clients;
-    struct tx_history *outcomes;
+    struct simtxn_clients *simtxn_clients;
+    struct simtxn_history *outcomes;
     struct sim_queues *queues; /* NULL without --queues */
     /* Only in a tiered run. */
     struct sim_store *store;
@@ -270,7 +270,7 @@ struct sim_object {
     uint64_t put_us; /* when the put has started */
     bool exists, flipped;
     /* For tiers.c: the newest row of its partition, and the nonce of the last one that named it. */
-    const struct cat_remote *named_by;
+    const struct catalog_remote *named_by;
     uint64_t named_nonce;
 };
 

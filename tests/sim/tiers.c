@@ -19,9 +19,9 @@ enum { REMOTES_MAX = 8, DELETE_DELAY_MS_MAX = 250, STEP_US = 100000, DROP_STEPS_
 
 /* The remote log of one partition. */
 struct remote {
-    char topic[16], folder[CAT_FOLDER_SIZE];
+    char topic[16], folder[CATALOG_FOLDER_SIZE];
     int32_t partition;
-    struct cat_remote row;         /* the newest one */
+    struct catalog_remote row;     /* the newest one */
     struct buffer nonces;          /* of all rows so far */
     uint64_t known[SIM_NODES_MAX]; /* the nonce of the row that each node has */
     int64_t end_max;               /* of all rows */
@@ -191,13 +191,13 @@ static void manifest_check(struct sim *sim, struct remote *remote, const char *f
 }
 
 /* @param replaced  the nonce of the row that the node has had so far */
-static void row_committed(struct sim *sim, struct remote *remote, const struct cat_topic *topic,
+static void row_committed(struct sim *sim, struct remote *remote, const struct catalog_topic *topic,
                           uint64_t replaced)
 {
-    const struct cat_remote *row = &topic->remotes[remote->partition], *old = &remote->row;
+    const struct catalog_remote *row = &topic->remotes[remote->partition], *old = &remote->row;
     const struct tier_object own = tier_name_of(row);
-    char folder[CAT_FOLDER_SIZE], key[TIER_KEY_SIZE];
-    cat_remote_folder(topic, folder);
+    char folder[CATALOG_FOLDER_SIZE], key[TIER_KEY_SIZE];
+    catalog_remote_folder(topic, folder);
     tier_key(key, TIER_MANIFEST, folder, remote->partition, &own);
     sim_note(sim, "%s-%d has version %llu of epoch %d in the store: %lld to %lld", remote->topic,
              (int)remote->partition, (unsigned long long)row->version, (int)row->epoch,
@@ -225,9 +225,9 @@ static void row_committed(struct sim *sim, struct remote *remote, const struct c
 
 /* Only the present leader commits, and only records that a clean election cannot lose. An adoption
  * commits what an earlier leader has uploaded. */
-static void commit_check(const struct brk_partition *part, const struct cat_topic *topic)
+static void commit_check(const struct broker_partition *part, const struct catalog_topic *topic)
 {
-    const struct cat_remote *row = &topic->remotes[part->index];
+    const struct catalog_remote *row = &topic->remotes[part->index];
     struct sim *sim = current;
     /* A node that starts may have applied more commands since. */
     if (sim->tiers->recovered_us != 0 || part->remote == NULL) {
@@ -245,7 +245,8 @@ static void commit_check(const struct brk_partition *part, const struct cat_topi
     }
 }
 
-SIM_WRAP(void, brk_remote_update, struct brk_partition *part, const struct cat_topic *topic)
+SIM_WRAP(void, broker_remote_update, struct broker_partition *part,
+         const struct catalog_topic *topic)
 {
     if (topic->remotes != NULL && sim_is_tiered(current, topic->name) &&
         topic->remotes[part->index].version > 0) {
@@ -260,7 +261,7 @@ SIM_WRAP(void, brk_remote_update, struct brk_partition *part, const struct cat_t
         }
         *known = nonce;
     }
-    __real_brk_remote_update(part, topic);
+    __real_broker_remote_update(part, topic);
 }
 
 /* The delay of deletions is so short here that a node with an outdated row may miss objects. */
@@ -333,7 +334,7 @@ void sim_tiers_restore(const struct sim_node *node)
  * was set aside. */
 static bool may_stay(const struct sim *sim, const struct sim_object *object)
 {
-    char folder[CAT_FOLDER_SIZE];
+    char folder[CATALOG_FOLDER_SIZE];
     struct tier_object entry;
     enum tier_kind kind;
     int32_t partition;
@@ -398,9 +399,10 @@ static bool is_dropped(const struct sim *sim)
     }
     free((void *)all);
     for (int32_t i = 0; i < sim->node_count; i++) {
-        const struct cat_image *image = cat_get(((struct broker *)sim->nodes[i].broker)->catalog);
+        const struct catalog_image *image =
+            catalog_get(((struct broker *)sim->nodes[i].broker)->catalog);
         dropped = dropped && (image->removals == NULL || image->removals->count == 0);
-        cat_unref(image);
+        catalog_unref(image);
     }
     return dropped;
 }

@@ -52,7 +52,7 @@ const char *sim_zone_option(const struct sim_node *node)
 #if SIM_CLUSTER
 static bool describe_node(void *ctx, int32_t node_id, struct sti_metadata_node *out)
 {
-    bool registered = brk_fsm.describe_node(ctx, node_id, out);
+    bool registered = broker_fsm.describe_node(ctx, node_id, out);
 
     if (registered && favored_zone != NO_ZONE) {
         int rack = zone_of(node_id) == favored_zone ? node_id : 0;
@@ -61,14 +61,14 @@ static bool describe_node(void *ctx, int32_t node_id, struct sti_metadata_node *
     return registered;
 }
 
-SIM_WRAP(int, mra_open, void *self, const struct sti_metadata_fsm *fsm, void *ctx,
+SIM_WRAP(int, quorum_open, void *self, const struct sti_metadata_fsm *fsm, void *ctx,
          struct sti_err *err)
 {
     static struct sti_metadata_fsm wrapped;
 
     wrapped = *fsm;
     wrapped.describe_node = describe_node;
-    return __real_mra_open(self, &wrapped, ctx, err);
+    return __real_quorum_open(self, &wrapped, ctx, err);
 }
 #endif
 
@@ -111,11 +111,11 @@ static bool all_are_up(struct sim *sim)
             return false;
         }
 
-        const struct cat_image *image = cat_get(broker->catalog);
+        const struct catalog_image *image = catalog_get(broker->catalog);
         for (int32_t id = 1; id <= sim->node_count; id++) {
-            up = up && cat_node_is_up(image, id);
+            up = up && catalog_node_is_up(image, id);
         }
-        cat_unref(image);
+        catalog_unref(image);
     }
     return up;
 }
@@ -153,7 +153,7 @@ static bool writes_continue(struct sim *sim)
 static bool commits_continue(struct sim *sim)
 {
     if (sim->transactions) {
-        return tx_history_count(sim, STI_OUTCOME_COMMIT) > baseline.transactions;
+        return simtxn_history_count(sim, STI_OUTCOME_COMMIT) > baseline.transactions;
     }
 
     for (int32_t p = 0; p < sim->partition_count; p++) {
@@ -189,7 +189,7 @@ static void expect_progress(struct sim *sim)
     virtual_host_run(sim->vh, IN_FLIGHT_US);
 
     if (sim->transactions) {
-        baseline.transactions = tx_history_count(sim, STI_OUTCOME_COMMIT);
+        baseline.transactions = simtxn_history_count(sim, STI_OUTCOME_COMMIT);
     } else {
         for (int32_t p = 0; p < sim->partition_count; p++) {
             baseline.ends[p] = sim_history_end(sim, p);

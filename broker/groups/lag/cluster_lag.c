@@ -29,7 +29,7 @@ struct reply {
     struct sti_peer_incoming *incoming;
 };
 
-static void row_put(void *arg, const char *group, const char *topic, const struct grp_lag *lag)
+static void row_put(void *arg, const char *group, const char *topic, const struct group_lag *lag)
 {
     put_text(arg, group);
     put_text(arg, topic);
@@ -43,7 +43,7 @@ static void reply_run(struct sti_task *task)
     struct broker *broker = reply->broker;
     struct buffer rows = {0};
     pthread_mutex_lock(&broker->groups->lags_mu);
-    grp_lags_visit(broker->groups, row_put, &rows);
+    group_lags_visit(broker->groups, row_put, &rows);
     pthread_mutex_unlock(&broker->groups->lags_mu);
     const struct sti_slice slice = sti_slice_borrow(rows.data, rows.len); /* copied by respond */
     sti_peer_of(&broker->cluster->peer)
@@ -54,7 +54,7 @@ static void reply_run(struct sti_task *task)
     sti_work_end(broker->groups->coordinator.pending);
 }
 
-void brk_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming)
+void broker_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     struct reply *reply = malloc(sizeof *reply);
     if (reply == NULL) {
@@ -89,7 +89,7 @@ static void report_free(struct report *report)
 
 /* Drop the answer of a broker (-1: none), and all that were received before a time.
  * @locks groups->lags_mu held */
-static void reports_drop(struct brk_groups *groups, int32_t coordinator, uint64_t before_us)
+static void reports_drop(struct broker_groups *groups, int32_t coordinator, uint64_t before_us)
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
     LIST_FOR_EACH_SAFE (report, &groups->reports, struct report, node) {
@@ -103,7 +103,7 @@ static void reports_drop(struct brk_groups *groups, int32_t coordinator, uint64_
 static void report_keep(struct sti_task *task)
 {
     struct report *report = STI_CONTAINER_OF(task, struct report, task);
-    struct brk_groups *groups = report->broker->groups;
+    struct broker_groups *groups = report->broker->groups;
     if (report->rows == NULL) {
         report_free(report);
     } else {
@@ -135,43 +135,43 @@ static void report_request(struct broker *broker, int32_t coordinator)
     }
     *report = (struct report){.call = {.struct_size = sizeof report->call,
                                        .timeout_ms = TIMEOUT_MS,
-                                       .service = BRK_CLUSTER_SERVICE,
+                                       .service = BROKER_CLUSTER_SERVICE,
                                        .method = "lags",
                                        .done = report_received},
                               .task.run = report_keep,
                               .broker = broker,
                               .coordinator = coordinator};
     sti_work_begin(broker->groups->coordinator.pending);
-    if (brk_query_call(broker, coordinator, &report->call) != STI_OK) {
+    if (broker_query_call(broker, coordinator, &report->call) != STI_OK) {
         free(report);
         sti_work_end(broker->groups->coordinator.pending);
     }
 }
 
-uint64_t grp_reports_poll(void *ctx)
+uint64_t group_reports_poll(void *ctx)
 {
-    struct brk_groups *groups = ctx;
+    struct broker_groups *groups = ctx;
     struct broker *broker = groups->broker;
     uint64_t now_us = sti_now_us(broker->host);
     pthread_mutex_lock(&groups->lags_mu);
     reports_drop(groups, -1, now_us > KEEP_US ? now_us - KEEP_US : 0);
     pthread_mutex_unlock(&groups->lags_mu);
-    const struct cat_image *image = cat_get(broker->catalog);
-    bool has_groups = image->nodes != NULL && cat_find(image, BRK_OFFSETS_TOPIC) != NULL;
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    bool has_groups = image->nodes != NULL && catalog_find(image, BROKER_OFFSETS_TOPIC) != NULL;
     for (uint32_t i = 0; has_groups && i < image->nodes->count; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->rows[i];
         if (!node->fenced && !node->controller_only) {
             report_request(broker, node->id);
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     return now_us + POLL_US;
 }
 
-void grp_reports_clear(struct brk_groups *groups)
+void group_reports_clear(struct broker_groups *groups)
 {
     pthread_mutex_lock(&groups->lags_mu);
-    reports_drop(groups, -1, BRK_NEVER);
+    reports_drop(groups, -1, BROKER_NEVER);
     pthread_mutex_unlock(&groups->lags_mu);
 }
 
@@ -180,7 +180,7 @@ static void report_export(const struct report *report, bool seconds,
                           const struct sti_metrics_visitor *visitor, void *arg)
 {
     struct cursor in = cursor_of_bytes(report->rows, report->len);
-    char group[GRP_NAME_MAX + 1], topic[GRP_NAME_MAX + 1], labels[GRP_LABELS_MAX];
+    char group[GROUP_NAME_MAX + 1], topic[GROUP_NAME_MAX + 1], labels[GROUP_LABELS_MAX];
     int at = snprintf(labels, sizeof labels, "coordinator=\"%d\",", report->coordinator);
     while (in.left > 0) {
         get_name(&in, group);
@@ -190,7 +190,7 @@ static void report_export(const struct report *report, bool seconds,
         if (in.failed) {
             return;
         }
-        grp_lag_labels(labels + at, group, topic);
+        group_lag_labels(labels + at, group, topic);
         if (seconds) {
             visitor->value(arg, STI_METRIC_GAUGE, "streamit_cluster_group_lag_seconds", labels,
                            "Lag of a consumer group in time, as its coordinator reports it",
@@ -203,8 +203,8 @@ static void report_export(const struct report *report, bool seconds,
     }
 }
 
-void grp_reports_export(const struct brk_groups *groups, const struct sti_metrics_visitor *visitor,
-                        void *arg)
+void group_reports_export(const struct broker_groups *groups,
+                          const struct sti_metrics_visitor *visitor, void *arg)
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
     for (int seconds = 0; seconds <= 1; seconds++) {

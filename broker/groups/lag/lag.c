@@ -38,14 +38,14 @@ enum rank {
 struct lag_row {
     const char *group, *topic;
     enum rank rank;
-    struct grp_lag lag;
+    struct group_lag lag;
 };
 
 /* The result of a round. The names follow the rows. */
 struct lag_result {
     uint32_t groups, members, count;
     uint64_t used_offsets; /* of the groups that are not RANK_UNUSED */
-    struct grp_lag rest;   /* of the pairs beyond broker.metrics_topics_max */
+    struct group_lag rest; /* of the pairs beyond broker.metrics_topics_max */
     struct lag_row rows[];
 };
 
@@ -55,7 +55,7 @@ struct lag_owner {
     struct list_node in_shard;      /* in shard->lag.owners */
     struct list_node turn;          /* in shard->lag.turns */
     struct pool_account *account;   /* holds a reference; may be NULL */
-    struct list unvisited, visited; /* of struct grp_group */
+    struct list unvisited, visited; /* of struct consumer_group */
     bool in_round;
     bool with_unused;          /* this round also queries the unused groups */
     uint64_t unused_due_us;    /* the earliest time of the next such round */
@@ -63,22 +63,22 @@ struct lag_owner {
     struct lag_result *result; /* or NULL. @locks lags_mu */
 };
 
-int64_t grp_lag_records(const struct grp_log_offset *row)
+int64_t group_lag_records(const struct group_log_offset *row)
 {
     /* What was deleted or aborted at the committed offset is no lag. */
     return row->status != STI_OK || row->from.offset < 0 ? -1 : row->end - row->offset;
 }
 
-int64_t grp_lag_ms(const struct grp_log_offset *row, int64_t now_ms)
+int64_t group_lag_ms(const struct group_log_offset *row, int64_t now_ms)
 {
-    int64_t lag = grp_lag_records(row);
+    int64_t lag = group_lag_records(row);
     if (lag <= 0) {
         return lag;
     }
     return row->time_ms < 0 ? -1 : now_ms > row->time_ms ? now_ms - row->time_ms : 0;
 }
 
-static void lag_add(struct grp_lag *to, const struct grp_lag *from)
+static void lag_add(struct group_lag *to, const struct group_lag *from)
 {
     to->records += from->records;
     to->records_max = MAX(to->records_max, from->records_max);
@@ -88,9 +88,9 @@ static void lag_add(struct grp_lag *to, const struct grp_lag *from)
 /* ---- owners -------------------------------------------------------------------------------- */
 
 /* Find or add the owner of an account. @return NULL if memory has run out */
-static struct lag_owner *owner_get(struct grp_shard *shard, struct pool_account *account)
+static struct lag_owner *owner_get(struct group_shard *shard, struct pool_account *account)
 {
-    struct brk_groups *groups = shard->broker->groups;
+    struct broker_groups *groups = shard->broker->groups;
     LIST_FOR_EACH (owner, &shard->lag.owners, struct lag_owner, in_shard) {
         if (owner->account == account) {
             return owner;
@@ -120,7 +120,7 @@ static bool has_groups(const struct lag_owner *owner)
     return !list_is_empty(&owner->unvisited) || !list_is_empty(&owner->visited);
 }
 
-static void owner_free(struct brk_groups *groups, struct lag_owner *owner)
+static void owner_free(struct broker_groups *groups, struct lag_owner *owner)
 {
     STI_ASSERT(!has_groups(owner));
     pthread_mutex_lock(&groups->lags_mu);
@@ -133,7 +133,7 @@ static void owner_free(struct brk_groups *groups, struct lag_owner *owner)
     free(owner);
 }
 
-void grp_lags_clear(struct grp_shard *shard)
+void group_lags_clear(struct group_shard *shard)
 {
     LIST_FOR_EACH_SAFE (owner, &shard->lag.owners, struct lag_owner, in_shard) {
         owner_free(shard->broker->groups, owner);
@@ -142,7 +142,7 @@ void grp_lags_clear(struct grp_shard *shard)
 
 /* ---- rounds -------------------------------------------------------------------------------- */
 
-static enum rank rank_of(const struct grp_group *group, int64_t now_ms)
+static enum rank rank_of(const struct consumer_group *group, int64_t now_ms)
 {
     if (group->member_count > 0) {
         return RANK_MEMBERS;
@@ -153,15 +153,15 @@ static enum rank rank_of(const struct grp_group *group, int64_t now_ms)
 /* Add a group to a result that has room for `rows_max` pairs.
  * @param names  where the next names go; NULL: only count
  * @return the bytes of the names */
-static size_t result_add(struct lag_result *result, const struct grp_group *group, enum rank rank,
-                         uint32_t rows_max, char *names)
+static size_t result_add(struct lag_result *result, const struct consumer_group *group,
+                         enum rank rank, uint32_t rows_max, char *names)
 {
     size_t len = 0;
     result->groups++;
     result->members += group->member_count;
 
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        const struct grp_topic *topic = group->topics[t];
+        const struct group_topic *topic = group->topics[t];
         if (rank != RANK_UNUSED) {
             result->used_offsets += (uint64_t)topic->count;
         }
@@ -192,7 +192,7 @@ static size_t result_fill(struct lag_result *result, const struct lag_owner *own
 {
     size_t len = 0;
     for (enum rank rank = 0; rank < RANKS; rank++) {
-        LIST_FOR_EACH (group, &owner->visited, struct grp_group, lag_node) {
+        LIST_FOR_EACH (group, &owner->visited, struct consumer_group, lag_node) {
             if (rank_of(group, now_ms) == rank) {
                 len +=
                     result_add(result, group, rank, rows_max, names == NULL ? NULL : names + len);
@@ -217,7 +217,7 @@ static struct lag_result *result_new(const struct lag_owner *owner, int64_t now_
 }
 
 /* Export the result of a round, and prepare the next one. */
-static void round_end(struct grp_shard *shard, struct lag_owner *owner)
+static void round_end(struct group_shard *shard, struct lag_owner *owner)
 {
     struct broker *broker = shard->broker;
     struct lag_result *result = result_new(owner, sti_now_ms(broker->host),
@@ -239,7 +239,7 @@ static void round_end(struct grp_shard *shard, struct lag_owner *owner)
     uint64_t now_us = sti_now_us(broker->host);
     owner->due_us = MAX(owner->due_us, now_us + used_offsets * ROW_US);
     if (owner->with_unused && owner->account != NULL) {
-        owner->unused_due_us = now_us + pool_held(owner->account) / GRP_PARTITION_BYTES * ROW_US;
+        owner->unused_due_us = now_us + pool_held(owner->account) / GROUP_PARTITION_BYTES * ROW_US;
     }
 
     owner->in_round = false;
@@ -248,10 +248,10 @@ static void round_end(struct grp_shard *shard, struct lag_owner *owner)
 }
 
 /* Count and log the records that retention has deleted before the group committed them. */
-static void report_skipped(struct grp_shard *shard, struct grp_topic *topic,
-                           const struct grp_log_offset *row)
+static void report_skipped(struct group_shard *shard, struct group_topic *topic,
+                           const struct group_log_offset *row)
 {
-    struct grp_partition *p = &topic->partitions[row->partition];
+    struct group_partition *p = &topic->partitions[row->partition];
     int64_t skipped = row->start - row->from.offset;
     if (row->status != STI_OK || skipped <= 0 || p->skipped_to == row->start) {
         return;
@@ -262,30 +262,30 @@ static void report_skipped(struct grp_shard *shard, struct grp_topic *topic,
     sti_log(shard->broker->host, STI_LOG_WARN, "group_records_skipped",
             "records were deleted before the group had read them", STI_F_STR("group", row->group),
             STI_F_STR("topic", row->topic), STI_F_INT("partition", row->partition),
-            STI_F_INT("records", skipped), STI_F_STR("principal", grp_owner(&topic->charge)));
+            STI_F_INT("records", skipped), STI_F_STR("principal", group_owner(&topic->charge)));
 }
 
-static void query_next(struct grp_shard *shard);
+static void query_next(struct group_shard *shard);
 
 /* Add the partitions to their topics. The lag of a topic is unknown if that of a partition is. */
-static void lag_resolved(struct grp_offset_query *query)
+static void lag_resolved(struct group_offset_query *query)
 {
-    struct grp_shard *shard = query->shard;
+    struct group_shard *shard = query->shard;
     int64_t now_ms = sti_now_ms(shard->broker->host);
-    struct grp_topic *topic = NULL;
-    const struct grp_kind *kind = NULL;
+    struct group_topic *topic = NULL;
+    const struct group_kind *kind = NULL;
     for (uint32_t i = 0; query->generation == shard->base.generation && i < query->count; i++) {
-        const struct grp_log_offset *row = &query->rows[i];
+        const struct group_log_offset *row = &query->rows[i];
         if (i == 0 || row->topic != query->rows[i - 1].topic) {
-            const struct grp_group *group = grp_find(&shard->groups, row->group);
-            topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
+            const struct consumer_group *group = group_find(&shard->groups, row->group);
+            topic = group == NULL ? NULL : group_find_topic(group, row->topic);
             if (topic != NULL) {
-                topic->lag = (struct grp_lag){.known = true};
+                topic->lag = (struct group_lag){.known = true};
                 kind = shard->kinds[group->kind];
             }
         }
         if (topic != NULL && row->partition < topic->count) {
-            int64_t records = grp_lag_records(row), ms = grp_lag_ms(row, now_ms);
+            int64_t records = group_lag_records(row), ms = group_lag_ms(row, now_ms);
             if (kind->lag_records == NULL) {
                 report_skipped(shard, topic, row);
             } else if (records > 0) { /* the leader of a queue reports deleted records itself */
@@ -293,7 +293,7 @@ static void lag_resolved(struct grp_offset_query *query)
                     kind->lag_records(&topic->partitions[row->partition], row->offset, row->end);
                 ms = records == 0 ? 0 : ms;
             }
-            lag_add(&topic->lag, &(struct grp_lag){records, records, ms, true});
+            lag_add(&topic->lag, &(struct group_lag){records, records, ms, true});
             topic->lag.known = topic->lag.known && records >= 0 && ms >= 0;
         }
     }
@@ -309,17 +309,17 @@ static void lag_resolved(struct grp_offset_query *query)
 
 /* A topic of a group. */
 struct pair {
-    const struct grp_group *group;
-    struct grp_topic *topic;
+    const struct consumer_group *group;
+    struct group_topic *topic;
 };
 
 /* Take the next topic of the owner whose turn it is. The topic is NULL if its group has no more. */
-static struct pair take_turn(struct grp_shard *shard, int64_t now_ms)
+static struct pair take_turn(struct group_shard *shard, int64_t now_ms)
 {
     struct lag_owner *owner =
         LIST_OBJECT(list_pop_front(&shard->lag.turns), struct lag_owner, turn);
-    struct grp_group *group =
-        LIST_OBJECT(list_first(&owner->unvisited), struct grp_group, lag_node);
+    struct consumer_group *group =
+        LIST_OBJECT(list_first(&owner->unvisited), struct consumer_group, lag_node);
     struct pair pair = {.group = group};
 
     if (group != NULL && !owner->with_unused && rank_of(group, now_ms) == RANK_UNUSED) {
@@ -340,16 +340,16 @@ static struct pair take_turn(struct grp_shard *shard, int64_t now_ms)
 }
 
 /* Add a row for each partition that has an offset. Listings show the old lag until the result. */
-static void query_add(struct grp_offset_query *query, const struct pair *pair)
+static void query_add(struct group_offset_query *query, const struct pair *pair)
 {
-    struct grp_topic *topic = pair->topic;
+    struct group_topic *topic = pair->topic;
     uint32_t before = query->count;
-    const char *group = grp_query_text(query, pair->group->name);
-    const char *name = grp_query_text(query, topic->name);
+    const char *group = group_query_text(query, pair->group->name);
+    const char *name = group_query_text(query, topic->name);
     for (int32_t i = 0; i < topic->count; i++) {
         const struct sti_group_start from = {.offset = topic->partitions[i].offset};
         if (from.offset >= 0) {
-            struct grp_log_offset *row = grp_query_add(query, name, topic->id, i, from);
+            struct group_log_offset *row = group_query_add(query, name, topic->id, i, from);
             row->group = group;
             row->with_time = true;
         }
@@ -358,7 +358,7 @@ static void query_add(struct grp_offset_query *query, const struct pair *pair)
 }
 
 /* Send the next query, unless one is in progress or all rounds have ended. */
-static void query_next(struct grp_shard *shard)
+static void query_next(struct group_shard *shard)
 {
     struct pair pairs[QUERY_ROWS];
     size_t count = 0, rows = 0, text = 0;
@@ -375,20 +375,20 @@ static void query_next(struct grp_shard *shard)
             text += strlen(pair.group->name) + strlen(pair.topic->name) + 2;
         }
     }
-    struct grp_offset_query *query = grp_query_new(shard, rows, text, lag_resolved);
+    struct group_offset_query *query = group_query_new(shard, rows, text, lag_resolved);
     for (size_t i = 0; query != NULL && i < count; i++) {
         query_add(query, &pairs[i]);
     }
     if (query != NULL) {
         shard->lag.querying = true;
-        grp_query_send(query);
+        group_query_send(query);
     }
 }
 
-void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us)
+void group_lag_refresh(struct group_shard *shard, uint64_t now_us)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
-    GRP_FOR_EACH (group, &shard->groups) {
+    GROUP_FOR_EACH (group, &shard->groups) {
         struct lag_owner *owner =
             list_is_linked(&group->lag_node) ? NULL : owner_get(shard, group->charge.account);
         if (owner != NULL) {
@@ -410,15 +410,15 @@ void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us)
     query_next(shard);
 }
 
-void grp_track_rebalance(struct grp_shard *shard, struct grp_group *group, uint64_t now_us)
+void group_track_rebalance(struct group_shard *shard, struct consumer_group *group, uint64_t now_us)
 {
-    struct brk_groups *groups = shard->broker->groups;
+    struct broker_groups *groups = shard->broker->groups;
     bool starts = group->moving > 0 && group->rebalance_start_us == 0;
     /* Rebalances can overlap, or take no time, so their starts alone do not count them. */
     if (group->classic != NULL ? group->classic->generation != group->churn.generation
                                : starts || group->member_count != group->churn.members) {
         group->churn.generation = group->classic != NULL ? group->classic->generation : 0;
-        grp_churn_note(&group->churn, group->member_count, now_us);
+        group_churn_note(&group->churn, group->member_count, now_us);
     }
     if (starts) {
         group->rebalance_start_us = now_us;
@@ -436,7 +436,7 @@ void grp_track_rebalance(struct grp_shard *shard, struct grp_group *group, uint6
 
 /* ---- metrics ------------------------------------------------------------------------------- */
 
-char *grp_label(char *at, const char *name, const char *value)
+char *group_label(char *at, const char *name, const char *value)
 {
     at = stpcpy(stpcpy(at, name), "=\"");
     for (; *value != '\0'; value++) {
@@ -450,15 +450,15 @@ char *grp_label(char *at, const char *name, const char *value)
     return at;
 }
 
-void grp_lag_labels(char *labels, const char *group, const char *topic)
+void group_lag_labels(char *labels, const char *group, const char *topic)
 {
-    char *at = grp_label(labels, "group", group);
+    char *at = group_label(labels, "group", group);
     *at++ = ',';
-    (void)grp_label(at, "topic", topic);
+    (void)group_label(at, "topic", topic);
 }
 
 /* Count the series if each client gets at most `each`. @locks groups->lags_mu held */
-static uint64_t series_count(const struct brk_groups *groups, uint32_t each)
+static uint64_t series_count(const struct broker_groups *groups, uint32_t each)
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
     const struct pool_account *account = NULL;
@@ -481,7 +481,7 @@ struct division {
 };
 
 /* Find the largest `each` for which the series are within their limit. @locks groups->lags_mu held */
-static struct division divide(const struct brk_groups *groups)
+static struct division divide(const struct broker_groups *groups)
 {
     uint32_t max = (uint32_t)groups->broker->topics->conf->metrics_topics_max, low = 0, high = max;
     while (low < high) {
@@ -495,13 +495,13 @@ static struct division divide(const struct brk_groups *groups)
     return (struct division){.each = low, .spare = max - (uint32_t)series_count(groups, low)};
 }
 
-/* The state of grp_lags_visit. */
+/* The state of group_lags_visit. */
 struct series_walk {
-    grp_lag_fn *visit;
+    group_lag_fn *visit;
     void *arg;
     struct division division;
     uint32_t taken; /* pairs of the current client */
-    struct grp_lag rest;
+    struct group_lag rest;
 };
 
 /* Visit the pairs of one rank. Those without a series are added to walk->rest. */
@@ -539,7 +539,7 @@ static void visit_client(struct series_walk *walk, const struct list *all,
     }
 }
 
-void grp_lags_visit(const struct brk_groups *groups, grp_lag_fn *visit, void *arg)
+void group_lags_visit(const struct broker_groups *groups, group_lag_fn *visit, void *arg)
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
     struct series_walk walk = {.visit = visit, .arg = arg, .division = divide(groups)};
@@ -561,7 +561,7 @@ void grp_lags_visit(const struct brk_groups *groups, grp_lag_fn *visit, void *ar
     }
 }
 
-/* The export of one field of struct grp_lag. */
+/* The export of one field of struct group_lag. */
 struct gauge {
     size_t field;
     double scale;
@@ -570,27 +570,27 @@ struct gauge {
     void *arg;
 };
 
-static void gauge_row(void *arg, const char *group, const char *topic, const struct grp_lag *lag)
+static void gauge_row(void *arg, const char *group, const char *topic, const struct group_lag *lag)
 {
     const struct gauge *gauge = arg;
-    char labels[GRP_LABELS_MAX];
+    char labels[GROUP_LABELS_MAX];
     int64_t value;
     memcpy(&value, (const char *)lag + gauge->field, sizeof value);
-    grp_lag_labels(labels, group, topic);
+    group_lag_labels(labels, group, topic);
     gauge->visitor->value(gauge->arg, STI_METRIC_GAUGE, gauge->name, labels, gauge->help,
                           (double)value * gauge->scale);
 }
 
-void grp_lags_export(const struct brk_groups *groups, const struct sti_metrics_visitor *visitor,
-                     void *arg)
+void group_lags_export(const struct broker_groups *groups,
+                       const struct sti_metrics_visitor *visitor, void *arg)
 {
     struct gauge gauges[] = {
-        {offsetof(struct grp_lag, records), 1, "streamit_group_lag_records",
+        {offsetof(struct group_lag, records), 1, "streamit_group_lag_records",
          "Lag of a consumer group: records of a topic that it has not committed yet", visitor, arg},
-        {offsetof(struct grp_lag, records_max), 1, "streamit_group_lag_records_max",
+        {offsetof(struct group_lag, records_max), 1, "streamit_group_lag_records_max",
          "Lag of a consumer group in the partition of a topic that is furthest behind, in records",
          visitor, arg},
-        {offsetof(struct grp_lag, ms), 0.001, "streamit_group_lag_seconds",
+        {offsetof(struct group_lag, ms), 0.001, "streamit_group_lag_seconds",
          "Lag of a consumer group in time: age of the oldest record of a topic that it has not "
          "committed yet",
          visitor, arg}};
@@ -604,6 +604,6 @@ void grp_lags_export(const struct brk_groups *groups, const struct sti_metrics_v
     visitor->value(arg, STI_METRIC_GAUGE, "streamit_group_members", NULL,
                    "Members of the consumer groups owned by this node", (double)members);
     for (size_t i = 0; i < sizeof gauges / sizeof gauges[0]; i++) {
-        grp_lags_visit(groups, gauge_row, &gauges[i]);
+        group_lags_visit(groups, gauge_row, &gauges[i]);
     }
 }

@@ -6,7 +6,7 @@
 #include "broker/groups/groups.h"
 
 /* The measurement of the lag in one shard: see lag.c. */
-struct grp_lag_rounds {
+struct group_lag_rounds {
     struct list owners; /* the clients that have created the groups */
     struct list turns;  /* those of them that have topics left to query */
     bool querying;
@@ -15,7 +15,7 @@ struct grp_lag_rounds {
 /* ---- log_offsets.c ---- */
 
 /* One row of an offset query: a partition, a wanted position, and the answer of the leader. */
-struct grp_log_offset {
+struct group_log_offset {
     const char *group, *topic; /* borrowed; `group` may be NULL */
     uint8_t topic_id[16];
     int32_t partition;
@@ -28,89 +28,92 @@ struct grp_log_offset {
     int64_t offset;
     int64_t time_ms;    /* with `with_time`, the timestamp of the batch at `offset`, or -1 */
     int32_t last_epoch; /* leader epoch of the record before `offset`, or -1 */
-    struct brk_open_transaction open;
+    struct broker_open_transaction open;
 };
 
 /* A query to the leaders of partitions. It sends one request to each node. */
-struct grp_offset_query {
+struct group_offset_query {
     struct coordinator_operation operation;
-    struct grp_shard *shard;
+    struct group_shard *shard;
     uint32_t generation; /* of the shard when the query was created */
     _Atomic uint32_t pending;
-    void (*done)(struct grp_offset_query *query); /* runs on the strand, frees the query */
+    void (*done)(struct group_offset_query *query); /* runs on the strand, frees the query */
     void *user;
-    struct grp_charge charge;          /* of a client's query: see grp_admit_query */
-    struct grp_charge place;           /* from grp_query_open until `done` starts */
+    struct group_charge charge;        /* of a client's query: see group_admit_query */
+    struct group_charge place;         /* from group_query_open until `done` starts */
     const struct sti_request *request; /* of the client that waits for the query, or NULL */
-    char *text;                        /* free space for grp_query_text */
+    char *text;                        /* free space for group_query_text */
     uint32_t count;
-    struct grp_log_offset rows[];
+    struct group_log_offset rows[];
 };
 /* Allocate a query for up to `rows` rows, and `text_len` bytes of names with their terminators.
  * @return NULL if memory has run out */
-struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, size_t text_len,
-                                       void (*done)(struct grp_offset_query *query));
-/* Like grp_query_new, for a query that counts for a client and takes its turns. After STI_OK the
+struct group_offset_query *group_query_new(struct group_shard *shard, size_t rows, size_t text_len,
+                                           void (*done)(struct group_offset_query *query));
+/* Like group_query_new, for a query that counts for a client and takes its turns. After STI_OK the
  * query must be sent. @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE */
-int grp_query_open(struct grp_shard *shard, const struct sti_request *request, size_t rows,
-                   size_t text_len, void (*done)(struct grp_offset_query *query),
-                   struct grp_offset_query **query, uint32_t *retry_after_ms, struct sti_err *err);
-/* Like grp_query_open for a call that waits for the query, and becomes its `user`. */
-int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t rows,
-                  size_t text_len, void (*done)(struct grp_offset_query *query),
-                  struct grp_offset_query **query, struct sti_err *err);
-/* Free a query of grp_query_open or grp_query_for. */
-void grp_query_free(struct grp_offset_query *query);
+int group_query_open(struct group_shard *shard, const struct sti_request *request, size_t rows,
+                     size_t text_len, void (*done)(struct group_offset_query *query),
+                     struct group_offset_query **query, uint32_t *retry_after_ms,
+                     struct sti_err *err);
+/* Like group_query_open for a call that waits for the query, and becomes its `user`. */
+int group_query_for(struct group_shard *shard, struct sti_group_call *call, size_t rows,
+                    size_t text_len, void (*done)(struct group_offset_query *query),
+                    struct group_offset_query **query, struct sti_err *err);
+/* Free a query of group_query_open or group_query_for. */
+void group_query_free(struct group_offset_query *query);
 /* Copy a name into the query, and return the copy. */
-const char *grp_query_text(struct grp_offset_query *query, const char *text);
-/* Add a row, and return it. `topic` must come from grp_query_text. */
-struct grp_log_offset *grp_query_add(struct grp_offset_query *query, const char *topic,
-                                     const uint8_t topic_id[16], int32_t partition,
-                                     struct sti_group_start from);
+const char *group_query_text(struct group_offset_query *query, const char *text);
+/* Add a row, and return it. `topic` must come from group_query_text. */
+struct group_log_offset *group_query_add(struct group_offset_query *query, const char *topic,
+                                         const uint8_t topic_id[16], int32_t partition,
+                                         struct sti_group_start from);
 /* Send the query. `done` always runs; each row then has its own status. */
-void grp_query_send(struct grp_offset_query *query);
+void group_query_send(struct group_offset_query *query);
 
 /* ---- offset_reset.c ---- */
 
 /* Look up and store the missing start offsets of a group that polls, whose subscriptions are
  * matched. The first subscriber that has polled decides, and pays.
- * @return GRP_REFRESH_DONE, GRP_REFRESH_LOOKUPS, or GRP_REFRESH_UNFINISHED (grp_slice_is_over) */
-enum grp_refresh grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
-                                  const struct cat_image *image);
+ * @return GROUP_REFRESH_DONE, GROUP_REFRESH_LOOKUPS, or GROUP_REFRESH_UNFINISHED (group_slice_is_over) */
+enum group_refresh group_init_offsets(struct group_shard *shard, struct consumer_group *group,
+                                      const struct catalog_image *image);
 /* Run STI_GROUP_RESET on a group without members, and complete the call. */
-void grp_reset(struct grp_shard *shard, struct sti_group_call *call);
+void group_reset(struct group_shard *shard, struct sti_group_call *call);
 
 /* ---- lag.c ---- */
 
 /* Start to query the lag of those groups that are due. */
-void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us);
-/* Remove the exported values, after grp_clear. */
-void grp_lags_clear(struct grp_shard *shard);
+void group_lag_refresh(struct group_shard *shard, uint64_t now_us);
+/* Remove the exported values, after group_clear. */
+void group_lags_clear(struct group_shard *shard);
 /* Return the lag of a partition in records or in milliseconds; -1 if it is not known. */
-int64_t grp_lag_records(const struct grp_log_offset *row);
-int64_t grp_lag_ms(const struct grp_log_offset *row, int64_t now_ms);
+int64_t group_lag_records(const struct group_log_offset *row);
+int64_t group_lag_ms(const struct group_log_offset *row, int64_t now_ms);
 /* Visit the rows that this node exports. @locks groups->lags_mu held */
-typedef void grp_lag_fn(void *arg, const char *group, const char *topic, const struct grp_lag *lag);
-void grp_lags_visit(const struct brk_groups *groups, grp_lag_fn *visit, void *arg);
-/* Write the labels of a row. GRP_LABELS_MAX bytes hold them and one more short label. */
-enum { GRP_LABELS_MAX = 4 * GRP_NAME_MAX + 64 };
-void grp_lag_labels(char *labels, const char *group, const char *topic);
+typedef void group_lag_fn(void *arg, const char *group, const char *topic,
+                          const struct group_lag *lag);
+void group_lags_visit(const struct broker_groups *groups, group_lag_fn *visit, void *arg);
+/* Write the labels of a row. GROUP_LABELS_MAX bytes hold them and one more short label. */
+enum { GROUP_LABELS_MAX = 4 * GROUP_NAME_MAX + 64 };
+void group_lag_labels(char *labels, const char *group, const char *topic);
 /* Write one label, with quotes and backslashes escaped. @return its end */
-char *grp_label(char *at, const char *name, const char *value);
+char *group_label(char *at, const char *name, const char *value);
 /* Export the gauges of the groups of this node. @locks groups->lags_mu held */
-void grp_lags_export(const struct brk_groups *groups, const struct sti_metrics_visitor *visitor,
-                     void *arg);
-/* Count and log the start or the end of a rebalance, after grp_reconcile. */
-void grp_track_rebalance(struct grp_shard *shard, struct grp_group *group, uint64_t now_us);
+void group_lags_export(const struct broker_groups *groups,
+                       const struct sti_metrics_visitor *visitor, void *arg);
+/* Count and log the start or the end of a rebalance, after group_reconcile. */
+void group_track_rebalance(struct group_shard *shard, struct consumer_group *group,
+                           uint64_t now_us);
 
 /* ---- cluster_lag.c ---- */
 
 /* The function of groups->polling, which asks the brokers for their lags. `ctx` is the groups. */
-uint64_t grp_reports_poll(void *ctx);
+uint64_t group_reports_poll(void *ctx);
 /* Export what the brokers have answered. @locks groups->lags_mu held */
-void grp_reports_export(const struct brk_groups *groups, const struct sti_metrics_visitor *visitor,
-                        void *arg);
+void group_reports_export(const struct broker_groups *groups,
+                          const struct sti_metrics_visitor *visitor, void *arg);
 /* Free the answers, when no call is left. */
-void grp_reports_clear(struct brk_groups *groups);
+void group_reports_clear(struct broker_groups *groups);
 
 #endif /* STREAMIT_BROKER_GROUPS_LAG_LAG_H */

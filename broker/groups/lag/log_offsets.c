@@ -33,7 +33,7 @@ struct lookup {
     struct broker *broker;
     void (*done)(struct lookup *lookup); /* runs on the executor, and frees the lookup */
     void *user;
-    struct grp_log_offset **rows;
+    struct group_log_offset **rows;
     uint32_t count;
     uint32_t resolved, found;     /* how many rows have their answer, and how many had a search */
     struct sti_list_offsets list; /* the search for the rows that have a timestamp */
@@ -41,15 +41,16 @@ struct lookup {
 };
 
 /* Read the header of the batch that holds an offset. @return false if it cannot be read */
-static bool header_at(struct brk_partition *part, int64_t offset, struct sti_batch_header *header)
+static bool header_at(struct broker_partition *part, int64_t offset,
+                      struct sti_batch_header *header)
 {
-    struct brk_log *log = brk_log_get(part);
+    struct broker_log *log = broker_log_get(part);
     if (log == NULL) {
         return false;
     }
     header->total_len = 0;
-    int rc = brk_read_header(log, offset, header, NULL);
-    brk_log_put(log);
+    int rc = broker_read_header(log, offset, header, NULL);
+    broker_log_put(log);
     return rc == STI_OK && header->total_len > 0;
 }
 
@@ -68,27 +69,27 @@ static int on_leading(void *arg, const struct sti_batch_header *header)
 }
 
 /* True if a reader of committed records will never get a record of this batch. */
-static bool is_hidden(struct brk_partition *part, const struct sti_batch_header *header)
+static bool is_hidden(struct broker_partition *part, const struct sti_batch_header *header)
 {
     enum sti_outcome outcome;
     return (header->attributes & STI_BATCH_CONTROL) != 0 || header->record_count == 0 ||
            ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0 &&
-            brk_transaction_outcome(part, NULL, header->producer_id, header->base_offset, NULL,
-                                    &outcome) == STI_OK &&
+            broker_transaction_outcome(part, NULL, header->producer_id, header->base_offset, NULL,
+                                       &outcome) == STI_OK &&
             outcome == STI_OUTCOME_ABORT);
 }
 
 /* Move the offset of a row to the first batch that a reader gets, and find its time. Otherwise the
  * last marker would be the lag of an idle group forever. */
-static void find_unread(struct brk_partition *part, struct grp_log_offset *row)
+static void find_unread(struct broker_partition *part, struct group_log_offset *row)
 {
-    struct brk_log *log = brk_log_get(part);
+    struct broker_log *log = broker_log_get(part);
     struct leading leading;
     struct sti_err err;
     leading.count = 0;
     if (log != NULL) { /* after an error, the time is not known */
         (void)log->vt->headers(log->store, row->offset, row->end, on_leading, &leading, &err);
-        brk_log_put(log);
+        broker_log_put(log);
     }
     for (uint32_t i = 0; i < leading.count; i++) {
         const struct sti_batch_header *header = &leading.headers[i];
@@ -104,36 +105,36 @@ static void find_unread(struct brk_partition *part, struct grp_log_offset *row)
 }
 
 /* Fill in the answer of a row. @param found  the result of its timestamp search, or NULL */
-static void resolve_row(const struct lookup *lookup, struct grp_log_offset *row,
+static void resolve_row(const struct lookup *lookup, struct group_log_offset *row,
                         const struct sti_list_offsets_row *found)
 {
     struct broker *broker = lookup->broker;
-    struct brk_partition *part;
+    struct broker_partition *part;
     struct sti_err err;
     struct sti_batch_header header;
     row->status =
-        found == NULL ? brk_request_check_alive(broker, lookup->list.request) : found->status;
+        found == NULL ? broker_request_check_alive(broker, lookup->list.request) : found->status;
     row->time_ms = -1;
     row->last_epoch = -1;
     if (row->status == STI_OK) {
-        row->status = brk_lookup(broker, row->topic, row->topic_id, row->partition, &part, &err);
+        row->status = broker_lookup(broker, row->topic, row->topic_id, row->partition, &part, &err);
     }
     if (row->status != STI_OK) {
         return;
     }
-    struct brk_partition_snapshot snapshot;
-    row->status = brk_partition_check_serving(part, -1, &snapshot, &err);
+    struct broker_partition_snapshot snapshot;
+    row->status = broker_partition_check_serving(part, -1, &snapshot, &err);
     if (row->status == STI_OK && (!snapshot.readable || !snapshot.high_known)) {
         row->status = STI_E_UNAVAILABLE;
     }
     row->start = snapshot.log_start;
     row->end = snapshot.high_watermark;
-    row->open = brk_oldest_transaction(part);
+    row->open = broker_oldest_transaction(part);
     int32_t end_epoch = row->end == snapshot.written_end ? snapshot.last_epoch : -1;
     bool to_end = found != NULL ? found->offset < 0 : row->from.timestamp_ms == STI_OFFSET_LATEST;
     /* A group that starts at the end gets the transactions that are open now. */
     row->offset = row->from.offset >= 0 ? row->from.offset
-                  : to_end              ? brk_stable_offset_load(part)
+                  : to_end              ? broker_stable_offset_load(part)
                   : found != NULL       ? found->offset
                                         : row->start;
     if (row->status == STI_OK && row->offset < 0) {
@@ -150,10 +151,10 @@ static void resolve_row(const struct lookup *lookup, struct grp_log_offset *row,
                header_at(part, row->offset - 1, &header)) {
         row->last_epoch = header.leader_epoch;
     }
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
-static bool needs_search(const struct grp_log_offset *row)
+static bool needs_search(const struct group_log_offset *row)
 {
     return row->from.offset < 0 && row->from.timestamp_ms >= 0;
 }
@@ -172,7 +173,7 @@ static void lookup_run(struct sti_task *task)
     struct quota_timer timer;
     quota_timer_start(&timer, &lookup->broker->limits->quota, lookup->list.request);
     while (now < began_us + FAIR_SLICE_US && lookup->resolved < lookup->count) {
-        struct grp_log_offset *row = lookup->rows[lookup->resolved++];
+        struct group_log_offset *row = lookup->rows[lookup->resolved++];
         resolve_row(lookup, row, needs_search(row) ? &lookup->searches[lookup->found++] : NULL);
         now = sti_now_us(host);
     }
@@ -194,13 +195,13 @@ static struct lookup *lookup_new(struct broker *broker, uint32_t count,
     struct lookup *lookup = calloc(1, sizeof *lookup + count * search);
     if (lookup != NULL) {
         lookup->turn.task.run = lookup_run;
-        lookup->request = brk_internal_request;
+        lookup->request = broker_internal_request;
         lookup->broker = broker;
         lookup->done = done;
         lookup->count = count;
         lookup->searches = (struct sti_list_offsets_row *)(void *)(lookup + 1);
         lookup->search_rows = (struct sti_list_offsets_row **)(void *)(lookup->searches + count);
-        lookup->rows = (struct grp_log_offset **)(void *)(lookup->search_rows + count);
+        lookup->rows = (struct group_log_offset **)(void *)(lookup->search_rows + count);
     }
     return lookup;
 }
@@ -211,7 +212,7 @@ static void lookup_start(struct lookup *lookup, const struct sti_request *reques
     struct sti_err err;
     uint32_t searches = 0;
     for (uint32_t i = 0; i < lookup->count; i++) {
-        const struct grp_log_offset *row = lookup->rows[i];
+        const struct group_log_offset *row = lookup->rows[i];
         if (needs_search(row)) {
             struct sti_list_offsets_row *search = &lookup->searches[searches];
             *search = (struct sti_list_offsets_row){.struct_size = sizeof *search,
@@ -230,7 +231,7 @@ static void lookup_start(struct lookup *lookup, const struct sti_request *reques
                                              .rows = lookup->search_rows,
                                              .done = lookup_searched,
                                              .user = lookup};
-    if (searches == 0 || brk_search_offsets(lookup->broker, &lookup->list, &err) != STI_OK) {
+    if (searches == 0 || broker_search_offsets(lookup->broker, &lookup->list, &err) != STI_OK) {
         lookup_searched(&lookup->list);
     }
 }
@@ -240,9 +241,9 @@ static void lookup_start(struct lookup *lookup, const struct sti_request *reques
 /* The request of another node. The rows borrow their topic names from `image`. */
 struct peer_query {
     struct sti_peer_incoming *incoming;
-    const struct cat_image *image;
+    const struct catalog_image *image;
     char owner[CLIENT_NAME_SIZE];
-    struct grp_log_offset rows[];
+    struct group_log_offset rows[];
 };
 
 static void peer_query_done(struct lookup *lookup)
@@ -250,10 +251,10 @@ static void peer_query_done(struct lookup *lookup)
     struct peer_query *peer_query = lookup->user;
     struct broker *broker = lookup->broker;
     Streamit__Internal__PositionsAnswer m = STREAMIT__INTERNAL__POSITIONS_ANSWER__INIT;
-    m.rows = cat_alloc_rows(lookup->count, sizeof **m.rows);
+    m.rows = catalog_alloc_rows(lookup->count, sizeof **m.rows);
     m.n_rows = m.rows == NULL ? 0 : lookup->count; /* the sender ignores a response without rows */
     for (uint32_t i = 0; i < m.n_rows; i++) {
-        const struct grp_log_offset *row = lookup->rows[i];
+        const struct group_log_offset *row = lookup->rows[i];
         streamit__internal__position__init(m.rows[i]);
         m.rows[i]->status = row->status;
         m.rows[i]->start = row->start;
@@ -265,19 +266,19 @@ static void peer_query_done(struct lookup *lookup)
         m.rows[i]->open_producer_id = row->open.producer_id;
         m.rows[i]->open_offset = row->open.offset;
     }
-    brk_peer_reply(broker, peer_query->incoming, &m.base);
+    broker_peer_reply(broker, peer_query->incoming, &m.base);
     free(m.rows);
-    cat_unref(peer_query->image);
+    catalog_unref(peer_query->image);
     free(peer_query);
     free(lookup);
     sti_work_end(broker->groups->coordinator.pending);
 }
 
-void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming)
+void broker_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     Streamit__Internal__PositionsRequest *request =
-        brk_peer_unpack(&streamit__internal__positions_request__descriptor, incoming->request,
-                        incoming->request_count);
+        broker_peer_unpack(&streamit__internal__positions_request__descriptor, incoming->request,
+                           incoming->request_count);
     size_t count = request == NULL ? 0 : request->n_rows;
     struct peer_query *peer_query =
         calloc(1, sizeof *peer_query + count * sizeof *peer_query->rows);
@@ -290,13 +291,14 @@ void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incomin
         return;
     }
     peer_query->incoming = incoming;
-    peer_query->image = cat_get(broker->catalog);
+    peer_query->image = catalog_get(broker->catalog);
     for (size_t i = 0; i < count; i++) {
         const Streamit__Internal__PositionOf *from = request->rows[i];
-        struct grp_log_offset *row = &peer_query->rows[i];
-        const struct cat_topic *topic =
-            from->topic_id.len == 16 ? cat_find_id(peer_query->image, from->topic_id.data) : NULL;
-        *row = (struct grp_log_offset){
+        struct group_log_offset *row = &peer_query->rows[i];
+        const struct catalog_topic *topic =
+            from->topic_id.len == 16 ? catalog_find_id(peer_query->image, from->topic_id.data)
+                                     : NULL;
+        *row = (struct group_log_offset){
             .topic = topic == NULL ? "" : topic->name,
             .partition = from->partition,
             .with_time = from->with_time,
@@ -321,14 +323,14 @@ void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incomin
 /* The part of a query that goes to one remote leader. */
 struct peer_request {
     struct sti_peer_call call;
-    struct grp_offset_query *query;
+    struct group_offset_query *query;
     uint32_t count;
-    struct grp_log_offset *rows[];
+    struct group_log_offset *rows[];
 };
 
 /* Count one part of a query as complete. The last part posts the query to its strand. If a client
  * waits for it, the query takes a turn of that client, because encoding the response is expensive. */
-static void query_part_done(struct grp_offset_query *query)
+static void query_part_done(struct group_offset_query *query)
 {
     if (atomic_fetch_sub(&query->pending, 1) == 1) {
         coordinator_operation_end(&query->operation, query->request);
@@ -337,15 +339,15 @@ static void query_part_done(struct grp_offset_query *query)
 
 static void query_done(struct coordinator_operation *op)
 {
-    struct grp_offset_query *query = STI_CONTAINER_OF(op, struct grp_offset_query, operation);
-    grp_charge_end(&query->place);
-    brk_journal_measure(&op->shard->calls, query->request);
+    struct group_offset_query *query = STI_CONTAINER_OF(op, struct group_offset_query, operation);
+    group_charge_end(&query->place);
+    broker_journal_measure(&op->shard->calls, query->request);
     query->done(query);
 }
 
 static void local_lookup_done(struct lookup *lookup)
 {
-    struct grp_offset_query *query = lookup->user;
+    struct group_offset_query *query = lookup->user;
     free(lookup);
     query_part_done(query);
 }
@@ -353,12 +355,12 @@ static void local_lookup_done(struct lookup *lookup)
 static void peer_request_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct peer_request *req = STI_CONTAINER_OF(call, struct peer_request, call);
-    struct grp_offset_query *query = req->query;
+    struct group_offset_query *query = req->query;
     (void)err;
     Streamit__Internal__PositionsAnswer *answer =
         status != STI_OK ? NULL
-                         : brk_peer_unpack(&streamit__internal__positions_answer__descriptor,
-                                           call->response, call->response_count);
+                         : broker_peer_unpack(&streamit__internal__positions_answer__descriptor,
+                                              call->response, call->response_count);
     for (uint32_t i = 0; answer != NULL && answer->n_rows == req->count && i < req->count; i++) {
         const Streamit__Internal__Position *from = answer->rows[i];
         req->rows[i]->status = from->status;
@@ -367,9 +369,9 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
         req->rows[i]->offset = from->offset;
         req->rows[i]->time_ms = from->time_ms;
         req->rows[i]->last_epoch = (int32_t)(from->epoch - 1u);
-        req->rows[i]->open = (struct brk_open_transaction){.producer_id = from->open_producer_id,
-                                                           .offset = from->open_offset,
-                                                           .age_ms = from->open_ms};
+        req->rows[i]->open = (struct broker_open_transaction){.producer_id = from->open_producer_id,
+                                                              .offset = from->open_offset,
+                                                              .age_ms = from->open_ms};
     }
     streamit__internal__positions_answer__free_unpacked(answer, NULL);
     free(req);
@@ -377,10 +379,10 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
 }
 
 /* The time for which the client of a query still waits, from 1 ms to TIMEOUT_MS. */
-static uint32_t remaining_ms(const struct grp_offset_query *query)
+static uint32_t remaining_ms(const struct group_offset_query *query)
 {
     uint64_t now_us = sti_now_us(query->shard->broker->host);
-    uint64_t left_us = MAX(brk_deadline_us(query->request), now_us) - now_us;
+    uint64_t left_us = MAX(broker_deadline_us(query->request), now_us) - now_us;
     return (uint32_t)MIN(left_us / 1000u + 1u, (uint64_t)TIMEOUT_MS);
 }
 
@@ -388,9 +390,9 @@ static uint32_t remaining_ms(const struct grp_offset_query *query)
 static bool peer_request_send(struct peer_request *req, int32_t node)
 {
     Streamit__Internal__PositionsRequest m = STREAMIT__INTERNAL__POSITIONS_REQUEST__INIT;
-    m.rows = cat_alloc_rows(req->count, sizeof **m.rows);
+    m.rows = catalog_alloc_rows(req->count, sizeof **m.rows);
     m.n_rows = req->count;
-    m.owner = (char *)(uintptr_t)grp_owner(&req->query->place);
+    m.owner = (char *)(uintptr_t)group_owner(&req->query->place);
     m.timeout_ms = remaining_ms(req->query);
     for (uint32_t i = 0; m.rows != NULL && i < req->count; i++) {
         streamit__internal__position_of__init(m.rows[i]);
@@ -404,16 +406,16 @@ static bool peer_request_send(struct peer_request *req, int32_t node)
     req->call = (struct sti_peer_call){
         .timeout_ms = TIMEOUT_MS, .method = "positions", .done = peer_request_done};
     bool sent = m.rows != NULL &&
-                brk_query_send(req->query->shard->broker, node, &req->call, &m.base) == STI_OK;
+                broker_query_send(req->query->shard->broker, node, &req->call, &m.base) == STI_OK;
     free(m.rows);
     return sent;
 }
 
-struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, size_t text_len,
-                                       void (*done)(struct grp_offset_query *query))
+struct group_offset_query *group_query_new(struct group_shard *shard, size_t rows, size_t text_len,
+                                           void (*done)(struct group_offset_query *query))
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
-    struct grp_offset_query *query =
+    struct group_offset_query *query =
         calloc(1, sizeof *query + rows * sizeof *query->rows + text_len);
     if (query != NULL) {
         query->shard = shard;
@@ -425,8 +427,8 @@ struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, siz
     return query;
 }
 
-/* Count a query among the open ones of a client. @return as grp_query_open */
-static int place_take(struct grp_offset_query *query, const struct sti_request *request,
+/* Count a query among the open ones of a client. @return as group_query_open */
+static int place_take(struct group_offset_query *query, const struct sti_request *request,
                       uint32_t *retry_after_ms, struct sti_err *err)
 {
     char owner[CLIENT_NAME_SIZE];
@@ -438,41 +440,42 @@ static int place_take(struct grp_offset_query *query, const struct sti_request *
     enum pool_verdict verdict = pool_take(account, 1);
     if (verdict != POOL_OK) {
         int rc = pool_refusal(account, verdict, STI_E_THROTTLED, err);
-        *retry_after_ms = GRP_RETRY_US / 1000;
+        *retry_after_ms = GROUP_RETRY_US / 1000;
         pool_close(account);
         return rc;
     }
-    query->place = (struct grp_charge){.account = account, .bytes = 1};
+    query->place = (struct group_charge){.account = account, .bytes = 1};
     return STI_OK;
 }
 
-int grp_query_open(struct grp_shard *shard, const struct sti_request *request, size_t rows,
-                   size_t text_len, void (*done)(struct grp_offset_query *query),
-                   struct grp_offset_query **query, uint32_t *retry_after_ms, struct sti_err *err)
+int group_query_open(struct group_shard *shard, const struct sti_request *request, size_t rows,
+                     size_t text_len, void (*done)(struct group_offset_query *query),
+                     struct group_offset_query **query, uint32_t *retry_after_ms,
+                     struct sti_err *err)
 {
-    struct grp_charge charge;
-    int rc = grp_admit_query(shard->broker, request, (rows + 1) * ROW_BYTES + text_len, &charge,
-                             retry_after_ms, err);
-    *query = rc == STI_OK ? grp_query_new(shard, rows, text_len, done) : NULL;
+    struct group_charge charge;
+    int rc = group_admit_query(shard->broker, request, (rows + 1) * ROW_BYTES + text_len, &charge,
+                               retry_after_ms, err);
+    *query = rc == STI_OK ? group_query_new(shard, rows, text_len, done) : NULL;
     if (*query == NULL) {
-        grp_charge_end(&charge);
+        group_charge_end(&charge);
         return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
     (*query)->charge = charge;
     rc = place_take(*query, request, retry_after_ms, err);
     if (rc != STI_OK) {
-        grp_query_free(*query);
+        group_query_free(*query);
         *query = NULL;
     }
     return rc;
 }
 
-int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t rows,
-                  size_t text_len, void (*done)(struct grp_offset_query *query),
-                  struct grp_offset_query **query, struct sti_err *err)
+int group_query_for(struct group_shard *shard, struct sti_group_call *call, size_t rows,
+                    size_t text_len, void (*done)(struct group_offset_query *query),
+                    struct group_offset_query **query, struct sti_err *err)
 {
-    int rc = grp_query_open(shard, call->request, rows, text_len, done, query,
-                            &call->retry_after_ms, err);
+    int rc = group_query_open(shard, call->request, rows, text_len, done, query,
+                              &call->retry_after_ms, err);
     if (*query != NULL) {
         (*query)->user = call;
         (*query)->request = call->request;
@@ -480,13 +483,13 @@ int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t r
     return rc;
 }
 
-void grp_query_free(struct grp_offset_query *query)
+void group_query_free(struct group_offset_query *query)
 {
-    grp_charge_end(&query->charge);
+    group_charge_end(&query->charge);
     free(query);
 }
 
-const char *grp_query_text(struct grp_offset_query *query, const char *text)
+const char *group_query_text(struct group_offset_query *query, const char *text)
 {
     size_t len = strlen(text) + 1;
     char *copy = memcpy(query->text, text, len);
@@ -494,18 +497,18 @@ const char *grp_query_text(struct grp_offset_query *query, const char *text)
     return copy;
 }
 
-struct grp_log_offset *grp_query_add(struct grp_offset_query *query, const char *topic,
-                                     const uint8_t topic_id[16], int32_t partition,
-                                     struct sti_group_start from)
+struct group_log_offset *group_query_add(struct group_offset_query *query, const char *topic,
+                                         const uint8_t topic_id[16], int32_t partition,
+                                         struct sti_group_start from)
 {
-    struct grp_log_offset *row = &query->rows[query->count++];
-    *row = (struct grp_log_offset){.topic = topic, .partition = partition, .from = from};
+    struct group_log_offset *row = &query->rows[query->count++];
+    *row = (struct group_log_offset){.topic = topic, .partition = partition, .from = from};
     memcpy(row->topic_id, topic_id, sizeof row->topic_id);
     return row;
 }
 
 /* Query a node for all rows that it leads, and set their entries in `leaders` to -1. */
-static void query_node(struct grp_offset_query *query, int32_t *leaders, int32_t node)
+static void query_node(struct group_offset_query *query, int32_t *leaders, int32_t node)
 {
     struct broker *broker = query->shard->broker;
     uint32_t count = 0;
@@ -515,7 +518,7 @@ static void query_node(struct grp_offset_query *query, int32_t *leaders, int32_t
     bool self = node == broker->host->node->node_id;
     struct lookup *lookup = self ? lookup_new(broker, count, local_lookup_done) : NULL;
     struct peer_request *req = self ? NULL : calloc(1, sizeof *req + count * sizeof req->rows[0]);
-    struct grp_log_offset **rows = lookup != NULL ? lookup->rows : req != NULL ? req->rows : NULL;
+    struct group_log_offset **rows = lookup != NULL ? lookup->rows : req != NULL ? req->rows : NULL;
     for (uint32_t i = 0, at = 0; i < query->count; i++) {
         if (leaders[i] == node) {
             leaders[i] = -1;
@@ -526,7 +529,7 @@ static void query_node(struct grp_offset_query *query, int32_t *leaders, int32_t
     }
     if (lookup != NULL) {
         lookup->user = query;
-        lookup->request.principal = grp_owner(&query->place);
+        lookup->request.principal = group_owner(&query->place);
         atomic_fetch_add(&query->pending, 1);
         lookup_start(lookup, query->request != NULL ? query->request : &lookup->request);
     } else if (req != NULL) {
@@ -535,18 +538,18 @@ static void query_node(struct grp_offset_query *query, int32_t *leaders, int32_t
         atomic_fetch_add(&query->pending, 1);
         if (!peer_request_send(req, node)) {
             free(req);
-            atomic_fetch_sub(&query->pending, 1); /* grp_query_send still holds a count */
+            atomic_fetch_sub(&query->pending, 1); /* group_query_send still holds a count */
         }
     }
 }
 
-void grp_query_send(struct grp_offset_query *query)
+void group_query_send(struct group_offset_query *query)
 {
     int32_t *leaders = calloc(query->count + 1u, sizeof *leaders);
-    const struct cat_image *image = cat_get(query->shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(query->shard->broker->catalog);
     for (uint32_t i = 0; i < query->count; i++) {
-        struct grp_log_offset *row = &query->rows[i];
-        const struct cat_topic *topic = cat_find_id(image, row->topic_id);
+        struct group_log_offset *row = &query->rows[i];
+        const struct catalog_topic *topic = catalog_find_id(image, row->topic_id);
         bool exists = topic != NULL && row->partition < topic->partition_count;
         row->status = exists ? STI_E_UNAVAILABLE : STI_E_UNKNOWN_TOPIC;
         row->start = row->end = row->offset = row->time_ms = row->last_epoch = -1;
@@ -554,7 +557,7 @@ void grp_query_send(struct grp_offset_query *query)
             leaders[i] = exists ? topic->partitions[row->partition].leader : -1;
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     coordinator_operation_begin(&query->shard->base, &query->operation, query_done);
     for (uint32_t i = 0; leaders != NULL && i < query->count; i++) {
         if (leaders[i] >= 0) {

@@ -23,11 +23,12 @@ enum {
 };
 
 /* Build a commit from the results of a query. The query must live until the commit completes. */
-static struct sti_group_call *commit_of(struct grp_offset_query *query, const char *group,
+static struct sti_group_call *commit_of(struct group_offset_query *query, const char *group,
                                         void (*done)(struct sti_group_call *call))
 {
     static const uint8_t any[16];
-    struct sti_group_call *call = grp_internal_call(group, "", any, (int32_t)query->count, 0, done);
+    struct sti_group_call *call =
+        group_internal_call(group, "", any, (int32_t)query->count, 0, done);
     for (uint32_t i = 0; call != NULL && i < query->count; i++) {
         struct sti_group_row *row = call->rows[i];
         row->topic = query->rows[i].topic;
@@ -49,29 +50,31 @@ static struct sti_group_call *commit_of(struct grp_offset_query *query, const ch
 
 /* The topic that waits for a query, or NULL. Its group may have been deleted meanwhile, and a new
  * group of that name can have the same topic with fewer partitions. */
-static struct grp_topic *topic_of(const struct grp_offset_query *query, struct grp_group **group)
+static struct group_topic *topic_of(const struct group_offset_query *query,
+                                    struct consumer_group **group)
 {
     *group = query->generation == query->shard->base.generation
-                 ? grp_find(&query->shard->groups, query->rows[0].group)
+                 ? group_find(&query->shard->groups, query->rows[0].group)
                  : NULL;
-    struct grp_topic *topic = *group == NULL ? NULL : grp_find_topic(*group, query->rows[0].topic);
+    struct group_topic *topic =
+        *group == NULL ? NULL : group_find_topic(*group, query->rows[0].topic);
     return topic != NULL && topic->start_query == query ? topic : NULL;
 }
 
-static void init_resolved(struct grp_offset_query *query);
+static void init_resolved(struct group_offset_query *query);
 
 static void init_stored(struct sti_group_call *call)
 {
-    struct grp_offset_query *query = call->user;
-    struct grp_group *group;
-    struct grp_topic *topic = topic_of(query, &group);
+    struct group_offset_query *query = call->user;
+    struct consumer_group *group;
+    struct group_topic *topic = topic_of(query, &group);
     bool stored = call->status == STI_OK;
     free(call);
     if (stored) { /* also if the topic is gone */
-        const struct sti_request payer = grp_cause_request(query->user);
-        brk_write_quota_charge(query->shard->broker, &payer,
-                               query->count *
-                                   grp_offset_len(query->rows[0].group, query->rows[0].topic));
+        const struct sti_request payer = group_cause_request(query->user);
+        broker_write_quota_charge(query->shard->broker, &payer,
+                                  query->count *
+                                      group_offset_len(query->rows[0].group, query->rows[0].topic));
     }
     if (topic != NULL && !stored) { /* retry with the same offsets: the log end may have moved */
         init_resolved(query);
@@ -82,100 +85,101 @@ static void init_stored(struct sti_group_call *call)
         topic->ready = true;
         topic->start_us = 0;
         topic->joined_ms = 0;
-        grp_mark_dirty(query->shard, group);
-        if (group->refresh == GRP_REFRESH_LOOKUPS) { /* other clients can delay the next round */
-            grp_refresh_later(query->shard, group, "");
+        group_mark_dirty(query->shard, group);
+        if (group->refresh == GROUP_REFRESH_LOOKUPS) { /* other clients can delay the next round */
+            group_refresh_later(query->shard, group, "");
         }
     }
-    grp_query_free(query);
+    group_query_free(query);
 }
 
 /* True if the results are worth storing. A group gets all partitions of a topic at once, unless
  * leaders are missing or have not answered for long. */
-static bool is_answered(const struct grp_offset_query *query, const struct grp_topic *topic)
+static bool is_answered(const struct group_offset_query *query, const struct group_topic *topic)
 {
     struct broker *broker = query->shard->broker;
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *cat = cat_find_id(image, topic->id);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_topic *catalog = catalog_find_id(image, topic->id);
     bool any = false, waits = false;
-    for (uint32_t i = 0; cat != NULL && i < query->count; i++) {
-        const struct grp_log_offset *row = &query->rows[i];
+    for (uint32_t i = 0; catalog != NULL && i < query->count; i++) {
+        const struct group_log_offset *row = &query->rows[i];
         any = any || row->status == STI_OK;
-        waits = waits || (row->status != STI_OK && row->partition < cat->partition_count &&
-                          cat->partitions[row->partition].leader >= 0);
+        waits = waits || (row->status != STI_OK && row->partition < catalog->partition_count &&
+                          catalog->partitions[row->partition].leader >= 0);
     }
-    cat_unref(image);
+    catalog_unref(image);
     return any &&
            (!waits || topic->ready || sti_now_us(broker->host) > topic->start_us + PATIENCE_US);
 }
 
 /* Store the start offsets. If a leader has not answered, the timer of the shard retries. */
-static void init_resolved(struct grp_offset_query *query)
+static void init_resolved(struct group_offset_query *query)
 {
-    struct grp_shard *shard = query->shard;
-    struct grp_group *group;
-    struct grp_topic *topic = topic_of(query, &group);
+    struct group_shard *shard = query->shard;
+    struct consumer_group *group;
+    struct group_topic *topic = topic_of(query, &group);
     bool known = topic != NULL && !group->deleting && is_answered(query, topic);
     struct sti_group_call *call = known ? commit_of(query, group->name, init_stored) : NULL;
     /* skip partitions with a newer commit */
     for (uint32_t i = 0; call != NULL && i < query->count; i++) {
-        const struct grp_partition *p = &topic->partitions[query->rows[i].partition];
+        const struct group_partition *p = &topic->partitions[query->rows[i].partition];
         if (p->offset >= 0 || p->commits_pending > 0) {
             call->rows[i]->status = STI_E_NOT_FOUND;
         }
     }
     if (call != NULL) {
-        grp_commit(shard, call);
+        group_commit(shard, call);
         return;
     }
     if (topic != NULL) {
         topic->start_query = NULL;
-        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GROUP_RETRY_US);
     }
-    grp_query_free(query);
+    group_query_free(query);
 }
 
-/* Open a query for the start offsets of a topic. Its `user` is the cause (grp_cause_request) that
+/* Open a query for the start offsets of a topic. Its `user` is the cause (group_cause_request) that
  * pays for storing them. @return NULL if the member's client must wait; the timer retries */
-static struct grp_offset_query *start_query_open(struct grp_shard *shard,
-                                                 const struct grp_group *group,
-                                                 const struct grp_topic *topic,
-                                                 const struct grp_member *member)
+static struct group_offset_query *start_query_open(struct group_shard *shard,
+                                                   const struct consumer_group *group,
+                                                   const struct group_topic *topic,
+                                                   const struct group_member *member)
 {
-    const struct sti_request request = grp_member_request(member);
+    const struct sti_request request = group_member_request(member);
     size_t text_len = strlen(group->name) + strlen(topic->name) + strlen(request.principal) +
                       strlen(request.client_id) + strlen(request.peer) + 5;
-    struct grp_offset_query *query = NULL;
+    struct group_offset_query *query = NULL;
     struct sti_err err;
     uint32_t wait_ms = 0;
-    if (brk_overdraft_check(shard->broker, &request, &wait_ms, &err) == STI_OK) {
-        (void)grp_query_open(shard, &request, (size_t)topic->count, text_len, init_resolved, &query,
-                             &wait_ms, &err);
+    if (broker_overdraft_check(shard->broker, &request, &wait_ms, &err) == STI_OK) {
+        (void)group_query_open(shard, &request, (size_t)topic->count, text_len, init_resolved,
+                               &query, &wait_ms, &err);
     }
     if (query == NULL) {
-        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GROUP_RETRY_US);
         return NULL;
     }
     query->user = query->text;
-    (void)grp_query_text(query, request.principal);
-    (void)grp_query_text(query, request.client_id);
-    (void)grp_query_text(query, request.peer);
+    (void)group_query_text(query, request.principal);
+    (void)group_query_text(query, request.client_id);
+    (void)group_query_text(query, request.peer);
     return query;
 }
 
 /* Look up and store the start offsets of those partitions of a topic that have no offset. The
  * start position of `member` applies only if the topic is not `ready` yet.
  * @return false if its client must wait for a lookup or its quota; the timer retries */
-static bool start_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
-                        const struct grp_member *member, uint64_t created_index)
+static bool start_topic(struct group_shard *shard, struct consumer_group *group,
+                        struct group_topic *topic, const struct group_member *member,
+                        uint64_t created_index)
 {
     const struct sti_group_start *from = &member->start;
-    struct grp_offset_query *query = start_query_open(shard, group, topic, member);
+    struct group_offset_query *query = start_query_open(shard, group, topic, member);
     if (query == NULL) {
         return false;
     }
-    const char *group_name = grp_query_text(query, group->name);
-    const char *topic_name = grp_query_text(query, topic->name);
+    const char *group_name = group_query_text(query, group->name);
+    const char *topic_name = group_query_text(query, topic->name);
     static const struct sti_group_start beginning = {.timestamp_ms = STI_OFFSET_EARLIEST,
                                                      .offset = -1};
     if (!topic->ready) {
@@ -183,8 +187,8 @@ static bool start_topic(struct grp_shard *shard, struct grp_group *group, struct
         bool earliest = from->offset < 0 && from->timestamp_ms == STI_OFFSET_EARLIEST;
         uint64_t steps = 0;
         /* A topic that is newer than the subscription had no records at that time. */
-        bool is_newer = latest && grp_subscribed_before(group, topic, created_index, &steps);
-        grp_spend(shard, &member->charge, steps);
+        bool is_newer = latest && group_subscribed_before(group, topic, created_index, &steps);
+        group_spend(shard, &member->charge, steps);
         topic->start_count = earliest || is_newer ? 0 : topic->count;
         topic->start = *from;
         if (latest && topic->joined_ms != 0) {
@@ -201,33 +205,33 @@ static bool start_topic(struct grp_shard *shard, struct grp_group *group, struct
         const struct sti_group_start *start = i >= topic->start_count ? &beginning
                                               : topic->ready          ? &topic->start
                                                                       : from;
-        if (grp_needs_start(&topic->partitions[i])) {
-            grp_query_add(query, topic_name, topic->id, i, *start)->group = group_name;
+        if (group_needs_start(&topic->partitions[i])) {
+            group_query_add(query, topic_name, topic->id, i, *start)->group = group_name;
         }
     }
     topic->start_query = query;
-    grp_query_send(query);
+    group_query_send(query);
     return true;
 }
 
 /* True if a partition of the topic has an offset or an assignee.
  * @param all  out: true if no partition needs a start offset */
-static bool is_started(const struct grp_topic *topic, bool *all)
+static bool is_started(const struct group_topic *topic, bool *all)
 {
     bool any = false;
     *all = true;
     for (int32_t i = 0; i < topic->count; i++) {
         any = any || topic->partitions[i].offset >= 0 || topic->partitions[i].assignee != NULL;
-        *all = *all && !grp_needs_start(&topic->partitions[i]);
+        *all = *all && !group_needs_start(&topic->partitions[i]);
     }
     return any;
 }
 
 /* True if a partition that needs a start offset has a leader. */
-static bool can_start(const struct grp_topic *topic, const struct cat_topic *cat)
+static bool can_start(const struct group_topic *topic, const struct catalog_topic *catalog)
 {
-    for (int32_t i = 0; i < MIN(topic->count, cat->partition_count); i++) {
-        if (cat->partitions[i].leader >= 0 && grp_needs_start(&topic->partitions[i])) {
+    for (int32_t i = 0; i < MIN(topic->count, catalog->partition_count); i++) {
+        if (catalog->partitions[i].leader >= 0 && group_needs_start(&topic->partitions[i])) {
             return true;
         }
     }
@@ -238,52 +242,53 @@ static bool can_start(const struct grp_topic *topic, const struct cat_topic *cat
  * subscriptions were compared with it. It is also left out if its lookup cannot succeed: it would
  * use up the client's share of lookups in every attempt, and other topics would never start.
  * @return their number */
-static uint32_t mark_unstarted(struct grp_group *group, const struct cat_image *image)
+static uint32_t mark_unstarted(struct consumer_group *group, const struct catalog_image *image)
 {
     uint32_t count = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        struct grp_topic *topic = group->topics[t];
+        struct group_topic *topic = group->topics[t];
         bool all;
         topic->ready = is_started(topic, &all) || topic->ready;
         bool waits = topic->subscribed && !all && topic->start_query == NULL;
-        const struct cat_topic *cat = waits ? cat_find(image, topic->name) : NULL;
-        topic->matched =
-            cat != NULL && cat_created_index(cat) <= group->created_index && can_start(topic, cat);
+        const struct catalog_topic *catalog = waits ? catalog_find(image, topic->name) : NULL;
+        topic->matched = catalog != NULL &&
+                         catalog_created_index(catalog) <= group->created_index &&
+                         can_start(topic, catalog);
         count += topic->matched;
     }
     return count;
 }
 
-enum grp_refresh grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
-                                  const struct cat_image *image)
+enum group_refresh group_init_offsets(struct group_shard *shard, struct consumer_group *group,
+                                      const struct catalog_image *image)
 {
     uint32_t left = mark_unstarted(group, image);
     for (uint32_t i = 0; left > 0 && i < group->member_count; i++) {
-        const struct grp_member *member = group->members[i];
-        const struct grp_subscription *s = member->subscription;
+        const struct group_member *member = group->members[i];
+        const struct group_subscription *s = member->subscription;
         for (uint32_t k = 0; member->polled && !member->kafka && k < s->match_count; k++) {
-            struct grp_topic *topic = s->matches[k];
+            struct group_topic *topic = s->matches[k];
             if (!topic->matched) {
                 continue;
             }
             if (member->start.timestamp_ms == STI_OFFSET_LATEST && /* it searches subscriptions */
-                grp_slice_is_over(shard)) {
-                return GRP_REFRESH_UNFINISHED;
+                group_slice_is_over(shard)) {
+                return GROUP_REFRESH_UNFINISHED;
             }
             if (!start_topic(shard, group, topic, member,
-                             cat_created_index(cat_find(image, topic->name)))) {
-                return GRP_REFRESH_LOOKUPS;
+                             catalog_created_index(catalog_find(image, topic->name)))) {
+                return GROUP_REFRESH_LOOKUPS;
             }
             topic->matched = false;
             left--;
         }
     }
-    return GRP_REFRESH_DONE;
+    return GROUP_REFRESH_DONE;
 }
 
 /* ---- offsets that an operator sets --------------------------------------------------------- */
 
-static void reset_end(struct grp_offset_query *query, const struct sti_group_call *stored,
+static void reset_end(struct group_offset_query *query, const struct sti_group_call *stored,
                       int status, int32_t leader, const struct sti_err *err)
 {
     struct sti_group_call *call = query->user;
@@ -298,8 +303,8 @@ static void reset_end(struct grp_offset_query *query, const struct sti_group_cal
         call->groups = infos;
         call->group_count = 1;
     }
-    grp_call_end(call, status, leader, err);
-    grp_query_free(query);
+    group_call_end(call, status, leader, err);
+    group_query_free(query);
 }
 
 static void reset_stored(struct sti_group_call *call)
@@ -309,10 +314,10 @@ static void reset_stored(struct sti_group_call *call)
 }
 
 /* Check that the group, if it exists, has no members or pending offsets, and is not being deleted. */
-static int reset_check(const struct grp_shard *shard, const char *name, struct grp_group **group,
-                       struct sti_err *err)
+static int reset_check(const struct group_shard *shard, const char *name,
+                       struct consumer_group **group, struct sti_err *err)
 {
-    *group = grp_find(&shard->groups, name);
+    *group = group_find(&shard->groups, name);
     if (*group != NULL && (*group)->deleting) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
@@ -320,60 +325,60 @@ static int reset_check(const struct grp_shard *shard, const char *name, struct g
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has %u members: stop them first",
                            name, (*group)->member_count);
     }
-    return grp_check_stable(*group, err);
+    return group_check_stable(*group, err);
 }
 
 /* Create the group and the partitions of a reset, and charge them and the write to the caller. */
-static int reset_admit(const struct grp_offset_query *query, struct sti_group_call *call,
+static int reset_admit(const struct group_offset_query *query, struct sti_group_call *call,
                        struct sti_err *err)
 {
-    struct grp_shard *shard = query->shard;
+    struct group_shard *shard = query->shard;
     struct pool_account *payer = NULL;
-    struct grp_group *group = NULL;
+    struct consumer_group *group = NULL;
     size_t len = 0;
-    int rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
+    int rc = group_quota_check(shard, call->request, &call->retry_after_ms, err);
     if (rc == STI_OK) {
-        rc = grp_payer_open(shard->broker, call->request, &payer, err);
+        rc = group_payer_open(shard->broker, call->request, &payer, err);
     }
     if (rc == STI_OK) {
-        rc = grp_admit_group(shard, call->group, payer, &group, err);
+        rc = group_admit_group(shard, call->group, payer, &group, err);
     }
     if (rc == STI_OK && group != NULL) {
         /* Keep the group from expiring before the offsets are stored. */
-        group->active_ms = brk_clock_stamp(shard->broker);
-        if (!grp_refresh(shard, group)) { /* it may still have a deleted topic of the same name */
+        group->active_ms = broker_clock_stamp(shard->broker);
+        if (!group_refresh(shard, group)) { /* it may still have a deleted topic of the same name */
             rc = sti_err_set(err, STI_E_UNAVAILABLE,
                              "the group's topics are not known yet; try again");
         }
-        grp_mark_dirty(shard, group);
+        group_mark_dirty(shard, group);
     }
     for (uint32_t i = query->count; rc == STI_OK && i > 0; i--) { /* the highest partition first */
-        const struct grp_log_offset *row = &query->rows[i - 1];
-        rc = grp_topic_check(group, row->topic, row->partition + 1, payer, err);
+        const struct group_log_offset *row = &query->rows[i - 1];
+        rc = group_topic_check(group, row->topic, row->partition + 1, payer, err);
         if (rc == STI_OK &&
-            grp_topic_put(group, row->topic, row->topic_id, row->partition + 1, payer) == NULL) {
+            group_topic_put(group, row->topic, row->topic_id, row->partition + 1, payer) == NULL) {
             rc = sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
         }
-        len += grp_offset_len(call->group, row->topic);
+        len += group_offset_len(call->group, row->topic);
     }
     if (rc == STI_OK) {
-        brk_write_quota_charge(shard->broker, call->request, len);
+        broker_write_quota_charge(shard->broker, call->request, len);
     }
-    if (rc == STI_OK && group != NULL && grp_creates_queue(shard, group, call)) {
-        grp_make_queue(shard, group);
+    if (rc == STI_OK && group != NULL && group_creates_queue(shard, group, call)) {
+        group_make_queue(shard, group);
     }
     pool_close(payer);
     return rc;
 }
 
 /* Check that every row has an answer, and that its topic was not deleted since. */
-static int results_check(const struct grp_offset_query *query, struct sti_err *err)
+static int results_check(const struct group_offset_query *query, struct sti_err *err)
 {
-    const struct cat_image *image = cat_get(query->shard->broker->catalog);
+    const struct catalog_image *image = catalog_get(query->shard->broker->catalog);
     int rc = STI_OK;
     for (uint32_t i = 0; rc == STI_OK && i < query->count; i++) {
-        const struct grp_log_offset *row = &query->rows[i];
-        if (cat_find_id(image, row->topic_id) == NULL) {
+        const struct group_log_offset *row = &query->rows[i];
+        if (catalog_find_id(image, row->topic_id) == NULL) {
             rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.200s was deleted in the meantime",
                              row->topic);
         } else if (row->status != STI_OK) {
@@ -381,15 +386,15 @@ static int results_check(const struct grp_offset_query *query, struct sti_err *e
                              row->topic, row->partition, sti_status_text(row->status));
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     return rc;
 }
 
-static void reset_resolved(struct grp_offset_query *query)
+static void reset_resolved(struct group_offset_query *query)
 {
-    struct grp_shard *shard = query->shard;
+    struct group_shard *shard = query->shard;
     struct sti_group_call *call = query->user;
-    struct grp_group *group = NULL;
+    struct consumer_group *group = NULL;
     struct sti_err err;
     int32_t leader;
     int rc = coordinator_check_serving(&shard->base, &leader, &err);
@@ -397,7 +402,7 @@ static void reset_resolved(struct grp_offset_query *query)
         rc = reset_check(shard, call->group, &group, &err);
     }
     if (rc == STI_OK) {
-        rc = grp_queue_check_call(shard, call, &err); /* the group may be a new one */
+        rc = group_queue_check_call(shard, call, &err); /* the group may be a new one */
     }
     if (rc == STI_OK) {
         rc = results_check(query, &err);
@@ -416,25 +421,25 @@ static void reset_resolved(struct grp_offset_query *query)
         free(stored);
         return;
     }
-    grp_call_state(stored)->shard = &shard->base; /* a client waits for this commit */
-    grp_commit(shard, stored);
+    group_call_state(stored)->shard = &shard->base; /* a client waits for this commit */
+    group_commit(shard, stored);
 }
 
-void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
+void group_reset(struct group_shard *shard, struct sti_group_call *call)
 {
-    const struct cat_image *image = cat_get(shard->broker->catalog);
-    struct grp_group *group;
-    struct grp_offset_query *query = NULL;
+    const struct catalog_image *image = catalog_get(shard->broker->catalog);
+    struct consumer_group *group;
+    struct group_offset_query *query = NULL;
     struct sti_err err;
     size_t rows = 0, text = 0, len = 0;
     int rc = reset_check(shard, call->group, &group, &err);
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
-        const struct cat_topic *topic = cat_find(image, row->topic);
+        const struct catalog_topic *topic = catalog_find(image, row->topic);
         if (topic != NULL && row->partition >= -1 && row->partition < topic->partition_count) {
             size_t count = row->partition == -1 ? (size_t)topic->partition_count : 1;
             rows += count;
-            len += count * grp_offset_len(call->group, row->topic);
+            len += count * group_offset_len(call->group, row->topic);
         } else {
             rc = sti_err_set(&err, topic == NULL ? STI_E_UNKNOWN_TOPIC : STI_E_UNKNOWN_PARTITION,
                              topic == NULL ? "topic %.249s does not exist"
@@ -446,26 +451,26 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
     if (rc == STI_OK && rows > MAX(image->partition_count, (uint32_t)RESET_ROWS_MIN)) {
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT, "the request names partitions repeatedly");
     }
-    if (rc == STI_OK && len > GRP_WRITE_MAX) {
+    if (rc == STI_OK && len > GROUP_WRITE_MAX) {
         rc = sti_err_set(&err, STI_E_RESOURCE_EXHAUSTED,
                          "a reset stores at most 8 MiB: reset fewer topics at once");
     }
     if (rc == STI_OK) {
-        rc = grp_query_for(shard, call, rows, text, reset_resolved, &query, &err);
+        rc = group_query_for(shard, call, rows, text, reset_resolved, &query, &err);
     }
     for (uint32_t i = 0; query != NULL && i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
-        const struct cat_topic *topic = cat_find(image, row->topic);
-        const char *name = grp_query_text(query, row->topic);
+        const struct catalog_topic *topic = catalog_find(image, row->topic);
+        const char *name = group_query_text(query, row->topic);
         int32_t end = row->partition == -1 ? topic->partition_count : row->partition + 1;
         for (int32_t p = MAX(row->partition, 0); p < end; p++) {
-            (void)grp_query_add(query, name, topic->id, p, call->start);
+            (void)group_query_add(query, name, topic->id, p, call->start);
         }
     }
-    cat_unref(image);
+    catalog_unref(image);
     if (query == NULL) {
-        grp_call_end(call, rc, -1, &err);
+        group_call_end(call, rc, -1, &err);
     } else {
-        grp_query_send(query);
+        group_query_send(query);
     }
 }

@@ -4,17 +4,17 @@
 
 #include <stdlib.h>
 
-const char *const grp_assignor_names[GRP_ASSIGNORS] = {"", "uniform", "range"};
+const char *const group_assignor_names[GROUP_ASSIGNORS] = {"", "uniform", "range"};
 
-enum grp_assignor grp_assignor_of(const struct grp_group *group)
+enum group_assignor group_assignor_of(const struct consumer_group *group)
 {
-    uint32_t votes[GRP_ASSIGNORS] = {0};
+    uint32_t votes[GROUP_ASSIGNORS] = {0};
     for (uint32_t i = 0; i < group->member_count; i++) {
         votes[group->members[i]->assignor]++;
     }
-    return votes[GRP_ASSIGNOR_RANGE] > votes[GRP_ASSIGNOR_UNIFORM] ? GRP_ASSIGNOR_RANGE
-           : votes[GRP_ASSIGNOR_UNIFORM] > 0                       ? GRP_ASSIGNOR_UNIFORM
-                                                                   : GRP_ASSIGNOR_DEFAULT;
+    return votes[GROUP_ASSIGNOR_RANGE] > votes[GROUP_ASSIGNOR_UNIFORM] ? GROUP_ASSIGNOR_RANGE
+           : votes[GROUP_ASSIGNOR_UNIFORM] > 0                         ? GROUP_ASSIGNOR_UNIFORM
+                                                                       : GROUP_ASSIGNOR_DEFAULT;
 }
 
 /* The input of the assignment plugin, the arrays that it points to, and the output. */
@@ -24,8 +24,8 @@ struct assignor_input {
     struct sti_assignment_member *members;
     const struct sti_assignment_topic **topic_rows;
     const struct sti_assignment_member **member_rows;
-    struct grp_topic **from; /* the subscribed topics */
-    uint32_t *topic_indexes; /* the topic lists of all subscriptions */
+    struct group_topic **from; /* the subscribed topics */
+    uint32_t *topic_indexes;   /* the topic lists of all subscriptions */
     uint32_t *current, *assignees;
 };
 
@@ -43,7 +43,7 @@ static void input_free(struct assignor_input *in)
 
 static void input_add_topic(struct assignor_input *in, uint32_t t)
 {
-    const struct grp_topic *topic = in->from[t];
+    const struct group_topic *topic = in->from[t];
     uint32_t first = in->input.partition_count;
     in->from[t]->index = t;
     in->topics[t] = (struct sti_assignment_topic){.struct_size = sizeof in->topics[t],
@@ -52,26 +52,26 @@ static void input_add_topic(struct assignor_input *in, uint32_t t)
                                                   .name = topic->name};
     in->topic_rows[t] = &in->topics[t];
     for (int32_t i = 0; i < topic->count; i++) {
-        const struct grp_partition *p = &topic->partitions[i];
-        const struct grp_member *current = p->target != NULL      ? p->target
-                                           : p->revoke_epoch == 0 ? p->assignee
-                                                                  : NULL;
+        const struct group_partition *p = &topic->partitions[i];
+        const struct group_member *current = p->target != NULL      ? p->target
+                                             : p->revoke_epoch == 0 ? p->assignee
+                                                                    : NULL;
         in->current[first + (uint32_t)i] = current == NULL ? STI_ASSIGNMENT_NOBODY : current->index;
     }
     in->input.partition_count += (uint32_t)topic->count;
 }
 
-static void input_add_members(struct assignor_input *in, const struct grp_group *group)
+static void input_add_members(struct assignor_input *in, const struct consumer_group *group)
 {
     uint32_t *at = in->topic_indexes;
-    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+    for (struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         s->topic_indexes = at;
         for (uint32_t i = 0; i < s->match_count; i++) {
             *at++ = s->matches[i]->index;
         }
     }
     for (uint32_t i = 0; i < group->member_count; i++) {
-        const struct grp_member *member = group->members[i];
+        const struct group_member *member = group->members[i];
         in->members[i] =
             (struct sti_assignment_member){.struct_size = sizeof in->members[i],
                                            .member_id = member->id,
@@ -82,11 +82,11 @@ static void input_add_members(struct assignor_input *in, const struct grp_group 
     }
 }
 
-static bool input_init(struct assignor_input *in, const struct grp_group *group)
+static bool input_init(struct assignor_input *in, const struct consumer_group *group)
 {
     size_t members = group->member_count + 1u, topics = group->topic_count + 1u, partitions = 1;
     size_t match_count = 1;
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+    for (const struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         match_count += s->match_count;
     }
     for (uint32_t t = 0; t < group->topic_count; t++) {
@@ -122,7 +122,8 @@ static bool input_init(struct assignor_input *in, const struct grp_group *group)
     return true;
 }
 
-int grp_assign(struct grp_group *group, const struct sti_binding *assignment, struct sti_err *err)
+int group_assign(struct consumer_group *group, const struct sti_binding *assignment,
+                 struct sti_err *err)
 {
     struct assignor_input in;
     int rc = STI_OK;
@@ -153,10 +154,10 @@ int grp_assign(struct grp_group *group, const struct sti_binding *assignment, st
 
 /* Revoke a partition whose target is another member, or cancel a revocation that was not sent.
  * @return true if the assignment of the assignee has changed */
-static bool reconcile_assignee(const struct grp_group *group, struct grp_partition *p,
+static bool reconcile_assignee(const struct consumer_group *group, struct group_partition *p,
                                int32_t epoch, uint64_t now_us)
 {
-    struct grp_member *assignee = p->assignee;
+    struct group_member *assignee = p->assignee;
     bool stays = p->target == assignee;
     if (stays == (p->revoke_epoch == 0) || (stays && p->revoke_epoch <= assignee->notified_epoch)) {
         return false; /* no change, or the revocation was sent and must complete first */
@@ -166,11 +167,11 @@ static bool reconcile_assignee(const struct grp_group *group, struct grp_partiti
         p->revoke_epoch = 0;
         assignee->revoking--;
     } else if (p->assign_epoch > assignee->notified_epoch || assignee->paused) { /* not read */
-        grp_release(group, p);
+        group_release(group, p);
     } else {
         p->revoke_epoch = epoch;
         assignee->revoking++;
-        if (assignee->revoke_due_us == GRP_NEVER) {
+        if (assignee->revoke_due_us == GROUP_NEVER) {
             assignee->revoke_due_us = now_us + assignee->rebalance_ms * UINT64_C(1000);
         }
     }
@@ -178,15 +179,15 @@ static bool reconcile_assignee(const struct grp_group *group, struct grp_partiti
 }
 
 /* Kafka never revokes and assigns in one response, and its clients rely on that. */
-static bool must_release_first(const struct grp_member *member)
+static bool must_release_first(const struct group_member *member)
 {
     return member->kafka && member->revoking > 0;
 }
 
 /* True if the free partition `index` can go to its target now. */
-static bool may_assign(const struct grp_topic *topic, int32_t index)
+static bool may_assign(const struct group_topic *topic, int32_t index)
 {
-    const struct grp_partition *p = &topic->partitions[index];
+    const struct group_partition *p = &topic->partitions[index];
     if (p->target == NULL || must_release_first(p->target)) {
         return false;
     }
@@ -200,11 +201,11 @@ static bool may_assign(const struct grp_topic *topic, int32_t index)
 
 /* Assign a free partition, or take back an assignment that would be sent with a revocation.
  * @return true if the assignment of a member has changed */
-static bool reconcile_target(const struct grp_group *group, struct grp_topic *topic, int32_t index,
-                             int32_t epoch)
+static bool reconcile_target(const struct consumer_group *group, struct group_topic *topic,
+                             int32_t index, int32_t epoch)
 {
-    struct grp_partition *p = &topic->partitions[index];
-    struct grp_member *assignee = p->assignee;
+    struct group_partition *p = &topic->partitions[index];
+    struct group_member *assignee = p->assignee;
 
     if (assignee == NULL && may_assign(topic, index)) {
         p->assignee = p->target;
@@ -215,21 +216,21 @@ static bool reconcile_target(const struct grp_group *group, struct grp_topic *to
     bool unsent = assignee != NULL && p->assign_epoch > assignee->notified_epoch;
     if (unsent && must_release_first(assignee)) {
         assignee->epoch = epoch;
-        grp_release(group, p);
+        group_release(group, p);
         return true;
     }
     return false;
 }
 
-void grp_reconcile(struct grp_group *group, uint64_t now_us)
+void group_reconcile(struct consumer_group *group, uint64_t now_us)
 {
-    int32_t epoch = grp_next_epoch(group);
+    int32_t epoch = group_next_epoch(group);
     bool changed = false;
 
     /* All revocations come first, because they decide which members can get partitions. */
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            struct grp_partition *p = &group->topics[t]->partitions[i];
+            struct group_partition *p = &group->topics[t]->partitions[i];
             if (p->assignee != NULL) {
                 changed |= reconcile_assignee(group, p, epoch, now_us);
             }
@@ -239,7 +240,7 @@ void grp_reconcile(struct grp_group *group, uint64_t now_us)
     group->moving = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            const struct group_partition *p = &group->topics[t]->partitions[i];
             changed |= reconcile_target(group, group->topics[t], i, epoch);
             group->moving += p->assignee != p->target || p->revoke_epoch != 0;
         }
@@ -248,8 +249,8 @@ void grp_reconcile(struct grp_group *group, uint64_t now_us)
     group->epoch = changed ? epoch : group->epoch;
 }
 
-bool grp_is_assignee(const struct grp_partition *partition, const struct grp_member *member,
-                     int32_t epoch)
+bool group_is_assignee(const struct group_partition *partition, const struct group_member *member,
+                       int32_t epoch)
 {
     return partition->assignee == member && epoch >= partition->assign_epoch;
 }

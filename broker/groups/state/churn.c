@@ -11,7 +11,7 @@ enum {
     CALM_MIN_US = 60000000
 };
 
-static bool has_ended(const struct grp_churn *churn, uint64_t now_us)
+static bool has_ended(const struct group_churn *churn, uint64_t now_us)
 {
     uint64_t calm_us = SERIES_GAP_US;
     if (churn->repeats >= REPEATS_MIN) {
@@ -21,7 +21,7 @@ static bool has_ended(const struct grp_churn *churn, uint64_t now_us)
     return churn->count == 0 || now_us > churn->last_us + calm_us;
 }
 
-void grp_churn_note(struct grp_churn *churn, uint32_t members, uint64_t now_us)
+void group_churn_note(struct group_churn *churn, uint32_t members, uint64_t now_us)
 {
     if (has_ended(churn, now_us) || churn->count == UINT32_MAX) {
         churn->first_us = now_us;
@@ -40,15 +40,15 @@ void grp_churn_note(struct grp_churn *churn, uint32_t members, uint64_t now_us)
     churn->members_max = MAX(churn->members_max, members);
 }
 
-void grp_churn_depart(struct grp_churn *churn, const char *client_id, const char *host,
-                      bool removed, uint64_t now_us)
+void group_churn_depart(struct group_churn *churn, const char *client_id, const char *host,
+                        bool removed, uint64_t now_us)
 {
     churn->departure_us = now_us;
     (void)snprintf(churn->departure, sizeof churn->departure, "client \"%.52s\" at %.48s %s",
                    client_id, host, removed ? "was removed" : "left");
 }
 
-bool grp_churn_is_high(const struct grp_churn *churn, uint64_t now_us)
+bool group_churn_is_high(const struct group_churn *churn, uint64_t now_us)
 {
     return churn->repeats >= REPEATS_MIN && !has_ended(churn, now_us);
 }

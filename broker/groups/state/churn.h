@@ -11,7 +11,7 @@
 #include <stdint.h>
 
 /* All zero is the state of a new group. Times are monotonic. */
-struct grp_churn {
+struct group_churn {
     uint64_t first_us, last_us; /* of the series */
     uint32_t count, repeats;
     uint32_t members, members_max; /* at the last rebalance, and the most in the series */
@@ -22,11 +22,11 @@ struct grp_churn {
 };
 
 /* Count a rebalance among `members` members. */
-void grp_churn_note(struct grp_churn *churn, uint32_t members, uint64_t now_us);
+void group_churn_note(struct group_churn *churn, uint32_t members, uint64_t now_us);
 /* Remember the member that has left last. @param removed  it has not asked to leave */
-void grp_churn_depart(struct grp_churn *churn, const char *client_id, const char *host,
-                      bool removed, uint64_t now_us);
+void group_churn_depart(struct group_churn *churn, const char *client_id, const char *host,
+                        bool removed, uint64_t now_us);
 /* True if the series has had 4 repeats, and seems to go on. */
-bool grp_churn_is_high(const struct grp_churn *churn, uint64_t now_us);
+bool group_churn_is_high(const struct group_churn *churn, uint64_t now_us);
 
 #endif /* STREAMIT_BROKER_GROUPS_STATE_CHURN_H */

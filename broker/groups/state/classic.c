@@ -17,7 +17,7 @@ enum {
 
 /* ---- parts --------------------------------------------------------------------------------- */
 
-bool grp_classic_begin(struct grp_group *group)
+bool group_classic_begin(struct consumer_group *group)
 {
     if (group->classic == NULL) {
         STI_ASSERT(group->member_count == 0);
@@ -25,20 +25,21 @@ bool grp_classic_begin(struct grp_group *group)
         if (group->classic == NULL) {
             return false;
         }
-        grp_charge_set(&group->charge, group->charge.account,
-                       group->charge.bytes + GRP_CLASSIC_BYTES);
-        group->kind = GRP_CLASSIC;
-        grp_classic_set_phase(group, GRP_EMPTY, 0);
+        group_charge_set(&group->charge, group->charge.account,
+                         group->charge.bytes + GROUP_CLASSIC_BYTES);
+        group->kind = GROUP_CLASSIC;
+        group_classic_set_phase(group, GROUP_EMPTY, 0);
     }
     return true;
 }
 
-struct grp_member *grp_classic_add(struct grp_group *group, const char *id, const char *instance_id,
-                                   const char *client_id, const char *host)
+struct group_member *group_classic_add(struct consumer_group *group, const char *id,
+                                       const char *instance_id, const char *client_id,
+                                       const char *host)
 {
-    struct grp_classic_member *classic = calloc(1, sizeof *classic);
-    struct grp_member *member =
-        classic == NULL ? NULL : grp_add_member(group, id, instance_id, client_id, host);
+    struct group_classic_member *classic = calloc(1, sizeof *classic);
+    struct group_member *member =
+        classic == NULL ? NULL : group_add_member(group, id, instance_id, client_id, host);
     if (member == NULL) {
         free(classic);
         return NULL;
@@ -47,7 +48,7 @@ struct grp_member *grp_classic_add(struct grp_group *group, const char *id, cons
     return member;
 }
 
-size_t grp_entries_len(const struct sti_classic_entry *const *entries, uint32_t count)
+size_t group_entries_len(const struct sti_classic_entry *const *entries, uint32_t count)
 {
     size_t len = 0;
     for (uint32_t i = 0; i < count; i++) {
@@ -56,7 +57,7 @@ size_t grp_entries_len(const struct sti_classic_entry *const *entries, uint32_t 
     return len;
 }
 
-size_t grp_metadata_len_max(const struct sti_classic_entry *const *protocols, uint32_t count)
+size_t group_metadata_len_max(const struct sti_classic_entry *const *protocols, uint32_t count)
 {
     uint32_t len = 0;
     for (uint32_t i = 0; i < count; i++) {
@@ -65,11 +66,11 @@ size_t grp_metadata_len_max(const struct sti_classic_entry *const *protocols, ui
     return len;
 }
 
-bool grp_classic_set_protocols(struct grp_member *member,
-                               const struct sti_classic_entry *const *protocols, uint32_t count,
-                               struct pool_account *payer)
+bool group_classic_set_protocols(struct group_member *member,
+                                 const struct sti_classic_entry *const *protocols, uint32_t count,
+                                 struct pool_account *payer)
 {
-    size_t len = grp_entries_len(protocols, count);
+    size_t len = group_entries_len(protocols, count);
     struct sti_classic_entry *copies = malloc(len + 1);
     if (copies == NULL) {
         return false;
@@ -88,16 +89,16 @@ bool grp_classic_set_protocols(struct grp_member *member,
     member->classic->protocols = copies;
     member->classic->protocol_count = count;
     member->classic->may_offer_more = false;
-    member->classic->metadata_len = grp_metadata_len_max(protocols, count);
-    grp_charge_set(&member->charge, payer, GRP_MEMBER_BYTES + len);
+    member->classic->metadata_len = group_metadata_len_max(protocols, count);
+    group_charge_set(&member->charge, payer, GROUP_MEMBER_BYTES + len);
     member->classic->len = MEMBER_RECORD_BYTES + member->classic->metadata_len +
                            strlen(member->id) + strlen(member->instance_id) +
                            strlen(member->client_id) + strlen(member->host) +
-                           strlen(grp_owner(&member->charge));
+                           strlen(group_owner(&member->charge));
     return true;
 }
 
-bool grp_classic_set_assignment(struct grp_member *member, const uint8_t *data, uint32_t len)
+bool group_classic_set_assignment(struct group_member *member, const uint8_t *data, uint32_t len)
 {
     uint8_t *copy = len == 0 ? NULL : malloc(len);
     if (len > 0 && copy == NULL) {
@@ -109,7 +110,7 @@ bool grp_classic_set_assignment(struct grp_member *member, const uint8_t *data, 
     return true;
 }
 
-size_t grp_classic_len(const struct grp_group *group)
+size_t group_classic_len(const struct consumer_group *group)
 {
     size_t len = 0;
     for (uint32_t i = 0; i < group->member_count; i++) {
@@ -118,118 +119,120 @@ size_t grp_classic_len(const struct grp_group *group)
     return len;
 }
 
-bool grp_pending_add(struct grp_group *group, const char *id, uint64_t due_us,
-                     struct pool_account *payer)
+bool group_pending_add(struct consumer_group *group, const char *id, uint64_t due_us,
+                       struct pool_account *payer)
 {
     size_t len = strlen(id) + 1;
-    struct grp_pending *pending = calloc(1, sizeof *pending + len);
+    struct group_pending *pending = calloc(1, sizeof *pending + len);
     if (pending == NULL) {
         return false;
     }
     memcpy(pending->id, id, len);
     pending->due_us = due_us;
-    grp_charge_set(&pending->charge, payer, GRP_MEMBER_BYTES);
+    group_charge_set(&pending->charge, payer, GROUP_MEMBER_BYTES);
     pending->next = group->classic->pending;
     group->classic->pending = pending;
     group->classic->pending_count++;
     return true;
 }
 
-struct grp_pending **grp_pending_find(const struct grp_group *group, const char *id)
+struct group_pending **group_pending_find(const struct consumer_group *group, const char *id)
 {
     if (group == NULL || group->classic == NULL) {
         return NULL;
     }
-    struct grp_pending **at = &group->classic->pending;
+    struct group_pending **at = &group->classic->pending;
     while (*at != NULL && strcmp((*at)->id, id) != 0) {
         at = &(*at)->next;
     }
     return *at == NULL ? NULL : at;
 }
 
-void grp_pending_remove(struct grp_group *group, struct grp_pending **at)
+void group_pending_remove(struct consumer_group *group, struct group_pending **at)
 {
-    struct grp_pending *pending = *at;
+    struct group_pending *pending = *at;
     *at = pending->next;
     group->classic->pending_count--;
-    grp_charge_end(&pending->charge);
+    group_charge_end(&pending->charge);
     free(pending);
 }
 
 /* ---- phases -------------------------------------------------------------------------------- */
 
-void grp_classic_set_phase(struct grp_group *group, enum grp_phase phase, uint64_t now_us)
+void group_classic_set_phase(struct consumer_group *group, enum group_phase phase, uint64_t now_us)
 {
-    struct grp_classic *classic = group->classic;
+    struct group_classic *classic = group->classic;
     uint32_t longest_ms = 0;
     for (uint32_t i = 0; i < group->member_count; i++) {
         longest_ms = MAX(longest_ms, group->members[i]->rebalance_ms);
     }
     classic->phase = phase;
-    classic->phase_due_us = phase == GRP_EMPTY ? GRP_NEVER : now_us + longest_ms * UINT64_C(1000);
+    classic->phase_due_us =
+        phase == GROUP_EMPTY ? GROUP_NEVER : now_us + longest_ms * UINT64_C(1000);
     classic->parsed_index = 0;
-    group->moving = phase == GRP_JOINING || phase == GRP_SYNCING;
+    group->moving = phase == GROUP_JOINING || phase == GROUP_SYNCING;
     group->stale = true;
 }
 
-bool grp_classic_is_stable(const struct grp_group *group)
+bool group_classic_is_stable(const struct consumer_group *group)
 {
-    return group->classic->phase == GRP_STABLE &&
+    return group->classic->phase == GROUP_STABLE &&
            group->classic->assigned_epoch <= group->stored_epoch;
 }
 
 /* Have the group stored. @return the epoch that stores it */
-static int32_t store(struct grp_group *group, uint64_t now_us)
+static int32_t store(struct consumer_group *group, uint64_t now_us)
 {
     group->classic->store_due_us = now_us + STORE_WAIT_US;
-    return grp_raise_epoch(group);
+    return group_raise_epoch(group);
 }
 
-void grp_classic_rebalance(struct grp_group *group, uint64_t now_us)
+void group_classic_rebalance(struct consumer_group *group, uint64_t now_us)
 {
-    if (group->classic->phase == GRP_JOINING) {
+    if (group->classic->phase == GROUP_JOINING) {
         return;
     }
     for (uint32_t i = 0; i < group->member_count; i++) {
-        struct grp_classic_member *member = group->members[i]->classic;
+        struct group_classic_member *member = group->members[i]->classic;
         member->joined = member->call != NULL && member->call->operation == STI_CLASSIC_JOIN;
     }
-    grp_classic_set_phase(group, GRP_JOINING, now_us);
+    group_classic_set_phase(group, GROUP_JOINING, now_us);
 }
 
-static void count_generation(struct grp_classic *classic)
+static void count_generation(struct group_classic *classic)
 {
     classic->generation = classic->generation < INT32_MAX ? classic->generation + 1 : 1;
     classic->delay_due_us = 0;
 }
 
-void grp_classic_remove(struct grp_group *group, struct grp_member *member, uint64_t now_us)
+void group_classic_remove(struct consumer_group *group, struct group_member *member,
+                          uint64_t now_us)
 {
-    struct grp_classic *classic = group->classic;
+    struct group_classic *classic = group->classic;
     STI_ASSERT(member->classic->call == NULL);
     if (classic->leader == member) {
         classic->leader = NULL;
     }
-    grp_remove_member(group, member);
+    group_remove_member(group, member);
     if (group->member_count > 0) {
-        grp_classic_rebalance(group, now_us);
+        group_classic_rebalance(group, now_us);
         return;
     }
     count_generation(classic);
     classic->protocol[0] = '\0';
-    grp_charge_end(&classic->charge);
-    grp_classic_set_phase(group, GRP_EMPTY, now_us);
+    group_charge_end(&classic->charge);
+    group_classic_set_phase(group, GROUP_EMPTY, now_us);
     (void)store(group, now_us);
 }
 
 /* ---- checks -------------------------------------------------------------------------------- */
 
-int grp_find_named(const struct grp_group *group, const char *member_id, const char *instance_id,
-                   struct grp_member **out, struct sti_err *err)
+int group_find_named(const struct consumer_group *group, const char *member_id,
+                     const char *instance_id, struct group_member **out, struct sti_err *err)
 {
     *out = group == NULL            ? NULL
-           : instance_id[0] != '\0' ? grp_find_instance(group, instance_id)
-                                    : grp_find_member(group, member_id);
+           : instance_id[0] != '\0' ? group_find_instance(group, instance_id)
+                                    : group_find_member(group, member_id);
     if (*out == NULL) {
         sti_err_set(err, STI_E_UNKNOWN_MEMBER, "the group has no member %.80s", member_id);
         return STI_E_UNKNOWN_MEMBER;
@@ -243,18 +246,18 @@ int grp_find_named(const struct grp_group *group, const char *member_id, const c
     return STI_OK;
 }
 
-int grp_classic_find(const struct grp_group *group, const char *member_id, const char *instance_id,
-                     struct grp_member **out, struct sti_err *err)
+int group_classic_find(const struct consumer_group *group, const char *member_id,
+                       const char *instance_id, struct group_member **out, struct sti_err *err)
 {
     bool is_classic = group != NULL && group->classic != NULL;
-    return grp_find_named(is_classic ? group : NULL, member_id, instance_id, out, err);
+    return group_find_named(is_classic ? group : NULL, member_id, instance_id, out, err);
 }
 
-int grp_classic_touch(const struct grp_group *group, const char *member_id, const char *instance_id,
-                      int32_t generation, uint64_t now_us, struct grp_member **out,
-                      struct sti_err *err)
+int group_classic_touch(const struct consumer_group *group, const char *member_id,
+                        const char *instance_id, int32_t generation, uint64_t now_us,
+                        struct group_member **out, struct sti_err *err)
 {
-    int rc = grp_classic_find(group, member_id, instance_id, out, err);
+    int rc = group_classic_find(group, member_id, instance_id, out, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -266,14 +269,14 @@ int grp_classic_touch(const struct grp_group *group, const char *member_id, cons
     return STI_OK;
 }
 
-int grp_classic_check_commit(const struct grp_group *group, const char *member_id,
-                             const char *instance_id, int32_t generation, uint64_t now_us,
-                             struct sti_err *err)
+int group_classic_check_commit(const struct consumer_group *group, const char *member_id,
+                               const char *instance_id, int32_t generation, uint64_t now_us,
+                               struct sti_err *err)
 {
-    struct grp_member *member;
-    int rc = grp_classic_touch(group, member_id, instance_id, generation, now_us, &member, err);
+    struct group_member *member;
+    int rc = group_classic_touch(group, member_id, instance_id, generation, now_us, &member, err);
     /* While the group is JOINING, members commit what they have read before they join again. */
-    if (rc == STI_OK && group->classic->phase != GRP_JOINING && !grp_classic_is_stable(group)) {
+    if (rc == STI_OK && group->classic->phase != GROUP_JOINING && !group_classic_is_stable(group)) {
         rc = sti_err_set(err, STI_E_REBALANCE_IN_PROGRESS,
                          "group %.80s waits for the assignments of its leader", group->name);
     }
@@ -282,8 +285,8 @@ int grp_classic_check_commit(const struct grp_group *group, const char *member_i
 
 /* ---- protocols ----------------------------------------------------------------------------- */
 
-const struct sti_classic_entry *grp_classic_metadata(const struct grp_member *member,
-                                                     const char *protocol)
+const struct sti_classic_entry *group_classic_metadata(const struct group_member *member,
+                                                       const char *protocol)
 {
     for (uint32_t i = 0; i < member->classic->protocol_count; i++) {
         if (strcmp(member->classic->protocols[i].name, protocol) == 0) {
@@ -296,22 +299,22 @@ const struct sti_classic_entry *grp_classic_metadata(const struct grp_member *me
 enum support { NOT_COMMON, MAYBE_COMMON, COMMON };
 
 /* Find out whether all members that have protocols offer this one. `except` may be NULL. */
-static enum support support_of(const struct grp_group *group, const struct grp_member *except,
-                               const char *protocol)
+static enum support support_of(const struct consumer_group *group,
+                               const struct group_member *except, const char *protocol)
 {
     enum support support = COMMON;
     for (uint32_t i = 0; support != NOT_COMMON && i < group->member_count; i++) {
-        const struct grp_member *member = group->members[i];
+        const struct group_member *member = group->members[i];
         if (member != except && member->classic->protocol_count > 0 &&
-            grp_classic_metadata(member, protocol) == NULL) {
+            group_classic_metadata(member, protocol) == NULL) {
             support = member->classic->may_offer_more ? MAYBE_COMMON : NOT_COMMON;
         }
     }
     return support;
 }
 
-int grp_classic_check_protocols(const struct grp_group *group, const struct sti_group_classic *call,
-                                struct sti_err *err)
+int group_classic_check_protocols(const struct consumer_group *group,
+                                  const struct sti_group_classic *call, struct sti_err *err)
 {
     bool empty = group == NULL || group->member_count == 0, maybe = false;
     if (!empty && group->classic == NULL) {
@@ -320,16 +323,16 @@ int grp_classic_check_protocols(const struct grp_group *group, const struct sti_
                            "before classic members join",
                            call->group);
     }
-    if (call->protocol_type[0] == '\0' || strcmp(call->protocol_type, GRP_SERVER_TYPE) == 0 ||
+    if (call->protocol_type[0] == '\0' || strcmp(call->protocol_type, GROUP_SERVER_TYPE) == 0 ||
         (!empty && strcmp(call->protocol_type, group->classic->protocol_type) != 0)) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "the protocol type \"%.80s\" does not fit group %.80s",
                            call->protocol_type, call->group);
     }
-    const struct grp_member *self = empty ? NULL
-                                    : call->instance_id[0] != '\0'
-                                        ? grp_find_instance(group, call->instance_id)
-                                        : grp_find_member(group, call->member_id);
+    const struct group_member *self = empty ? NULL
+                                      : call->instance_id[0] != '\0'
+                                          ? group_find_instance(group, call->instance_id)
+                                          : group_find_member(group, call->member_id);
     for (uint32_t i = 0; i < call->entry_count; i++) {
         enum support support = empty ? COMMON : support_of(group, self, call->entries[i]->name);
         if (support == COMMON) {
@@ -347,7 +350,8 @@ int grp_classic_check_protocols(const struct grp_group *group, const struct sti_
 
 /* Each member votes for the first of its protocols that all offer. A tie goes to the preference of
  * `first`, whose protocols must be known. */
-static const char *elect_protocol(const struct grp_group *group, const struct grp_member *first)
+static const char *elect_protocol(const struct consumer_group *group,
+                                  const struct group_member *first)
 {
     const struct sti_classic_entry *candidates = first->classic->protocols;
     uint32_t votes[STI_CLASSIC_PROTOCOLS_MAX] = {0}, best = 0;
@@ -356,10 +360,10 @@ static const char *elect_protocol(const struct grp_group *group, const struct gr
         common[k] = support_of(group, NULL, candidates[k].name) == COMMON;
     }
     for (uint32_t i = 0; i < group->member_count; i++) {
-        const struct grp_classic_member *member = group->members[i]->classic;
+        const struct group_classic_member *member = group->members[i]->classic;
         for (uint32_t k = 0; k < member->protocol_count; k++) {
             const struct sti_classic_entry *candidate =
-                grp_classic_metadata(first, member->protocols[k].name);
+                group_classic_metadata(first, member->protocols[k].name);
             if (candidate != NULL && common[candidate - candidates]) {
                 votes[candidate - candidates]++;
                 break;
@@ -372,7 +376,7 @@ static const char *elect_protocol(const struct grp_group *group, const struct gr
     return candidates[best].name;
 }
 
-static bool has_protocols(const struct grp_classic_member *member,
+static bool has_protocols(const struct group_classic_member *member,
                           const struct sti_group_classic *call)
 {
     bool same = member->protocol_count == call->entry_count;
@@ -387,11 +391,11 @@ static bool has_protocols(const struct grp_classic_member *member,
 /* ---- joining ------------------------------------------------------------------------------- */
 
 /* Copy the ids, protocols and timeouts of a JOIN to its member. */
-static bool member_update(struct grp_group *group, struct grp_member *member, const char *id,
-                          const struct sti_group_classic *call, const struct grp_joiner *joiner)
+static bool member_update(struct consumer_group *group, struct group_member *member, const char *id,
+                          const struct sti_group_classic *call, const struct group_joiner *joiner)
 {
-    if (!grp_rename_member(group, member, id, call->request->client_id, call->request->peer) ||
-        !grp_classic_set_protocols(member, call->entries, call->entry_count, joiner->payer)) {
+    if (!group_rename_member(group, member, id, call->request->client_id, call->request->peer) ||
+        !group_classic_set_protocols(member, call->entries, call->entry_count, joiner->payer)) {
         return false;
     }
     member->session_ms = (uint32_t)call->session_timeout_ms;
@@ -401,50 +405,51 @@ static bool member_update(struct grp_group *group, struct grp_member *member, co
     return true;
 }
 
-static struct grp_member *join_new(struct grp_group *group, const struct sti_group_classic *call,
-                                   const struct grp_joiner *joiner)
+static struct group_member *join_new(struct consumer_group *group,
+                                     const struct sti_group_classic *call,
+                                     const struct group_joiner *joiner)
 {
-    struct grp_classic *classic = group->classic;
+    struct group_classic *classic = group->classic;
     const char *id = call->member_id[0] == '\0' ? joiner->new_id : call->member_id;
-    struct grp_member *member = grp_classic_add(group, id, call->instance_id, "", "");
+    struct group_member *member = group_classic_add(group, id, call->instance_id, "", "");
     if (member == NULL) {
         return NULL;
     }
     if (!member_update(group, member, id, call, joiner)) {
-        grp_remove_released(group, member);
+        group_remove_released(group, member);
         return NULL;
     }
-    struct grp_pending **pending = grp_pending_find(group, id);
+    struct group_pending **pending = group_pending_find(group, id);
     if (pending != NULL) {
-        grp_pending_remove(group, pending);
+        group_pending_remove(group, pending);
     }
-    if (classic->phase == GRP_EMPTY) {
+    if (classic->phase == GROUP_EMPTY) {
         (void)snprintf(classic->protocol_type, sizeof classic->protocol_type, "%s",
                        call->protocol_type);
     }
-    if (classic->phase == GRP_EMPTY || classic->delay_due_us != 0) {
+    if (classic->phase == GROUP_EMPTY || classic->delay_due_us != 0) {
         classic->delay_due_us = joiner->now_us + joiner->delay_us;
     }
-    grp_classic_rebalance(group, joiner->now_us);
+    group_classic_rebalance(group, joiner->now_us);
     return member;
 }
 
 /* A hash of the topics that a consumer subscribes to, in any order; 0 if they cannot be read. The rest
  * of its metadata changes with each restart. To limit the time, all that follows the first
- * GRP_NAMES_MAX names of a longer list is hashed as one piece. */
-static uint64_t subscription_hash(const struct grp_classic *classic,
-                                  const struct grp_member *member)
+ * GROUP_NAMES_MAX names of a longer list is hashed as one piece. */
+static uint64_t subscription_hash(const struct group_classic *classic,
+                                  const struct group_member *member)
 {
-    const struct sti_classic_entry *metadata = grp_classic_metadata(member, classic->protocol);
-    if (metadata == NULL || strcmp(classic->protocol_type, GRP_CONSUMER_TYPE) != 0) {
+    const struct sti_classic_entry *metadata = group_classic_metadata(member, classic->protocol);
+    if (metadata == NULL || strcmp(classic->protocol_type, GROUP_CONSUMER_TYPE) != 0) {
         return 0;
     }
     struct cursor in = cursor_of_bytes(metadata->data, metadata->len);
     uint64_t hash = 0;
     (void)cursor_get16(&in); /* all versions begin alike */
     uint32_t count = cursor_get32(&in);
-    for (uint32_t i = 0; i < count && i <= GRP_NAMES_MAX; i++) {
-        size_t len = i < GRP_NAMES_MAX ? cursor_get16(&in) : in.left;
+    for (uint32_t i = 0; i < count && i <= GROUP_NAMES_MAX; i++) {
+        size_t len = i < GROUP_NAMES_MAX ? cursor_get16(&in) : in.left;
         const uint8_t *name = cursor_get_bytes(&in, len);
         if (name == NULL) {
             return 0;
@@ -457,10 +462,10 @@ static uint64_t subscription_hash(const struct grp_classic *classic,
 /* A static member has restarted. A stable group goes on without a rebalance, unless the protocol or
  * the member's topics change. While the group is SYNCING, the leader may already have assigned
  * partitions to the old id, so that needs one. */
-static bool join_replacing(struct grp_group *group, struct grp_member *member,
-                           const struct sti_group_classic *call, const struct grp_joiner *joiner)
+static bool join_replacing(struct consumer_group *group, struct group_member *member,
+                           const struct sti_group_classic *call, const struct group_joiner *joiner)
 {
-    struct grp_classic *classic = group->classic;
+    struct group_classic *classic = group->classic;
     uint64_t subscribed = subscription_hash(classic, member);
     if (classic->leader == member && member->classic->former_id == NULL &&
         (member->classic->former_id = strdup(member->id)) == NULL) {
@@ -472,31 +477,31 @@ static bool join_replacing(struct grp_group *group, struct grp_member *member,
     member->join_epoch = store(group, joiner->now_us);
     classic->parsed_index = 0;
     group->stale = true;
-    if (classic->phase != GRP_STABLE || subscription_hash(classic, member) != subscribed ||
+    if (classic->phase != GROUP_STABLE || subscription_hash(classic, member) != subscribed ||
         strcmp(elect_protocol(group, member), classic->protocol) != 0) {
-        grp_classic_rebalance(group, joiner->now_us);
+        group_classic_rebalance(group, joiner->now_us);
     }
     return true;
 }
 
 /* A member joins again. If nothing has changed, it has only missed the last response. But the
  * leader of a stable group joins because it wants to assign again. */
-static bool join_again(struct grp_group *group, struct grp_member *member,
-                       const struct sti_group_classic *call, const struct grp_joiner *joiner)
+static bool join_again(struct consumer_group *group, struct group_member *member,
+                       const struct sti_group_classic *call, const struct group_joiner *joiner)
 {
-    const struct grp_classic *classic = group->classic;
+    const struct group_classic *classic = group->classic;
     bool same = has_protocols(member->classic, call);
     if (!member_update(group, member, call->member_id, call, joiner)) {
         return false;
     }
-    if (!same || (classic->phase == GRP_STABLE && classic->leader == member)) {
-        grp_classic_rebalance(group, joiner->now_us);
+    if (!same || (classic->phase == GROUP_STABLE && classic->leader == member)) {
+        group_classic_rebalance(group, joiner->now_us);
     }
     return true;
 }
 
-bool grp_classic_join(struct grp_group *group, const struct sti_group_classic *call,
-                      const struct grp_joiner *joiner, struct grp_member **member)
+bool group_classic_join(struct consumer_group *group, const struct sti_group_classic *call,
+                        const struct group_joiner *joiner, struct group_member **member)
 {
     bool ok = *member == NULL              ? (*member = join_new(group, call, joiner)) != NULL
               : call->member_id[0] == '\0' ? join_replacing(group, *member, call, joiner)
@@ -507,17 +512,17 @@ bool grp_classic_join(struct grp_group *group, const struct sti_group_classic *c
     return ok;
 }
 
-bool grp_classic_join_is_over(const struct grp_group *group, uint64_t now_us)
+bool group_classic_join_is_over(const struct consumer_group *group, uint64_t now_us)
 {
-    const struct grp_classic *classic = group->classic;
+    const struct group_classic *classic = group->classic;
     bool all = classic->pending == NULL && now_us >= classic->delay_due_us;
     for (uint32_t i = 0; all && i < group->member_count; i++) {
         all = group->members[i]->classic->joined;
     }
-    return classic->phase == GRP_JOINING && (all || now_us >= classic->phase_due_us);
+    return classic->phase == GROUP_JOINING && (all || now_us >= classic->phase_due_us);
 }
 
-bool grp_classic_is_absent(const struct grp_member *member)
+bool group_classic_is_absent(const struct group_member *member)
 {
     return !member->classic->joined &&
            (member->instance_id[0] == '\0' || member->classic->protocol_count == 0);
@@ -525,12 +530,12 @@ bool grp_classic_is_absent(const struct grp_member *member)
 
 /* The old leader if it waits for the response, else the first member that does, else any that has
  * joined. @return NULL if none has joined */
-static struct grp_member *elect_leader(const struct grp_group *group)
+static struct group_member *elect_leader(const struct consumer_group *group)
 {
-    struct grp_member *best = NULL;
+    struct group_member *best = NULL;
     int best_rank = 0;
     for (uint32_t i = 0; i < group->member_count; i++) {
-        struct grp_member *member = group->members[i];
+        struct group_member *member = group->members[i];
         int rank = !member->classic->joined           ? 0
                    : member->classic->call == NULL    ? 1
                    : member != group->classic->leader ? 2
@@ -543,12 +548,12 @@ static struct grp_member *elect_leader(const struct grp_group *group)
     return best;
 }
 
-void grp_classic_next_generation(struct grp_group *group, uint64_t now_us)
+void group_classic_next_generation(struct consumer_group *group, uint64_t now_us)
 {
-    struct grp_classic *classic = group->classic;
-    struct grp_member *leader = elect_leader(group);
+    struct group_classic *classic = group->classic;
+    struct group_member *leader = elect_leader(group);
     if (leader == NULL) {
-        grp_classic_set_phase(group, GRP_JOINING, now_us + ABSENT_WAIT_US);
+        group_classic_set_phase(group, GROUP_JOINING, now_us + ABSENT_WAIT_US);
         return;
     }
     count_generation(classic);
@@ -556,33 +561,33 @@ void grp_classic_next_generation(struct grp_group *group, uint64_t now_us)
     (void)snprintf(classic->protocol, sizeof classic->protocol, "%s",
                    elect_protocol(group, leader));
     for (uint32_t i = 0; i < group->member_count; i++) {
-        struct grp_classic_member *member = group->members[i]->classic;
+        struct group_classic_member *member = group->members[i]->classic;
         member->synced = false;
         free(member->former_id);
         member->former_id = NULL;
-        (void)grp_classic_set_assignment(group->members[i], NULL, 0);
+        (void)group_classic_set_assignment(group->members[i], NULL, 0);
     }
-    grp_classic_set_phase(group, GRP_SYNCING, now_us);
+    group_classic_set_phase(group, GROUP_SYNCING, now_us);
 }
 
 /* ---- assignments --------------------------------------------------------------------------- */
 
 static int by_id(const void *a, const void *b)
 {
-    return strcmp((*(struct grp_member *const *)a)->id, (*(struct grp_member *const *)b)->id);
+    return strcmp((*(struct group_member *const *)a)->id, (*(struct group_member *const *)b)->id);
 }
 
 static int has_id(const void *id, const void *member)
 {
-    return strcmp(id, (*(struct grp_member *const *)member)->id);
+    return strcmp(id, (*(struct group_member *const *)member)->id);
 }
 
-bool grp_classic_assign(struct grp_group *group, const struct sti_group_classic *call,
-                        struct pool_account *payer, uint64_t now_us)
+bool group_classic_assign(struct consumer_group *group, const struct sti_group_classic *call,
+                          struct pool_account *payer, uint64_t now_us)
 {
-    struct grp_classic *classic = group->classic;
+    struct group_classic *classic = group->classic;
     size_t count = group->member_count, len = 0;
-    struct grp_member **sorted = malloc(count * sizeof(*sorted));
+    struct group_member **sorted = malloc(count * sizeof(*sorted));
     bool ok = sorted != NULL;
     if (ok) {
         qsort(memcpy(sorted, group->members, count * sizeof(*sorted)), count, sizeof(*sorted),
@@ -590,19 +595,19 @@ bool grp_classic_assign(struct grp_group *group, const struct sti_group_classic 
     }
     for (uint32_t i = 0; ok && i < call->entry_count; i++) {
         const struct sti_classic_entry *entry = call->entries[i];
-        struct grp_member **found = bsearch(entry->name, sorted, count, sizeof(*sorted), has_id);
-        ok = found == NULL || grp_classic_set_assignment(*found, entry->data, entry->len);
+        struct group_member **found = bsearch(entry->name, sorted, count, sizeof(*sorted), has_id);
+        ok = found == NULL || group_classic_set_assignment(*found, entry->data, entry->len);
     }
     free(sorted);
     for (uint32_t i = 0; i < group->member_count; i++) {
         if (!ok) {
-            (void)grp_classic_set_assignment(group->members[i], NULL, 0);
+            (void)group_classic_set_assignment(group->members[i], NULL, 0);
         }
         len += group->members[i]->classic->assignment_len;
     }
     if (ok) {
-        grp_charge_set(&classic->charge, payer, len);
-        grp_classic_set_phase(group, GRP_STABLE, now_us);
+        group_charge_set(&classic->charge, payer, len);
+        group_classic_set_phase(group, GROUP_STABLE, now_us);
         classic->assigned_epoch = store(group, now_us);
     }
     return ok;

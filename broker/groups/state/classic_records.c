@@ -16,9 +16,9 @@ static void put_bytes(struct buffer *out, const uint8_t *data, uint32_t len)
     buffer_put(out, data, len);
 }
 
-void grp_classic_encode(struct buffer *out, const struct grp_group *group)
+void group_classic_encode(struct buffer *out, const struct consumer_group *group)
 {
-    const struct grp_classic *classic = group->classic;
+    const struct group_classic *classic = group->classic;
     put_text(out, classic->protocol_type);
     buffer_put32(out, (uint32_t)classic->generation);
     put_optional(out, classic->protocol);
@@ -26,8 +26,9 @@ void grp_classic_encode(struct buffer *out, const struct grp_group *group)
     buffer_put64(out, (uint64_t)group->active_ms);
     buffer_put32(out, group->member_count);
     for (uint32_t i = 0; i < group->member_count; i++) {
-        const struct grp_member *member = group->members[i];
-        const struct sti_classic_entry *metadata = grp_classic_metadata(member, classic->protocol);
+        const struct group_member *member = group->members[i];
+        const struct sti_classic_entry *metadata =
+            group_classic_metadata(member, classic->protocol);
         put_text(out, member->id);
         put_optional(out, member->instance_id);
         put_text(out, member->client_id);
@@ -39,18 +40,18 @@ void grp_classic_encode(struct buffer *out, const struct grp_group *group)
         put_bytes(out, member->classic->assignment, member->classic->assignment_len);
     }
     buffer_put32(out, (uint32_t)group->epoch);
-    buffer_put8(out, classic->phase == GRP_JOINING || classic->phase == GRP_SYNCING);
-    put_text(out, grp_owner(&group->charge));
-    put_text(out, grp_owner(&classic->charge));
+    buffer_put8(out, classic->phase == GROUP_JOINING || classic->phase == GROUP_SYNCING);
+    put_text(out, group_owner(&group->charge));
+    put_text(out, group_owner(&classic->charge));
     for (uint32_t i = 0; i < group->member_count; i++) {
-        put_text(out, grp_owner(&group->members[i]->charge));
+        put_text(out, group_owner(&group->members[i]->charge));
     }
 }
 
-static int read_member(struct grp_group *group, struct cursor *in, struct sti_err *err)
+static int read_member(struct consumer_group *group, struct cursor *in, struct sti_err *err)
 {
-    char id[GRP_NAME_MAX + 1], instance_id[GRP_NAME_MAX + 1], client_id[GRP_NAME_MAX + 1],
-        host[GRP_NAME_MAX + 1];
+    char id[GROUP_NAME_MAX + 1], instance_id[GROUP_NAME_MAX + 1], client_id[GROUP_NAME_MAX + 1],
+        host[GROUP_NAME_MAX + 1];
     get_name(in, id);
     get_name(in, instance_id);
     get_name(in, client_id);
@@ -64,9 +65,9 @@ static int read_member(struct grp_group *group, struct cursor *in, struct sti_er
                                                .data = metadata.at,
                                                .len = (uint32_t)metadata.left},
                                    *const protocols[] = {&protocol};
-    struct grp_member *member = grp_classic_add(group, id, instance_id, client_id, host);
-    if (member == NULL || !grp_classic_set_protocols(member, protocols, 1, NULL) ||
-        !grp_classic_set_assignment(member, assignment.at, (uint32_t)assignment.left)) {
+    struct group_member *member = group_classic_add(group, id, instance_id, client_id, host);
+    if (member == NULL || !group_classic_set_protocols(member, protocols, 1, NULL) ||
+        !group_classic_set_assignment(member, assignment.at, (uint32_t)assignment.left)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     member->rebalance_ms = (uint32_t)rebalance_ms;
@@ -76,17 +77,17 @@ static int read_member(struct grp_group *group, struct cursor *in, struct sti_er
 }
 
 /* Read an owner, and charge `bytes` to it. */
-static void read_owner(const struct grp_table *table, struct cursor *in, struct grp_charge *charge,
-                       size_t bytes)
+static void read_owner(const struct group_table *table, struct cursor *in,
+                       struct group_charge *charge, size_t bytes)
 {
     struct pool_account *payer = get_owner(table, in);
-    grp_charge_set(charge, payer, bytes);
+    group_charge_set(charge, payer, bytes);
     pool_close(payer);
 }
 
 /* Read what follows Kafka's fields. A record that Kafka has written ends before it. */
-static void read_rest(const struct grp_table *table, struct grp_group *group, struct cursor *in,
-                      int32_t *epoch)
+static void read_rest(const struct group_table *table, struct consumer_group *group,
+                      struct cursor *in, int32_t *epoch)
 {
     size_t assigned = 0;
     int32_t stored = in->left > 0 ? (int32_t)cursor_get32(in) : 0;
@@ -97,31 +98,31 @@ static void read_rest(const struct grp_table *table, struct grp_group *group, st
     }
 
     struct pool_account *creator = get_owner(table, in);
-    grp_charge_retained(&group->charge, creator, group->charge.bytes);
+    group_charge_retained(&group->charge, creator, group->charge.bytes);
     pool_close(creator);
 
     read_owner(table, in, &group->classic->charge, assigned);
     for (uint32_t i = 0; i < group->member_count; i++) {
-        struct grp_member *member = group->members[i];
+        struct group_member *member = group->members[i];
         read_owner(table, in, &member->charge, member->charge.bytes);
         if (rebalancing) { /* the member may not offer the protocol of the last generation */
             member->classic->protocol_count = 0;
         }
     }
     if (group->member_count > 0) {
-        grp_classic_set_phase(group, rebalancing ? GRP_JOINING : GRP_STABLE, 0);
+        group_classic_set_phase(group, rebalancing ? GROUP_JOINING : GROUP_STABLE, 0);
     }
 }
 
-int grp_classic_decode(const struct grp_table *table, struct grp_group *group,
-                       const char *protocol_type, struct cursor *in, int32_t *epoch,
-                       struct sti_err *err)
+int group_classic_decode(const struct group_table *table, struct consumer_group *group,
+                         const char *protocol_type, struct cursor *in, int32_t *epoch,
+                         struct sti_err *err)
 {
-    char leader[GRP_NAME_MAX + 1];
-    if (!grp_classic_begin(group)) {
+    char leader[GROUP_NAME_MAX + 1];
+    if (!group_classic_begin(group)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    struct grp_classic *classic = group->classic;
+    struct group_classic *classic = group->classic;
     (void)snprintf(classic->protocol_type, sizeof classic->protocol_type, "%s", protocol_type);
     int32_t generation = (int32_t)cursor_get32(in);
     get_name(in, classic->protocol);
@@ -133,7 +134,7 @@ int grp_classic_decode(const struct grp_table *table, struct grp_group *group,
     }
     if (rc == STI_OK) {
         classic->generation = generation;
-        classic->leader = grp_find_member(group, leader);
+        classic->leader = group_find_member(group, leader);
         group->active_ms = MAX(group->active_ms, active_ms);
         read_rest(table, group, in, epoch);
     }

@@ -17,9 +17,9 @@ static uint64_t hash_of(const char *name)
     return siphash_slot(0, name, strlen(name));
 }
 
-struct grp_group *grp_find(const struct grp_table *table, const char *name)
+struct consumer_group *group_find(const struct group_table *table, const char *name)
 {
-    HASH_FOR_BUCKET (group, &table->by_name, hash_of(name), struct grp_group, by_name) {
+    HASH_FOR_BUCKET (group, &table->by_name, hash_of(name), struct consumer_group, by_name) {
         if (strcmp(group->name, name) == 0) {
             return group;
         }
@@ -27,9 +27,10 @@ struct grp_group *grp_find(const struct grp_table *table, const char *name)
     return NULL;
 }
 
-struct grp_group *grp_get(struct grp_table *table, const char *name, struct pool_account *payer)
+struct consumer_group *group_get(struct group_table *table, const char *name,
+                                 struct pool_account *payer)
 {
-    struct grp_group *group = grp_find(table, name);
+    struct consumer_group *group = group_find(table, name);
     if (group != NULL) {
         return group;
     }
@@ -43,36 +44,36 @@ struct grp_group *grp_get(struct grp_table *table, const char *name, struct pool
         free(group);
         return NULL;
     }
-    grp_charge_retained(&group->charge, payer, GRP_GROUP_BYTES + strlen(name));
+    group_charge_retained(&group->charge, payer, GROUP_BYTES + strlen(name));
     list_push_back(&table->all, &group->node);
     group->serial = ++table->serial;
     return group;
 }
 
-/* Copy a string of a client, cut to GRP_NAME_MAX bytes. @return NULL if memory has run out */
+/* Copy a string of a client, cut to GROUP_NAME_MAX bytes. @return NULL if memory has run out */
 static char *text_copy(const char *text)
 {
-    return strndup(text, MIN(strlen(text), GRP_NAME_MAX));
+    return strndup(text, MIN(strlen(text), GROUP_NAME_MAX));
 }
 
-void grp_free_loaded(struct grp_member *member)
+void group_free_loaded(struct group_member *member)
 {
     free(member->loaded);
     member->loaded = NULL;
     member->loaded_len = 0;
 }
 
-static void member_free(struct grp_member *member)
+static void member_free(struct group_member *member)
 {
     if (member->classic != NULL) {
         free(member->classic->protocols);
         free(member->classic->assignment);
         free(member->classic->former_id);
-        grp_names_free(&member->classic->missing);
+        group_names_free(&member->classic->missing);
         free(member->classic);
     }
-    grp_free_loaded(member);
-    grp_charge_end(&member->charge);
+    group_free_loaded(member);
+    group_charge_end(&member->charge);
     free(member->id);
     free(member->instance_id);
     free(member->client_id);
@@ -81,18 +82,19 @@ static void member_free(struct grp_member *member)
     free(member);
 }
 
-static void subscription_free(struct grp_subscription *subscription)
+static void subscription_free(struct group_subscription *subscription)
 {
-    grp_charge_end(&subscription->charge);
-    grp_names_free(&subscription->missing);
+    group_charge_end(&subscription->charge);
+    group_names_free(&subscription->missing);
     free(subscription->topics);
     free(subscription->matches);
     free(subscription);
 }
 
-void grp_set_offset(struct grp_partition *partition, const struct sti_group_row *row, int64_t at)
+void group_set_offset(struct group_partition *partition, const struct sti_group_row *row,
+                      int64_t at)
 {
-    size_t len = grp_metadata_len(row);
+    size_t len = group_metadata_len(row);
     char *copy = len == 0 ? NULL : calloc(1, len + 1);
     free(partition->metadata);
     partition->metadata = copy == NULL ? NULL : memcpy(copy, row->metadata, len);
@@ -102,39 +104,39 @@ void grp_set_offset(struct grp_partition *partition, const struct sti_group_row 
     partition->stored_at = at;
 }
 
-size_t grp_metadata_len(const struct sti_group_row *row)
+size_t group_metadata_len(const struct sti_group_row *row)
 {
     return row->metadata == NULL   ? 0
            : row->metadata_len > 0 ? row->metadata_len
                                    : strlen(row->metadata);
 }
 
-void grp_charge_metadata(struct grp_partition *partition, struct pool_account *payer)
+void group_charge_metadata(struct group_partition *partition, struct pool_account *payer)
 {
-    grp_charge_retained(&partition->charge, partition->metadata == NULL ? NULL : payer,
-                        grp_metadata_cost(partition->metadata_len));
+    group_charge_retained(&partition->charge, partition->metadata == NULL ? NULL : payer,
+                          group_metadata_cost(partition->metadata_len));
 }
 
-void grp_set_stored(struct grp_group *group, int32_t epoch)
+void group_set_stored(struct consumer_group *group, int32_t epoch)
 {
-    struct grp_member **at = &group->removed;
+    struct group_member **at = &group->removed;
     group->stored_epoch = epoch;
     while (*at != NULL && (*at)->epoch > epoch) {
         at = &(*at)->next_removed;
     }
     while (*at != NULL) {
-        struct grp_member *member = *at;
+        struct group_member *member = *at;
         *at = member->next_removed;
         member_free(member);
     }
 }
 
-void grp_restart_epochs(struct grp_group *group)
+void group_restart_epochs(struct consumer_group *group)
 {
     STI_ASSERT(group->member_count == 0);
     group->stored_epoch = group->sent_epoch = 0;
     group->epoch = group->past_epoch = 1;
-    for (struct grp_member *m = group->removed; m != NULL; m = m->next_removed) {
+    for (struct group_member *m = group->removed; m != NULL; m = m->next_removed) {
         m->epoch = 1;
     }
     if (group->classic != NULL) {
@@ -142,34 +144,35 @@ void grp_restart_epochs(struct grp_group *group)
     }
 }
 
-void grp_classic_end(struct grp_group *group)
+void group_classic_end(struct consumer_group *group)
 {
-    struct grp_classic *classic = group->classic;
+    struct group_classic *classic = group->classic;
     if (classic == NULL) {
         return;
     }
     while (classic->pending != NULL) {
-        struct grp_pending *pending = classic->pending;
+        struct group_pending *pending = classic->pending;
         classic->pending = pending->next;
-        grp_charge_end(&pending->charge);
+        group_charge_end(&pending->charge);
         free(pending);
     }
-    grp_charge_end(&classic->charge);
-    grp_charge_set(&group->charge, group->charge.account, group->charge.bytes - GRP_CLASSIC_BYTES);
+    group_charge_end(&classic->charge);
+    group_charge_set(&group->charge, group->charge.account,
+                     group->charge.bytes - GROUP_CLASSIC_BYTES);
     free(classic);
     group->classic = NULL;
-    group->kind = GRP_SERVER_DRIVEN;
+    group->kind = GROUP_SERVER_DRIVEN;
 }
 
-void grp_forget_callers(struct grp_group *group)
+void group_forget_callers(struct consumer_group *group)
 {
     free(group->callers);
     group->callers = NULL;
     group->caller_count = 0;
-    grp_charge_end(&group->callers_charge);
+    group_charge_end(&group->callers_charge);
 }
 
-void grp_drop(struct grp_table *table, struct grp_group *group)
+void group_drop(struct group_table *table, struct consumer_group *group)
 {
     hash_table_remove(&table->by_name, &group->by_name);
     list_remove(&group->node);
@@ -179,20 +182,20 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
         member_free(group->members[i]);
     }
     for (uint32_t i = 0; i < group->topic_count; i++) {
-        grp_topic_free(group->topics[i]);
+        group_topic_free(group->topics[i]);
     }
     while (group->subscriptions != NULL) {
-        struct grp_subscription *subscription = group->subscriptions;
+        struct group_subscription *subscription = group->subscriptions;
         group->subscriptions = subscription->next;
         subscription_free(subscription);
     }
-    grp_classic_end(group);
-    grp_set_stored(group, INT32_MAX);
-    grp_forget_callers(group);
+    group_classic_end(group);
+    group_set_stored(group, INT32_MAX);
+    group_forget_callers(group);
     while (list_pop_front(&group->txn_commits) != NULL || list_pop_front(&group->waiters) != NULL) {
         /* the shard frees them */
     }
-    grp_charge_end(&group->charge);
+    group_charge_end(&group->charge);
     free(group->cause);
     free(group->slots);
     free(group->members);
@@ -201,18 +204,18 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
     free(group);
 }
 
-void grp_clear(struct grp_table *table)
+void group_clear(struct group_table *table)
 {
-    LIST_FOR_EACH_SAFE (group, &table->all, struct grp_group, node) {
-        grp_drop(table, group);
+    LIST_FOR_EACH_SAFE (group, &table->all, struct consumer_group, node) {
+        group_drop(table, group);
     }
     hash_table_fini(&table->by_name);
-    *table = (struct grp_table){.serial = table->serial, .pool = table->pool};
+    *table = (struct group_table){.serial = table->serial, .pool = table->pool};
 }
 
 /* ---- subscriptions ------------------------------------------------------------------------- */
 
-size_t grp_topics_len(const char *const *topics, uint32_t count)
+size_t group_topics_len(const char *const *topics, uint32_t count)
 {
     size_t len = 0;
     for (uint32_t i = 0; i < count; i++) {
@@ -221,14 +224,14 @@ size_t grp_topics_len(const char *const *topics, uint32_t count)
     return len;
 }
 
-const char *grp_regex_of(const struct grp_subscription *subscription)
+const char *group_regex_of(const struct group_subscription *subscription)
 {
     uint32_t count = subscription->topic_count;
     const char *last = count == 0 ? "" : subscription->topics[count - 1];
-    return last[0] == GRP_REGEX_MARK ? strrchr(last, GRP_REGEX_MARK) + 1 : NULL;
+    return last[0] == GROUP_REGEX_MARK ? strrchr(last, GROUP_REGEX_MARK) + 1 : NULL;
 }
 
-static void subscription_unlink(struct grp_subscription *s)
+static void subscription_unlink(struct group_subscription *s)
 {
     *s->link = s->next;
     if (s->next != NULL) {
@@ -237,13 +240,13 @@ static void subscription_unlink(struct grp_subscription *s)
 }
 
 /* Put a subscription behind the past ones. That is its place whether it has members or not. */
-static void subscription_place(struct grp_group *group, struct grp_subscription *s)
+static void subscription_place(struct consumer_group *group, struct group_subscription *s)
 {
     if (s->link != NULL) {
         subscription_unlink(s);
     }
     s->link = &group->subscriptions;
-    while (grp_is_past(*s->link)) {
+    while (group_is_past(*s->link)) {
         s->link = &(*s->link)->next;
     }
     s->next = *s->link;
@@ -254,14 +257,14 @@ static void subscription_place(struct grp_group *group, struct grp_subscription 
 }
 
 /* Find or create the subscription with these names. @return NULL if memory has run out */
-static struct grp_subscription *subscription_get(struct grp_group *group, const char *const *topics,
-                                                 uint32_t count)
+static struct group_subscription *subscription_get(struct consumer_group *group,
+                                                   const char *const *topics, uint32_t count)
 {
-    struct grp_subscription *made = grp_find_subscription(group, topics, count);
+    struct group_subscription *made = group_find_subscription(group, topics, count);
     if (made != NULL) {
         return made;
     }
-    size_t bytes = grp_topics_len(topics, count);
+    size_t bytes = group_topics_len(topics, count);
     made = calloc(1, sizeof *made);
     char **copy = malloc(count * sizeof(*copy) + bytes + 1);
     if (made == NULL || copy == NULL) {
@@ -278,27 +281,27 @@ static struct grp_subscription *subscription_get(struct grp_group *group, const 
     made->topics = copy;
     made->topic_count = count;
     made->len = bytes;
-    made->searches = grp_common_prefix(topics, count, made->prefix);
-    made->hash = grp_topics_hash(topics, count);
+    made->searches = group_common_prefix(topics, count, made->prefix);
+    made->hash = group_topics_hash(topics, count);
     subscription_place(group, made);
     return made;
 }
 
-uint32_t grp_past_count(const struct grp_group *group)
+uint32_t group_past_count(const struct consumer_group *group)
 {
     uint32_t count = 0;
-    for (const struct grp_subscription *s = group->subscriptions; grp_is_past(s); s = s->next) {
+    for (const struct group_subscription *s = group->subscriptions; group_is_past(s); s = s->next) {
         count++;
     }
     return count;
 }
 
-void grp_subscriptions_trim(struct grp_group *group)
+void group_subscriptions_trim(struct consumer_group *group)
 {
-    uint32_t past = grp_past_count(group);
-    for (struct grp_subscription *s = group->subscriptions, *next; grp_is_past(s); s = next) {
+    uint32_t past = group_past_count(group);
+    for (struct group_subscription *s = group->subscriptions, *next; group_is_past(s); s = next) {
         next = s->next;
-        if (past > GRP_PAST_MAX || s->len > GRP_PAST_LEN_MAX || s->since_index == 0) {
+        if (past > GROUP_PAST_MAX || s->len > GROUP_PAST_LEN_MAX || s->since_index == 0) {
             past--;
             subscription_unlink(s);
             subscription_free(s);
@@ -306,54 +309,54 @@ void grp_subscriptions_trim(struct grp_group *group)
     }
 }
 
-static void make_past(struct grp_group *group, struct grp_subscription *s,
+static void make_past(struct consumer_group *group, struct group_subscription *s,
                       struct pool_account *payer)
 {
     free(s->matches); /* a past subscription tracks no topics */
     s->matches = NULL;
     s->match_count = s->match_capacity = 0;
     s->named_index = s->checked_index = s->search.began_index = 0;
-    grp_names_free(&s->missing);
+    group_names_free(&s->missing);
 
     /* A member can always leave, so this cannot be refused. If the retained state is at its total,
      * the subscription keeps the room that its member had. */
-    size_t cost = grp_subscription_cost(s->len, s->topic_count);
-    if (grp_check_retained(NULL, payer, cost, true, NULL) == STI_OK) {
-        payer = brk_retained_account(payer);
+    size_t cost = group_subscription_cost(s->len, s->topic_count);
+    if (group_check_retained(NULL, payer, cost, true, NULL) == STI_OK) {
+        payer = broker_retained_account(payer);
     }
-    grp_charge_set(&s->charge, payer, cost);
-    group->past_epoch = grp_next_epoch(group);
+    group_charge_set(&s->charge, payer, cost);
+    group->past_epoch = group_next_epoch(group);
 }
 
 /* Move a member to another subscription, or to none. */
-static void subscription_set(struct grp_group *group, struct grp_member *member,
-                             struct grp_subscription *subscription)
+static void subscription_set(struct consumer_group *group, struct group_member *member,
+                             struct group_subscription *subscription)
 {
-    struct grp_subscription *old = member->subscription;
+    struct group_subscription *old = member->subscription;
     STI_ASSERT(old == NULL || old->members > 0);
     member->subscription = subscription;
     if (subscription != NULL && subscription->members++ == 0) {
         subscription_place(group, subscription);
-        grp_index_add_subscription(group, subscription);
-        grp_charge_end(&subscription->charge);
+        group_index_add_subscription(group, subscription);
+        group_charge_end(&subscription->charge);
     }
     if (old != NULL && --old->members == 0) {
-        grp_index_remove_subscription(group, old);
+        group_index_remove_subscription(group, old);
         subscription_place(group, old);
         make_past(group, old, member->charge.account);
-        grp_subscriptions_trim(group);
+        group_subscriptions_trim(group);
     }
 }
 
-struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_member *member,
-                                       const char *const *topics, uint32_t count,
-                                       struct pool_account *payer)
+struct group_subscription *group_subscribe(struct consumer_group *group,
+                                           struct group_member *member, const char *const *topics,
+                                           uint32_t count, struct pool_account *payer)
 {
-    struct grp_subscription *subscription = subscription_get(group, topics, count);
+    struct group_subscription *subscription = subscription_get(group, topics, count);
     if (subscription != NULL && member != NULL) {
         subscription_set(group, member, subscription);
         /* The shard charges the matches of a new subscription, if the owner has room for them. */
-        grp_charge_set(&member->charge, payer, grp_member_cost(subscription));
+        group_charge_set(&member->charge, payer, group_member_cost(subscription));
     } else if (subscription != NULL && subscription->members == 0) {
         make_past(group, subscription, payer);
     }
@@ -362,22 +365,24 @@ struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_membe
 
 /* ---- members ------------------------------------------------------------------------------- */
 
-struct grp_member *grp_find_caller(const struct grp_group *group, const struct sti_group_poll *call)
+struct group_member *group_find_caller(const struct consumer_group *group,
+                                       const struct sti_group_poll *call)
 {
-    return call->member_id[0] == '\0' ? grp_find_instance(group, call->instance_id)
-                                      : grp_find_member(group, call->member_id);
+    return call->member_id[0] == '\0' ? group_find_instance(group, call->instance_id)
+                                      : group_find_member(group, call->member_id);
 }
 
-struct grp_member *grp_add_member(struct grp_group *group, const char *id, const char *instance_id,
-                                  const char *client_id, const char *host)
+struct group_member *group_add_member(struct consumer_group *group, const char *id,
+                                      const char *instance_id, const char *client_id,
+                                      const char *host)
 {
-    struct grp_member **members =
+    struct group_member **members =
         realloc(group->members, (group->member_count + 1u) * sizeof(*members));
     if (members == NULL) {
         return NULL;
     }
     group->members = members;
-    struct grp_member *member = grp_index_fit(group) ? calloc(1, sizeof *member) : NULL;
+    struct group_member *member = group_index_fit(group) ? calloc(1, sizeof *member) : NULL;
     if (member == NULL) {
         return NULL;
     }
@@ -390,54 +395,55 @@ struct grp_member *grp_add_member(struct grp_group *group, const char *id, const
         member_free(member);
         return NULL;
     }
-    member->session_due_us = member->revoke_due_us = GRP_NEVER;
+    member->session_due_us = member->revoke_due_us = GROUP_NEVER;
     member->index = group->member_count++;
     members[member->index] = member;
-    grp_index_add(group, member);
+    group_index_add(group, member);
     group->stale = true;
     return member;
 }
 
-bool grp_rename_member(struct grp_group *group, struct grp_member *member, const char *id,
-                       const char *client_id, const char *host)
+bool group_rename_member(struct consumer_group *group, struct group_member *member, const char *id,
+                         const char *client_id, const char *host)
 {
     char *copies[] = {text_copy(id), text_copy(client_id), text_copy(host)};
     char **fields[] = {&member->id, &member->client_id, &member->host};
     bool ok = copies[0] != NULL && copies[1] != NULL && copies[2] != NULL;
-    grp_index_remove(group, member);
+    group_index_remove(group, member);
     for (int i = 0; i < 3; i++) {
         free(ok ? *fields[i] : copies[i]);
         if (ok) {
             *fields[i] = copies[i];
         }
     }
-    grp_index_add(group, member);
+    group_index_add(group, member);
     return ok;
 }
 
-void grp_set_rack(struct grp_member *member, const char *rack)
+void group_set_rack(struct group_member *member, const char *rack)
 {
     free(member->rack);
     member->rack = rack[0] == '\0' ? NULL : text_copy(rack);
 }
 
-size_t grp_member_cost(const struct grp_subscription *subscription)
+size_t group_member_cost(const struct group_subscription *subscription)
 {
-    return GRP_MEMBER_BYTES + grp_subscription_cost(subscription->len, subscription->topic_count) +
-           (size_t)subscription->match_count * GRP_MATCH_BYTES;
+    return GROUP_MEMBER_BYTES +
+           group_subscription_cost(subscription->len, subscription->topic_count) +
+           (size_t)subscription->match_count * GROUP_MATCH_BYTES;
 }
 
-size_t grp_unstored_len(const struct grp_group *group)
+size_t group_unstored_len(const struct consumer_group *group)
 {
     size_t len = 0;
-    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
-        const struct grp_member *member = group->members[i];
+    for (uint32_t i = 0; group->kind == GROUP_SERVER_DRIVEN && i < group->member_count; i++) {
+        const struct group_member *member = group->members[i];
         len += member->join_epoch > group->stored_epoch ? member->subscription->len : 0;
     }
     return len;
 }
 
-static void read_status_set(struct grp_partition *p, int32_t status)
+static void read_status_set(struct group_partition *p, int32_t status)
 {
     p->assignee->unreadable -= p->read_status != STI_OK;
     p->assignee->unreadable += status != STI_OK;
@@ -445,7 +451,7 @@ static void read_status_set(struct grp_partition *p, int32_t status)
 }
 
 /* Replace the read errors of a member's partitions by those in its poll. */
-static void read_statuses_update(struct grp_group *group, const struct grp_member *member,
+static void read_statuses_update(struct consumer_group *group, const struct group_member *member,
                                  const struct sti_group_poll *call)
 {
     for (uint32_t t = 0; member->unreadable > 0 && t < group->topic_count; t++) {
@@ -457,8 +463,8 @@ static void read_statuses_update(struct grp_group *group, const struct grp_membe
     }
     for (uint32_t i = 0; i < call->owned_count; i++) {
         const struct sti_group_row *row = call->owned[i];
-        const struct grp_topic *topic =
-            row->status == STI_OK ? NULL : grp_find_topic(group, row->topic);
+        const struct group_topic *topic =
+            row->status == STI_OK ? NULL : group_find_topic(group, row->topic);
         if (topic != NULL && row->partition >= 0 && row->partition < topic->count &&
             topic->partitions[row->partition].assignee == member) {
             read_status_set(&topic->partitions[row->partition], row->status);
@@ -466,7 +472,7 @@ static void read_statuses_update(struct grp_group *group, const struct grp_membe
     }
 }
 
-bool grp_is_stalled(const struct grp_group *group)
+bool group_is_stalled(const struct consumer_group *group)
 {
     bool stalled = false;
     for (uint32_t i = 0; !stalled && i < group->member_count; i++) {
@@ -475,25 +481,26 @@ bool grp_is_stalled(const struct grp_group *group)
     return stalled;
 }
 
-void grp_release(const struct grp_group *group, struct grp_partition *p)
+void group_release(const struct consumer_group *group, struct group_partition *p)
 {
-    struct grp_member *member = p->assignee;
-    member->release_epoch = grp_next_epoch(group);
+    struct group_member *member = p->assignee;
+    member->release_epoch = group_next_epoch(group);
     read_status_set(p, STI_OK);
     STI_ASSERT(p->revoke_epoch == 0 || member->revoking > 0);
     if (p->revoke_epoch != 0 && --member->revoking == 0) {
-        member->revoke_due_us = GRP_NEVER;
+        member->revoke_due_us = GROUP_NEVER;
     }
     p->assignee = NULL;
     p->revoke_epoch = 0;
 }
 
 /* Set or clear `reported` in the partitions that a poll lists as owned. */
-static void mark_reported(struct grp_group *group, const struct sti_group_poll *call, bool reported)
+static void mark_reported(struct consumer_group *group, const struct sti_group_poll *call,
+                          bool reported)
 {
     for (uint32_t i = 0; i < call->owned_count; i++) {
         const struct sti_group_row *row = call->owned[i];
-        const struct grp_topic *topic = grp_find_topic(group, row->topic);
+        const struct group_topic *topic = group_find_topic(group, row->topic);
         if (topic != NULL && row->partition >= 0 && row->partition < topic->count) {
             topic->partitions[row->partition].reported = reported;
         }
@@ -501,14 +508,14 @@ static void mark_reported(struct grp_group *group, const struct sti_group_poll *
 }
 
 /* True if a poll lists the partitions that the member was given, and no others. */
-static bool reports_assignment(struct grp_group *group, const struct grp_member *member,
+static bool reports_assignment(struct consumer_group *group, const struct group_member *member,
                                const struct sti_group_poll *call)
 {
     bool same = true;
     mark_reported(group, call, true);
     for (uint32_t t = 0; same && t < group->topic_count; t++) {
         for (int32_t i = 0; same && i < group->topics[t]->count; i++) {
-            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            const struct group_partition *p = &group->topics[t]->partitions[i];
             same = p->assignee == member ? p->reported || p->revoke_epoch != 0 : !p->reported;
         }
     }
@@ -518,27 +525,27 @@ static bool reports_assignment(struct grp_group *group, const struct grp_member 
 
 /* Release the member's partitions that were revoked up to `epoch` and are not `reported`.
  * @param in_txn  also those with a commit in an open transaction */
-static void release_revoked(struct grp_group *group, const struct grp_member *member, int32_t epoch,
-                            bool in_txn)
+static void release_revoked(struct consumer_group *group, const struct group_member *member,
+                            int32_t epoch, bool in_txn)
 {
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            struct grp_partition *p = &group->topics[t]->partitions[i];
+            struct group_partition *p = &group->topics[t]->partitions[i];
             bool revoked = p->revoke_epoch != 0 && p->revoke_epoch <= epoch && !p->reported;
             if (p->assignee == member && (revoked || (in_txn && p->txn_pending > 0))) {
-                grp_release(group, p);
+                group_release(group, p);
             }
         }
     }
 }
 
 /* True if the member still reports a partition that was revoked up to `epoch`. */
-static bool keeps_revoked(const struct grp_group *group, const struct grp_member *member,
+static bool keeps_revoked(const struct consumer_group *group, const struct group_member *member,
                           int32_t epoch)
 {
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            const struct group_partition *p = &group->topics[t]->partitions[i];
             if (p->assignee == member && p->revoke_epoch != 0 && p->revoke_epoch <= epoch &&
                 p->reported) {
                 return true;
@@ -549,19 +556,19 @@ static bool keeps_revoked(const struct grp_group *group, const struct grp_member
 }
 
 /* Give a member a new id, and the client ID and host of the caller. */
-static int rename_member(struct grp_group *group, struct grp_member *member,
+static int rename_member(struct consumer_group *group, struct group_member *member,
                          const struct sti_group_poll *call, const char *id, struct sti_err *err)
 {
-    return grp_rename_member(group, member, id,
-                             call->request == NULL ? "" : call->request->client_id,
-                             call->request == NULL ? "" : call->request->peer)
+    return group_rename_member(group, member, id,
+                               call->request == NULL ? "" : call->request->client_id,
+                               call->request == NULL ? "" : call->request->peer)
                ? STI_OK
                : sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
 }
 
 /* Give a restarted static member a new id. Its revoked partitions are released at once. It gets
  * those with a commit in an open transaction again when their offsets are known. */
-static int replace_static_member(struct grp_group *group, struct grp_member *member,
+static int replace_static_member(struct consumer_group *group, struct group_member *member,
                                  const struct sti_group_poll *call, const char *new_id,
                                  struct sti_err *err)
 {
@@ -569,43 +576,43 @@ static int replace_static_member(struct grp_group *group, struct grp_member *mem
     if (rc != STI_OK) {
         return rc;
     }
-    member->epoch = member->join_epoch = grp_raise_epoch(group);
+    member->epoch = member->join_epoch = group_raise_epoch(group);
     member->paused = false;
-    release_revoked(group, member, INT32_MAX, !grp_is_heartbeat(call));
+    release_revoked(group, member, INT32_MAX, !group_is_heartbeat(call));
     return STI_OK;
 }
 
 /* Set *out to the member for a join request: a new one, or the existing static member. */
-static int join(struct grp_group *group, const struct sti_group_poll *call, const char *new_id,
-                struct grp_member **out, struct sti_err *err)
+static int join(struct consumer_group *group, const struct sti_group_poll *call, const char *new_id,
+                struct group_member **out, struct sti_err *err)
 {
-    *out = grp_find_instance(group, call->instance_id);
+    *out = group_find_instance(group, call->instance_id);
     if (*out != NULL) {
         return replace_static_member(group, *out, call, new_id, err);
     }
-    *out = grp_add_member(group, new_id, call->instance_id,
-                          call->request == NULL ? "" : call->request->client_id,
-                          call->request == NULL ? "" : call->request->peer);
+    *out = group_add_member(group, new_id, call->instance_id,
+                            call->request == NULL ? "" : call->request->client_id,
+                            call->request == NULL ? "" : call->request->peer);
     if (*out == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
     }
-    grp_classic_end(group);
-    (*out)->epoch = (*out)->join_epoch = grp_raise_epoch(group);
+    group_classic_end(group);
+    (*out)->epoch = (*out)->join_epoch = group_raise_epoch(group);
     return STI_OK;
 }
 
 /* Set *out to the member with the id in the poll. Fails if it was removed or replaced. */
-static int check_caller(const struct grp_group *group, const struct sti_group_poll *call,
-                        struct grp_member **out, struct sti_err *err)
+static int check_caller(const struct consumer_group *group, const struct sti_group_poll *call,
+                        struct group_member **out, struct sti_err *err)
 {
-    *out = grp_find_member(group, call->member_id);
-    if (*out == NULL && grp_find_instance(group, call->instance_id) != NULL) {
+    *out = group_find_member(group, call->member_id);
+    if (*out == NULL && group_find_instance(group, call->instance_id) != NULL) {
         return sti_err_set(err, STI_E_FENCED,
                            "group %s: another member has taken over the instance id %.80s",
                            group->name, call->instance_id);
     }
     if (*out == NULL || call->member_epoch > (*out)->notified_epoch ||
-        (*out)->kafka != grp_is_heartbeat(call)) {
+        (*out)->kafka != group_is_heartbeat(call)) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER,
                            "group %s: member %.80s was removed, for example because it had not "
                            "polled for its session timeout",
@@ -614,44 +621,44 @@ static int check_caller(const struct grp_group *group, const struct sti_group_po
     return STI_OK;
 }
 
-int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
-             const struct grp_times *times, const char *new_id, struct pool_account *payer,
-             struct grp_member **out, struct sti_err *err)
+int group_member_poll(struct consumer_group *group, const struct sti_group_poll *call,
+                      const struct group_times *times, const char *new_id,
+                      struct pool_account *payer, struct group_member **out, struct sti_err *err)
 {
-    struct grp_member *member;
+    struct group_member *member;
     int rc = call->member_id[0] == '\0' ? join(group, call, new_id, &member, err)
                                         : check_caller(group, call, &member, err);
     if (rc == STI_OK && member->subscription != NULL && member->charge.account != payer) {
         rc = rename_member(group, member, call, member->id, err);
         if (rc == STI_OK) {
-            grp_charge_set(&member->charge, payer, member->charge.bytes);
-            member->join_epoch = grp_raise_epoch(group);
+            group_charge_set(&member->charge, payer, member->charge.bytes);
+            member->join_epoch = group_raise_epoch(group);
         }
     }
     *out = rc == STI_OK ? member : NULL;
     if (rc != STI_OK) {
         return rc;
     }
-    member->kafka = grp_is_heartbeat(call);
+    member->kafka = group_is_heartbeat(call);
     member->dropped = member->kafka ? member->dropped : 0;
     if (member->subscription == NULL ||
-        !grp_has_topics(member->subscription, call->topics, call->topic_count)) {
-        if (grp_subscribe(group, member, call->topics, call->topic_count, payer) == NULL) {
+        !group_has_topics(member->subscription, call->topics, call->topic_count)) {
+        if (group_subscribe(group, member, call->topics, call->topic_count, payer) == NULL) {
             if (member->subscription == NULL) { /* undo the join */
-                grp_remove_member(group, member);
+                group_remove_member(group, member);
             }
             *out = NULL;
             return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
         }
         group->stale = true;
-        member->join_epoch = grp_raise_epoch(group);
+        member->join_epoch = group_raise_epoch(group);
         member->restored = false;
     }
     /* After a loss of the group's newest records, one epoch can stand for two assignments. A new
      * epoch sends the stored one. A Kafka member asks for it by itself after each error. */
     if (!member->polled && !member->kafka && call->member_epoch == member->epoch &&
         !reports_assignment(group, member, call)) {
-        member->epoch = grp_raise_epoch(group);
+        member->epoch = group_raise_epoch(group);
     }
     if (member->revoking > 0) {
         mark_reported(group, call, true);
@@ -662,7 +669,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
     }
     read_statuses_update(group, member, call);
     if (member->session_ms != times->session_ms || member->rebalance_ms != times->rebalance_ms) {
-        member->release_epoch = grp_next_epoch(group);
+        member->release_epoch = group_next_epoch(group);
     }
     member->session_ms = times->session_ms;
     member->rebalance_ms = times->rebalance_ms;
@@ -672,80 +679,80 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
     return STI_OK;
 }
 
-void grp_remove_member(struct grp_group *group, struct grp_member *member)
+void group_remove_member(struct consumer_group *group, struct group_member *member)
 {
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            struct grp_partition *p = &group->topics[t]->partitions[i];
+            struct group_partition *p = &group->topics[t]->partitions[i];
             if (p->target == member) {
                 p->target = NULL;
             }
             if (p->assignee == member) {
-                grp_release(group, p);
+                group_release(group, p);
             }
         }
     }
-    grp_remove_released(group, member);
+    group_remove_released(group, member);
 }
 
-void grp_remove_released(struct grp_group *group, struct grp_member *member)
+void group_remove_released(struct consumer_group *group, struct group_member *member)
 {
     STI_ASSERT(member->poll == NULL && group->members[member->index] == member);
     STI_ASSERT(member->revoking == 0);
-    struct grp_member *last = group->members[--group->member_count];
+    struct group_member *last = group->members[--group->member_count];
     group->members[member->index] = last;
     last->index = member->index;
     if (group->member_count == 0) {
         group->waiter_logged_us = 0;
     }
-    grp_index_remove(group, member);
-    (void)grp_index_fit(group);
+    group_index_remove(group, member);
+    (void)group_index_fit(group);
     group->stale = true;
     subscription_set(group, member, NULL);
-    if (group->kind != GRP_SERVER_DRIVEN) { /* it has no records of its own */
+    if (group->kind != GROUP_SERVER_DRIVEN) { /* it has no records of its own */
         member_free(member);
     } else {
-        grp_charge_set(&member->charge, member->charge.account, GRP_MEMBER_BYTES);
+        group_charge_set(&member->charge, member->charge.account, GROUP_MEMBER_BYTES);
         member->next_removed = group->removed;
         group->removed = member;
-        member->epoch = grp_raise_epoch(group);
+        member->epoch = group_raise_epoch(group);
     }
-    group->members = grp_pointers_fit(group->members, group->member_count);
+    group->members = group_pointers_fit(group->members, group->member_count);
 }
 
-void grp_topic_unmatch(struct grp_group *group, const struct grp_topic *topic)
+void group_topic_unmatch(struct consumer_group *group, const struct group_topic *topic)
 {
     bool found;
-    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        uint32_t k = grp_topic_index(s->matches, s->match_count, topic->name, &found);
+    for (struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+        uint32_t k = group_topic_index(s->matches, s->match_count, topic->name, &found);
         if (found) {
             s->named_index = 0; /* its name may be missing now */
             s->match_count--;
             memmove(&s->matches[k], &s->matches[k + 1], (s->match_count - k) * sizeof(*s->matches));
-            s->matches = grp_pointers_fit(s->matches, s->match_count);
+            s->matches = group_pointers_fit(s->matches, s->match_count);
             s->match_capacity = s->match_count;
         }
     }
 }
 
-void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
+void group_topic_drop(struct consumer_group *group, struct group_topic *topic)
 {
     bool found;
-    uint32_t at = grp_topic_index(group->topics, group->topic_count, topic->name, &found);
-    uint64_t bit = grp_name_bit(topic->name);
-    (void)grp_raise_epoch(group);
+    uint32_t at = group_topic_index(group->topics, group->topic_count, topic->name, &found);
+    uint64_t bit = group_name_bit(topic->name);
+    (void)group_raise_epoch(group);
     group->stale = true;
     for (int32_t i = 0; i < topic->count; i++) {
-        struct grp_partition *p = &topic->partitions[i];
+        struct group_partition *p = &topic->partitions[i];
         if (p->assignee != NULL) {
             p->assignee->epoch = p->assignee->dropped_epoch = group->epoch;
             p->assignee->dropped |= p->assignee->kafka ? bit : 0;
-            grp_release(group, p);
+            group_release(group, p);
         }
     }
     group->topic_count--;
     memmove(&group->topics[at], &group->topics[at + 1],
             (group->topic_count - at) * sizeof(*group->topics));
-    group->topics = grp_pointers_fit(group->topics, group->topic_count);
-    grp_topic_free(topic);
+    group->topics = group_pointers_fit(group->topics, group->topic_count);
+    group_topic_free(topic);
 }

@@ -31,96 +31,102 @@
 #include "streamit/assignment.h"
 #include "streamit/broker.h"
 
-#define GRP_NEVER UINT64_MAX
+#define GROUP_NEVER UINT64_MAX
 
 enum {
-    GRP_NAME_MAX = BRK_GROUP_NAME_MAX, /* also of a member id, client id or host */
+    GROUP_NAME_MAX = BROKER_GROUP_NAME_MAX, /* also of a member id, client id or host */
     /* Limits on past subscriptions, which no member uses any more: their number, and bytes of
      * each. */
-    GRP_PAST_MAX = 8,
-    GRP_PAST_LEN_MAX = 16384,
-    GRP_NAMES_MAX = 10000, /* of a subscription, unless grp_names_max allows more */
+    GROUP_PAST_MAX = 8,
+    GROUP_PAST_LEN_MAX = 16384,
+    GROUP_NAMES_MAX = 10000, /* of a subscription, unless group_names_max allows more */
     /* Beyond this, the epochs restart. The rest of the range is for changes that wait for a write. */
-    GRP_EPOCH_MAX = 1 << 30
+    GROUP_EPOCH_MAX = 1 << 30
 };
 
-struct grp_slot;
-struct grp_topic;
-struct grp_caller;
-struct grp_classic;
-struct grp_classic_member;
+struct group_slot;
+struct group_topic;
+struct group_caller;
+struct group_classic;
+struct group_classic_member;
 
 /* The assignment plugin that a member asks for. The numbers are stored. */
-enum grp_assignor { GRP_ASSIGNOR_DEFAULT, GRP_ASSIGNOR_UNIFORM, GRP_ASSIGNOR_RANGE, GRP_ASSIGNORS };
-extern const char *const grp_assignor_names[GRP_ASSIGNORS];
+enum group_assignor {
+    GROUP_ASSIGNOR_DEFAULT,
+    GROUP_ASSIGNOR_UNIFORM,
+    GROUP_ASSIGNOR_RANGE,
+    GROUP_ASSIGNORS
+};
+extern const char *const group_assignor_names[GROUP_ASSIGNORS];
 
 /* A set of topic names, as secret hashes. All zero is the empty set. */
-struct grp_names {
-    uint32_t *hashes; /* sorted by grp_names_seal */
+struct group_names {
+    uint32_t *hashes; /* sorted by group_names_seal */
     uint32_t count;
     bool any; /* there was no room for the hashes, so any name may be in the set */
-    struct grp_charge charge;
+    struct group_charge charge;
 };
 
 /* A search for the topics that patterns or a regular expression match. It runs in slices. */
-struct grp_search {
+struct group_search {
     uint64_t began_index; /* the metadata index at its start; 0: none is in progress */
     uint64_t since_index; /* the `checked_index` at its start */
     uint32_t page, slot;  /* its cursor in the catalog */
 };
 
 /* The last client for which the topics of a subscription were authorized, and with which rules. */
-struct grp_allowance {
+struct group_allowance {
     uint64_t rules, owner;
     int operation;
 };
 
 /* A list of topic names and patterns, shared by all members with that list. It outlives its last
  * member, so that the group skips no records of a matching topic that is created later. */
-struct grp_subscription {
-    struct grp_subscription *next, **link; /* in group->subscriptions; `link` points to this one */
-    struct grp_subscription *next_in_slot; /* see member_index.c */
+struct group_subscription {
+    struct group_subscription *next,
+        **link; /* in group->subscriptions; `link` points to this one */
+    struct group_subscription *next_in_slot; /* see member_index.c */
     uint32_t members;
     uint32_t topic_count;
     char **topics;        /* names and patterns */
-    size_t len;           /* grp_topics_len of `topics` */
-    uint64_t hash;        /* grp_topics_hash of `topics` */
+    size_t len;           /* group_topics_len of `topics` */
+    uint64_t hash;        /* group_topics_hash of `topics` */
     uint64_t since_index; /* metadata index of the first use; 0: not known yet */
     /* Topics created up to these metadata indexes were compared with the names, and with the patterns
      * and the regular expression. 0: none were. */
     uint64_t named_index, checked_index;
-    struct grp_allowance allowed;
-    struct grp_names missing;             /* the names that had no topic */
+    struct group_allowance allowed;
+    struct group_names missing;           /* the names that had no topic */
     bool searches;                        /* it has a pattern or a regular expression */
-    char prefix[GRP_PREFIX_SIZE];         /* see grp_common_prefix */
-    uint64_t searched_rules, searched_us; /* grp_rules_version and time of the last full search */
-    struct grp_search search;
+    char prefix[GROUP_PREFIX_SIZE];       /* see group_common_prefix */
+    uint64_t searched_rules, searched_us; /* group_rules_version and time of the last full search */
+    struct group_search search;
     uint32_t match_count, match_capacity;
-    struct grp_topic **matches; /* the matching topics, sorted by name */
-    uint32_t *topic_indexes;    /* the index of each match in the plugin's input */
-    struct grp_charge charge;   /* only while it has no members */
+    struct group_topic **matches; /* the matching topics, sorted by name */
+    uint32_t *topic_indexes;      /* the index of each match in the plugin's input */
+    struct group_charge charge;   /* only while it has no members */
 };
 
-struct grp_member {
+struct group_member {
     uint32_t index;         /* position in group->members */
     int32_t epoch;          /* the epoch in which its assignment last changed */
     int32_t notified_epoch; /* the epoch of the last assignment sent to the member */
     int32_t join_epoch;     /* the epoch that stores its ids, owner and subscription */
     int32_t release_epoch;  /* the epoch that stores its timeouts, releases and `dropped` */
     uint32_t revoking;      /* number of partitions that the member must release */
-    bool over_quota;     /* it may only release all revoked partitions at once: see grp_run_poll */
+    bool over_quota; /* it may only release all revoked partitions at once: see group_run_poll */
     uint32_t unreadable; /* number of its partitions with a `read_status` */
     uint32_t session_ms, rebalance_ms;
-    struct grp_subscription *subscription;
-    struct grp_classic_member *classic; /* in a classic group, in the place of `subscription` */
-    uint64_t session_due_us;            /* deadline for the next poll */
-    uint64_t allowed_rules; /* grp_rules_version with which its topics were last allowed */
+    struct group_subscription *subscription;
+    struct group_classic_member *classic; /* in a classic group, in the place of `subscription` */
+    uint64_t session_due_us;              /* deadline for the next poll */
+    uint64_t allowed_rules; /* group_rules_version with which its topics were last allowed */
     uint64_t excused_us;    /* `session_due_us` after the last pause of the process */
-    uint64_t revoke_due_us; /* deadline for releasing revoked partitions, or GRP_NEVER */
+    uint64_t revoke_due_us; /* deadline for releasing revoked partitions, or GROUP_NEVER */
     char *id, *instance_id, *client_id, *host;
-    struct grp_charge charge;
-    struct grp_member *next_removed;
-    struct grp_member *next_in_slot[2]; /* see member_index.c */
+    struct group_charge charge;
+    struct group_member *next_removed;
+    struct group_member *next_in_slot[2]; /* see member_index.c */
     uint8_t *loaded; /* during a load: the partitions as its last record lists them */
     size_t loaded_len;
     bool embedded;                /* it was loaded from the record of the group */
@@ -130,53 +136,53 @@ struct grp_member {
     struct sti_group_start start; /* where to start in topics without offsets */
     /* Only with `kafka`. */
     bool paused; /* a static member has stopped; another one may take its place */
-    enum grp_assignor assignor;
+    enum group_assignor assignor;
     char *rack;            /* or NULL */
     int32_t awaited_epoch; /* the waiting heartbeat is answered when this epoch is stored */
     /* It has lost partitions of deleted topics, and has not reported their release yet: one
-     * grp_name_bit for each such topic. */
+     * group_name_bit for each such topic. */
     uint64_t dropped;
     int32_t dropped_epoch;
-    uint64_t assignment_hash;      /* in a queue group: of the partitions that it has in `epoch` */
-    struct grp_node_range leaders; /* in a queue group: of those partitions */
+    uint64_t assignment_hash; /* in a queue group: of the partitions that it has in `epoch` */
+    struct group_node_range leaders; /* in a queue group: of those partitions */
     /* The shard sets these fields: the waiting poll, and when it times out. */
     struct sti_group_poll *poll;
     uint64_t poll_due_us;
 };
 
-struct grp_partition {
-    struct grp_member *assignee; /* the member that may read it now, or NULL */
-    struct grp_member *target;   /* the member that the plugin has chosen, or NULL */
-    int32_t assign_epoch;        /* the epoch in which the assignee got it */
-    int32_t revoke_epoch;        /* the epoch in which it was revoked; 0: not revoked */
-    uint32_t commits_pending;    /* commits that are queued, being written, or in a transaction */
-    uint32_t txn_pending;        /* those of them that are in a transaction */
-    int32_t last_epoch;          /* leader epoch of the record before `offset`; -1: not known */
-    uint32_t metadata_len;       /* here, it needs no padding */
-    int64_t offset;              /* the committed offset; -1: none */
-    int64_t stored_at;           /* where the record of `offset` is in the offsets topic */
-    char *metadata;              /* the metadata of the commit, or the state of a queue; or NULL */
-    struct grp_charge charge;    /* for `metadata`, and for that of pending commits */
-    int64_t skipped_to;  /* the log start offset at the last warning about skipped records */
+struct group_partition {
+    struct group_member *assignee; /* the member that may read it now, or NULL */
+    struct group_member *target;   /* the member that the plugin has chosen, or NULL */
+    int32_t assign_epoch;          /* the epoch in which the assignee got it */
+    int32_t revoke_epoch;          /* the epoch in which it was revoked; 0: not revoked */
+    uint32_t commits_pending;      /* commits that are queued, being written, or in a transaction */
+    uint32_t txn_pending;          /* those of them that are in a transaction */
+    int32_t last_epoch;            /* leader epoch of the record before `offset`; -1: not known */
+    uint32_t metadata_len;         /* here, it needs no padding */
+    int64_t offset;                /* the committed offset; -1: none */
+    int64_t stored_at;             /* where the record of `offset` is in the offsets topic */
+    char *metadata;             /* the metadata of the commit, or the state of a queue; or NULL */
+    struct group_charge charge; /* for `metadata`, and for that of pending commits */
+    int64_t skipped_to;         /* the log start offset at the last warning about skipped records */
     int32_t read_status; /* why the assignee cannot read it, as of its last poll; not stored */
     bool reported;       /* the poll or deletion that is being processed lists it */
 };
 
 /* A partition beyond the array of its topic. These exist only during a load: otherwise one small
  * record for partition 999 would allocate and initialize 1,000 partitions. */
-struct grp_sparse {
+struct group_sparse {
     int32_t index;
-    struct grp_partition partition;
+    struct group_partition partition;
 };
 
 /* The lag of a group in one topic. */
-struct grp_lag {
+struct group_lag {
     int64_t records, records_max; /* the sum and the maximum over the partitions */
     int64_t ms;                   /* age of the oldest record that is not committed */
     bool known;
 };
 
-struct grp_topic {
+struct group_topic {
     char *name;
     uint8_t id[16];
     int32_t count;
@@ -186,7 +192,7 @@ struct grp_topic {
     bool matched;    /* a temporary mark: a function sets it in all topics before reading it */
     bool ready;      /* the start offsets are known, so partitions may be assigned */
     /* The query whose start offsets are being looked up or stored, or NULL. */
-    const struct grp_offset_query *start_query;
+    const struct group_offset_query *start_query;
     /* The first `start_count` partitions are assigned only when they have an offset, which is
      * looked up from `start`. Other partitions without an offset are read from their beginning. */
     int32_t start_count;
@@ -194,15 +200,15 @@ struct grp_topic {
     uint64_t start_us; /* monotonic time of the first lookup that has not succeeded; 0: none */
     int64_t joined_ms; /* wall-clock time since which workers wait for `ready`; or 0 */
     int64_t used_ms;   /* wall-clock time of the last commit, or when it was last subscribed to */
-    struct grp_partition *partitions;
-    struct grp_sparse *sparse;
-    struct grp_charge charge;
-    struct grp_lag lag; /* see lag.c */
+    struct group_partition *partitions;
+    struct group_sparse *sparse;
+    struct group_charge charge;
+    struct group_lag lag; /* see lag.c */
 };
 
 /* The protocol of the members. kind.h has the differences. A consumer group changes between the first
  * two while it is empty. A queue group keeps its kind until it is deleted. */
-enum grp_kind_id { GRP_SERVER_DRIVEN, GRP_CLASSIC, GRP_QUEUE, GRP_KINDS };
+enum group_kind_id { GROUP_SERVER_DRIVEN, GROUP_CLASSIC, GROUP_QUEUE, GROUP_KINDS };
 
 /* What is left of the *refresh* of a group, which follows the metadata and computes the assignment.
  *
@@ -213,15 +219,15 @@ enum grp_kind_id { GRP_SERVER_DRIVEN, GRP_CLASSIC, GRP_QUEUE, GRP_KINDS };
  *
  * A refresh is incomplete if it lacks time or quota. A complete one can also end in LOOKUPS. In the
  * two states on the right, other clients have caused the work: see second_account. */
-enum grp_refresh {
-    GRP_REFRESH_DONE,
-    GRP_REFRESH_LOOKUPS, /* as DONE, but start offsets wait until a running lookup has ended */
-    GRP_REFRESH_NEW_TOPICS,
-    GRP_REFRESH_UNFINISHED,
-    GRP_REFRESH_UNFINISHED_TOPICS
+enum group_refresh {
+    GROUP_REFRESH_DONE,
+    GROUP_REFRESH_LOOKUPS, /* as DONE, but start offsets wait until a running lookup has ended */
+    GROUP_REFRESH_NEW_TOPICS,
+    GROUP_REFRESH_UNFINISHED,
+    GROUP_REFRESH_UNFINISHED_TOPICS
 };
 
-struct grp_group {
+struct consumer_group {
     struct hash_node by_name;
     struct list_node node; /* in table->all */
     uint64_t serial;       /* grows along that list */
@@ -230,17 +236,17 @@ struct grp_group {
     int32_t stored_epoch; /* the newest epoch that is in the log */
     int32_t past_epoch;   /* the epoch that stores the past subscriptions */
     bool split;           /* members and past subscriptions have their own records */
-    struct grp_charge charge;
-    enum grp_kind_id kind;
-    struct grp_classic *classic; /* see classic.h; NULL in groups of other kinds */
-    struct grp_member *removed;  /* members whose removal is not stored yet, the newest first */
+    struct group_charge charge;
+    enum group_kind_id kind;
+    struct group_classic *classic; /* see classic.h; NULL in groups of other kinds */
+    struct group_member *removed;  /* members whose removal is not stored yet, the newest first */
     uint32_t member_count, topic_count;
-    struct grp_member **members; /* unsorted */
-    struct grp_slot *slots;      /* see member_index.c */
+    struct group_member **members; /* unsorted */
+    struct group_slot *slots;      /* see member_index.c */
     uint32_t slot_count;
-    struct grp_topic **topics;              /* sorted by name */
-    struct grp_subscription *subscriptions; /* the past ones, oldest first, then the others */
-    bool stale;        /* members, subscriptions or topics have changed since grp_assign */
+    struct group_topic **topics;              /* sorted by name */
+    struct group_subscription *subscriptions; /* the past ones, oldest first, then the others */
+    bool stale;        /* members, subscriptions or topics have changed since group_assign */
     uint32_t moving;   /* number of partitions that are being revoked or reassigned */
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
     /* Only in a queue group. */
@@ -249,15 +255,15 @@ struct grp_group {
     uint64_t rejoin_us;    /* since when it waits for the workers of an earlier coordinator; or 0 */
 
     /* The shard manages the following fields. */
-    struct grp_group *sent_next;
+    struct consumer_group *sent_next;
     bool dirty; /* the group must be reconciled, and any change stored */
-    enum grp_refresh refresh;
-    bool refresh_queued;     /* a task of grp_refresh_later waits; possible in each state */
+    enum group_refresh refresh;
+    bool refresh_queued;     /* a task of group_refresh_later waits; possible in each state */
     int32_t assigned_epoch;  /* `epoch` when the targets were last computed */
     uint64_t refresh_serial; /* shard->refresh_serial after its last complete refresh */
     uint64_t created_index;  /* subscriptions are matched with the topics up to this index */
     char *cause;             /* principal, client ID and peer that pay for the rebalance, or NULL */
-    bool prepaid;            /* a poll has passed the quota for the next grp_assign */
+    bool prepaid;            /* a poll has passed the quota for the next group_assign */
     int32_t sent_epoch;      /* the epoch that is being written */
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
     bool deleting;               /* the tombstone of the group is queued or being written */
@@ -269,19 +275,19 @@ struct grp_group {
     /* lag.c */
     struct list_node lag_node; /* in a list of its owner */
     uint32_t lag_topic;        /* the index of the next topic to query */
-    struct grp_churn churn;
+    struct group_churn churn;
     /* When the log has last named a consumer that waits to join with Kafka's other protocol; or 0. */
     uint64_t waiter_logged_us;
     /* transactional_offsets.c */
-    struct list txn_commits;    /* commits in transactions that have not ended, the oldest first */
-    struct list waiters;        /* calls that wait for the end of one of them */
-    struct grp_caller *callers; /* the connections of producers, the longest unused first */
+    struct list txn_commits; /* commits in transactions that have not ended, the oldest first */
+    struct list waiters;     /* calls that wait for the end of one of them */
+    struct group_caller *callers; /* the connections of producers, the longest unused first */
     uint32_t caller_count;
-    struct grp_charge callers_charge;
+    struct group_charge callers_charge;
 };
 
 /* A hash table of groups, by name. */
-struct grp_table {
+struct group_table {
     struct hash_table by_name;
     struct list all;            /* the oldest first; the order of by_name differs from run to run */
     uint64_t serial;            /* of the newest group that it ever had */
@@ -290,22 +296,22 @@ struct grp_table {
     size_t kept, added;         /* partitions at and since the last trim of a load: see records.c */
 };
 
-/* Visit all groups of a table, as `struct grp_group *var`. The body must not add or delete any. */
-#define GRP_FOR_EACH(var, table) LIST_FOR_EACH (var, &(table)->all, struct grp_group, node)
+/* Visit all groups of a table, as `struct consumer_group *var`. The body must not add or delete any. */
+#define GROUP_FOR_EACH(var, table) LIST_FOR_EACH (var, &(table)->all, struct consumer_group, node)
 
-struct grp_times {
+struct group_times {
     uint64_t now_us;
     uint32_t session_ms, rebalance_ms;
 };
 
 /* True if a poll is a heartbeat of KIP-848. */
-static inline bool grp_is_heartbeat(const struct sti_group_poll *call)
+static inline bool group_is_heartbeat(const struct sti_group_poll *call)
 {
     return call->heartbeat != NULL;
 }
 
 /* True if a poll is the heartbeat of a worker. Older transports have no `flags`. */
-static inline bool grp_is_queue_heartbeat(const struct sti_group_poll *call)
+static inline bool group_is_queue_heartbeat(const struct sti_group_poll *call)
 {
     const struct sti_group_heartbeat *beat = call->heartbeat;
     return beat != NULL &&
@@ -314,101 +320,104 @@ static inline bool grp_is_queue_heartbeat(const struct sti_group_poll *call)
 }
 
 /* The epoch in which the next change is stored. It does not overflow. */
-static inline int32_t grp_next_epoch(const struct grp_group *group)
+static inline int32_t group_next_epoch(const struct consumer_group *group)
 {
     return group->epoch < INT32_MAX ? group->epoch + 1 : INT32_MAX;
 }
 
 /* Note a change that must be stored. @return the new epoch */
-static inline int32_t grp_raise_epoch(struct grp_group *group)
+static inline int32_t group_raise_epoch(struct consumer_group *group)
 {
-    group->epoch = grp_next_epoch(group);
+    group->epoch = group_next_epoch(group);
     return group->epoch;
 }
 
 /* False for a name that no topic can have, and that would mean something else in a subscription. */
-static inline bool grp_is_topic_name(const char *name)
+static inline bool group_is_topic_name(const char *name)
 {
-    return name[0] != '\0' && name[0] != GRP_REGEX_MARK && !grp_is_pattern(name) &&
+    return name[0] != '\0' && name[0] != GROUP_REGEX_MARK && !group_is_pattern(name) &&
            strlen(name) <= STI_TOPIC_NAME_MAX;
 }
 
 /* True for a subscription without members; false for NULL. */
-static inline bool grp_is_past(const struct grp_subscription *subscription)
+static inline bool group_is_past(const struct group_subscription *subscription)
 {
     return subscription != NULL && subscription->members == 0;
 }
 
 /* Find a group. @return NULL if there is none */
-struct grp_group *grp_find(const struct grp_table *table, const char *name);
+struct consumer_group *group_find(const struct group_table *table, const char *name);
 /* Find a group, or create it at the cost of `payer`. @return NULL if memory has run out */
-struct grp_group *grp_get(struct grp_table *table, const char *name, struct pool_account *payer);
+struct consumer_group *group_get(struct group_table *table, const char *name,
+                                 struct pool_account *payer);
 /* Note that the group is stored up to `epoch`, and free the members removed until then. */
-void grp_set_stored(struct grp_group *group, int32_t epoch);
+void group_set_stored(struct consumer_group *group, int32_t epoch);
 /* Continue with epoch 1, which is not stored yet. The group must have no members, and no write of
  * it may be in progress. */
-void grp_restart_epochs(struct grp_group *group);
+void group_restart_epochs(struct consumer_group *group);
 /* Remove a group from the table and free it. It must have no waiting polls. */
-void grp_drop(struct grp_table *table, struct grp_group *group);
+void group_drop(struct group_table *table, struct consumer_group *group);
 /* Free the `callers` of a group. */
-void grp_forget_callers(struct grp_group *group);
+void group_forget_callers(struct consumer_group *group);
 /* Free all groups, and leave the table empty. */
-void grp_clear(struct grp_table *table);
+void group_clear(struct group_table *table);
 
 /* Add a name to a set that is not sealed yet. */
-void grp_names_add(struct grp_names *names, const char *name);
+void group_names_add(struct group_names *names, const char *name);
 /* Finish a set, and charge it to `payer`, which may be NULL. */
-void grp_names_seal(struct grp_names *names, struct pool_account *payer);
+void group_names_seal(struct group_names *names, struct pool_account *payer);
 /* True if two sealed sets may have a name in common. False positives are possible. */
-bool grp_names_overlap(const struct grp_names *a, const struct grp_names *b);
+bool group_names_overlap(const struct group_names *a, const struct group_names *b);
 /* Make a set empty. */
-void grp_names_free(struct grp_names *names);
+void group_names_free(struct group_names *names);
 /* Find a member by its id. @return NULL if there is none */
-struct grp_member *grp_find_member(const struct grp_group *group, const char *id);
+struct group_member *group_find_member(const struct consumer_group *group, const char *id);
 /* Find a static member. @return NULL if there is none, or if `instance_id` is "" */
-struct grp_member *grp_find_instance(const struct grp_group *group, const char *instance_id);
+struct group_member *group_find_instance(const struct consumer_group *group,
+                                         const char *instance_id);
 /* Find the member of a poll, or the static member that a join replaces. @return NULL if none */
-struct grp_member *grp_find_caller(const struct grp_group *group,
-                                   const struct sti_group_poll *call);
+struct group_member *group_find_caller(const struct consumer_group *group,
+                                       const struct sti_group_poll *call);
 /* Process a poll: add a new member, release revoked partitions and renew the session.
  * @param new_id  the id for a joining member. A static member replaces its predecessor, whose id
  * becomes unknown; the caller answers a waiting poll of the predecessor
  * @param payer  the caller, who becomes the owner of the member
  * @return STI_OK, STI_E_UNKNOWN_MEMBER, STI_E_FENCED, STI_E_NO_MEMORY */
-int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
-             const struct grp_times *times, const char *new_id, struct pool_account *payer,
-             struct grp_member **out, struct sti_err *err);
+int group_member_poll(struct consumer_group *group, const struct sti_group_poll *call,
+                      const struct group_times *times, const char *new_id,
+                      struct pool_account *payer, struct group_member **out, struct sti_err *err);
 /* Replace the rack of a member. It has none if `rack` is "", or if memory has run out. */
-void grp_set_rack(struct grp_member *member, const char *rack);
+void group_set_rack(struct group_member *member, const char *rack);
 /* The regular expression of a subscription, or NULL. */
-const char *grp_regex_of(const struct grp_subscription *subscription);
+const char *group_regex_of(const struct group_subscription *subscription);
 /* The cost of a member with this subscription and its known matches. */
-size_t grp_member_cost(const struct grp_subscription *subscription);
+size_t group_member_cost(const struct group_subscription *subscription);
 /* The bytes of the subscriptions of those members whose records are not stored yet. */
-size_t grp_unstored_len(const struct grp_group *group);
+size_t group_unstored_len(const struct consumer_group *group);
 /* Free `loaded` of a member. */
-void grp_free_loaded(struct grp_member *member);
+void group_free_loaded(struct group_member *member);
 /* True if the subscription has exactly these names. */
-bool grp_has_topics(const struct grp_subscription *subscription, const char *const *topics,
-                    uint32_t count);
+bool group_has_topics(const struct group_subscription *subscription, const char *const *topics,
+                      uint32_t count);
 /* Find the subscription with exactly these names. @return NULL if there is none */
-struct grp_subscription *grp_find_subscription(const struct grp_group *group,
-                                               const char *const *topics, uint32_t count);
-/* Add a member without changing the epoch. Strings are cut to GRP_NAME_MAX bytes.
+struct group_subscription *group_find_subscription(const struct consumer_group *group,
+                                                   const char *const *topics, uint32_t count);
+/* Add a member without changing the epoch. Strings are cut to GROUP_NAME_MAX bytes.
  * @return NULL if memory has run out */
-struct grp_member *grp_add_member(struct grp_group *group, const char *id, const char *instance_id,
-                                  const char *client_id, const char *host);
+struct group_member *group_add_member(struct consumer_group *group, const char *id,
+                                      const char *instance_id, const char *client_id,
+                                      const char *host);
 /* The bytes that these topic names take in the group record. */
-size_t grp_topics_len(const char *const *topics, uint32_t count);
+size_t group_topics_len(const char *const *topics, uint32_t count);
 /* Set the subscription of a member. With `member` NULL, add a past subscription. `payer` becomes
  * the owner of either.
  * @return NULL if memory has run out; nothing has changed then */
-struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_member *member,
-                                       const char *const *topics, uint32_t count,
-                                       struct pool_account *payer);
+struct group_subscription *group_subscribe(struct consumer_group *group,
+                                           struct group_member *member, const char *const *topics,
+                                           uint32_t count, struct pool_account *payer);
 /* Free the past subscriptions that exceed the limits or have no `since_index`. */
-void grp_subscriptions_trim(struct grp_group *group);
+void group_subscriptions_trim(struct consumer_group *group);
 /* Remove a member and release its partitions at once. It must have no waiting poll. */
-void grp_remove_member(struct grp_group *group, struct grp_member *member);
+void group_remove_member(struct consumer_group *group, struct group_member *member);
 
 #endif /* STREAMIT_BROKER_GROUPS_STATE_GROUP_H */

@@ -30,15 +30,15 @@ static inline int malformed(struct sti_err *err, const char *what)
 }
 
 /* Open the account of an owner that a record names. The caller closes it. */
-static inline struct pool_account *account_of(const struct grp_table *table, const char *owner)
+static inline struct pool_account *account_of(const struct group_table *table, const char *owner)
 {
     return table->pool == NULL ? NULL : pool_open(table->pool, owner);
 }
 
 /* Read an owner, which older records lack, and open its account. */
-static inline struct pool_account *get_owner(const struct grp_table *table, struct cursor *in)
+static inline struct pool_account *get_owner(const struct group_table *table, struct cursor *in)
 {
-    char owner[GRP_NAME_MAX + 1] = "";
+    char owner[GROUP_NAME_MAX + 1] = "";
     if (in->left > 0) {
         get_name(in, owner);
     }
@@ -46,46 +46,47 @@ static inline struct pool_account *get_owner(const struct grp_table *table, stru
 }
 
 /* Make a group server-driven, if it is classic. It must have no members then. */
-void grp_classic_end(struct grp_group *group);
+void group_classic_end(struct consumer_group *group);
 /* Resize the index of the members, with room for one more. @return false if there is no index */
-bool grp_index_fit(struct grp_group *group);
+bool group_index_fit(struct consumer_group *group);
 /* Add a member to the index, or remove it. Its ids must not change in between. */
-void grp_index_add(struct grp_group *group, struct grp_member *member);
-void grp_index_remove(struct grp_group *group, const struct grp_member *member);
+void group_index_add(struct consumer_group *group, struct group_member *member);
+void group_index_remove(struct consumer_group *group, const struct group_member *member);
 /* The same for a subscription, which is in the index while it has members. */
-void grp_index_add_subscription(struct grp_group *group, struct grp_subscription *s);
-void grp_index_remove_subscription(struct grp_group *group, const struct grp_subscription *s);
+void group_index_add_subscription(struct consumer_group *group, struct group_subscription *s);
+void group_index_remove_subscription(struct consumer_group *group,
+                                     const struct group_subscription *s);
 /* A hash of the names of a subscription. It differs from run to run. */
-uint64_t grp_topics_hash(const char *const *topics, uint32_t count);
+uint64_t group_topics_hash(const char *const *topics, uint32_t count);
 /* Replace the id, client ID and host of a member. @return false if memory has run out */
-bool grp_rename_member(struct grp_group *group, struct grp_member *member, const char *id,
-                       const char *client_id, const char *host);
+bool group_rename_member(struct consumer_group *group, struct group_member *member, const char *id,
+                         const char *client_id, const char *host);
 /* Take a partition from its assignee. */
-void grp_release(const struct grp_group *group, struct grp_partition *p);
+void group_release(const struct consumer_group *group, struct group_partition *p);
 /* The number of past subscriptions. */
-uint32_t grp_past_count(const struct grp_group *group);
-/* Like grp_remove_member, for a member that is neither assignee nor target of a partition. */
-void grp_remove_released(struct grp_group *group, struct grp_member *member);
+uint32_t group_past_count(const struct consumer_group *group);
+/* Like group_remove_member, for a member that is neither assignee nor target of a partition. */
+void group_remove_released(struct consumer_group *group, struct group_member *member);
 /* The index of a topic in an array that is sorted by name, or the index at which to insert it. */
-uint32_t grp_topic_index(struct grp_topic *const *topics, uint32_t count, const char *name,
-                         bool *found);
+uint32_t group_topic_index(struct group_topic *const *topics, uint32_t count, const char *name,
+                           bool *found);
 /* Find a partition of a topic, also a sparse one. @return NULL if it is missing */
-struct grp_partition *grp_partition_of(const struct grp_topic *topic, int32_t index);
+struct group_partition *group_partition_of(const struct group_topic *topic, int32_t index);
 /* Add a missing partition during a load. It may be sparse. @return NULL if memory has run out */
-struct grp_partition *grp_partition_add(struct grp_topic *topic, int32_t index);
+struct group_partition *group_partition_add(struct group_topic *topic, int32_t index);
 /* Grow a topic until no partition is sparse. @return false if memory has run out */
-bool grp_topic_fill(struct grp_topic *topic);
+bool group_topic_fill(struct group_topic *topic);
 /* Free a topic that is not in a group, or whose group is being freed. */
-void grp_topic_free(struct grp_topic *topic);
+void group_topic_free(struct group_topic *topic);
 /* Shrink an array to `count` pointers, because spare capacity is not charged. @return the array */
-void *grp_pointers_fit(void *array, uint32_t count);
+void *group_pointers_fit(void *array, uint32_t count);
 
 /* Write the value of a classic group, from its protocol type on. */
-void grp_classic_encode(struct buffer *out, const struct grp_group *group);
+void group_classic_encode(struct buffer *out, const struct consumer_group *group);
 /* Read the rest of that value into a group without members. After an error, the caller removes the
- * members. @param epoch  out: the group epoch @return as grp_read_record */
-int grp_classic_decode(const struct grp_table *table, struct grp_group *group,
-                       const char *protocol_type, struct cursor *in, int32_t *epoch,
-                       struct sti_err *err);
+ * members. @param epoch  out: the group epoch @return as group_read_record */
+int group_classic_decode(const struct group_table *table, struct consumer_group *group,
+                         const char *protocol_type, struct cursor *in, int32_t *epoch,
+                         struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_GROUPS_STATE_INTERNAL_H */

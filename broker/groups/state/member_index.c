@@ -9,59 +9,61 @@
 
 enum key { BY_ID, BY_INSTANCE, KEYS };
 
-struct grp_slot {
-    struct grp_member *members[KEYS];
-    struct grp_subscription *subscriptions;
+struct group_slot {
+    struct group_member *members[KEYS];
+    struct group_subscription *subscriptions;
 };
 
 /* ---- members ------------------------------------------------------------------------------- */
 
-static const char *key_of(const struct grp_member *member, enum key key)
+static const char *key_of(const struct group_member *member, enum key key)
 {
     return key == BY_ID ? member->id : member->instance_id;
 }
 
-static struct grp_member **slot_of(const struct grp_group *group, enum key key, const char *text)
+static struct group_member **slot_of(const struct consumer_group *group, enum key key,
+                                     const char *text)
 {
     size_t slot = (size_t)siphash_slot(0, text, strlen(text)) & (group->slot_count - 1);
     return &group->slots[slot].members[key];
 }
 
-static struct grp_member *find(const struct grp_group *group, enum key key, const char *text)
+static struct group_member *find(const struct consumer_group *group, enum key key, const char *text)
 {
-    struct grp_member *member = group->slot_count == 0 ? NULL : *slot_of(group, key, text);
+    struct group_member *member = group->slot_count == 0 ? NULL : *slot_of(group, key, text);
     while (member != NULL && strcmp(key_of(member, key), text) != 0) {
         member = member->next_in_slot[key];
     }
     return member;
 }
 
-struct grp_member *grp_find_member(const struct grp_group *group, const char *id)
+struct group_member *group_find_member(const struct consumer_group *group, const char *id)
 {
     return find(group, BY_ID, id);
 }
 
-struct grp_member *grp_find_instance(const struct grp_group *group, const char *instance_id)
+struct group_member *group_find_instance(const struct consumer_group *group,
+                                         const char *instance_id)
 {
     return find(group, BY_INSTANCE, instance_id);
 }
 
-void grp_index_add(struct grp_group *group, struct grp_member *member)
+void group_index_add(struct consumer_group *group, struct group_member *member)
 {
     for (enum key key = 0; key < KEYS; key++) {
         if (key_of(member, key)[0] != '\0') {
-            struct grp_member **slot = slot_of(group, key, key_of(member, key));
+            struct group_member **slot = slot_of(group, key, key_of(member, key));
             member->next_in_slot[key] = *slot;
             *slot = member;
         }
     }
 }
 
-void grp_index_remove(struct grp_group *group, const struct grp_member *member)
+void group_index_remove(struct consumer_group *group, const struct group_member *member)
 {
     for (enum key key = 0; key < KEYS; key++) {
         if (key_of(member, key)[0] != '\0') {
-            struct grp_member **at = slot_of(group, key, key_of(member, key));
+            struct group_member **at = slot_of(group, key, key_of(member, key));
             while (*at != member) {
                 at = &(*at)->next_in_slot[key];
             }
@@ -72,8 +74,8 @@ void grp_index_remove(struct grp_group *group, const struct grp_member *member)
 
 /* ---- subscriptions ------------------------------------------------------------------------- */
 
-bool grp_has_topics(const struct grp_subscription *subscription, const char *const *topics,
-                    uint32_t count)
+bool group_has_topics(const struct group_subscription *subscription, const char *const *topics,
+                      uint32_t count)
 {
     bool same = subscription->topic_count == count;
     bool is_own = topics == (const char *const *)subscription->topics;
@@ -83,7 +85,7 @@ bool grp_has_topics(const struct grp_subscription *subscription, const char *con
     return same;
 }
 
-uint64_t grp_topics_hash(const char *const *topics, uint32_t count)
+uint64_t group_topics_hash(const char *const *topics, uint32_t count)
 {
     uint64_t hash = 0;
     for (uint32_t i = 0; i < count; i++) {
@@ -92,37 +94,38 @@ uint64_t grp_topics_hash(const char *const *topics, uint32_t count)
     return hash;
 }
 
-static struct grp_subscription **chain_of(const struct grp_group *group, uint64_t hash)
+static struct group_subscription **chain_of(const struct consumer_group *group, uint64_t hash)
 {
     return &group->slots[hash & (group->slot_count - 1)].subscriptions;
 }
 
-struct grp_subscription *grp_find_subscription(const struct grp_group *group,
-                                               const char *const *topics, uint32_t count)
+struct group_subscription *group_find_subscription(const struct consumer_group *group,
+                                                   const char *const *topics, uint32_t count)
 {
-    uint64_t hash = grp_topics_hash(topics, count);
-    struct grp_subscription *s;
-    for (s = group->subscriptions; grp_is_past(s); s = s->next) {
-        if (s->hash == hash && grp_has_topics(s, topics, count)) {
+    uint64_t hash = group_topics_hash(topics, count);
+    struct group_subscription *s;
+    for (s = group->subscriptions; group_is_past(s); s = s->next) {
+        if (s->hash == hash && group_has_topics(s, topics, count)) {
             return s;
         }
     }
     s = group->slot_count == 0 ? NULL : *chain_of(group, hash);
-    while (s != NULL && (s->hash != hash || !grp_has_topics(s, topics, count))) {
+    while (s != NULL && (s->hash != hash || !group_has_topics(s, topics, count))) {
         s = s->next_in_slot;
     }
     return s;
 }
 
-void grp_index_add_subscription(struct grp_group *group, struct grp_subscription *s)
+void group_index_add_subscription(struct consumer_group *group, struct group_subscription *s)
 {
     s->next_in_slot = *chain_of(group, s->hash);
     *chain_of(group, s->hash) = s;
 }
 
-void grp_index_remove_subscription(struct grp_group *group, const struct grp_subscription *s)
+void group_index_remove_subscription(struct consumer_group *group,
+                                     const struct group_subscription *s)
 {
-    struct grp_subscription **at = chain_of(group, s->hash);
+    struct group_subscription **at = chain_of(group, s->hash);
     while (*at != s) {
         at = &(*at)->next_in_slot;
     }
@@ -131,14 +134,14 @@ void grp_index_remove_subscription(struct grp_group *group, const struct grp_sub
 
 /* ---- the table ----------------------------------------------------------------------------- */
 
-bool grp_index_fit(struct grp_group *group)
+bool group_index_fit(struct consumer_group *group)
 {
     uint32_t count = group->slot_count;
     if (group->member_count < count && group->member_count >= count / 8) {
         return true;
     }
     count = group->member_count < count ? count / 2 : count == 0 ? 2 : count * 2;
-    struct grp_slot *slots = calloc(count, sizeof *slots);
+    struct group_slot *slots = calloc(count, sizeof *slots);
     if (slots == NULL) {
         return group->slot_count > 0; /* a full table still works, with longer chains */
     }
@@ -146,11 +149,11 @@ bool grp_index_fit(struct grp_group *group)
     group->slots = slots;
     group->slot_count = count;
     for (uint32_t i = 0; i < group->member_count; i++) {
-        grp_index_add(group, group->members[i]);
+        group_index_add(group, group->members[i]);
     }
-    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        if (!grp_is_past(s)) {
-            grp_index_add_subscription(group, s);
+    for (struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+        if (!group_is_past(s)) {
+            group_index_add_subscription(group, s);
         }
     }
     return true;
@@ -164,7 +167,7 @@ static int compare_hashes(const void *a, const void *b)
     return (x > y) - (x < y);
 }
 
-void grp_names_add(struct grp_names *names, const char *name)
+void group_names_add(struct group_names *names, const char *name)
 {
     uint32_t *hashes = names->hashes;
     if (!names->any && (names->count & (names->count - 1)) == 0) { /* 0 or a power of two: full */
@@ -177,23 +180,23 @@ void grp_names_add(struct grp_names *names, const char *name)
     }
 }
 
-void grp_names_seal(struct grp_names *names, struct pool_account *payer)
+void group_names_seal(struct group_names *names, struct pool_account *payer)
 {
     size_t bytes = names->count * sizeof *names->hashes;
-    if (names->any || (bytes > 0 && grp_check_room(NULL, payer, bytes, NULL) != STI_OK)) {
-        grp_names_free(names);
+    if (names->any || (bytes > 0 && group_check_room(NULL, payer, bytes, NULL) != STI_OK)) {
+        group_names_free(names);
         names->any = true;
     } else if (bytes > 0) {
         uint32_t *fitted = realloc(names->hashes, bytes);
         names->hashes = fitted != NULL ? fitted : names->hashes;
         qsort(names->hashes, names->count, sizeof *names->hashes, compare_hashes);
-        grp_charge_set(&names->charge, payer, bytes);
+        group_charge_set(&names->charge, payer, bytes);
     }
 }
 
-bool grp_names_overlap(const struct grp_names *a, const struct grp_names *b)
+bool group_names_overlap(const struct group_names *a, const struct group_names *b)
 {
-    const struct grp_names *few = a->count < b->count ? a : b, *many = few == a ? b : a;
+    const struct group_names *few = a->count < b->count ? a : b, *many = few == a ? b : a;
     bool found = a->any || b->any;
     for (uint32_t i = 0; !found && i < few->count; i++) {
         found = bsearch(&few->hashes[i], many->hashes, many->count, sizeof *many->hashes,
@@ -202,9 +205,9 @@ bool grp_names_overlap(const struct grp_names *a, const struct grp_names *b)
     return found;
 }
 
-void grp_names_free(struct grp_names *names)
+void group_names_free(struct group_names *names)
 {
     free(names->hashes);
-    grp_charge_end(&names->charge);
-    *names = (struct grp_names){.hashes = NULL};
+    group_charge_end(&names->charge);
+    *names = (struct group_names){.hashes = NULL};
 }

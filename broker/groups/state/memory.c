@@ -8,7 +8,7 @@
 /* Metadata is charged in steps, so that a client at its share can commit a slightly longer text. */
 enum { METADATA_STEP = 64 };
 
-static int check_room(const struct grp_charge *charge, struct pool_account *account, size_t bytes,
+static int check_room(const struct group_charge *charge, struct pool_account *account, size_t bytes,
                       bool in_use, struct sti_err *err)
 {
     size_t paid = charge != NULL && charge->account == account ? charge->bytes : 0;
@@ -16,8 +16,8 @@ static int check_room(const struct grp_charge *charge, struct pool_account *acco
         return STI_OK;
     }
 
-    enum pool_verdict verdict = in_use ? brk_charge_in_use(account, bytes - paid)
-                                       : brk_journal_charge(account, bytes - paid);
+    enum pool_verdict verdict = in_use ? broker_charge_in_use(account, bytes - paid)
+                                       : broker_journal_charge(account, bytes - paid);
     if (verdict != POOL_OK) {
         return pool_refusal(account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
@@ -25,27 +25,27 @@ static int check_room(const struct grp_charge *charge, struct pool_account *acco
     return STI_OK;
 }
 
-int grp_check_room(const struct grp_charge *charge, struct pool_account *account, size_t bytes,
-                   struct sti_err *err)
+int group_check_room(const struct group_charge *charge, struct pool_account *account, size_t bytes,
+                     struct sti_err *err)
 {
     return check_room(charge, account, bytes, false, err);
 }
 
-int grp_check_retained(const struct grp_charge *charge, struct pool_account *payer, size_t bytes,
-                       bool in_use, struct sti_err *err)
+int group_check_retained(const struct group_charge *charge, struct pool_account *payer,
+                         size_t bytes, bool in_use, struct sti_err *err)
 {
-    return check_room(charge, brk_retained_account(payer), bytes, in_use, err);
+    return check_room(charge, broker_retained_account(payer), bytes, in_use, err);
 }
 
-void grp_charge_retained(struct grp_charge *charge, struct pool_account *payer, size_t bytes)
+void group_charge_retained(struct group_charge *charge, struct pool_account *payer, size_t bytes)
 {
-    grp_charge_set(charge, brk_retained_account(payer), bytes);
+    group_charge_set(charge, broker_retained_account(payer), bytes);
 }
 
-void grp_charge_set(struct grp_charge *charge, struct pool_account *account, size_t bytes)
+void group_charge_set(struct group_charge *charge, struct pool_account *account, size_t bytes)
 {
     if (account != charge->account) {
-        grp_charge_end(charge);
+        group_charge_end(charge);
         charge->account = account == NULL ? NULL : pool_ref(account);
     }
     if (account != NULL && bytes > charge->bytes) {
@@ -56,31 +56,31 @@ void grp_charge_set(struct grp_charge *charge, struct pool_account *account, siz
     charge->bytes = bytes;
 }
 
-void grp_charge_end(struct grp_charge *charge)
+void group_charge_end(struct group_charge *charge)
 {
     if (charge->account != NULL) {
         pool_give(charge->account, charge->bytes);
         pool_close(charge->account);
     }
-    *charge = (struct grp_charge){.account = NULL};
+    *charge = (struct group_charge){.account = NULL};
 }
 
-const char *grp_owner(const struct grp_charge *charge)
+const char *group_owner(const struct group_charge *charge)
 {
     return charge->account == NULL ? "" : charge->account->owner;
 }
 
-size_t grp_subscription_cost(size_t len, uint32_t count)
+size_t group_subscription_cost(size_t len, uint32_t count)
 {
-    return GRP_SUBSCRIPTION_BYTES + len + (size_t)count * GRP_NAME_BYTES;
+    return GROUP_SUBSCRIPTION_BYTES + len + (size_t)count * GROUP_NAME_BYTES;
 }
 
-size_t grp_topic_cost(const char *name, int32_t count)
+size_t group_topic_cost(const char *name, int32_t count)
 {
-    return GRP_TOPIC_BYTES + strlen(name) + (size_t)count * GRP_PARTITION_BYTES;
+    return GROUP_TOPIC_BYTES + strlen(name) + (size_t)count * GROUP_PARTITION_BYTES;
 }
 
-size_t grp_metadata_cost(size_t len)
+size_t group_metadata_cost(size_t len)
 {
     return len == 0 ? 0 : (len / METADATA_STEP + 2) * METADATA_STEP;
 }

@@ -16,7 +16,7 @@
  *
  * Groups, topics, metadata, queue states and past subscriptions are retained state (charge.h).
  *
- * A call checks with grp_check_room before it adds state. The state itself is charged without a
+ * A call checks with group_check_room before it adds state. The state itself is charged without a
  * check, so that a new coordinator loads all of it. A NULL account pays nothing and has no limit.
  */
 #ifndef STREAMIT_BROKER_GROUPS_STATE_MEMORY_H
@@ -30,45 +30,45 @@
  * Each member pays for its subscription even if others share it: its record repeats the names, and
  * the time of an assignment grows with members x topics. */
 enum {
-    GRP_GROUP_BYTES = 768,        /* plus the name */
-    GRP_CLASSIC_BYTES = 640,      /* more for a classic group, also after its last member */
-    GRP_MEMBER_BYTES = 1536,      /* with its ids */
-    GRP_SUBSCRIPTION_BYTES = 320, /* plus the names */
-    GRP_NAME_BYTES = 8,           /* for each name or pattern of a subscription */
-    GRP_MATCH_BYTES = 16,         /* for each member and each topic that it subscribes to */
-    GRP_TOPIC_BYTES = 256,        /* plus the name */
-    GRP_PARTITION_BYTES = 96,
-    GRP_TXN_COMMIT_BYTES = 2048 /* for a commit in a transaction, plus its rows */
+    GROUP_BYTES = 768,              /* plus the name */
+    GROUP_CLASSIC_BYTES = 640,      /* more for a classic group, also after its last member */
+    GROUP_MEMBER_BYTES = 1536,      /* with its ids */
+    GROUP_SUBSCRIPTION_BYTES = 320, /* plus the names */
+    GROUP_NAME_BYTES = 8,           /* for each name or pattern of a subscription */
+    GROUP_MATCH_BYTES = 16,         /* for each member and each topic that it subscribes to */
+    GROUP_TOPIC_BYTES = 256,        /* plus the name */
+    GROUP_PARTITION_BYTES = 96,
+    GROUP_TXN_COMMIT_BYTES = 2048 /* for a commit in a transaction, plus its rows */
 };
 
 /* What one piece of state is charged. It holds a reference to the account. */
-struct grp_charge {
+struct group_charge {
     struct pool_account *account;
     size_t bytes;
 };
 
 /* Check that `account` has room to pay `bytes` in the place of `charge`, which may be NULL.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
-int grp_check_room(const struct grp_charge *charge, struct pool_account *account, size_t bytes,
-                   struct sti_err *err);
-/* Like grp_check_room, for retained state of the client of `payer`.
- * @param in_use  its group has members: see brk_charge_in_use */
-int grp_check_retained(const struct grp_charge *charge, struct pool_account *payer, size_t bytes,
-                       bool in_use, struct sti_err *err);
-/* Like grp_charge_set, for retained state of the client of `payer`. */
-void grp_charge_retained(struct grp_charge *charge, struct pool_account *payer, size_t bytes);
+int group_check_room(const struct group_charge *charge, struct pool_account *account, size_t bytes,
+                     struct sti_err *err);
+/* Like group_check_room, for retained state of the client of `payer`.
+ * @param in_use  its group has members: see broker_charge_in_use */
+int group_check_retained(const struct group_charge *charge, struct pool_account *payer,
+                         size_t bytes, bool in_use, struct sti_err *err);
+/* Like group_charge_set, for retained state of the client of `payer`. */
+void group_charge_retained(struct group_charge *charge, struct pool_account *payer, size_t bytes);
 /* Replace a charge, even beyond the limits. */
-void grp_charge_set(struct grp_charge *charge, struct pool_account *account, size_t bytes);
+void group_charge_set(struct group_charge *charge, struct pool_account *account, size_t bytes);
 /* Give a charge back. */
-void grp_charge_end(struct grp_charge *charge);
+void group_charge_end(struct group_charge *charge);
 /* The owner of a charge. It is "" for state from records that name no owner. */
-const char *grp_owner(const struct grp_charge *charge);
+const char *group_owner(const struct group_charge *charge);
 
-/* The cost of a subscription without its matches. @param len  the grp_topics_len of its names */
-size_t grp_subscription_cost(size_t len, uint32_t count);
+/* The cost of a subscription without its matches. @param len  the group_topics_len of its names */
+size_t group_subscription_cost(size_t len, uint32_t count);
 /* The cost of a topic with `count` partitions. */
-size_t grp_topic_cost(const char *name, int32_t count);
+size_t group_topic_cost(const char *name, int32_t count);
 /* The cost of the metadata of an offset. */
-size_t grp_metadata_cost(size_t len);
+size_t group_metadata_cost(size_t len);
 
 #endif /* STREAMIT_BROKER_GROUPS_STATE_MEMORY_H */

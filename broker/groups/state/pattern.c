@@ -6,13 +6,13 @@
 
 #include "streamit/auth.h"
 
-bool grp_is_pattern(const char *text)
+bool group_is_pattern(const char *text)
 {
-    return text[0] != GRP_REGEX_MARK && strpbrk(text, "*?") != NULL;
+    return text[0] != GROUP_REGEX_MARK && strpbrk(text, "*?") != NULL;
 }
 
 /* Return the word of a new state. States are added in their order. */
-static struct grp_pattern_word *word_of(struct grp_patterns *patterns, uint32_t state)
+static struct group_pattern_word *word_of(struct group_patterns *patterns, uint32_t state)
 {
     if (state / 64 == patterns->word_count) {
         memset(&patterns->words[patterns->word_count++], 0, sizeof patterns->words[0]);
@@ -26,9 +26,9 @@ static uint64_t bit_of(uint32_t state)
 }
 
 /* Add a pattern that starts in `state`. @return the next free state */
-static uint32_t pattern_add(struct grp_patterns *patterns, const char *text, uint32_t state)
+static uint32_t pattern_add(struct group_patterns *patterns, const char *text, uint32_t state)
 {
-    struct grp_pattern_word *word = word_of(patterns, state);
+    struct group_pattern_word *word = word_of(patterns, state);
     word->start |= bit_of(state);
     for (; *text != '\0'; text++) {
         if (*text == '*') {
@@ -46,22 +46,22 @@ static uint32_t pattern_add(struct grp_patterns *patterns, const char *text, uin
     return state + 1;
 }
 
-void grp_patterns_init(struct grp_patterns *patterns, const char *const *names, uint32_t count)
+void group_patterns_init(struct group_patterns *patterns, const char *const *names, uint32_t count)
 {
     uint32_t state = 0;
     size_t len = 0;
     patterns->word_count = 0;
     patterns->steps = 0;
     for (uint32_t i = 0; i < count; i++) {
-        if (grp_is_pattern(names[i]) && (len += strlen(names[i])) <= GRP_PATTERNS_LEN_MAX) {
+        if (group_is_pattern(names[i]) && (len += strlen(names[i])) <= GROUP_PATTERNS_LEN_MAX) {
             state = pattern_add(patterns, names[i], state);
         }
     }
 }
 
-bool grp_patterns_match(struct grp_patterns *patterns, const char *topic)
+bool group_patterns_match(struct group_patterns *patterns, const char *topic)
 {
-    uint64_t states[GRP_PATTERN_WORDS], alive = !sti_topic_is_internal(topic), ended = 0;
+    uint64_t states[GROUP_PATTERN_WORDS], alive = !sti_topic_is_internal(topic), ended = 0;
     uint32_t count = patterns->word_count;
     for (uint32_t i = 0; i < count; i++) {
         states[i] = patterns->words[i].start;
@@ -70,7 +70,7 @@ bool grp_patterns_match(struct grp_patterns *patterns, const char *topic)
         uint64_t carry = 0;
         alive = ended = 0;
         for (uint32_t i = 0; i < count; i++) {
-            const struct grp_pattern_word *word = &patterns->words[i];
+            const struct group_pattern_word *word = &patterns->words[i];
             uint64_t moved = states[i] << 1 | carry;
             carry = states[i] >> 63;
             states[i] = (moved & (word->any | word->after[(uint8_t)*topic % 128])) |
@@ -83,16 +83,16 @@ bool grp_patterns_match(struct grp_patterns *patterns, const char *topic)
     return ended != 0;
 }
 
-bool grp_matches(const char *const *names, uint32_t count, const char *topic)
+bool group_matches(const char *const *names, uint32_t count, const char *topic)
 {
-    struct grp_patterns patterns;
+    struct group_patterns patterns;
     for (uint32_t i = 0; i < count; i++) {
         if (strcmp(names[i], topic) == 0) {
             return true;
         }
     }
-    grp_patterns_init(&patterns, names, count);
-    return grp_patterns_match(&patterns, topic);
+    group_patterns_init(&patterns, names, count);
+    return group_patterns_match(&patterns, topic);
 }
 
 /* The length of a prefix that all matches of a pattern or regular expression have in common. */
@@ -105,17 +105,18 @@ static size_t literal_len(const char *text, bool is_regex)
     return is_regex && len > 0 ? len - 1 : len; /* a repetition may follow the last character */
 }
 
-bool grp_common_prefix(const char *const *names, uint32_t count, char prefix[GRP_PREFIX_SIZE])
+bool group_common_prefix(const char *const *names, uint32_t count, char prefix[GROUP_PREFIX_SIZE])
 {
     bool found = false;
-    memset(prefix, 0, GRP_PREFIX_SIZE);
+    memset(prefix, 0, GROUP_PREFIX_SIZE);
     for (uint32_t i = 0; i < count; i++) {
-        const char *mark = names[i][0] == GRP_REGEX_MARK ? strrchr(names[i], GRP_REGEX_MARK) : NULL;
-        if (mark == NULL && !grp_is_pattern(names[i])) {
+        const char *mark =
+            names[i][0] == GROUP_REGEX_MARK ? strrchr(names[i], GROUP_REGEX_MARK) : NULL;
+        if (mark == NULL && !group_is_pattern(names[i])) {
             continue;
         }
         const char *text = mark == NULL ? names[i] : mark + 1 + (mark[1] == '^');
-        size_t len = MIN(literal_len(text, mark != NULL), (size_t)GRP_PREFIX_SIZE - 1), k = 0;
+        size_t len = MIN(literal_len(text, mark != NULL), (size_t)GROUP_PREFIX_SIZE - 1), k = 0;
         for (; k < len && (!found || prefix[k] == text[k]); k++) {
             prefix[k] = text[k];
         }

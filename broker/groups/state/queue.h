@@ -18,63 +18,63 @@
 #include <stdint.h>
 
 struct buffer;
-struct grp_partition;
+struct group_partition;
 
-enum { GRP_QUEUE_RANGES_MAX = 100000 }; /* the largest share.partition.max.record.locks */
+enum { GROUP_QUEUE_RANGES_MAX = 100000 }; /* the largest share.partition.max.record.locks */
 
 /* What must happen to an unfinished record. The numbers are stored. */
-enum grp_queue_fate {
-    GRP_QUEUE_DELIVER = 0,
-    GRP_QUEUE_REJECTED = 1, /* it needs a dead letter, because a worker has rejected it */
-    GRP_QUEUE_EXHAUSTED = 2 /* it needs a dead letter, because its deliveries are used up */
+enum group_queue_fate {
+    GROUP_QUEUE_DELIVER = 0,
+    GROUP_QUEUE_REJECTED = 1, /* it needs a dead letter, because a worker has rejected it */
+    GROUP_QUEUE_EXHAUSTED = 2 /* it needs a dead letter, because its deliveries are used up */
 };
 
 /* The unfinished offsets from `first` to `last`, inclusive. */
-struct grp_queue_range {
+struct group_queue_range {
     int64_t first, last;
     uint16_t delivery_count; /* of the deliveries that have ended */
-    uint8_t fate;            /* enum grp_queue_fate */
+    uint8_t fate;            /* enum group_queue_fate */
 };
 
 /* All offsets below `end` are finished, except those of `ranges`. */
-struct grp_queue_state {
+struct group_queue_state {
     int64_t end;
     int32_t last_epoch; /* the leader epoch of the record before `end`; -1: not known */
     uint32_t range_count;
-    const struct grp_queue_range *ranges; /* ascending, without overlap */
+    const struct group_queue_range *ranges; /* ascending, without overlap */
     int64_t dead; /* the records that have ended as dead letters, or were dropped instead */
 };
 
-/* A state, and who has written it: see struct grp_queue_store. */
-struct grp_queue_record {
+/* A state, and who has written it: see struct group_queue_store. */
+struct group_queue_record {
     uint64_t version; /* 0: no leader has loaded the state */
     uint64_t sequence;
     int32_t leader_epoch;
-    struct grp_queue_state state;
+    struct group_queue_state state;
     int64_t offset; /* a result of decoding: the first unfinished offset, or else state.end */
 };
 
 /* The records of a partition from some offset on. */
-struct grp_queue_counts {
+struct group_queue_counts {
     int64_t end, dead; /* as in the state */
     int64_t unfinished, dead_waiting;
 };
 
 /* Append the encoding of a record. It is not validated. */
-void grp_queue_encode(struct buffer *out, const struct grp_queue_record *record);
+void group_queue_encode(struct buffer *out, const struct group_queue_record *record);
 /* Validate and decode an encoding.
  * @param ranges  out: the memory of state.ranges, which the caller frees, also after an error. With
  * NULL, the ranges are only validated. @return STI_OK, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY */
-int grp_queue_decode(const void *data, size_t len, struct grp_queue_record *out,
-                     struct grp_queue_range **ranges);
+int group_queue_decode(const void *data, size_t len, struct group_queue_record *out,
+                       struct group_queue_range **ranges);
 /* Get the record of a partition. `ranges` and the result are as above, but `ranges` is required. */
-int grp_queue_get(const struct grp_partition *p, struct grp_queue_record *out,
-                  struct grp_queue_range **ranges);
+int group_queue_get(const struct group_partition *p, struct group_queue_record *out,
+                    struct group_queue_range **ranges);
 /* Get only the version, sequence and leader epoch of a partition. They are 0 without a state. */
-struct grp_queue_record grp_queue_header(const struct grp_partition *p);
+struct group_queue_record group_queue_header(const struct group_partition *p);
 /* True if the bytes are the valid state for this offset. */
-bool grp_queue_is_valid(const void *data, size_t len, int64_t offset);
+bool group_queue_is_valid(const void *data, size_t len, int64_t offset);
 /* Count the unfinished records of a partition at or after the offset `from`. */
-struct grp_queue_counts grp_queue_count(const struct grp_partition *p, int64_t from);
+struct group_queue_counts group_queue_count(const struct group_partition *p, int64_t from);
 
 #endif /* STREAMIT_BROKER_GROUPS_STATE_QUEUE_H */

@@ -3,20 +3,20 @@
 
 #include <string.h>
 
-void grp_leaders_add(struct grp_leaders *leaders, int32_t node)
+void group_leaders_add(struct group_leaders *leaders, int32_t node)
 {
-    struct grp_leader *nodes = leaders->nodes;
+    struct group_leader *nodes = leaders->nodes;
     uint32_t i = 0;
     while (i < leaders->count && nodes[i].id < node) {
         i++;
     }
 
     if (i == leaders->count || nodes[i].id != node) {
-        if (leaders->count == GRP_LEADERS_MAX) {
+        if (leaders->count == GROUP_LEADERS_MAX) {
             return;
         }
         memmove(nodes + i + 1, nodes + i, (leaders->count - i) * sizeof *nodes);
-        nodes[i] = (struct grp_leader){.id = node};
+        nodes[i] = (struct group_leader){.id = node};
         leaders->count++;
     }
 
@@ -25,7 +25,7 @@ void grp_leaders_add(struct grp_leaders *leaders, int32_t node)
 }
 
 /* True if one leader for each worker gives none more load than an even division of the partitions. */
-static bool has_enough_workers(const struct grp_leaders *leaders, uint32_t worker_count)
+static bool has_enough_workers(const struct group_leaders *leaders, uint32_t worker_count)
 {
     uint32_t share = (leaders->partition_count + worker_count - 1) / worker_count;
     uint32_t needed = 0;
@@ -37,10 +37,10 @@ static bool has_enough_workers(const struct grp_leaders *leaders, uint32_t worke
 
 /* One worker after the other goes to the leader with the fewest workers per partition. The sequence
  * repeats when each partition has one. @return the index of the leader */
-static uint32_t leader_of_rank(const struct grp_leaders *leaders, uint32_t rank)
+static uint32_t leader_of_rank(const struct group_leaders *leaders, uint32_t rank)
 {
-    const struct grp_leader *nodes = leaders->nodes;
-    uint64_t workers[GRP_LEADERS_MAX] = {0};
+    const struct group_leader *nodes = leaders->nodes;
+    uint64_t workers[GROUP_LEADERS_MAX] = {0};
     uint32_t best = 0;
 
     for (uint32_t worker = 0; worker <= rank % leaders->partition_count; worker++) {
@@ -57,7 +57,7 @@ static uint32_t leader_of_rank(const struct grp_leaders *leaders, uint32_t rank)
 }
 
 /* The index of the leader of a partition, if the partitions are numbered by leader. */
-static uint32_t leader_of_partition(const struct grp_leaders *leaders, uint64_t number)
+static uint32_t leader_of_partition(const struct group_leaders *leaders, uint64_t number)
 {
     uint32_t i = 0;
     while (number >= leaders->nodes[i].partition_count) {
@@ -66,11 +66,11 @@ static uint32_t leader_of_partition(const struct grp_leaders *leaders, uint64_t 
     return i;
 }
 
-struct grp_node_range grp_leaders_assign(const struct grp_leaders *leaders, uint32_t rank,
-                                         uint32_t worker_count)
+struct group_node_range group_leaders_assign(const struct group_leaders *leaders, uint32_t rank,
+                                             uint32_t worker_count)
 {
     if (leaders->partition_count == 0) {
-        return (struct grp_node_range){.first = 0, .last = INT32_MAX};
+        return (struct group_node_range){.first = 0, .last = INT32_MAX};
     }
 
     uint32_t first, last;
@@ -83,7 +83,7 @@ struct grp_node_range grp_leaders_assign(const struct grp_leaders *leaders, uint
         last = leader_of_partition(leaders, total * (rank + 1) / worker_count - 1);
     }
 
-    return (struct grp_node_range){
+    return (struct group_node_range){
         .first = first == 0 ? 0 : leaders->nodes[first].id,
         .last = last + 1 == leaders->count ? INT32_MAX : leaders->nodes[last + 1].id - 1};
 }

@@ -10,34 +10,34 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-enum { GRP_LEADERS_MAX = 256 /* a further leader shares the workers of a neighbor */ };
+enum { GROUP_LEADERS_MAX = 256 /* a further leader shares the workers of a neighbor */ };
 
 /* How many partitions each node leads. All zero is empty. */
-struct grp_leaders {
+struct group_leaders {
     uint32_t count;
     uint32_t partition_count; /* of all nodes */
-    struct grp_leader {
+    struct group_leader {
         int32_t id;
         uint32_t partition_count;
-    } nodes[GRP_LEADERS_MAX]; /* sorted by ID */
+    } nodes[GROUP_LEADERS_MAX]; /* sorted by ID */
 };
 
 /* The node IDs from `first` to `last`, both included. */
-struct grp_node_range {
+struct group_node_range {
     int32_t first, last;
 };
 
-static inline bool grp_range_has(struct grp_node_range range, int32_t node)
+static inline bool group_range_has(struct group_node_range range, int32_t node)
 {
     return range.first <= node && node <= range.last;
 }
 
 /* Count one partition that `node` leads. */
-void grp_leaders_add(struct grp_leaders *leaders, int32_t node);
+void group_leaders_add(struct group_leaders *leaders, int32_t node);
 /* The leaders of one worker. The ranges of all ranks together cover all node IDs. Once there are as
  * many workers as partitions, each has one leader, and further workers change no range.
  * @param rank  below `worker_count` */
-struct grp_node_range grp_leaders_assign(const struct grp_leaders *leaders, uint32_t rank,
-                                         uint32_t worker_count);
+struct group_node_range group_leaders_assign(const struct group_leaders *leaders, uint32_t rank,
+                                             uint32_t worker_count);
 
 #endif /* STREAMIT_BROKER_GROUPS_STATE_QUEUE_ASSIGN_H */

@@ -41,20 +41,20 @@ static void put_tag(struct buffer *out, uint32_t tag, const void *data, size_t l
 }
 
 /* The length of the metadata of a row, if that is the state of a queue; else 0. */
-static size_t queue_state_len(const struct grp_group *group, const struct sti_group_row *row)
+static size_t queue_state_len(const struct consumer_group *group, const struct sti_group_row *row)
 {
-    return group != NULL && group->kind == GRP_QUEUE ? grp_metadata_len(row) : 0;
+    return group != NULL && group->kind == GROUP_QUEUE ? group_metadata_len(row) : 0;
 }
 
-static void put_offset_tags(struct buffer *out, const struct grp_group *group,
-                            const struct sti_group_row *row, const struct grp_charge *txn)
+static void put_offset_tags(struct buffer *out, const struct consumer_group *group,
+                            const struct sti_group_row *row, const struct group_charge *txn)
 {
-    const struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
-    const char *owner = topic == NULL ? "" : grp_owner(&topic->charge), *other = owner;
+    const struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, row->topic);
+    const char *owner = topic == NULL ? "" : group_owner(&topic->charge), *other = owner;
     if (txn != NULL) {
-        other = grp_owner(txn);
-    } else if (topic != NULL && row->partition < topic->count && grp_metadata_len(row) > 0) {
-        other = grp_owner(&topic->partitions[row->partition].charge);
+        other = group_owner(txn);
+    } else if (topic != NULL && row->partition < topic->count && group_metadata_len(row) > 0) {
+        other = group_owner(&topic->partitions[row->partition].charge);
     }
     bool differs = strcmp(owner, other) != 0;
     size_t state_len = queue_state_len(group, row);
@@ -69,9 +69,9 @@ static void put_offset_tags(struct buffer *out, const struct grp_group *group,
     }
 }
 
-int grp_write_offset(struct sti_batch_builder *builder, const char *name,
-                     const struct grp_group *group, const struct sti_group_row *row,
-                     const struct grp_charge *txn, int64_t now_ms, struct sti_err *err)
+int group_write_offset(struct sti_batch_builder *builder, const char *name,
+                       const struct consumer_group *group, const struct sti_group_row *row,
+                       const struct group_charge *txn, int64_t now_ms, struct sti_err *err)
 {
     struct buffer key = {.len = 0}, value = {.len = 0};
     buffer_put16(&key, KEY_OFFSET);
@@ -79,7 +79,7 @@ int grp_write_offset(struct sti_batch_builder *builder, const char *name,
     put_text(&key, row->topic);
     buffer_put32(&key, (uint32_t)row->partition);
     if (row->offset >= 0) {
-        size_t metadata_len = grp_metadata_len(row) - queue_state_len(group, row);
+        size_t metadata_len = group_metadata_len(row) - queue_state_len(group, row);
         buffer_put16(&value, OFFSET_VERSION);
         buffer_put64(&value, (uint64_t)row->offset);
         buffer_put32(&value, (uint32_t)row->last_epoch);
@@ -91,8 +91,8 @@ int grp_write_offset(struct sti_batch_builder *builder, const char *name,
     return append_record(builder, &key, &value, now_ms, err);
 }
 
-static void put_subscription(struct buffer *out, const struct grp_subscription *subscription,
-                             const struct grp_charge *charge)
+static void put_subscription(struct buffer *out, const struct group_subscription *subscription,
+                             const struct group_charge *charge)
 {
     size_t from = block_begin(out);
     buffer_put16(out, 0);
@@ -102,7 +102,7 @@ static void put_subscription(struct buffer *out, const struct grp_subscription *
     }
     size_t data = block_begin(out);
     buffer_put64(out, subscription->since_index);
-    put_text(out, grp_owner(charge));
+    put_text(out, group_owner(charge));
     block_end(out, data);
     block_end(out, from);
 }
@@ -112,13 +112,13 @@ static void put_subscription(struct buffer *out, const struct grp_subscription *
 struct holdings {
     uint32_t *first;
     struct holding {
-        const struct grp_topic *topic;
+        const struct group_topic *topic;
         int32_t partition;
     } * rows;
 };
 
 /* Sort the partitions by counting. The caller frees both arrays. @return false if out of memory */
-static bool holdings_init(struct holdings *h, const struct grp_group *group)
+static bool holdings_init(struct holdings *h, const struct consumer_group *group)
 {
     h->rows = NULL;
     h->first = calloc(group->member_count + 2u, sizeof *h->first);
@@ -127,7 +127,7 @@ static bool holdings_init(struct holdings *h, const struct grp_group *group)
     }
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            const struct grp_member *member = group->topics[t]->partitions[i].assignee;
+            const struct group_member *member = group->topics[t]->partitions[i].assignee;
             if (member != NULL) {
                 h->first[member->index + 2]++;
             }
@@ -139,7 +139,7 @@ static bool holdings_init(struct holdings *h, const struct grp_group *group)
     h->rows = calloc(h->first[group->member_count + 1] + 1u, sizeof *h->rows);
     for (uint32_t t = 0; h->rows != NULL && t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            const struct grp_member *member = group->topics[t]->partitions[i].assignee;
+            const struct group_member *member = group->topics[t]->partitions[i].assignee;
             if (member != NULL) {
                 h->rows[h->first[member->index + 1]++] = (struct holding){group->topics[t], i};
             }
@@ -149,7 +149,7 @@ static bool holdings_init(struct holdings *h, const struct grp_group *group)
 }
 
 static void put_assignment(struct buffer *out, const struct holdings *h,
-                           const struct grp_member *member)
+                           const struct group_member *member)
 {
     const struct holding *rows = h->rows + h->first[member->index];
     uint32_t count = h->first[member->index + 1] - h->first[member->index], topics = 0;
@@ -173,7 +173,7 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
     buffer_put16(out, DATA_VERSION);
     buffer_put32(out, (uint32_t)member->epoch);
     for (uint32_t i = 0; i < count; i++) {
-        const struct grp_partition *p = &rows[i].topic->partitions[rows[i].partition];
+        const struct group_partition *p = &rows[i].topic->partitions[rows[i].partition];
         if (i == 0 || rows[i].topic != rows[i - 1].topic) {
             buffer_put(out, rows[i].topic->id, sizeof rows[i].topic->id);
         }
@@ -186,18 +186,18 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
 
 /* The next coordinator of a queue group has no members. So it gets their newest subscriptions as past
  * ones, and skips no records of a topic that is created before they are back. */
-static void put_past(struct buffer *out, const struct grp_group *group)
+static void put_past(struct buffer *out, const struct consumer_group *group)
 {
-    const struct grp_subscription *s, *current[GRP_PAST_MAX];
+    const struct group_subscription *s, *current[GROUP_PAST_MAX];
     uint32_t count = 0;
-    for (s = group->subscriptions; group->kind == GRP_QUEUE && s != NULL && count < GRP_PAST_MAX;
-         s = s->next) {
-        if (!grp_is_past(s) && s->len <= GRP_PAST_LEN_MAX) {
+    for (s = group->subscriptions;
+         group->kind == GROUP_QUEUE && s != NULL && count < GROUP_PAST_MAX; s = s->next) {
+        if (!group_is_past(s) && s->len <= GROUP_PAST_LEN_MAX) {
             current[count++] = s;
         }
     }
-    buffer_put32(out, grp_past_count(group) + count);
-    for (s = group->subscriptions; grp_is_past(s); s = s->next) {
+    buffer_put32(out, group_past_count(group) + count);
+    for (s = group->subscriptions; group_is_past(s); s = s->next) {
         put_subscription(out, s, &s->charge);
     }
     while (count > 0) {
@@ -208,7 +208,7 @@ static void put_past(struct buffer *out, const struct grp_group *group)
 /* Appends the records of one group. After an error it appends nothing more. */
 struct writing {
     struct sti_batch_builder *builder;
-    const struct grp_group *group;
+    const struct consumer_group *group;
     int64_t now_ms;
     struct buffer value; /* of the next record; empty: a tombstone */
     int rc;
@@ -216,7 +216,7 @@ struct writing {
 };
 
 /* Append a record with w->value, and empty that. @param member  NULL for the group's own keys */
-static void write_part(struct writing *w, uint16_t kind, const struct grp_member *member)
+static void write_part(struct writing *w, uint16_t kind, const struct group_member *member)
 {
     struct buffer key = {.len = 0};
     if (w->rc == STI_OK) {
@@ -235,14 +235,14 @@ static void write_part(struct writing *w, uint16_t kind, const struct grp_member
 
 static void write_removed(struct writing *w)
 {
-    for (const struct grp_member *m = w->group->removed; m != NULL; m = m->next_removed) {
+    for (const struct group_member *m = w->group->removed; m != NULL; m = m->next_removed) {
         write_part(w, KEY_MEMBER, m);
         write_part(w, KEY_ASSIGNED, m);
     }
 }
 
-int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_group *group,
-                        int64_t now_ms, struct sti_err *err)
+int group_write_tombstone(struct sti_batch_builder *builder, const struct consumer_group *group,
+                          int64_t now_ms, struct sti_err *err)
 {
     struct writing w = {.builder = builder, .group = group, .now_ms = now_ms, .err = err};
     if (group->split) {
@@ -255,24 +255,24 @@ int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_grou
 
 static void write_header(struct writing *w)
 {
-    const struct grp_group *group = w->group;
+    const struct consumer_group *group = w->group;
     struct buffer *value = &w->value;
     buffer_put16(value, GROUP_VERSION);
     if (group->classic != NULL) {
-        grp_classic_encode(value, group);
+        group_classic_encode(value, group);
         write_part(w, KEY_GROUP, NULL);
         return;
     }
-    put_text(value, GRP_SERVER_TYPE);
+    put_text(value, GROUP_SERVER_TYPE);
     buffer_put32(value, (uint32_t)group->epoch);
     put_text(value, NULL);
     put_text(value, NULL);
     buffer_put64(value, (uint64_t)group->active_ms);
     buffer_put32(value, 0); /* members and past subscriptions have their own records */
     buffer_put32(value, 0);
-    put_text(value, grp_owner(&group->charge));
+    put_text(value, group_owner(&group->charge));
     buffer_put8(value, 1); /* split */
-    if (group->kind == GRP_QUEUE) {
+    if (group->kind == GROUP_QUEUE) {
         buffer_put8(value, group->has_workers ? QUEUE_HAS_WORKERS : QUEUE_EMPTY);
     }
     write_part(w, KEY_GROUP, NULL);
@@ -280,7 +280,7 @@ static void write_header(struct writing *w)
 
 /* Append those records of a member that have changed. */
 static void write_member(struct writing *w, const struct holdings *h,
-                         const struct grp_member *member)
+                         const struct group_member *member)
 {
     int32_t stored = w->group->stored_epoch;
     if (member->join_epoch > stored) {
@@ -310,17 +310,17 @@ static void write_member(struct writing *w, const struct holdings *h,
 }
 
 /* Have all parts written if the group is new, or was loaded from a single record. */
-static void split(struct grp_group *group)
+static void split(struct consumer_group *group)
 {
-    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
+    for (uint32_t i = 0; group->kind == GROUP_SERVER_DRIVEN && i < group->member_count; i++) {
         group->members[i]->join_epoch = group->epoch;
     }
     group->past_epoch = group->epoch;
     group->split = true;
 }
 
-int grp_write_group(struct sti_batch_builder *builder, struct grp_group *group, int64_t now_ms,
-                    struct sti_err *err)
+int group_write_group(struct sti_batch_builder *builder, struct consumer_group *group,
+                      int64_t now_ms, struct sti_err *err)
 {
     struct writing w = {.builder = builder, .group = group, .now_ms = now_ms, .err = err};
     struct holdings h;
@@ -334,7 +334,7 @@ int grp_write_group(struct sti_batch_builder *builder, struct grp_group *group, 
     }
     write_header(&w);
     write_removed(&w); /* first, because a static member may be back under the same key */
-    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
+    for (uint32_t i = 0; group->kind == GROUP_SERVER_DRIVEN && i < group->member_count; i++) {
         write_member(&w, &h, group->members[i]);
     }
     if (group->past_epoch > group->stored_epoch) {

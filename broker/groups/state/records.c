@@ -23,7 +23,7 @@ static uint32_t get_varint(struct cursor *in)
     return (uint32_t)value;
 }
 
-static bool is_partition(const struct grp_table *table, int32_t i)
+static bool is_partition(const struct group_table *table, int32_t i)
 {
     return i >= 0 && i < (table->partitions_max == 0 ? PARTITIONS_MAX : table->partitions_max);
 }
@@ -33,13 +33,13 @@ enum {
     TOPIC_PARTITIONS = 4    /* a topic or a group counts like this many */
 };
 
-static size_t size_of(const struct grp_topic *topic)
+static size_t size_of(const struct group_topic *topic)
 {
     return (size_t)topic->count + topic->sparse_count;
 }
 
 /* True if only offsets that are deleted now have created the group. */
-static bool is_left_over(const struct grp_group *group)
+static bool is_left_over(const struct consumer_group *group)
 {
     return group->topic_count == 0 && group->member_count == 0 && group->epoch == 0 &&
            !group->split && group->classic == NULL && group->subscriptions == NULL &&
@@ -48,46 +48,46 @@ static bool is_left_over(const struct grp_group *group)
 
 /* Free the topics and groups that later records have emptied. Otherwise a load would hold all that
  * were ever in the log. The result is the same as that of a compacted log. */
-static void trim(struct grp_table *table)
+static void trim(struct group_table *table)
 {
     table->added = table->kept = 0;
-    LIST_FOR_EACH_SAFE (group, &table->all, struct grp_group, node) {
-        grp_topics_trim(group);
+    LIST_FOR_EACH_SAFE (group, &table->all, struct consumer_group, node) {
+        group_topics_trim(group);
         table->kept += TOPIC_PARTITIONS;
         for (uint32_t t = 0; t < group->topic_count; t++) {
             table->kept += TOPIC_PARTITIONS + size_of(group->topics[t]);
         }
         if (is_left_over(group)) {
-            grp_drop(table, group);
+            group_drop(table, group);
         }
     }
 }
 
 /* Find or create a topic with at least `count` partitions. A topic with another id is replaced. */
-static struct grp_topic *topic_of(struct grp_table *table, struct grp_group *group,
-                                  const char *name, const uint8_t id[16], int32_t count,
-                                  struct pool_account *payer)
+static struct group_topic *topic_of(struct group_table *table, struct consumer_group *group,
+                                    const char *name, const uint8_t id[16], int32_t count,
+                                    struct pool_account *payer)
 {
     static const uint8_t any[16];
-    struct grp_topic *topic = grp_find_topic(group, name);
+    struct group_topic *topic = group_find_topic(group, name);
     if (topic != NULL && memcmp(id, any, sizeof any) != 0 &&
         memcmp(topic->id, id, sizeof topic->id) != 0) {
         if (memcmp(topic->id, any, sizeof any) == 0) {
             memcpy(topic->id, id, sizeof topic->id);
         } else {
-            grp_topic_drop(group, topic);
+            group_topic_drop(group, topic);
             topic = NULL;
         }
     }
     table->added +=
         (size_t)(topic == NULL ? TOPIC_PARTITIONS + count : MAX(count - topic->count, 0));
-    return grp_topic_put(group, name, id, count, payer);
+    return group_topic_put(group, name, id, count, payer);
 }
 
 /* The tagged fields of an offset. */
 struct offset_tags {
     uint8_t id[16];
-    char topic_owner[GRP_NAME_MAX + 1], metadata_owner[GRP_NAME_MAX + 1];
+    char topic_owner[GROUP_NAME_MAX + 1], metadata_owner[GROUP_NAME_MAX + 1];
     const uint8_t *queue_state; /* valid, and borrowed from the record; or NULL */
     uint32_t queue_state_len;
 };
@@ -105,7 +105,7 @@ static void get_offset_tags(struct cursor *in, int64_t offset, struct offset_tag
         if (at != NULL && tag == TAG_TOPIC_ID && size == sizeof tags->id) {
             memcpy(tags->id, at, sizeof tags->id);
         } else if (at != NULL && tag == TAG_QUEUE_STATE) {
-            in->failed = !grp_queue_is_valid(at, size, offset);
+            in->failed = !group_queue_is_valid(at, size, offset);
             tags->queue_state = at;
             tags->queue_state_len = size;
         }
@@ -114,21 +114,21 @@ static void get_offset_tags(struct cursor *in, int64_t offset, struct offset_tag
 
 /* Find or create the group, the topic and the partition of an offset, and charge the topic to its
  * owner. @return NULL if memory has run out */
-static struct grp_topic *offset_topic(struct grp_table *table, const char *name,
-                                      const char *topic_name, int32_t index,
-                                      const struct offset_tags *tags)
+static struct group_topic *offset_topic(struct group_table *table, const char *name,
+                                        const char *topic_name, int32_t index,
+                                        const struct offset_tags *tags)
 {
     struct pool_account *payer = account_of(table, tags->topic_owner);
-    struct grp_group *group = grp_get(table, name, payer);
-    struct grp_topic *topic =
+    struct consumer_group *group = group_get(table, name, payer);
+    struct group_topic *topic =
         group == NULL ? NULL : topic_of(table, group, topic_name, tags->id, 0, payer);
     if (topic != NULL) {
-        grp_charge_retained(&topic->charge, payer, topic->charge.bytes);
+        group_charge_retained(&topic->charge, payer, topic->charge.bytes);
     }
     pool_close(payer);
-    if (topic != NULL && grp_partition_of(topic, index) == NULL) {
+    if (topic != NULL && group_partition_of(topic, index) == NULL) {
         size_t before = size_of(topic);
-        if (grp_partition_add(topic, index) == NULL) {
+        if (group_partition_add(topic, index) == NULL) {
             return NULL;
         }
         table->added += size_of(topic) - before;
@@ -138,11 +138,11 @@ static struct grp_topic *offset_topic(struct grp_table *table, const char *name,
 
 /* @param at  the offset of the record in the log
  * @param txn  out, for a record that takes effect later; else NULL */
-static int read_offset(struct grp_table *table, const char *name, struct cursor *key,
-                       struct cursor *value, int64_t at, struct grp_txn_offset *txn,
+static int read_offset(struct group_table *table, const char *name, struct cursor *key,
+                       struct cursor *value, int64_t at, struct group_txn_offset *txn,
                        struct sti_err *err)
 {
-    char topic_name[GRP_NAME_MAX + 1];
+    char topic_name[GROUP_NAME_MAX + 1];
     struct offset_tags tags = {.id = {0}};
     get_name(key, topic_name);
     int32_t i = (int32_t)cursor_get32(key);
@@ -169,12 +169,12 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
         metadata = tags.queue_state;
         len = tags.queue_state_len;
     }
-    struct grp_topic *topic = gone ? NULL : offset_topic(table, name, topic_name, i, &tags);
-    struct grp_group *group = grp_find(table, name);
+    struct group_topic *topic = gone ? NULL : offset_topic(table, name, topic_name, i, &tags);
+    struct consumer_group *group = group_find(table, name);
     if (gone && group != NULL) {
-        topic = grp_find_topic(group, topic_name);
+        topic = group_find_topic(group, topic_name);
     }
-    struct grp_partition *p = topic == NULL ? NULL : grp_partition_of(topic, i);
+    struct group_partition *p = topic == NULL ? NULL : group_partition_of(topic, i);
     if (group == NULL || p == NULL) {
         return gone ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -188,15 +188,15 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
                                 .metadata = (const char *)metadata,
                                 .metadata_len = metadata == NULL ? 0 : (uint32_t)len};
     if (txn == NULL) {
-        grp_set_offset(p, &row, at);
-        grp_charge_metadata(p, payer);
+        group_set_offset(p, &row, at);
+        group_charge_metadata(p, payer);
     } else {
         if (metadata != NULL) { /* until no commit is pending */
-            size_t cost = grp_metadata_cost(row.metadata_len);
-            grp_charge_retained(&p->charge, payer, MAX(cost, p->charge.bytes));
+            size_t cost = group_metadata_cost(row.metadata_len);
+            group_charge_retained(&p->charge, payer, MAX(cost, p->charge.bytes));
         }
         memcpy(row.topic_id, topic->id, sizeof row.topic_id);
-        *txn = (struct grp_txn_offset){.group = group, .row = row};
+        *txn = (struct group_txn_offset){.group = group, .row = row};
         (void)snprintf(txn->owner, sizeof txn->owner, "%s",
                        other == NULL ? tags.topic_owner : tags.metadata_owner);
     }
@@ -208,36 +208,36 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
 
 /* Release what the last record of a member has assigned to it. A search by member would visit all
  * partitions of the group for each record. */
-static void release_loaded(struct grp_group *group, struct grp_member *member)
+static void release_loaded(struct consumer_group *group, struct group_member *member)
 {
-    char name[GRP_NAME_MAX + 1];
+    char name[GROUP_NAME_MAX + 1];
     struct cursor in = cursor_of_bytes(member->loaded, member->loaded_len);
     for (int64_t t = (int32_t)cursor_get32(&in); t > 0 && !in.failed; t--) {
         get_name(&in, name);
-        const struct grp_topic *topic = grp_find_topic(group, name);
+        const struct group_topic *topic = group_find_topic(group, name);
         for (int64_t left = (int32_t)cursor_get32(&in); left > 0 && !in.failed; left--) {
             uint32_t i = cursor_get32(&in);
             if (topic != NULL && i < (uint32_t)topic->count &&
                 topic->partitions[i].assignee == member) {
                 topic->partitions[i].target = NULL;
-                grp_release(group, &topic->partitions[i]);
+                group_release(group, &topic->partitions[i]);
             }
         }
     }
-    grp_free_loaded(member);
+    group_free_loaded(member);
 }
 
-static void remove_member(struct grp_group *group, struct grp_member *member)
+static void remove_member(struct consumer_group *group, struct group_member *member)
 {
     release_loaded(group, member);
-    grp_remove_released(group, member);
+    group_remove_released(group, member);
 }
 
 /* Read the assignment of a member: its partitions, and their epochs from the user data. */
-static int read_assignment(struct grp_table *table, struct grp_group *group,
-                           struct grp_member *member, struct cursor in, struct sti_err *err)
+static int read_assignment(struct group_table *table, struct consumer_group *group,
+                           struct group_member *member, struct cursor in, struct sti_err *err)
 {
-    char name[GRP_NAME_MAX + 1];
+    char name[GROUP_NAME_MAX + 1];
     (void)cursor_get16(&in);
     struct cursor topics = in;
     int64_t count = (int32_t)cursor_get32(&in);
@@ -262,7 +262,7 @@ static int read_assignment(struct grp_table *table, struct grp_group *group,
     for (int64_t t = 0; t < count && !data.failed; t++) {
         get_name(&topics, name);
         const uint8_t *id = cursor_get_bytes(&data, 16);
-        struct grp_topic *topic = NULL;
+        struct group_topic *topic = NULL;
         for (int64_t left = (int32_t)cursor_get32(&topics);
              left > 0 && !topics.failed && id != NULL; left--) {
             int32_t i = (int32_t)cursor_get32(&topics);
@@ -276,12 +276,12 @@ static int read_assignment(struct grp_table *table, struct grp_group *group,
             if (topic == NULL) {
                 return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
             }
-            struct grp_partition *p = &topic->partitions[i];
+            struct group_partition *p = &topic->partitions[i];
             if (p->assignee != NULL && member->embedded) {
                 return malformed(err, "two members read the same partition");
             }
             if (p->assignee != NULL) {
-                grp_release(group, p);
+                group_release(group, p);
             }
             p->assignee = member;
             p->target = taken == 0 ? member : NULL;
@@ -294,10 +294,10 @@ static int read_assignment(struct grp_table *table, struct grp_group *group,
 }
 
 /* Read the subscription of a member, or a past subscription if `member` is NULL. */
-static int read_subscription(const struct grp_table *table, struct grp_group *group,
-                             struct grp_member *member, struct cursor in, struct sti_err *err)
+static int read_subscription(const struct group_table *table, struct consumer_group *group,
+                             struct group_member *member, struct cursor in, struct sti_err *err)
 {
-    char name[GRP_ENTRY_SIZE];
+    char name[GROUP_ENTRY_SIZE];
     (void)cursor_get16(&in);
     int64_t count = (int32_t)cursor_get32(&in);
     if (in.failed || count < 0 || (uint64_t)count > in.left) {
@@ -312,9 +312,9 @@ static int read_subscription(const struct grp_table *table, struct grp_group *gr
     struct cursor data = get_block(&in);
     uint64_t since_index = cursor_get64(&data);
     struct pool_account *payer = get_owner(table, &data);
-    struct grp_subscription *subscription =
+    struct group_subscription *subscription =
         ok && !in.failed
-            ? grp_subscribe(group, member, (const char *const *)topics, (uint32_t)count, payer)
+            ? group_subscribe(group, member, (const char *const *)topics, (uint32_t)count, payer)
             : NULL;
     pool_close(payer);
     if (subscription != NULL && subscription->since_index == 0) {
@@ -329,11 +329,11 @@ static int read_subscription(const struct grp_table *table, struct grp_group *gr
                                   : STI_OK;
 }
 
-static int read_member(struct grp_table *table, struct grp_group *group, struct cursor *in,
+static int read_member(struct group_table *table, struct consumer_group *group, struct cursor *in,
                        struct sti_err *err)
 {
-    char id[GRP_NAME_MAX + 1], instance_id[GRP_NAME_MAX + 1], client_id[GRP_NAME_MAX + 1],
-        host[GRP_NAME_MAX + 1];
+    char id[GROUP_NAME_MAX + 1], instance_id[GROUP_NAME_MAX + 1], client_id[GROUP_NAME_MAX + 1],
+        host[GROUP_NAME_MAX + 1];
     get_name(in, id);
     get_name(in, instance_id);
     get_name(in, client_id);
@@ -341,10 +341,10 @@ static int read_member(struct grp_table *table, struct grp_group *group, struct 
     int64_t rebalance_ms = (int32_t)cursor_get32(in), session_ms = (int32_t)cursor_get32(in);
     struct cursor subscription = get_block(in), assignment = get_block(in);
     if (in->failed || id[0] == '\0' || rebalance_ms < 0 || session_ms < 0 ||
-        grp_find_member(group, id) != NULL) {
+        group_find_member(group, id) != NULL) {
         return malformed(err, "a member");
     }
-    struct grp_member *member = grp_add_member(group, id, instance_id, client_id, host);
+    struct group_member *member = group_add_member(group, id, instance_id, client_id, host);
     if (member == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -356,29 +356,29 @@ static int read_member(struct grp_table *table, struct grp_group *group, struct 
 }
 
 /* Forget the past subscriptions. */
-static void past_clear(struct grp_group *group)
+static void past_clear(struct consumer_group *group)
 {
-    for (struct grp_subscription *s = group->subscriptions; grp_is_past(s); s = s->next) {
+    for (struct group_subscription *s = group->subscriptions; group_is_past(s); s = s->next) {
         s->since_index = 0;
     }
-    grp_subscriptions_trim(group);
+    group_subscriptions_trim(group);
 }
 
-static int read_past(const struct grp_table *table, struct grp_group *group, struct cursor *in,
-                     struct sti_err *err)
+static int read_past(const struct group_table *table, struct consumer_group *group,
+                     struct cursor *in, struct sti_err *err)
 {
     int rc = STI_OK;
     for (int64_t left = (int32_t)cursor_get32(in); rc == STI_OK && left > 0; left--) {
         rc = read_subscription(table, group, NULL, get_block(in), err);
     }
-    grp_subscriptions_trim(group);
+    group_subscriptions_trim(group);
     return rc;
 }
 
 /* Finish a record of a group or of a part: what was read is stored in `epoch`. */
-static void set_loaded(struct grp_group *group, int32_t epoch)
+static void set_loaded(struct consumer_group *group, int32_t epoch)
 {
-    grp_set_stored(group, INT32_MAX);
+    group_set_stored(group, INT32_MAX);
     group->epoch = group->stored_epoch = epoch;
     group->past_epoch = 0;
 }
@@ -386,7 +386,7 @@ static void set_loaded(struct grp_group *group, int32_t epoch)
 /* True if the rest of a group's value, from its past subscriptions on, says that it is split. */
 static bool is_split(struct cursor in)
 {
-    char owner[GRP_NAME_MAX + 1];
+    char owner[GROUP_NAME_MAX + 1];
     bool has_past = cursor_get32(&in) != 0;
     get_name(&in, owner);
     const uint8_t *split = cursor_get_bytes(&in, 1);
@@ -394,23 +394,23 @@ static bool is_split(struct cursor in)
 }
 
 /* Remove all members, and make the group server-driven. */
-static void group_reset(struct grp_group *group)
+static void group_reset(struct consumer_group *group)
 {
     while (group->member_count > 0) {
         remove_member(group, group->members[group->member_count - 1]);
     }
-    grp_classic_end(group);
-    group->kind = GRP_SERVER_DRIVEN;
+    group_classic_end(group);
+    group->kind = GROUP_SERVER_DRIVEN;
     group->moving = 0;
 }
 
-static int read_classic(const struct grp_table *table, struct grp_group *group,
+static int read_classic(const struct group_table *table, struct consumer_group *group,
                         const char *protocol_type, struct cursor *value, struct sti_err *err)
 {
     int32_t epoch = group->epoch;
     group_reset(group);
     group->split = true; /* past subscriptions keep their own record */
-    int rc = grp_classic_decode(table, group, protocol_type, value, &epoch, err);
+    int rc = group_classic_decode(table, group, protocol_type, value, &epoch, err);
     if (rc != STI_OK) {
         group_reset(group);
     }
@@ -419,7 +419,7 @@ static int read_classic(const struct grp_table *table, struct grp_group *group,
 }
 
 /* Read the end of the record of a split group, which tells if it is a queue group. */
-static int read_queue_mark(struct grp_group *group, struct cursor *value, struct sti_err *err)
+static int read_queue_mark(struct consumer_group *group, struct cursor *value, struct sti_err *err)
 {
     (void)cursor_get8(value); /* split */
     if (value->left == 0) {
@@ -430,17 +430,17 @@ static int read_queue_mark(struct grp_group *group, struct cursor *value, struct
         return malformed(err, "the kind of a group");
     }
     group_reset(group);
-    group->kind = GRP_QUEUE;
+    group->kind = GROUP_QUEUE;
     group->has_workers = mark == QUEUE_HAS_WORKERS;
     return STI_OK;
 }
 
 /* Read the record of a server-driven group, or of a queue group. */
-static int read_server_driven(struct grp_table *table, struct grp_group *group,
+static int read_server_driven(struct group_table *table, struct consumer_group *group,
                               struct cursor *value, struct sti_err *err)
 {
-    char ignored[GRP_NAME_MAX + 1];
-    if (group->kind != GRP_SERVER_DRIVEN) {
+    char ignored[GROUP_NAME_MAX + 1];
+    if (group->kind != GROUP_SERVER_DRIVEN) {
         group_reset(group);
     }
     int32_t epoch = (int32_t)cursor_get32(value);
@@ -466,7 +466,7 @@ static int read_server_driven(struct grp_table *table, struct grp_group *group,
     }
     if (rc == STI_OK) {
         struct pool_account *payer = get_owner(table, value);
-        grp_charge_retained(&group->charge, payer, group->charge.bytes);
+        group_charge_retained(&group->charge, payer, group->charge.bytes);
         pool_close(payer);
         rc = group->split ? read_queue_mark(group, value, err) : STI_OK;
     }
@@ -479,26 +479,26 @@ static int read_server_driven(struct grp_table *table, struct grp_group *group,
 }
 
 /* Read the end of a member's record, which only Kafka members have. */
-static void read_kafka_member(struct grp_member *member, struct cursor *value)
+static void read_kafka_member(struct group_member *member, struct cursor *value)
 {
-    char rack[GRP_NAME_MAX + 1];
+    char rack[GROUP_NAME_MAX + 1];
     member->kafka = value->left > 0;
     const uint8_t *flags = cursor_get_bytes(value, 2);
     member->paused = flags != NULL && flags[0] != 0;
-    member->assignor = flags != NULL && flags[1] < GRP_ASSIGNORS ? (enum grp_assignor)flags[1]
-                                                                 : GRP_ASSIGNOR_DEFAULT;
+    member->assignor = flags != NULL && flags[1] < GROUP_ASSIGNORS ? (enum group_assignor)flags[1]
+                                                                   : GROUP_ASSIGNOR_DEFAULT;
     get_name(value, rack);
-    grp_set_rack(member, rack);
+    group_set_rack(member, rack);
 }
 
-static int read_group(struct grp_table *table, const char *name, struct cursor *value,
+static int read_group(struct group_table *table, const char *name, struct cursor *value,
                       struct sti_err *err)
 {
-    char protocol[GRP_NAME_MAX + 1];
-    struct grp_group *group = grp_find(table, name);
+    char protocol[GROUP_NAME_MAX + 1];
+    struct consumer_group *group = group_find(table, name);
     if (value->at == NULL) {
         if (group != NULL) {
-            grp_drop(table, group);
+            group_drop(table, group);
         }
         return STI_OK;
     }
@@ -511,33 +511,33 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
         return malformed(err, "a group");
     }
     struct pool_account *nobody = account_of(table, "");
-    group = grp_get(table, name, nobody);
+    group = group_get(table, name, nobody);
     pool_close(nobody);
     if (group == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    return strcmp(protocol, GRP_SERVER_TYPE) == 0
+    return strcmp(protocol, GROUP_SERVER_TYPE) == 0
                ? read_server_driven(table, group, value, err)
                : read_classic(table, group, protocol, value, err);
 }
 
 /* Read the own record of a member. @param member  the member with that key, or NULL */
-static int read_split_member(const struct grp_table *table, struct grp_group *group,
-                             struct grp_member *member, const char *instance_id,
+static int read_split_member(const struct group_table *table, struct consumer_group *group,
+                             struct group_member *member, const char *instance_id,
                              struct cursor *value, struct sti_err *err)
 {
-    char id[GRP_NAME_MAX + 1], client_id[GRP_NAME_MAX + 1], host[GRP_NAME_MAX + 1];
+    char id[GROUP_NAME_MAX + 1], client_id[GROUP_NAME_MAX + 1], host[GROUP_NAME_MAX + 1];
     get_name(value, id);
     get_name(value, client_id);
     get_name(value, host);
     struct cursor subscription = get_block(value);
-    const struct grp_member *same = grp_find_member(group, id);
+    const struct group_member *same = group_find_member(group, id);
     if (value->failed || id[0] == '\0' || (same != NULL && same != member)) {
         return malformed(err, "a member");
     }
     if (member == NULL) {
-        member = grp_add_member(group, id, instance_id, client_id, host);
-    } else if (!grp_rename_member(group, member, id, client_id, host)) {
+        member = group_add_member(group, id, instance_id, client_id, host);
+    } else if (!group_rename_member(group, member, id, client_id, host)) {
         member = NULL;
     }
     if (member == NULL) {
@@ -552,8 +552,8 @@ static int read_split_member(const struct grp_table *table, struct grp_group *gr
     return rc;
 }
 
-static int read_assigned(struct grp_table *table, struct grp_group *group,
-                         struct grp_member *member, struct cursor *value, struct sti_err *err)
+static int read_assigned(struct group_table *table, struct consumer_group *group,
+                         struct group_member *member, struct cursor *value, struct sti_err *err)
 {
     int64_t rebalance_ms = (int32_t)cursor_get32(value), session_ms = (int32_t)cursor_get32(value);
     struct cursor assignment = get_block(value);
@@ -574,10 +574,10 @@ static int read_assigned(struct grp_table *table, struct grp_group *group,
 }
 
 /* Read a record of a member, of its assignment, or of the past subscriptions. */
-static int read_part(struct grp_table *table, const char *name, int64_t kind, struct cursor *key,
+static int read_part(struct group_table *table, const char *name, int64_t kind, struct cursor *key,
                      struct cursor *value, struct sti_err *err)
 {
-    char instance_id[GRP_NAME_MAX + 1] = "", id[GRP_NAME_MAX + 1] = "";
+    char instance_id[GROUP_NAME_MAX + 1] = "", id[GROUP_NAME_MAX + 1] = "";
     bool gone = value->at == NULL;
     if (kind != KEY_PAST) {
         get_name(key, instance_id);
@@ -591,18 +591,18 @@ static int read_part(struct grp_table *table, const char *name, int64_t kind, st
     }
     /* After a compaction, the record of the group and its owner may come later. */
     bool creates = !gone && kind != KEY_ASSIGNED;
-    struct grp_group *group = creates ? grp_get(table, name, NULL) : grp_find(table, name);
+    struct consumer_group *group = creates ? group_get(table, name, NULL) : group_find(table, name);
     if (group == NULL) {
         return creates ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
     }
-    if (group->kind != GRP_SERVER_DRIVEN && kind != KEY_PAST) {
+    if (group->kind != GROUP_SERVER_DRIVEN && kind != KEY_PAST) {
         if (!creates) {
             return STI_OK; /* it is about a member from the time before the group got its kind */
         }
         group_reset(group);
     }
-    struct grp_member *member =
-        id[0] == '\0' ? grp_find_instance(group, instance_id) : grp_find_member(group, id);
+    struct group_member *member =
+        id[0] == '\0' ? group_find_instance(group, instance_id) : group_find_member(group, id);
     int32_t epoch = group->epoch;
     int rc = STI_OK;
     if (kind == KEY_PAST) {
@@ -620,10 +620,10 @@ static int read_part(struct grp_table *table, const char *name, int64_t kind, st
 }
 
 /* @param txn  as with read_offset */
-static int read_any(struct grp_table *table, const struct sti_record *record,
-                    struct grp_txn_offset *txn, struct sti_err *err)
+static int read_any(struct group_table *table, const struct sti_record *record,
+                    struct group_txn_offset *txn, struct sti_err *err)
 {
-    char name[GRP_NAME_MAX + 1];
+    char name[GROUP_NAME_MAX + 1];
     struct cursor key = cursor_of_bytes(record->key, record->key_len);
     struct cursor value = cursor_of_bytes(record->value, record->value_len);
     if (record->key == NULL) {
@@ -650,40 +650,41 @@ static int read_any(struct grp_table *table, const struct sti_record *record,
                                 : read_offset(table, name, &key, &value, record->offset, txn, err);
 }
 
-int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err)
+int group_read_record(struct group_table *table, const struct sti_record *record,
+                      struct sti_err *err)
 {
     return read_any(table, record, NULL, err);
 }
 
-int grp_read_txn_offset(struct grp_table *table, const struct sti_record *record,
-                        struct grp_txn_offset *out, struct sti_err *err)
+int group_read_txn_offset(struct group_table *table, const struct sti_record *record,
+                          struct group_txn_offset *out, struct sti_err *err)
 {
     out->group = NULL;
     return read_any(table, record, out, err);
 }
 
 /* Drop the metadata of consumers from a topic of a queue group. Only a damaged log leaves any. */
-static void keep_queue_states(struct grp_topic *topic)
+static void keep_queue_states(struct group_topic *topic)
 {
     for (int32_t i = 0; i < topic->count; i++) {
-        struct grp_partition *p = &topic->partitions[i];
-        if (p->metadata != NULL && !grp_queue_is_valid(p->metadata, p->metadata_len, p->offset)) {
+        struct group_partition *p = &topic->partitions[i];
+        if (p->metadata != NULL && !group_queue_is_valid(p->metadata, p->metadata_len, p->offset)) {
             const struct sti_group_row row = {.offset = p->offset, .last_epoch = p->last_epoch};
-            grp_set_offset(p, &row, p->stored_at);
-            grp_charge_metadata(p, NULL);
+            group_set_offset(p, &row, p->stored_at);
+            group_charge_metadata(p, NULL);
         }
     }
 }
 
-int grp_read_end(struct grp_table *table, struct sti_err *err)
+int group_read_end(struct group_table *table, struct sti_err *err)
 {
     trim(table);
-    GRP_FOR_EACH (group, table) {
+    GROUP_FOR_EACH (group, table) {
         for (uint32_t t = 0; t < group->topic_count; t++) {
-            if (!grp_topic_fill(group->topics[t])) {
+            if (!group_topic_fill(group->topics[t])) {
                 return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
             }
-            if (group->kind == GRP_QUEUE) {
+            if (group->kind == GROUP_QUEUE) {
                 keep_queue_states(group->topics[t]);
             }
         }

@@ -31,7 +31,7 @@
  * is ignored if its member is unknown. A member's record is always followed by its assignment.
  *
  * Subscription and assignment are those of Kafka's consumer protocol, version 0, each after a
- * length of 32 bits. User data of the subscription: int64 since_index of grp_subscription, str
+ * length of 32 bits. User data of the subscription: int64 since_index of group_subscription, str
  * owner. User data of the assignment:
  *
  *     int16 1, int32 epoch of the member,
@@ -61,43 +61,44 @@
 #include "streamit/record_batch.h"
 
 /* Read a string with a 16-bit length. */
-static inline void get_name(struct cursor *in, char name[GRP_NAME_MAX + 1])
+static inline void get_name(struct cursor *in, char name[GROUP_NAME_MAX + 1])
 {
-    get_text(in, (int16_t)cursor_get16(in), name, GRP_NAME_MAX + 1);
+    get_text(in, (int16_t)cursor_get16(in), name, GROUP_NAME_MAX + 1);
 }
 
 /* Append the record of a committed offset, or a tombstone if the offset of the row is -1.
  * @param group  the group of that name, for the owners; may be NULL
  * @param txn  the charge of a commit in a transaction, else NULL
  * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_batch_builder_append */
-int grp_write_offset(struct sti_batch_builder *builder, const char *name,
-                     const struct grp_group *group, const struct sti_group_row *row,
-                     const struct grp_charge *txn, int64_t now_ms, struct sti_err *err);
+int group_write_offset(struct sti_batch_builder *builder, const char *name,
+                       const struct consumer_group *group, const struct sti_group_row *row,
+                       const struct group_charge *txn, int64_t now_ms, struct sti_err *err);
 /* Append the record of a group that has changed, and those of its parts that are not stored yet.
- * @return as grp_write_offset */
-int grp_write_group(struct sti_batch_builder *builder, struct grp_group *group, int64_t now_ms,
-                    struct sti_err *err);
-/* Append the tombstones of a group without members. @return as grp_write_offset */
-int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_group *group,
-                        int64_t now_ms, struct sti_err *err);
+ * @return as group_write_offset */
+int group_write_group(struct sti_batch_builder *builder, struct consumer_group *group,
+                      int64_t now_ms, struct sti_err *err);
+/* Append the tombstones of a group without members. @return as group_write_offset */
+int group_write_tombstone(struct sti_batch_builder *builder, const struct consumer_group *group,
+                          int64_t now_ms, struct sti_err *err);
 /* Apply a record to the table. Groups, topics and partitions are created as needed.
  * Those that earlier records have emptied may be freed.
  * @return STI_OK; STI_E_UNSUPPORTED (unknown kind or version; nothing changes); STI_E_CORRUPT_BATCH
  * (an offset keeps its value, a group loses its members); STI_E_NO_MEMORY */
-int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err);
+int group_read_record(struct group_table *table, const struct sti_record *record,
+                      struct sti_err *err);
 /* End a load. Until then, a topic can have partitions beyond its `count`.
  * @return STI_OK, STI_E_NO_MEMORY */
-int grp_read_end(struct grp_table *table, struct sti_err *err);
+int group_read_end(struct group_table *table, struct sti_err *err);
 
 /* The record of an offset in a transaction. The pointers are borrowed from the table or the record. */
-struct grp_txn_offset {
-    struct grp_group *group;      /* NULL: it deletes an offset that does not exist */
-    char owner[GRP_NAME_MAX + 1]; /* of the commit; "" for a tombstone, which names none */
+struct group_txn_offset {
+    struct consumer_group *group;   /* NULL: it deletes an offset that does not exist */
+    char owner[GROUP_NAME_MAX + 1]; /* of the commit; "" for a tombstone, which names none */
     struct sti_group_row row;
 };
 /* Decode such a record, and create its partition. The offset of the partition stays.
- * @return as grp_read_record */
-int grp_read_txn_offset(struct grp_table *table, const struct sti_record *record,
-                        struct grp_txn_offset *out, struct sti_err *err);
+ * @return as group_read_record */
+int group_read_txn_offset(struct group_table *table, const struct sti_record *record,
+                          struct group_txn_offset *out, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_GROUPS_STATE_RECORDS_H */

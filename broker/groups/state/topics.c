@@ -11,11 +11,11 @@
 
 enum { SPARSE_MAX = 64 }; /* at this many sparse partitions, a topic gets its full array */
 
-_Static_assert(sizeof(struct grp_partition) <= GRP_PARTITION_BYTES, "a partition is paid for");
+_Static_assert(sizeof(struct group_partition) <= GROUP_PARTITION_BYTES, "a partition is paid for");
 
-static const struct grp_partition empty_partition = {.offset = -1, .last_epoch = -1};
+static const struct group_partition empty_partition = {.offset = -1, .last_epoch = -1};
 
-void *grp_pointers_fit(void *array, uint32_t count)
+void *group_pointers_fit(void *array, uint32_t count)
 {
     if (count == 0) {
         free(array);
@@ -25,25 +25,25 @@ void *grp_pointers_fit(void *array, uint32_t count)
     return smaller == NULL ? array : smaller;
 }
 
-void grp_topic_free(struct grp_topic *topic)
+void group_topic_free(struct group_topic *topic)
 {
     for (int32_t i = 0; i < topic->count; i++) {
         free(topic->partitions[i].metadata);
-        grp_charge_end(&topic->partitions[i].charge);
+        group_charge_end(&topic->partitions[i].charge);
     }
     for (uint32_t i = 0; i < topic->sparse_count; i++) {
         free(topic->sparse[i].partition.metadata);
-        grp_charge_end(&topic->sparse[i].partition.charge);
+        group_charge_end(&topic->sparse[i].partition.charge);
     }
-    grp_charge_end(&topic->charge);
+    group_charge_end(&topic->charge);
     free(topic->sparse);
     free(topic->partitions);
     free(topic->name);
     free(topic);
 }
 
-uint32_t grp_topic_index(struct grp_topic *const *topics, uint32_t count, const char *name,
-                         bool *found)
+uint32_t group_topic_index(struct group_topic *const *topics, uint32_t count, const char *name,
+                           bool *found)
 {
     uint32_t low = 0, high = count;
     while (low < high) {
@@ -63,14 +63,14 @@ uint32_t grp_topic_index(struct grp_topic *const *topics, uint32_t count, const 
     return low;
 }
 
-struct grp_topic *grp_find_topic(const struct grp_group *group, const char *name)
+struct group_topic *group_find_topic(const struct consumer_group *group, const char *name)
 {
     bool found;
-    uint32_t at = grp_topic_index(group->topics, group->topic_count, name, &found);
+    uint32_t at = group_topic_index(group->topics, group->topic_count, name, &found);
     return found ? group->topics[at] : NULL;
 }
 
-struct grp_partition *grp_partition_of(const struct grp_topic *topic, int32_t index)
+struct group_partition *group_partition_of(const struct group_topic *topic, int32_t index)
 {
     if (index < topic->count) {
         return &topic->partitions[index];
@@ -83,20 +83,20 @@ struct grp_partition *grp_partition_of(const struct grp_topic *topic, int32_t in
     return NULL;
 }
 
-struct grp_partition *grp_find_partition(const struct grp_group *group, const char *topic,
-                                         const uint8_t topic_id[16], int32_t index)
+struct group_partition *group_find_partition(const struct consumer_group *group, const char *topic,
+                                             const uint8_t topic_id[16], int32_t index)
 {
-    const struct grp_topic *found = group == NULL ? NULL : grp_find_topic(group, topic);
+    const struct group_topic *found = group == NULL ? NULL : group_find_topic(group, topic);
     bool same = found != NULL && memcmp(found->id, topic_id, sizeof found->id) == 0;
-    return same ? grp_partition_of(found, index) : NULL;
+    return same ? group_partition_of(found, index) : NULL;
 }
 
 /* Move the sparse partitions into the array, as far as it reaches. */
-static void sparse_move(struct grp_topic *topic)
+static void sparse_move(struct group_topic *topic)
 {
     uint32_t kept = 0;
     for (uint32_t i = 0; i < topic->sparse_count; i++) {
-        const struct grp_sparse *sparse = &topic->sparse[i];
+        const struct group_sparse *sparse = &topic->sparse[i];
         if (sparse->index < topic->count) {
             topic->partitions[sparse->index] = sparse->partition;
         } else {
@@ -110,15 +110,16 @@ static void sparse_move(struct grp_topic *topic)
     }
 }
 
-static void topic_charge(struct grp_topic *topic, struct pool_account *payer)
+static void topic_charge(struct group_topic *topic, struct pool_account *payer)
 {
-    grp_charge_retained(&topic->charge, payer,
-                        grp_topic_cost(topic->name, topic->count + (int32_t)topic->sparse_count));
+    group_charge_retained(
+        &topic->charge, payer,
+        group_topic_cost(topic->name, topic->count + (int32_t)topic->sparse_count));
 }
 
-static bool topic_grow(struct grp_topic *topic, int32_t count, struct pool_account *payer)
+static bool topic_grow(struct group_topic *topic, int32_t count, struct pool_account *payer)
 {
-    struct grp_partition *partitions =
+    struct group_partition *partitions =
         count <= topic->count ? topic->partitions
                               : realloc(topic->partitions, (size_t)count * sizeof *partitions);
     if (partitions == NULL) {
@@ -138,7 +139,7 @@ static bool topic_grow(struct grp_topic *topic, int32_t count, struct pool_accou
     return true;
 }
 
-bool grp_topic_fill(struct grp_topic *topic)
+bool group_topic_fill(struct group_topic *topic)
 {
     int32_t count = topic->count;
     for (uint32_t i = 0; i < topic->sparse_count; i++) {
@@ -147,48 +148,50 @@ bool grp_topic_fill(struct grp_topic *topic)
     return topic_grow(topic, count, topic->charge.account);
 }
 
-struct grp_partition *grp_partition_add(struct grp_topic *topic, int32_t index)
+struct group_partition *group_partition_add(struct group_topic *topic, int32_t index)
 {
     if (index == topic->count) {
         return topic_grow(topic, index + 1, topic->charge.account) ? &topic->partitions[index]
                                                                    : NULL;
     }
-    struct grp_sparse *sparse = realloc(topic->sparse, (topic->sparse_count + 1u) * sizeof *sparse);
+    struct group_sparse *sparse =
+        realloc(topic->sparse, (topic->sparse_count + 1u) * sizeof *sparse);
     if (sparse == NULL) {
         return NULL;
     }
     topic->sparse = sparse;
     sparse[topic->sparse_count++] =
-        (struct grp_sparse){.index = index, .partition = empty_partition};
+        (struct group_sparse){.index = index, .partition = empty_partition};
     topic_charge(topic, topic->charge.account);
-    return topic->sparse_count < SPARSE_MAX || grp_topic_fill(topic)
-               ? grp_partition_of(topic, index)
+    return topic->sparse_count < SPARSE_MAX || group_topic_fill(topic)
+               ? group_partition_of(topic, index)
                : NULL;
 }
 
-int grp_topic_check(const struct grp_group *group, const char *name, int32_t count,
-                    struct pool_account *payer, struct sti_err *err)
+int group_topic_check(const struct consumer_group *group, const char *name, int32_t count,
+                      struct pool_account *payer, struct sti_err *err)
 {
-    const struct grp_topic *topic = grp_find_topic(group, name);
+    const struct group_topic *topic = group_find_topic(group, name);
     if (topic != NULL && topic->count >= count) {
         return STI_OK;
     }
 
-    return grp_check_retained(topic == NULL ? NULL : &topic->charge, payer,
-                              grp_topic_cost(name, count), group->member_count > 0, err);
+    return group_check_retained(topic == NULL ? NULL : &topic->charge, payer,
+                                group_topic_cost(name, count), group->member_count > 0, err);
 }
 
-struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const uint8_t id[16],
-                                int32_t count, struct pool_account *payer)
+struct group_topic *group_topic_put(struct consumer_group *group, const char *name,
+                                    const uint8_t id[16], int32_t count, struct pool_account *payer)
 {
     bool found;
-    uint32_t at = grp_topic_index(group->topics, group->topic_count, name, &found);
-    struct grp_topic *topic = found ? group->topics[at] : NULL;
+    uint32_t at = group_topic_index(group->topics, group->topic_count, name, &found);
+    struct group_topic *topic = found ? group->topics[at] : NULL;
     if (topic != NULL) {
         group->stale = group->stale || (topic->subscribed && topic->count < count);
         return topic_grow(topic, count, payer) ? topic : NULL;
     }
-    struct grp_topic **topics = realloc(group->topics, (group->topic_count + 1u) * sizeof(*topics));
+    struct group_topic **topics =
+        realloc(group->topics, (group->topic_count + 1u) * sizeof(*topics));
     if (topics == NULL) {
         return NULL;
     }
@@ -206,16 +209,16 @@ struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const
     return topic;
 }
 
-static bool is_used(const struct grp_partition *p)
+static bool is_used(const struct group_partition *p)
 {
     return p->offset >= 0 || p->commits_pending > 0 || p->assignee != NULL;
 }
 
-void grp_topics_trim(struct grp_group *group)
+void group_topics_trim(struct consumer_group *group)
 {
     uint32_t kept = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        struct grp_topic *topic = group->topics[t];
+        struct group_topic *topic = group->topics[t];
         bool used = topic->subscribed || topic->start_query != NULL;
         for (uint32_t i = 0; !used && i < topic->sparse_count; i++) {
             used = is_used(&topic->sparse[i].partition);
@@ -226,33 +229,34 @@ void grp_topics_trim(struct grp_group *group)
         if (used) {
             group->topics[kept++] = topic;
         } else {
-            grp_topic_free(topic);
+            group_topic_free(topic);
         }
     }
     if (kept < group->topic_count) {
-        group->topics = grp_pointers_fit(group->topics, kept);
+        group->topics = group_pointers_fit(group->topics, kept);
         group->topic_count = kept;
     }
 }
 
-bool grp_is_matched(const struct grp_subscription *subscription, const struct grp_topic *topic)
+bool group_is_matched(const struct group_subscription *subscription,
+                      const struct group_topic *topic)
 {
     bool found;
-    (void)grp_topic_index(subscription->matches, subscription->match_count, topic->name, &found);
+    (void)group_topic_index(subscription->matches, subscription->match_count, topic->name, &found);
     return found;
 }
 
-bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topic)
+bool group_match_add(struct group_subscription *subscription, struct group_topic *topic)
 {
     bool found;
     uint32_t count = subscription->match_count;
-    uint32_t at = grp_topic_index(subscription->matches, count, topic->name, &found);
+    uint32_t at = group_topic_index(subscription->matches, count, topic->name, &found);
     if (found) {
         return true;
     }
     if (count == subscription->match_capacity) {
         uint32_t capacity = count * 2 + 1;
-        struct grp_topic **matches = realloc(subscription->matches, capacity * sizeof(*matches));
+        struct group_topic **matches = realloc(subscription->matches, capacity * sizeof(*matches));
         if (matches == NULL) {
             return false;
         }
@@ -266,32 +270,32 @@ bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topi
     return true;
 }
 
-bool grp_subscribed_before(const struct grp_group *group, const struct grp_topic *topic,
-                           uint64_t added, uint64_t *steps)
+bool group_subscribed_before(const struct consumer_group *group, const struct group_topic *topic,
+                             uint64_t added, uint64_t *steps)
 {
     enum { SUBSCRIPTION_STEPS = 64, NAME_STEPS = 16, PATTERN_STEPS = 8 };
     bool found = false;
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL && !found;
+    for (const struct group_subscription *s = group->subscriptions; s != NULL && !found;
          s = s->next) {
         bool older = s->since_index != 0 && s->since_index < added;
         *steps += SUBSCRIPTION_STEPS;
-        if (older && grp_is_past(s)) {
+        if (older && group_is_past(s)) {
             *steps += (uint64_t)s->topic_count * NAME_STEPS + s->len +
-                      MIN(s->len, (size_t)GRP_PATTERNS_LEN_MAX) * PATTERN_STEPS;
-            found = grp_matches((const char *const *)s->topics, s->topic_count, topic->name);
+                      MIN(s->len, (size_t)GROUP_PATTERNS_LEN_MAX) * PATTERN_STEPS;
+            found = group_matches((const char *const *)s->topics, s->topic_count, topic->name);
         } else {
-            found = older && grp_is_matched(s, topic);
+            found = older && group_is_matched(s, topic);
         }
     }
     return found;
 }
 
-uint64_t grp_name_bit(const char *name)
+uint64_t group_name_bit(const char *name)
 {
     return UINT64_C(1) << hash32_text(HASH32_INIT, name) % 64;
 }
 
-bool grp_is_read(const struct grp_topic *topic)
+bool group_is_read(const struct group_topic *topic)
 {
     bool is_read = topic->subscribed;
     for (int32_t i = 0; !is_read && i < topic->count; i++) {
@@ -300,25 +304,25 @@ bool grp_is_read(const struct grp_topic *topic)
     return is_read;
 }
 
-bool grp_needs_start(const struct grp_partition *p)
+bool group_needs_start(const struct group_partition *p)
 {
     return p->offset < 0 && p->txn_pending == 0 && (p->target == NULL || !p->target->kafka);
 }
 
-bool grp_is_empty(const struct grp_group *group)
+bool group_is_empty(const struct consumer_group *group)
 {
     bool empty = group->epoch == 0 && group->caller_count == 0 &&
                  (group->classic == NULL || group->classic->pending == NULL);
     for (uint32_t t = 0; empty && t < group->topic_count; t++) {
         for (int32_t i = 0; empty && i < group->topics[t]->count; i++) {
-            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            const struct group_partition *p = &group->topics[t]->partitions[i];
             empty = p->offset < 0 && p->commits_pending == 0;
         }
     }
     return empty;
 }
 
-bool grp_has_offsets(const struct grp_topic *topic)
+bool group_has_offsets(const struct group_topic *topic)
 {
     bool any = false;
     for (int32_t i = 0; !any && i < topic->count; i++) {
@@ -327,7 +331,7 @@ bool grp_has_offsets(const struct grp_topic *topic)
     return any;
 }
 
-bool grp_has_pending_commits(const struct grp_topic *topic)
+bool group_has_pending_commits(const struct group_topic *topic)
 {
     bool any = false;
     for (int32_t i = 0; !any && i < topic->count; i++) {
@@ -336,12 +340,12 @@ bool grp_has_pending_commits(const struct grp_topic *topic)
     return any;
 }
 
-void grp_mark_subscribed(struct grp_group *group)
+void group_mark_subscribed(struct consumer_group *group)
 {
     for (uint32_t t = 0; t < group->topic_count; t++) {
         group->topics[t]->subscribed = false;
     }
-    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+    for (const struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         for (uint32_t i = 0; i < s->match_count; i++) {
             s->matches[i]->subscribed = true;
         }

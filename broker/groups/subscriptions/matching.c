@@ -8,155 +8,158 @@
 
 enum { VISIT_STEPS = 8 /* to visit a topic */ };
 
-uint64_t grp_rules_version(struct broker *broker)
+uint64_t group_rules_version(struct broker *broker)
 {
-    if (brk_managed_auth(broker) != NULL) {
+    if (broker_managed_auth(broker) != NULL) {
         return atomic_load(&broker->users->loaded);
     }
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     uint64_t index = image->index;
-    cat_unref(image);
+    catalog_unref(image);
     return index;
 }
 
-static int add_match(struct grp_group *group, const struct grp_member *member,
-                     const struct cat_topic *cat, struct sti_err *err)
+static int add_match(struct consumer_group *group, const struct group_member *member,
+                     const struct catalog_topic *catalog, struct sti_err *err)
 {
     struct pool_account *payer = member->charge.account;
-    int rc = grp_topic_check(group, cat->name, cat->partition_count, payer, err);
+    int rc = group_topic_check(group, catalog->name, catalog->partition_count, payer, err);
     if (rc != STI_OK) {
         return rc;
     }
-    struct grp_topic *topic = grp_topic_put(group, cat->name, cat->id, cat->partition_count, payer);
-    group->stale = group->stale || (topic != NULL && !grp_is_matched(member->subscription, topic));
-    return topic != NULL && grp_match_add(member->subscription, topic) ? STI_OK : STI_E_NO_MEMORY;
+    struct group_topic *topic =
+        group_topic_put(group, catalog->name, catalog->id, catalog->partition_count, payer);
+    group->stale =
+        group->stale || (topic != NULL && !group_is_matched(member->subscription, topic));
+    return topic != NULL && group_match_add(member->subscription, topic) ? STI_OK : STI_E_NO_MEMORY;
 }
 
 /* Check that a topic matches the regular expression of a member, and that it may describe the topic.
  * A name that takes too long is an error, unless another client owns the topic: that client could
  * otherwise remove the member.
  * @param regex  is compiled when it is first needed */
-static int match_regex(struct broker *broker, const struct grp_group *group,
-                       const struct grp_member *member, const struct cat_topic *cat,
-                       struct brk_regex **regex, bool *matches, struct sti_err *err)
+static int match_regex(struct broker *broker, const struct consumer_group *group,
+                       const struct group_member *member, const struct catalog_topic *catalog,
+                       struct broker_regex **regex, bool *matches, struct sti_err *err)
 {
-    const struct sti_request request = grp_member_request(member);
-    if (!brk_is_authorized(broker, &request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, cat->name)) {
+    const struct sti_request request = group_member_request(member);
+    if (!broker_is_authorized(broker, &request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                              catalog->name)) {
         return STI_OK;
     }
-    int rc =
-        *regex != NULL ? STI_OK : brk_regex_new(grp_regex_of(member->subscription), regex, err);
+    int rc = *regex != NULL ? STI_OK
+                            : broker_regex_new(group_regex_of(member->subscription), regex, err);
     if (rc != STI_OK) {
         return rc;
     }
-    rc = brk_regex_match(*regex, cat->name, matches, err);
-    if (rc == STI_OK || cat->owner[0] == '\0' ||
-        strcmp(cat->owner, grp_owner(&member->charge)) == 0) {
+    rc = broker_regex_match(*regex, catalog->name, matches, err);
+    if (rc == STI_OK || catalog->owner[0] == '\0' ||
+        strcmp(catalog->owner, group_owner(&member->charge)) == 0) {
         return rc;
     }
     sti_log(broker->host, STI_LOG_WARN, "group_topic_not_matched",
             "a regular expression takes too long for the name of another client's topic, so the "
             "group does not read that topic: simplify the expression, or subscribe by name",
-            STI_F_STR("group", group->name), STI_F_STR("topic", cat->name),
-            STI_F_STR("principal", cat->owner));
+            STI_F_STR("group", group->name), STI_F_STR("topic", catalog->name),
+            STI_F_STR("principal", catalog->owner));
     return STI_OK;
 }
 
 /* Compare the next slice of the new topics with the patterns and the regular expression of a member.
- * @param work  out: the steps @return as grp_match_topics; STI_E_THROTTLED: topics are left */
-static int search_slice(struct grp_shard *shard, struct grp_group *group,
-                        const struct grp_member *member, struct grp_patterns *patterns,
-                        const struct cat_image *image, uint64_t *work, struct sti_err *err)
+ * @param work  out: the steps @return as group_match_topics; STI_E_THROTTLED: topics are left */
+static int search_slice(struct group_shard *shard, struct consumer_group *group,
+                        const struct group_member *member, struct group_patterns *patterns,
+                        const struct catalog_image *image, uint64_t *work, struct sti_err *err)
 {
-    struct grp_subscription *s = member->subscription;
-    struct cat_cursor at = {s->search.page, s->search.slot};
-    bool has_regex = grp_regex_of(s) != NULL;
-    const struct cat_topic *cat;
-    struct brk_regex *regex = NULL;
-    uint64_t steps = CAT_PAGES;
+    struct group_subscription *s = member->subscription;
+    struct catalog_cursor at = {s->search.page, s->search.slot};
+    bool has_regex = group_regex_of(s) != NULL;
+    const struct catalog_topic *catalog;
+    struct broker_regex *regex = NULL;
+    uint64_t steps = CATALOG_PAGES;
     int rc = STI_OK;
     *work = steps;
-    while (rc == STI_OK && (cat = cat_next_since(image, s->checked_index, &at)) != NULL) {
-        bool is_new = cat_created_index(cat) > s->checked_index;
-        bool matches = is_new && grp_patterns_match(patterns, cat->name);
+    while (rc == STI_OK && (catalog = catalog_next_since(image, s->checked_index, &at)) != NULL) {
+        bool is_new = catalog_created_index(catalog) > s->checked_index;
+        bool matches = is_new && group_patterns_match(patterns, catalog->name);
         steps += VISIT_STEPS;
         if (is_new && has_regex && !matches) {
-            steps += GRP_FIND_STEPS;
-            rc = match_regex(shard->broker, group, member, cat, &regex, &matches, err);
+            steps += GROUP_FIND_STEPS;
+            rc = match_regex(shard->broker, group, member, catalog, &regex, &matches, err);
         }
         if (matches) {
-            steps += GRP_FIND_STEPS;
-            rc = add_match(group, member, cat, err);
+            steps += GROUP_FIND_STEPS;
+            rc = add_match(group, member, catalog, err);
         }
-        *work = steps + patterns->steps + brk_regex_steps(regex);
-        rc = rc == STI_OK && shard->steps + *work >= GRP_SLICE_STEPS ? STI_E_THROTTLED : rc;
+        *work = steps + patterns->steps + broker_regex_steps(regex);
+        rc = rc == STI_OK && shard->steps + *work >= GROUP_SLICE_STEPS ? STI_E_THROTTLED : rc;
     }
     s->search.page = at.page;
     s->search.slot = at.slot;
-    brk_regex_free(regex);
+    broker_regex_free(regex);
     return rc;
 }
 
-/* Look up the topics that a subscription names, and note the missing ones. @return as grp_match_topics */
-static int match_names(struct grp_shard *shard, struct grp_group *group,
-                       const struct grp_member *member, const struct cat_image *image,
+/* Look up the topics that a subscription names, and note the missing ones. @return as group_match_topics */
+static int match_names(struct group_shard *shard, struct consumer_group *group,
+                       const struct group_member *member, const struct catalog_image *image,
                        struct sti_err *err)
 {
-    struct grp_subscription *s = member->subscription;
+    struct group_subscription *s = member->subscription;
     int rc = STI_OK;
-    grp_names_free(&s->missing);
+    group_names_free(&s->missing);
     for (uint32_t i = 0; rc == STI_OK && i < s->topic_count; i++) {
-        const struct cat_topic *cat = cat_find(image, s->topics[i]);
-        if (cat != NULL) {
-            rc = add_match(group, member, cat, err);
-        } else if (s->topics[i][0] != GRP_REGEX_MARK && !grp_is_pattern(s->topics[i])) {
-            grp_names_add(&s->missing, s->topics[i]);
+        const struct catalog_topic *catalog = catalog_find(image, s->topics[i]);
+        if (catalog != NULL) {
+            rc = add_match(group, member, catalog, err);
+        } else if (s->topics[i][0] != GROUP_REGEX_MARK && !group_is_pattern(s->topics[i])) {
+            group_names_add(&s->missing, s->topics[i]);
         }
     }
-    grp_names_seal(&s->missing, member->charge.account);
+    group_names_seal(&s->missing, member->charge.account);
     s->named_index = rc == STI_OK ? image->index : 0;
-    grp_spend(shard, &member->charge, (uint64_t)s->topic_count * GRP_FIND_STEPS + s->len);
+    group_spend(shard, &member->charge, (uint64_t)s->topic_count * GROUP_FIND_STEPS + s->len);
     return rc;
 }
 
-static void search_begin(struct grp_shard *shard, struct grp_group *group,
-                         const struct grp_member *member, const struct cat_image *image)
+static void search_begin(struct group_shard *shard, struct consumer_group *group,
+                         const struct group_member *member, const struct catalog_image *image)
 {
-    struct grp_subscription *s = member->subscription;
-    const struct sti_request request = grp_member_request(member);
+    struct group_subscription *s = member->subscription;
+    const struct sti_request request = group_member_request(member);
     /* A client can notice a refresh, so the name of a hidden topic must not decide about it. */
-    if (s->prefix[0] != '\0' && !brk_is_authorized(shard->broker, &request, STI_OP_DESCRIBE,
-                                                   STI_RESOURCE_TOPIC_PREFIX, s->prefix)) {
+    if (s->prefix[0] != '\0' && !broker_is_authorized(shard->broker, &request, STI_OP_DESCRIBE,
+                                                      STI_RESOURCE_TOPIC_PREFIX, s->prefix)) {
         s->prefix[0] = '\0';
     }
-    s->search = (struct grp_search){.began_index = image->index, .since_index = s->checked_index};
+    s->search = (struct group_search){.began_index = image->index, .since_index = s->checked_index};
     if (s->checked_index == 0) {
         s->named_index = 0;
         group->stale = true;
     }
     /* Permissions may have been withdrawn. */
-    if (grp_regex_of(s) != NULL && s->checked_index == 0) {
+    if (group_regex_of(s) != NULL && s->checked_index == 0) {
         s->match_count = 0;
-        s->searched_rules = grp_rules_version(shard->broker);
+        s->searched_rules = group_rules_version(shard->broker);
         s->searched_us = sti_now_us(shard->broker->host);
     }
 }
 
 /* Begin or continue the search for the topics of a member, unless the slice is over. Patterns
- * are compared with new topics only. @return as grp_match_topics */
-static int find_matches(struct grp_shard *shard, struct grp_group *group,
-                        const struct grp_member *member, const struct cat_image *image,
+ * are compared with new topics only. @return as group_match_topics */
+static int find_matches(struct group_shard *shard, struct consumer_group *group,
+                        const struct group_member *member, const struct catalog_image *image,
                         struct sti_err *err)
 {
-    struct grp_subscription *s = member->subscription;
+    struct group_subscription *s = member->subscription;
     uint64_t work = 0;
-    bool has_regex = grp_regex_of(s) != NULL;
-    struct grp_patterns patterns;
-    if (grp_slice_is_over(shard)) {
+    bool has_regex = group_regex_of(s) != NULL;
+    struct group_patterns patterns;
+    if (group_slice_is_over(shard)) {
         return STI_E_THROTTLED;
     }
     if (has_regex && !shard->on_executor) {
-        grp_refresh_later(shard, group, grp_owner(&member->charge));
+        group_refresh_later(shard, group, group_owner(&member->charge));
         return STI_E_THROTTLED;
     }
     if (s->search.began_index == 0 || s->search.since_index != s->checked_index) {
@@ -165,9 +168,9 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
     bool has_names = s->named_index != 0 && s->named_index >= group->created_index;
     int rc = has_names ? STI_OK : match_names(shard, group, member, image, err);
     if (rc == STI_OK && s->searches) {
-        grp_patterns_init(&patterns, (const char *const *)s->topics, s->topic_count);
+        group_patterns_init(&patterns, (const char *const *)s->topics, s->topic_count);
         rc = search_slice(shard, group, member, &patterns, image, &work, err);
-        grp_spend(shard, &member->charge, work + s->len);
+        group_spend(shard, &member->charge, work + s->len);
     }
     if (rc == STI_OK) {
         s->checked_index = s->search.began_index;
@@ -178,37 +181,38 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
     return rc;
 }
 
-bool grp_has_old_rules(struct broker *broker, const struct grp_member *member)
+bool group_has_old_rules(struct broker *broker, const struct group_member *member)
 {
-    return brk_managed_auth(broker) != NULL && member->classic == NULL &&
-           grp_owner(&member->charge)[0] != '\0' &&
-           member->allowed_rules != grp_rules_version(broker);
+    return broker_managed_auth(broker) != NULL && member->classic == NULL &&
+           group_owner(&member->charge)[0] != '\0' &&
+           member->allowed_rules != group_rules_version(broker);
 }
 
 /* Authorize the names and patterns of a member as its join did. Its group would otherwise reveal the
- * changes of topics that new rules hide from it. @return as grp_match_topics */
-static int authorize_again(struct grp_shard *shard, struct grp_member *member, struct sti_err *err)
+ * changes of topics that new rules hide from it. @return as group_match_topics */
+static int authorize_again(struct group_shard *shard, struct group_member *member,
+                           struct sti_err *err)
 {
-    struct grp_subscription *s = member->subscription;
-    const struct sti_request request = grp_member_request(member);
-    const struct grp_allowance now = {.rules = grp_rules_version(shard->broker),
-                                      .owner = client_key_of(&request),
-                                      .operation = member->kafka ? STI_OP_DESCRIBE : STI_OP_READ};
+    struct group_subscription *s = member->subscription;
+    const struct sti_request request = group_member_request(member);
+    const struct group_allowance now = {.rules = group_rules_version(shard->broker),
+                                        .owner = client_key_of(&request),
+                                        .operation = member->kafka ? STI_OP_DESCRIBE : STI_OP_READ};
     bool is_known = s->allowed.rules == now.rules && s->allowed.owner == now.owner &&
                     s->allowed.operation == now.operation;
-    if (!is_known && grp_slice_is_over(shard)) {
+    if (!is_known && group_slice_is_over(shard)) {
         return STI_E_THROTTLED;
     }
     if (!is_known) {
-        grp_spend(shard, &member->charge, (uint64_t)s->topic_count * GRP_FIND_STEPS + s->len);
+        group_spend(shard, &member->charge, (uint64_t)s->topic_count * GROUP_FIND_STEPS + s->len);
     }
     for (uint32_t i = 0; !is_known && i < s->topic_count; i++) {
         char name[STI_TOPIC_NAME_MAX + 1];
         int len = (int)strcspn(s->topics[i], "*?");
         int resource = s->topics[i][len] == '\0' ? STI_RESOURCE_TOPIC : STI_RESOURCE_TOPIC_PREFIX;
         (void)snprintf(name, sizeof name, "%.*s", len, s->topics[i]);
-        if (name[0] != GRP_REGEX_MARK &&
-            !brk_is_authorized(shard->broker, &request, now.operation, resource, name)) {
+        if (name[0] != GROUP_REGEX_MARK &&
+            !broker_is_authorized(shard->broker, &request, now.operation, resource, name)) {
             return sti_err_set(err, STI_E_PERMISSION_DENIED,
                                "%.60s may no longer subscribe to %.120s", request.principal,
                                s->topics[i]);
@@ -222,7 +226,7 @@ static int authorize_again(struct grp_shard *shard, struct grp_member *member, s
 /* A loaded member keeps its topics, although its client may have had a share on each node. But it
  * may never have been matched before, so the limit is one share for each node. One more is added, so that a restart
  * with a somewhat lower limit per client removes no member. */
-static bool may_exceed_limit(const struct grp_member *member, const struct cat_image *image)
+static bool may_exceed_limit(const struct group_member *member, const struct catalog_image *image)
 {
     const struct pool_account *account = member->charge.account;
     if (!member->restored || account == NULL || account->pool->limits.per_client == 0) {
@@ -232,13 +236,14 @@ static bool may_exceed_limit(const struct grp_member *member, const struct cat_i
     return pool_held(account) / nodes <= account->pool->limits.per_client;
 }
 
-int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
-                     const struct cat_image *image, struct sti_err *err)
+int group_match_topics(struct group_shard *shard, struct consumer_group *group,
+                       struct group_member *member, const struct catalog_image *image,
+                       struct sti_err *err)
 {
-    struct grp_subscription *s = member->subscription;
+    struct group_subscription *s = member->subscription;
     uint64_t index = MIN(s->named_index, s->checked_index);
     int rc =
-        grp_has_old_rules(shard->broker, member) ? authorize_again(shard, member, err) : STI_OK;
+        group_has_old_rules(shard->broker, member) ? authorize_again(shard, member, err) : STI_OK;
     if (rc == STI_OK && (index == 0 || index < group->created_index)) {
         rc = find_matches(shard, group, member, image, err);
     }
@@ -249,11 +254,12 @@ int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct gr
         return rc;
     }
     /* The matches of an unfinished search count too. */
-    if (!may_exceed_limit(member, image) && grp_check_room(&member->charge, member->charge.account,
-                                                           grp_member_cost(s), err) != STI_OK) {
+    if (!may_exceed_limit(member, image) &&
+        group_check_room(&member->charge, member->charge.account, group_member_cost(s), err) !=
+            STI_OK) {
         return STI_E_RESOURCE_EXHAUSTED;
     }
-    grp_charge_set(&member->charge, member->charge.account, grp_member_cost(s));
+    group_charge_set(&member->charge, member->charge.account, group_member_cost(s));
     member->restored = member->restored && rc != STI_OK;
     return rc;
 }

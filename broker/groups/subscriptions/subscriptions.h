@@ -6,48 +6,49 @@
 #include "broker/groups/groups.h"
 
 /* The topics that have changed since the last round of a shard: see topic_changes.c. */
-struct grp_changes {
+struct group_changes {
     uint64_t since_index; /* the metadata index at that round; 0: there was none */
     uint32_t topic_count; /* of the cluster at that round */
     /* The changes up to this image are cached. It is NULL, or has a reference until the next tick. */
-    const struct cat_image *image;
+    const struct catalog_image *image;
     bool complete;
     /* Sorted names, in one allocation. New and deleted topics count as changed. */
     const char **changed, **created;
     uint32_t changed_count, created_count;
-    struct grp_names hashes; /* of `created` */
+    struct group_names hashes; /* of `created` */
 };
 
 /* ---- topic_changes.c ---- */
 
 /* The metadata index at which the newest topic was created. */
-uint64_t grp_last_created(struct grp_shard *shard, const struct cat_image *image);
+uint64_t group_last_created(struct group_shard *shard, const struct catalog_image *image);
 /* Mark the new topics as compared, in each subscription of the group that cannot match any of them.
  * @return true if nothing is left to compare */
-bool grp_skip_new_topics(struct grp_shard *shard, struct grp_group *group,
-                         const struct cat_image *image);
+bool group_skip_new_topics(struct group_shard *shard, struct consumer_group *group,
+                           const struct catalog_image *image);
 /* Queue the refresh of a group, if it needs one. @return true if that is left to the next round */
-bool grp_plan_refresh(struct grp_shard *shard, struct grp_group *group,
-                      const struct cat_image *image, bool is_round);
+bool group_plan_refresh(struct group_shard *shard, struct consumer_group *group,
+                        const struct catalog_image *image, bool is_round);
 /* Forget the last round, so that the next tick refreshes all groups. */
-void grp_changes_clear(struct grp_shard *shard);
+void group_changes_clear(struct group_shard *shard);
 /* Free the cached changes, and release their image.
  * @param round  the image that all groups were compared with; NULL: keep the last one */
-void grp_changes_reset(struct grp_shard *shard, const struct cat_image *round);
+void group_changes_reset(struct group_shard *shard, const struct catalog_image *round);
 
 /* ---- matching.c ---- */
 
 /* A number that changes after permissions have changed. If the cluster does not manage the rules,
  * it changes with each change of the metadata instead. @thread any */
-uint64_t grp_rules_version(struct broker *broker);
+uint64_t group_rules_version(struct broker *broker);
 /* True if the rules have changed since the topics of a member were authorized. */
-bool grp_has_old_rules(struct broker *broker, const struct grp_member *member);
+bool group_has_old_rules(struct broker *broker, const struct group_member *member);
 /* Update the matches of a member's subscription, and charge them to its owner. Nothing is compared
  * unless a topic is new.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_CONFIG (a slow regular expression),
  * STI_E_PERMISSION_DENIED (new rules forbid one of its topics);
  * STI_E_THROTTLED, STI_E_NO_MEMORY (`err` is not set) */
-int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
-                     const struct cat_image *image, struct sti_err *err);
+int group_match_topics(struct group_shard *shard, struct consumer_group *group,
+                       struct group_member *member, const struct catalog_image *image,
+                       struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_GROUPS_SUBSCRIPTIONS_SUBSCRIPTIONS_H */

@@ -15,13 +15,13 @@
 
 /* ---- the list ------------------------------------------------------------------------------ */
 
-uint64_t grp_last_created(struct grp_shard *shard, const struct cat_image *image)
+uint64_t group_last_created(struct group_shard *shard, const struct catalog_image *image)
 {
-    struct cat_cursor at = {0};
-    for (const struct cat_topic *cat = NULL;
+    struct catalog_cursor at = {0};
+    for (const struct catalog_topic *catalog = NULL;
          shard->topics_index != image->index &&
-         (cat = cat_next_since(image, shard->topics_index, &at)) != NULL;) {
-        shard->topics_added = MAX(shard->topics_added, cat_created_index(cat));
+         (catalog = catalog_next_since(image, shard->topics_index, &at)) != NULL;) {
+        shard->topics_added = MAX(shard->topics_added, catalog_created_index(catalog));
     }
     shard->topics_index = image->index;
     return shard->topics_added;
@@ -34,64 +34,65 @@ static int compare_names(const void *a, const void *b)
 
 /* Fill an empty list. The catalog remembers only its last deletions, so the topics are counted.
  * @return false if a change may be missing */
-static bool list_changes(struct grp_changes *c)
+static bool list_changes(struct group_changes *c)
 {
-    const struct cat_page *deleted = c->image->deleted;
+    const struct catalog_page *deleted = c->image->deleted;
     uint32_t left = deleted == NULL ? 0 : deleted->count, expected = c->topic_count;
     size_t max = (size_t)c->image->topic_count + left + 1;
-    struct cat_cursor at = {0};
+    struct catalog_cursor at = {0};
     c->changed = c->since_index == 0 ? NULL : malloc(2 * max * sizeof *c->changed);
     if (c->changed == NULL) {
         return false;
     }
     c->created = c->changed + max;
-    for (const struct cat_topic *cat;
-         (cat = cat_next_since(c->image, c->since_index, &at)) != NULL;) {
-        if (cat->image_index > c->since_index) {
-            c->changed[c->changed_count++] = cat->name;
+    for (const struct catalog_topic *catalog;
+         (catalog = catalog_next_since(c->image, c->since_index, &at)) != NULL;) {
+        if (catalog->image_index > c->since_index) {
+            c->changed[c->changed_count++] = catalog->name;
         }
-        if (cat_created_index(cat) > c->since_index) {
-            c->created[c->created_count++] = cat->name;
-            grp_names_add(&c->hashes, cat->name);
+        if (catalog_created_index(catalog) > c->since_index) {
+            c->created[c->created_count++] = catalog->name;
+            group_names_add(&c->hashes, catalog->name);
         }
     }
     for (; left > 0 && deleted->slots[left - 1].topic->deleted > c->since_index; left--) {
-        const struct cat_topic *cat = deleted->slots[left - 1].topic;
-        c->changed[c->changed_count++] = cat->name;
-        expected -= cat_created_index(cat) <= c->since_index;
+        const struct catalog_topic *catalog = deleted->slots[left - 1].topic;
+        c->changed[c->changed_count++] = catalog->name;
+        expected -= catalog_created_index(catalog) <= c->since_index;
     }
     qsort(c->changed, c->changed_count, sizeof *c->changed, compare_names);
     qsort(c->created, c->created_count, sizeof *c->created, compare_names);
-    grp_names_seal(&c->hashes, NULL);
-    return (left > 0 || deleted == NULL || deleted->count < CAT_DELETED_MAX) &&
+    group_names_seal(&c->hashes, NULL);
+    return (left > 0 || deleted == NULL || deleted->count < CATALOG_DELETED_MAX) &&
            expected + c->created_count == c->image->topic_count;
 }
 
 /* @return the changes up to `image`, or NULL if they are not known */
-static const struct grp_changes *changes_of(struct grp_shard *shard, const struct cat_image *image)
+static const struct group_changes *changes_of(struct group_shard *shard,
+                                              const struct catalog_image *image)
 {
-    struct grp_changes *c = &shard->changes;
+    struct group_changes *c = &shard->changes;
     if (c->image != image) {
-        grp_changes_reset(shard, NULL);
-        c->image = cat_ref(image);
+        group_changes_reset(shard, NULL);
+        c->image = catalog_ref(image);
         c->complete = list_changes(c);
     }
     return c->complete ? c : NULL;
 }
 
-void grp_changes_reset(struct grp_shard *shard, const struct cat_image *round)
+void group_changes_reset(struct group_shard *shard, const struct catalog_image *round)
 {
-    struct grp_changes *c = &shard->changes;
-    cat_unref(c->image);
+    struct group_changes *c = &shard->changes;
+    catalog_unref(c->image);
     free((void *)c->changed);
-    grp_names_free(&c->hashes);
-    *c = (struct grp_changes){.since_index = round != NULL ? round->index : c->since_index,
-                              .topic_count = round != NULL ? round->topic_count : c->topic_count};
+    group_names_free(&c->hashes);
+    *c = (struct group_changes){.since_index = round != NULL ? round->index : c->since_index,
+                                .topic_count = round != NULL ? round->topic_count : c->topic_count};
 }
 
-void grp_changes_clear(struct grp_shard *shard)
+void group_changes_clear(struct group_shard *shard)
 {
-    grp_changes_reset(shard, NULL);
+    group_changes_reset(shard, NULL);
     shard->changes.since_index = 0;
 }
 
@@ -112,13 +113,13 @@ static bool has_prefix(const char *const *names, uint32_t count, const char *pre
     return false;
 }
 
-static bool has_changed_topic(const struct grp_changes *c, const struct grp_group *group)
+static bool has_changed_topic(const struct group_changes *c, const struct consumer_group *group)
 {
     bool found = false;
     for (uint32_t i = 0; !found && i < MIN(c->changed_count, group->topic_count); i++) {
         const char *name = group->topics[i]->name;
         found = c->changed_count < group->topic_count
-                    ? grp_find_topic(group, c->changed[i]) != NULL
+                    ? group_find_topic(group, c->changed[i]) != NULL
                     : has_prefix(c->changed, c->changed_count, name, strlen(name) + 1);
     }
     return found;
@@ -126,13 +127,13 @@ static bool has_changed_topic(const struct grp_changes *c, const struct grp_grou
 
 /* Advance the metadata index up to which topics were compared, unless a new topic is one of `missing`
  * or starts with `prefix`. Either may be NULL. @return true if it has advanced */
-static bool skip(struct grp_shard *shard, const struct cat_image *image, uint64_t *index,
-                 const struct grp_names *missing, const char *prefix)
+static bool skip(struct group_shard *shard, const struct catalog_image *image, uint64_t *index,
+                 const struct group_names *missing, const char *prefix)
 {
-    if (*index < grp_last_created(shard, image)) {
-        const struct grp_changes *c =
+    if (*index < group_last_created(shard, image)) {
+        const struct group_changes *c =
             *index < shard->changes.since_index ? NULL : changes_of(shard, image);
-        if (c == NULL || (missing != NULL && grp_names_overlap(missing, &c->hashes)) ||
+        if (c == NULL || (missing != NULL && group_names_overlap(missing, &c->hashes)) ||
             (prefix != NULL && has_prefix(c->created, c->created_count, prefix, strlen(prefix)))) {
             return false;
         }
@@ -142,10 +143,10 @@ static bool skip(struct grp_shard *shard, const struct cat_image *image, uint64_
 }
 
 /* Members that are not parsed yet will see `image`, or a later one. */
-static bool skip_classic(struct grp_shard *shard, struct grp_group *group,
-                         const struct cat_image *image)
+static bool skip_classic(struct group_shard *shard, struct consumer_group *group,
+                         const struct catalog_image *image)
 {
-    struct grp_classic *classic = group->classic;
+    struct group_classic *classic = group->classic;
     bool all = classic->parsed_index != 0;
     for (uint32_t i = 0; all && i < MIN(classic->parsed_count, group->member_count); i++) {
         uint64_t index = classic->parsed_index - 1;
@@ -155,12 +156,12 @@ static bool skip_classic(struct grp_shard *shard, struct grp_group *group,
     return all;
 }
 
-bool grp_skip_new_topics(struct grp_shard *shard, struct grp_group *group,
-                         const struct cat_image *image)
+bool group_skip_new_topics(struct group_shard *shard, struct consumer_group *group,
+                           const struct catalog_image *image)
 {
     bool all = group->classic == NULL || skip_classic(shard, group, image);
-    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        if (!grp_is_past(s)) {
+    for (struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+        if (!group_is_past(s)) {
             bool named = skip(shard, image, &s->named_index, &s->missing, NULL);
             bool checked =
                 s->checked_index != 0 && s->search.began_index == 0 &&
@@ -171,26 +172,26 @@ bool grp_skip_new_topics(struct grp_shard *shard, struct grp_group *group,
     return all;
 }
 
-/* Call grp_skip_new_topics. @return true if the changes since the last round need a refresh */
-static bool is_concerned(struct grp_shard *shard, struct grp_group *group,
-                         const struct cat_image *image)
+/* Call group_skip_new_topics. @return true if the changes since the last round need a refresh */
+static bool is_concerned(struct group_shard *shard, struct consumer_group *group,
+                         const struct catalog_image *image)
 {
-    const struct grp_changes *c = changes_of(shard, image);
-    return !grp_skip_new_topics(shard, group, image) || c == NULL || has_changed_topic(c, group);
+    const struct group_changes *c = changes_of(shard, image);
+    return !group_skip_new_topics(shard, group, image) || c == NULL || has_changed_topic(c, group);
 }
 
-bool grp_plan_refresh(struct grp_shard *shard, struct grp_group *group,
-                      const struct cat_image *image, bool is_round)
+bool group_plan_refresh(struct group_shard *shard, struct consumer_group *group,
+                        const struct catalog_image *image, bool is_round)
 {
-    bool waits = grp_is_unfinished(group) || group->moving > 0;
+    bool waits = group_is_unfinished(group) || group->moving > 0;
     if (image->index != shard->changes.since_index &&
         (!is_round || is_concerned(shard, group, image))) {
         bool was_idle = !waits && !group->stale && shard->changes.since_index != 0;
-        group->refresh = is_round && was_idle ? GRP_REFRESH_NEW_TOPICS : group->refresh;
+        group->refresh = is_round && was_idle ? GROUP_REFRESH_NEW_TOPICS : group->refresh;
         waits = true;
     }
-    if ((waits && is_round) || (group->stale && !grp_is_unfinished(group))) {
-        grp_refresh_later(shard, group, "");
+    if ((waits && is_round) || (group->stale && !group_is_unfinished(group))) {
+        group_refresh_later(shard, group, "");
         return false;
     }
     return waits;

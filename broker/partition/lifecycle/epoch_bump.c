@@ -26,31 +26,32 @@ enum { IDS_MAX = 10000 };
 static bool instance_is_volatile(const struct broker *broker, const char *name)
 {
     struct sti_binding binding;
-    return brk_storage_bind(broker, name, &binding, NULL) == STI_OK && !brk_is_durable(&binding);
+    return broker_storage_bind(broker, name, &binding, NULL) == STI_OK &&
+           !broker_is_durable(&binding);
 }
 
 /* True if the topic names such an instance, or a replica has not yet moved out of one. */
-static bool is_volatile(struct broker *broker, const struct cat_topic *topic)
+static bool is_volatile(struct broker *broker, const struct catalog_topic *topic)
 {
     struct topic_config values;
-    struct brk_location location;
+    struct broker_location location;
     topic_config_of(broker->defaults, topic, &values);
     bool found = instance_is_volatile(broker, values.storage);
     for (int32_t i = 0; !found && i < topic->partition_count; i++) {
-        found = brk_location_get(broker, topic->id, i, &location) &&
+        found = broker_location_get(broker, topic->id, i, &location) &&
                 instance_is_volatile(broker, location.storage);
     }
     return found;
 }
 
-const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_image *image,
-                                    uint32_t *count)
+const uint8_t **broker_volatile_topics(struct broker *broker, const struct catalog_image *image,
+                                       uint32_t *count)
 {
     const uint8_t **ids = calloc(image->topic_count + 1u, sizeof *ids);
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
+    struct catalog_cursor at = {0};
+    const struct catalog_topic *topic;
     *count = 0;
-    while (ids != NULL && (topic = cat_next(image, &at)) != NULL) {
+    while (ids != NULL && (topic = catalog_next(image, &at)) != NULL) {
         if (is_volatile(broker, topic)) {
             ids[(*count)++] = topic->id;
         }
@@ -58,10 +59,10 @@ const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_imag
     return ids;
 }
 
-static void start_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void start_done(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
     struct broker *broker = proposal->broker;
-    struct brk_epoch_bump *bump = &broker->partitions->epoch_bump;
+    struct broker_epoch_bump *bump = &broker->partitions->epoch_bump;
     pthread_mutex_lock(&bump->mu);
     bool first = !bump->tried;
     uint32_t topics = bump->topics;
@@ -84,7 +85,7 @@ static void start_done(struct brk_proposal *proposal, int status, const struct s
                 STI_F_UINT("topics", topics), STI_F_STR("code", sti_status_name(status)));
     }
     if (first) {
-        brk_open_queue_resume(broker);
+        broker_open_queue_resume(broker);
     }
     if (status != STI_OK) {
         broker->partitions->callbacks->schedule_recovery(broker);
@@ -97,16 +98,16 @@ static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *l
 {
     uint32_t count = 0;
     uint8_t *command = NULL;
-    const struct cat_image *image = cat_get(broker->catalog);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     const uint8_t **ids =
-        broker->partitions->epoch_bump.all ? NULL : brk_volatile_topics(broker, image, &count);
+        broker->partitions->epoch_bump.all ? NULL : broker_volatile_topics(broker, image, &count);
     /* Raise all epochs if the list could not be allocated, or is too long for a command. */
     bool all = ids == NULL || count > IDS_MAX;
     *topics = all ? image->topic_count : count;
     if (*topics > 0) {
-        command = cat_encode_epoch_bump(ids, all ? 0 : count, broker->host->node->node_id, len);
+        command = catalog_encode_epoch_bump(ids, all ? 0 : count, broker->host->node->node_id, len);
     }
-    cat_unref(image);
+    catalog_unref(image);
     free(ids);
     return command;
 }
@@ -117,7 +118,7 @@ static bool start_propose(struct broker *broker)
     uint32_t topics;
     size_t len = 0;
     uint8_t *command = start_command(broker, &topics, &len);
-    struct brk_epoch_bump *bump = &broker->partitions->epoch_bump;
+    struct broker_epoch_bump *bump = &broker->partitions->epoch_bump;
     pthread_mutex_lock(&bump->mu);
     bump->topics = topics;
     bump->running = topics > 0;
@@ -127,23 +128,23 @@ static bool start_propose(struct broker *broker)
     pthread_mutex_unlock(&bump->mu);
     if (topics > 0) {
         bump->proposal.done = start_done;
-        brk_propose(broker, &bump->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+        broker_propose(broker, &bump->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
     }
     return topics > 0;
 }
 
-void brk_epoch_bump_start(struct broker *broker)
+void broker_epoch_bump_start(struct broker *broker)
 {
     broker->partitions->epoch_bump.all = broker->host->node->last_end != STI_END_ORDERLY;
-    brk_open_queue_pause(broker);
+    broker_open_queue_pause(broker);
     if (!start_propose(broker)) {
-        brk_open_queue_resume(broker);
+        broker_open_queue_resume(broker);
     }
 }
 
-bool brk_epoch_bump_retry(struct broker *broker)
+bool broker_epoch_bump_retry(struct broker *broker)
 {
-    struct brk_epoch_bump *bump = &broker->partitions->epoch_bump;
+    struct broker_epoch_bump *bump = &broker->partitions->epoch_bump;
     pthread_mutex_lock(&bump->mu);
     bool failed = bump->err.code != STI_OK, running = bump->running;
     pthread_mutex_unlock(&bump->mu);
@@ -153,9 +154,9 @@ bool brk_epoch_bump_retry(struct broker *broker)
     return failed;
 }
 
-int brk_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err)
+int broker_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err)
 {
-    struct brk_epoch_bump *bump = &broker->partitions->epoch_bump;
+    struct broker_epoch_bump *bump = &broker->partitions->epoch_bump;
     pthread_mutex_lock(&bump->mu);
     int rc = bump->all || !durable ? bump->err.code : STI_OK;
     if (rc != STI_OK) {

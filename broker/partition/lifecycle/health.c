@@ -5,7 +5,7 @@
 
 enum { RETRIES_MAX = 20 }; /* the retry delay doubles at most this often */
 
-int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err)
+int broker_partition_closed_error(const struct broker_partition *part, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
     return part->close.moved
@@ -17,7 +17,8 @@ int brk_partition_closed_error(const struct brk_partition *part, struct sti_err 
                              part->topic, part->index);
 }
 
-void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *reason)
+void broker_partition_set_offline_reason(struct broker_partition *part,
+                                         const struct sti_err *reason)
 {
     STI_ASSERT_LOCKED(&part->mu);
     part->offline_code = reason->code;
@@ -30,7 +31,7 @@ void brk_partition_set_offline_reason(struct brk_partition *part, const struct s
     }
 }
 
-void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out)
+void broker_partition_offline_reason(const struct broker_partition *part, struct sti_err *out)
 {
     STI_ASSERT_LOCKED(&part->mu);
     sti_err_clear(out);
@@ -42,10 +43,10 @@ void brk_partition_offline_reason(const struct brk_partition *part, struct sti_e
     }
 }
 
-void brk_retry_backoff(struct brk_partition *part, bool failed)
+void broker_retry_backoff(struct broker_partition *part, bool failed)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    const struct brk_partitions_conf *conf = part->broker->partitions->conf;
+    const struct broker_partitions_conf *conf = part->broker->partitions->conf;
     uint32_t retries = MIN(part->health.retries + 1u, RETRIES_MAX);
     uint64_t delay_ms = (uint64_t)conf->reopen_min_ms << retries;
     uint64_t max_ms = (uint64_t)conf->reopen_max_ms;
@@ -53,7 +54,7 @@ void brk_retry_backoff(struct brk_partition *part, bool failed)
     part->health.retry_us = sti_now_us(part->broker->host) + MIN(delay_ms, max_ms) * 1000u;
 }
 
-void brk_damage_ended(struct brk_partition *part)
+void broker_damage_ended(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     struct sti_err reason;
@@ -61,43 +62,43 @@ void brk_damage_ended(struct brk_partition *part)
                 part->index);
     part->damaged = false;
     part->health.retry_us = 0;
-    brk_partition_set_offline_reason(part, &reason);
+    broker_partition_set_offline_reason(part, &reason);
     part->broker->partitions->callbacks->schedule_recovery(part->broker);
 }
 
-struct brk_log *brk_repair_begin(struct brk_partition *part)
+struct broker_log *broker_repair_begin(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool due = brk_is_damaged(part) && brk_can_change(part) && !part->health.repairing &&
+    bool due = broker_is_damaged(part) && broker_can_change(part) && !part->health.repairing &&
                sti_now_us(part->broker->host) >= part->health.retry_us;
-    struct brk_log *log = due ? brk_log_ref(part->log) : NULL;
+    struct broker_log *log = due ? broker_log_ref(part->log) : NULL;
     part->health.repairing |= due;
     pthread_mutex_unlock(&part->mu);
     return log;
 }
 
-void brk_repair_end(struct brk_partition *part, bool repaired)
+void broker_repair_end(struct broker_partition *part, bool repaired)
 {
     pthread_mutex_lock(&part->mu);
     part->health.repairing = false;
-    brk_retry_backoff(part, !repaired);
+    broker_retry_backoff(part, !repaired);
     if (repaired) {
-        brk_damage_ended(part);
+        broker_damage_ended(part);
     }
     pthread_mutex_unlock(&part->mu);
 }
 
-int brk_partition_not_open_error(struct brk_partition *part, struct sti_err *err)
+int broker_partition_not_open_error(struct broker_partition *part, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
-    brk_partition_offline_reason(part, err);
+    broker_partition_offline_reason(part, err);
     pthread_mutex_unlock(&part->mu);
     return err->code != STI_OK
                ? err->code
                : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
 }
 
-bool brk_partition_is_new(const struct brk_partition *part)
+bool broker_partition_is_new(const struct broker_partition *part)
 {
     return atomic_load(&part->open.create);
 }

@@ -7,35 +7,37 @@
 
 #include "broker/partition/internal.h"
 
-void brk_partition_drain(struct brk_partition *part)
+void broker_partition_drain(struct broker_partition *part)
 {
-    struct brk_batch *batches = NULL;
+    struct broker_batch *batches = NULL;
     pthread_mutex_lock(&part->mu);
-    if (part->state == BRK_PART_OPENING) {
-        batches = brk_batches_take(&part->append.queue);
+    if (part->state == BROKER_PART_OPENING) {
+        batches = broker_batches_take(&part->append.queue);
     }
     pthread_mutex_unlock(&part->mu);
-    brk_batches_fail(part, batches, STI_E_UNAVAILABLE, "was not opened yet: this node is stopping");
-    brk_wake_fetches(part, BRK_WAKE_ALL);
+    broker_batches_fail(part, batches, STI_E_UNAVAILABLE,
+                        "was not opened yet: this node is stopping");
+    broker_wake_fetches(part, BROKER_WAKE_ALL);
 }
 
-void brk_partition_abandon_acks(struct brk_partition *part)
+void broker_partition_abandon_acks(struct broker_partition *part)
 {
     struct sti_err err;
-    if (brk_partition_check_serving(part, -1, NULL, &err) == STI_E_UNAVAILABLE) {
-        brk_partition_fail_acks(part, STI_E_TIMED_OUT,
-                                "has no contact to its replicas, and this node is stopping; the "
-                                "records may be stored");
+    if (broker_partition_check_serving(part, -1, NULL, &err) == STI_E_UNAVAILABLE) {
+        broker_partition_fail_acks(part, STI_E_TIMED_OUT,
+                                   "has no contact to its replicas, and this node is stopping; the "
+                                   "records may be stored");
     }
 }
 
 static void fail_run(struct sti_task *task)
 {
-    brk_partition_fail_all(STI_CONTAINER_OF(task, struct brk_partition, close.fail_task), false);
+    broker_partition_fail_all(STI_CONTAINER_OF(task, struct broker_partition, close.fail_task),
+                              false);
 }
 
 /* Copy the settings that any thread may read. */
-static void publish_config(struct brk_partition *part, const struct topic_config *values)
+static void publish_config(struct broker_partition *part, const struct topic_config *values)
 {
     atomic_store(&part->live.max_message_bytes, values->max_message_bytes);
     atomic_store(&part->live.compacts, topic_config_compacts(values));
@@ -49,12 +51,12 @@ static void publish_config(struct brk_partition *part, const struct topic_config
                  (uint32_t)((values->producer_id_expiration_ms + 999) / 1000));
 }
 
-struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
-                                        struct brk_role *role, const struct topic_config *values,
-                                        bool create)
+struct broker_partition *broker_partition_new(struct broker_topic *parent, int32_t index,
+                                              struct broker_role *role,
+                                              const struct topic_config *values, bool create)
 {
     struct broker *broker = parent->broker;
-    struct brk_partition *part =
+    struct broker_partition *part =
         role == NULL ? NULL : calloc(1, sizeof *part + broker->partitions->extension_bytes);
     if (part == NULL || (part->topic = strdup(parent->name)) == NULL) {
         free(role);
@@ -67,82 +69,84 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     memcpy(part->topic_id, parent->id, sizeof part->topic_id);
     part->index = index;
     atomic_init(&part->offsets.remote_start, -1);
-    brk_role_set(part, role);
+    broker_role_set(part, role);
     part->health.lost_epoch = part->health.reported_epoch = -1;
     part->config.values = *values;
     publish_config(part, values);
     atomic_init(&part->live.acks_need_sync, values->flush_policy == STI_FLUSH_COMMIT);
     part->open.create = create;
-    part->open.task.run = brk_open_run;
-    part->append.task.run = brk_append_run;
-    part->append.inline_task.run = brk_inline_run;
-    part->role_task.run = brk_role_run;
-    brk_verification_init(part);
-    part->isolated = strcmp(part->topic, CAT_OFFSETS_TOPIC) != 0;
-    part->config.task.run = brk_settings_run;
+    part->open.task.run = broker_open_run;
+    part->append.task.run = broker_append_run;
+    part->append.inline_task.run = broker_inline_run;
+    part->role_task.run = broker_role_run;
+    broker_verification_init(part);
+    part->isolated = strcmp(part->topic, CATALOG_OFFSETS_TOPIC) != 0;
+    part->config.task.run = broker_settings_run;
     part->close.fail_task.run = fail_run;
-    part->close.task.run = brk_close_run;
+    part->close.task.run = broker_close_run;
     pthread_mutex_init(&part->mu, NULL);
     broker->host->strand_init(broker->host->ctx, &part->strand);
     strand_set_owner(&part->strand, parent->owner);
-    brk_partition_set_disk(part, brk_disk_find(broker, values->storage));
+    broker_partition_set_disk(part, broker_disk_find(broker, values->storage));
     return part;
 }
 
-void brk_partition_adopt(struct brk_partition *part)
+void broker_partition_adopt(struct broker_partition *part)
 {
-    brk_partition_ref(part);
+    broker_partition_ref(part);
     atomic_fetch_add_explicit(&part->parent->refs, 1, memory_order_relaxed);
 }
 
-void brk_partition_open(struct brk_partition *part, bool urgent)
+void broker_partition_open(struct broker_partition *part, bool urgent)
 {
-    brk_partition_adopt(part); /* the close drops these references */
-    brk_open_queue_add(part, urgent);
+    broker_partition_adopt(part); /* the close drops these references */
+    broker_open_queue_add(part, urgent);
 }
 
-void brk_partition_close(struct brk_partition *part, bool remove)
+void broker_partition_close(struct broker_partition *part, bool remove)
 {
     pthread_mutex_lock(&part->mu);
     part->close.remove = remove;
-    brk_partition_set_state(part, BRK_PART_CLOSED, NULL);
-    brk_open_queue_post_now(part);
+    broker_partition_set_state(part, BROKER_PART_CLOSED, NULL);
+    broker_open_queue_post_now(part);
     if (!part->close.moved) {
         /* Fail waiting requests on the strand, because the caller holds admin_mu. */
-        brk_strand_post(part, &part->close.fail_task);
+        broker_strand_post(part, &part->close.fail_task);
     }
-    brk_log_hold(part, &part->close.task, BRK_HOLD_TASK); /* never released */
+    broker_log_hold(part, &part->close.task, BROKER_HOLD_TASK); /* never released */
     pthread_mutex_unlock(&part->mu);
 }
 
-void brk_partition_leave(struct brk_partition *part, struct brk_role *role)
+void broker_partition_leave(struct broker_partition *part, struct broker_role *role)
 {
     /* The role change runs first, and fails waiting requests. */
-    brk_partition_update_role(part, role);
+    broker_partition_update_role(part, role);
     pthread_mutex_lock(&part->mu);
     part->close.moved = true;
     pthread_mutex_unlock(&part->mu);
-    brk_partition_close(part, true);
+    broker_partition_close(part, true);
 }
 
-bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *reason)
+bool broker_partition_suspend_if_empty(struct broker_partition *part, const struct sti_err *reason)
 {
     pthread_mutex_lock(&part->mu);
-    bool unused = brk_log_end(part) == 0 && !part->append.active && part->append.queue.head == NULL;
-    if (unused && part->state == BRK_PART_ONLINE) {
-        brk_partition_set_state(part, BRK_PART_OFFLINE, reason);
+    bool unused =
+        broker_log_end(part) == 0 && !part->append.active && part->append.queue.head == NULL;
+    if (unused && part->state == BROKER_PART_ONLINE) {
+        broker_partition_set_state(part, BROKER_PART_OFFLINE, reason);
     }
     pthread_mutex_unlock(&part->mu);
     return unused;
 }
 
-void brk_partition_update_config(struct brk_partition *part, const struct topic_config *values)
+void broker_partition_update_config(struct broker_partition *part,
+                                    const struct topic_config *values)
 {
     pthread_mutex_lock(&part->mu);
     if (part->config.next == NULL) {
         part->config.next = malloc(sizeof *part->config.next);
         if (part->config.next == NULL) {
-            brk_fatal(part->broker, "out of memory while applying committed settings");
+            broker_fatal(part->broker, "out of memory while applying committed settings");
         }
     }
     *part->config.next = *values;
@@ -152,14 +156,15 @@ void brk_partition_update_config(struct brk_partition *part, const struct topic_
         /* This also covers batches that are appended before the strand applies the change. */
         atomic_store(&part->live.acks_need_sync, true);
     }
-    if (!part->config.posted && !brk_is_closing(part)) {
+    if (!part->config.posted && !broker_is_closing(part)) {
         part->config.posted = true;
-        brk_strand_post(part, &part->config.task);
+        broker_strand_post(part, &part->config.task);
     }
     pthread_mutex_unlock(&part->mu);
 }
 
-void brk_partition_restore(struct brk_partition *part, const struct brk_watermarks_entry *stored)
+void broker_partition_restore(struct broker_partition *part,
+                              const struct broker_watermarks_entry *stored)
 {
     if (part->open.create) {
         part->offsets.former_high = stored->high_watermark;
@@ -169,14 +174,14 @@ void brk_partition_restore(struct brk_partition *part, const struct brk_watermar
     }
 }
 
-uint32_t brk_topic_count_unclosed(struct brk_topic *topic, const struct brk_disk *disk)
+uint32_t broker_topic_count_unclosed(struct broker_topic *topic, const struct broker_disk *disk)
 {
     uint32_t count = 0;
-    struct brk_partition *part;
+    struct broker_partition *part;
 
-    for (int32_t at = 0; (part = brk_partition_next(topic, &at)) != NULL;) {
+    for (int32_t at = 0; (part = broker_partition_next(topic, &at)) != NULL;) {
         count += part->disk == disk && !part->close.done;
-        brk_partition_unref(part);
+        broker_partition_unref(part);
     }
     return count;
 }

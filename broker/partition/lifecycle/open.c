@@ -23,23 +23,23 @@
 #include "streamit/auth.h"
 
 /* An entry in the list of offline partitions. /ready shows the first one. */
-struct brk_offline {
+struct broker_offline {
     struct list_node node;
     char text[144];
 };
 
 /* Add a partition to the list of offline partitions. @locks part->mu held */
-static void offline_add(struct brk_partition *part)
+static void offline_add(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    struct brk_partitions *parts = part->broker->partitions;
-    struct brk_offline *entry = part->health.listed = calloc(1, sizeof *entry);
+    struct broker_partitions *parts = part->broker->partitions;
+    struct broker_offline *entry = part->health.listed = calloc(1, sizeof *entry);
     struct sti_err reason;
     atomic_fetch_add(&parts->offline, 1);
     if (entry == NULL) {
         return; /* the partition is counted, but its reason is not shown */
     }
-    brk_partition_offline_reason(part, &reason);
+    broker_partition_offline_reason(part, &reason);
     snprintf(entry->text, sizeof entry->text, "%.143s", reason.msg);
     pthread_mutex_lock(&parts->offline_mu);
     struct list_node *first = list_first(&parts->offline_list); /* stays first */
@@ -47,9 +47,9 @@ static void offline_add(struct brk_partition *part)
     pthread_mutex_unlock(&parts->offline_mu);
 }
 
-static void offline_remove(struct brk_partition *part)
+static void offline_remove(struct broker_partition *part)
 {
-    struct brk_partitions *parts = part->broker->partitions;
+    struct broker_partitions *parts = part->broker->partitions;
     if (part->health.listed != NULL) {
         pthread_mutex_lock(&parts->offline_mu);
         list_remove(&part->health.listed->node);
@@ -60,17 +60,17 @@ static void offline_remove(struct brk_partition *part)
     atomic_fetch_sub(&parts->offline, 1);
 }
 
-void brk_offline_report(struct broker *broker)
+void broker_offline_report(struct broker *broker)
 {
-    struct brk_partitions *parts = broker->partitions;
+    struct broker_partitions *parts = broker->partitions;
     char detail[320];
     uint32_t offline;
     /* Another thread may report at the same time. Repeat until the reported count is current. */
     do {
         offline = atomic_load(&parts->offline);
         pthread_mutex_lock(&parts->offline_mu);
-        const struct brk_offline *first =
-            LIST_OBJECT(list_first(&parts->offline_list), struct brk_offline, node);
+        const struct broker_offline *first =
+            LIST_OBJECT(list_first(&parts->offline_list), struct broker_offline, node);
         snprintf(detail, sizeof detail, "%u partitions are offline and take no appends: %s",
                  offline, first == NULL ? "see the log" : first->text);
         pthread_mutex_unlock(&parts->offline_mu);
@@ -80,17 +80,19 @@ void brk_offline_report(struct broker *broker)
     } while (offline != atomic_load(&parts->offline));
 }
 
-void brk_partition_set_state(struct brk_partition *part, int state, const struct sti_err *reason)
+void broker_partition_set_state(struct broker_partition *part, int state,
+                                const struct sti_err *reason)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    bool was_offline = part->state == BRK_PART_OFFLINE, is_offline = state == BRK_PART_OFFLINE;
+    bool was_offline = part->state == BROKER_PART_OFFLINE,
+         is_offline = state == BROKER_PART_OFFLINE;
     part->state = state;
     if (reason != NULL) {
-        brk_partition_set_offline_reason(part, reason);
+        broker_partition_set_offline_reason(part, reason);
     }
     if (is_offline && !was_offline) {
         offline_add(part);
-        brk_failure_report(part);
+        broker_failure_report(part);
     } else if (was_offline && !is_offline) {
         offline_remove(part);
     }
@@ -99,9 +101,9 @@ void brk_partition_set_state(struct brk_partition *part, int state, const struct
 /* ---- storage events -------------------------------------------------------------------------- */
 
 /* Return the partition of an event, or NULL if the event concerns the other copy of a move. */
-static struct brk_partition *partition_of(void *ctx)
+static struct broker_partition *partition_of(void *ctx)
 {
-    struct brk_log *log = ctx;
+    struct broker_log *log = ctx;
     return atomic_load(&log->is_copy) ? NULL : log->part;
 }
 
@@ -109,36 +111,36 @@ static struct brk_partition *partition_of(void *ctx)
  * other records. So the synced offset is read from storage again. */
 static void on_synced(void *ctx, int64_t synced_end)
 {
-    struct brk_partition *part = partition_of(ctx);
-    const struct brk_log *log = ctx;
+    struct broker_partition *part = partition_of(ctx);
+    const struct broker_log *log = ctx;
     bool moved = false;
     if (part == NULL) {
         return;
     }
     pthread_mutex_lock(&part->mu);
-    brk_activity_synced(part);
+    broker_activity_synced(part);
     uint32_t generation;
     do {
         bool is_open = log->store != NULL; /* not yet during storage's `open` */
         generation = part->offsets.generation;
         pthread_mutex_unlock(&part->mu);
-        synced_end = is_open ? brk_log_state(log).synced_end : synced_end;
+        synced_end = is_open ? broker_log_state(log).synced_end : synced_end;
         pthread_mutex_lock(&part->mu);
     } while (generation != part->offsets.generation);
     if (!atomic_load(&log->is_copy) && synced_end > atomic_load(&part->offsets.synced_end)) {
         atomic_store(&part->offsets.synced_end, synced_end);
         moved = part->repl != NULL;
     }
-    int64_t written = brk_log_end(part);
+    int64_t written = broker_log_end(part);
     pthread_mutex_unlock(&part->mu);
     if (moved) {
-        brk_partition_progress(part, generation, written, synced_end);
+        broker_partition_progress(part, generation, written, synced_end);
     }
 }
 
 static void on_failed(void *ctx, const struct sti_err *err)
 {
-    struct brk_partition *part = partition_of(ctx);
+    struct broker_partition *part = partition_of(ctx);
     struct sti_err reason;
     if (part == NULL) {
         return;
@@ -147,16 +149,16 @@ static void on_failed(void *ctx, const struct sti_err *err)
                 part->topic, part->index, err->msg);
     pthread_mutex_lock(&part->mu);
     part->poisoned = part->health.unsaved = true;
-    if (part->state == BRK_PART_ONLINE) {
-        brk_partition_set_state(part, BRK_PART_OFFLINE, &reason);
-    } else if (part->state == BRK_PART_OPENING && !part->damaged) {
-        brk_partition_set_offline_reason(part, &reason); /* open_finish reads it */
+    if (part->state == BROKER_PART_ONLINE) {
+        broker_partition_set_state(part, BROKER_PART_OFFLINE, &reason);
+    } else if (part->state == BROKER_PART_OPENING && !part->damaged) {
+        broker_partition_set_offline_reason(part, &reason); /* open_finish reads it */
     }
     pthread_mutex_unlock(&part->mu);
     sti_log(part->broker->host, STI_LOG_ERROR, "partition_poisoned", reason.msg,
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
-    brk_offline_report(part->broker);
-    brk_partition_fail_poisoned(part);
+    broker_offline_report(part->broker);
+    broker_partition_fail_poisoned(part);
     part->broker->partitions->callbacks->schedule_recovery(part->broker);
 }
 
@@ -164,7 +166,7 @@ static void on_failed(void *ctx, const struct sti_err *err)
  * Written batches are still acknowledged, and reads outside the corrupted range still succeed. */
 static void on_damaged(void *ctx, const struct sti_err *err)
 {
-    struct brk_partition *part = partition_of(ctx);
+    struct broker_partition *part = partition_of(ctx);
     struct sti_err reason;
     if (part == NULL) {
         return;
@@ -174,29 +176,29 @@ static void on_damaged(void *ctx, const struct sti_err *err)
     pthread_mutex_lock(&part->mu);
     bool first = !part->damaged;
     part->damaged = true;
-    if (first && part->state == BRK_PART_ONLINE) {
-        brk_partition_set_state(part, BRK_PART_OFFLINE, &reason);
-    } else if (first && part->state == BRK_PART_OPENING) {
-        brk_partition_set_offline_reason(part, &reason); /* open_finish reads it */
+    if (first && part->state == BROKER_PART_ONLINE) {
+        broker_partition_set_state(part, BROKER_PART_OFFLINE, &reason);
+    } else if (first && part->state == BROKER_PART_OPENING) {
+        broker_partition_set_offline_reason(part, &reason); /* open_finish reads it */
     }
     pthread_mutex_unlock(&part->mu);
     sti_log(part->broker->host, STI_LOG_ERROR, "partition_offline", reason.msg,
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
             STI_F_STR("code", sti_status_name(STI_E_DATA_LOSS)));
-    brk_offline_report(part->broker);
+    broker_offline_report(part->broker);
     /* In a cluster this starts a repair. */
     part->broker->partitions->callbacks->schedule_recovery(part->broker);
-    if (brk_has_remote(part)) {
-        brk_retention_post(part); /* the object store may have the range */
+    if (broker_has_remote(part)) {
+        broker_retention_post(part); /* the object store may have the range */
     }
 }
 
 /* Recovery reports progress. Returning 1 aborts it, so that a close need not wait for it. */
 static int on_recovering(void *ctx, uint64_t bytes)
 {
-    struct brk_partition *part = ((struct brk_log *)ctx)->part;
-    bool closed = brk_partition_snapshot(part).closing;
-    brk_open_queue_add_bytes(part, bytes);
+    struct broker_partition *part = ((struct broker_log *)ctx)->part;
+    bool closed = broker_partition_snapshot(part).closing;
+    broker_open_queue_add_bytes(part, bytes);
     return closed ? 1 : 0;
 }
 
@@ -213,26 +215,26 @@ static const struct sti_storage_events events = {
 /* Return the lowest leader epoch that marks a batch as corrupted. The metadata of a standalone node
  * may come from a backup, so its log may be some epochs ahead. In a cluster, `cluster recover`
  * raises the epochs of restored metadata by the same amount. */
-static int32_t epoch_limit(const struct brk_partition *part)
+static int32_t epoch_limit(const struct broker_partition *part)
 {
-    int32_t ahead = part->broker->clustered ? 1 : CAT_RECOVERED_EPOCHS;
+    int32_t ahead = part->broker->clustered ? 1 : CATALOG_RECOVERED_EPOCHS;
     return part->role->leader_epoch > INT32_MAX - ahead ? INT32_MAX
                                                         : part->role->leader_epoch + ahead;
 }
 
 /* Return a log with one reference that is not open yet, or NULL. */
-static struct brk_log *log_new(struct brk_partition *part, bool is_copy)
+static struct broker_log *log_new(struct broker_partition *part, bool is_copy)
 {
-    struct brk_log *log = malloc(sizeof *log);
+    struct broker_log *log = malloc(sizeof *log);
     if (log != NULL) {
-        *log =
-            (struct brk_log){.part = part, .refs = 1, .is_copy = is_copy, .lowest_end = INT64_MAX};
+        *log = (struct broker_log){
+            .part = part, .refs = 1, .is_copy = is_copy, .lowest_end = INT64_MAX};
     }
     return log;
 }
 
 /* Open or create a log in log->storage. A corrupted log is open although the result is an error. */
-static int log_open(struct brk_log *log, struct sti_storage_open *args, bool create,
+static int log_open(struct broker_log *log, struct sti_storage_open *args, bool create,
                     struct sti_storage_state *state, struct sti_err *err)
 {
     struct sti_storage_partition *store = NULL;
@@ -249,26 +251,26 @@ static int log_open(struct brk_log *log, struct sti_storage_open *args, bool cre
 /* Count the files of a new log like an append. The node that has accepted a client's topic has
  * checked only its own disk, and only for the first of its partitions.
  * @return STI_OK, STI_E_DISK_FULL */
-static int take_disk_space(const struct brk_partition *part, struct sti_err *err)
+static int take_disk_space(const struct broker_partition *part, struct sti_err *err)
 {
     if (sti_topic_is_internal(part->topic)) {
         return STI_OK;
     }
-    int rc = brk_disk_check_append(part->disk, BRK_PARTITION_BYTES, err);
+    int rc = broker_disk_check_append(part->disk, BROKER_PARTITION_BYTES, err);
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "create %.80s-%d", part->topic, part->index);
     }
-    (void)brk_disk_append_done(part->disk, BRK_PARTITION_BYTES, STI_OK, NULL);
+    (void)broker_disk_append_done(part->disk, BROKER_PARTITION_BYTES, STI_OK, NULL);
     return STI_OK;
 }
 
-int brk_log_create_copy(struct brk_partition *part, const struct sti_binding *storage,
-                        const struct sti_storage_settings *settings, struct brk_log **out,
-                        struct sti_err *err)
+int broker_log_create_copy(struct broker_partition *part, const struct sti_binding *storage,
+                           const struct sti_storage_settings *settings, struct broker_log **out,
+                           struct sti_err *err)
 {
-    struct sti_partition_id id = brk_partition_id(part);
+    struct sti_partition_id id = broker_partition_id(part);
     struct sti_storage_state state = {.struct_size = sizeof state};
-    struct brk_log *log = *out = log_new(part, true);
+    struct broker_log *log = *out = log_new(part, true);
     if (log == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -278,7 +280,7 @@ int brk_log_create_copy(struct brk_partition *part, const struct sti_binding *st
                                     .events = &events,
                                     .events_ctx = log};
     log->storage = *storage;
-    log->disk = brk_disk_find(part->broker, storage->name);
+    log->disk = broker_disk_find(part->broker, storage->name);
     int rc = log_open(log, &args, true, &state, err);
     if (log->store == NULL) {
         free(log);
@@ -287,28 +289,28 @@ int brk_log_create_copy(struct brk_partition *part, const struct sti_binding *st
     return rc;
 }
 
-void brk_log_switch(struct brk_log *log)
+void broker_log_switch(struct broker_log *log)
 {
-    struct brk_partition *part = log->part;
-    struct brk_log *old = part->log;
+    struct broker_partition *part = log->part;
+    struct broker_log *old = part->log;
     struct sti_storage_settings settings;
     struct sti_err err;
     pthread_mutex_lock(&part->mu);
-    STI_ASSERT(brk_is_held(&part->holds) && !part->append.active);
-    part->log = brk_log_ref(log);
+    STI_ASSERT(broker_is_held(&part->holds) && !part->append.active);
+    part->log = broker_log_ref(log);
     part->storage = log->storage;
-    brk_partition_set_disk(part, log->disk);
+    broker_partition_set_disk(part, log->disk);
     atomic_store(&old->is_copy, true);
     atomic_store(&log->is_copy, false);
-    if (brk_is_damaged(part)) { /* found during the last step, and only in the old copy */
-        brk_damage_ended(part);
+    if (broker_is_damaged(part)) { /* found during the last step, and only in the old copy */
+        broker_damage_ended(part);
     }
     pthread_mutex_unlock(&part->mu);
-    brk_log_put(old);
-    (void)brk_storage_settings(part, &settings); /* some depend on the disk */
+    broker_log_put(old);
+    (void)broker_storage_settings(part, &settings); /* some depend on the disk */
     (void)log->vt->configure(log->store, &settings, NULL);
     /* Send the events that were ignored while the log was a copy. */
-    struct sti_storage_state state = brk_log_state(log);
+    struct sti_storage_state state = broker_log_state(log);
     sti_err_set(&err, STI_E_IO, "storage %s failed at the end of a move", log->storage.name);
     if ((state.flags & STI_STORAGE_STATE_DAMAGED) != 0) {
         on_damaged(log, &err);
@@ -317,21 +319,21 @@ void brk_log_switch(struct brk_log *log)
     } else {
         on_synced(log, state.synced_end);
     }
-    brk_replication_notify(part);
+    broker_replication_notify(part);
 }
 
-/* Set the storage instance and the disk of the partition. @return as brk_location_find */
-static int bind_storage(struct brk_partition *part, const struct sti_storage_open *args,
+/* Set the storage instance and the disk of the partition. @return as broker_location_find */
+static int bind_storage(struct broker_partition *part, const struct sti_storage_open *args,
                         struct sti_err *err)
 {
     struct sti_binding storage;
-    int rc = brk_location_find(part, args, &storage, err);
-    struct brk_disk *disk = rc == STI_OK ? brk_disk_find(part->broker, storage.name) : NULL;
+    int rc = broker_location_find(part, args, &storage, err);
+    struct broker_disk *disk = rc == STI_OK ? broker_disk_find(part->broker, storage.name) : NULL;
     if (rc == STI_OK && disk == NULL) {
         rc = sti_err_set(err, STI_E_NOT_FOUND, "a reload is adding storage %s", storage.name);
     }
     if (rc == STI_OK) {
-        brk_partition_set_disk(part, disk);
+        broker_partition_set_disk(part, disk);
         pthread_mutex_lock(&part->mu);
         part->storage = storage;
         pthread_mutex_unlock(&part->mu);
@@ -339,10 +341,10 @@ static int bind_storage(struct brk_partition *part, const struct sti_storage_ope
     return rc;
 }
 
-static int open_storage(struct brk_partition *part, struct brk_log *log,
+static int open_storage(struct broker_partition *part, struct broker_log *log,
                         struct sti_storage_state *state, struct sti_err *err)
 {
-    struct sti_partition_id id = brk_partition_id(part);
+    struct sti_partition_id id = broker_partition_id(part);
     struct sti_storage_settings settings;
     struct sti_storage_open args = {.struct_size = sizeof args,
                                     .id = &id,
@@ -352,12 +354,12 @@ static int open_storage(struct brk_partition *part, struct brk_log *log,
                                     .epoch_end = epoch_limit(part)};
     int rc = bind_storage(part, &args, err);
     if (rc == STI_OK) {
-        rc = brk_disk_check_usable(part->disk, err);
+        rc = broker_disk_check_usable(part->disk, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
-    (void)brk_storage_settings(part, &settings);
+    (void)broker_storage_settings(part, &settings);
     log->storage = part->storage;
     log->disk = part->disk;
     if (part->open.create && (rc = take_disk_space(part, err)) == STI_OK &&
@@ -374,7 +376,7 @@ static int open_storage(struct brk_partition *part, struct brk_log *log,
         *err = reason;
         return refusal;
     }
-    if (!brk_is_durable(&log->storage)) {
+    if (!broker_is_durable(&log->storage)) {
         return log_open(log, &args, true, state, err);
     }
     reason = *err;
@@ -387,20 +389,21 @@ static int open_storage(struct brk_partition *part, struct brk_log *log,
 
 /* Return the number of offsets from the first corruption to the end of a log whose last batch is
  * corrupted, or else 0. */
-static int64_t count_unreadable(struct brk_log *log, const struct sti_storage_state *state)
+static int64_t count_unreadable(struct broker_log *log, const struct sti_storage_state *state)
 {
     const struct sti_storage *vt = log->vt;
     struct sti_batch_header header;
     struct sti_err err;
     int64_t from, to;
-    bool corrupted = STI_IFACE_HAS(vt, damage) && vt->damage(log->store, &from, &to) == STI_OK &&
-                     brk_read_header(log, state->written_end - 1, &header, &err) == STI_E_DATA_LOSS;
+    bool corrupted =
+        STI_IFACE_HAS(vt, damage) && vt->damage(log->store, &from, &to) == STI_OK &&
+        broker_read_header(log, state->written_end - 1, &header, &err) == STI_E_DATA_LOSS;
     return corrupted ? state->written_end - from : 0;
 }
 
 /* A log that is missing, or whose end is corrupted, has lost its newest records and their epoch. So
  * it must not lead while another replica may have them. `rc` is the result of open_storage. */
-static void check_log_end(struct brk_partition *part, int rc, struct brk_log *log,
+static void check_log_end(struct broker_partition *part, int rc, struct broker_log *log,
                           const struct sti_storage_state *state)
 {
     bool damaged = rc == STI_E_DATA_LOSS && part->role->replica_count > 1;
@@ -416,20 +419,20 @@ static void check_log_end(struct brk_partition *part, int rc, struct brk_log *lo
 /* Publish the opened log and its offsets to readers. A high watermark from before a reopen, or from
  * the checkpoint, is kept so that it does not move back. If the log now ends below it, readable
  * records were lost. */
-static void load_offsets(struct brk_partition *part, struct brk_log *log,
+static void load_offsets(struct broker_partition *part, struct broker_log *log,
                          const struct sti_storage_state *state)
 {
     bool compacted = part->broker->clustered && atomic_load(&part->live.compacts);
     if (compacted) {
-        brk_compacted_load(log); /* followers ask for it */
+        broker_compacted_load(log); /* followers ask for it */
     }
     pthread_mutex_lock(&part->mu);
-    brk_compacted_on_open(part, state, compacted);
+    broker_compacted_on_open(part, state, compacted);
     int32_t loss = part->role->loss_epoch;
     /* The old watermark is invalid if the log has passed an accepted data loss since then. */
     bool loss_applied = state->last_epoch >= loss && part->offsets.last_epoch < loss;
-    int64_t high = loss_applied ? 0 : brk_high_watermark(part);
-    bool shorter = state->written_end < high || state->written_end < brk_log_end(part);
+    int64_t high = loss_applied ? 0 : broker_high_watermark(part);
+    bool shorter = state->written_end < high || state->written_end < broker_log_end(part);
     shorter |= (state->flags & STORAGE_STATE_MAYBE_SHORT) != 0 && part->role->replica_count > 1;
     part->records_lost = part->records_lost || (shorter && part->broker->clustered);
     if (high > state->written_end) {
@@ -437,7 +440,7 @@ static void load_offsets(struct brk_partition *part, struct brk_log *log,
         high = state->written_end;
     }
     part->log = log;
-    brk_activity_progress(part); /* appends may wait behind many opens */
+    broker_activity_progress(part); /* appends may wait behind many opens */
     atomic_store(&part->offsets.local_start, state->log_start);
     atomic_store(&part->offsets.written_end, state->written_end);
     if (state->synced_end > atomic_load(&part->offsets.synced_end)) {
@@ -445,19 +448,19 @@ static void load_offsets(struct brk_partition *part, struct brk_log *log,
     }
     atomic_store(&part->offsets.high_watermark, MAX(high, state->log_start));
     atomic_store(&part->offsets.high_known, part->role->replica_count == 1);
-    brk_readers_rewind(&part->readers);
+    broker_readers_rewind(&part->readers);
     part->append.next_offset = state->written_end;
     part->offsets.last_epoch = -1;
-    brk_epochs_changed(part, state->last_epoch);
+    broker_epochs_changed(part, state->last_epoch);
     pthread_mutex_unlock(&part->mu);
-    brk_watermarks_schedule(part->broker);
-    brk_producers_opened(part, state);
+    broker_watermarks_schedule(part->broker);
+    broker_producers_opened(part, state);
 }
 
 /* True if the log of a standalone node is newer than its metadata. The epochs of the log are then
  * marked as lost, so that new records get a higher one.
  * @param unused  the current epoch was raised at this start, so no batch should have it */
-static bool metadata_is_outdated(struct brk_partition *part, bool unused)
+static bool metadata_is_outdated(struct broker_partition *part, bool unused)
 {
     int64_t ahead = (int64_t)part->offsets.last_epoch - part->role->leader_epoch;
     bool outdated = !part->broker->clustered && ahead >= (unused ? 0 : 1) &&
@@ -475,15 +478,15 @@ static bool metadata_is_outdated(struct brk_partition *part, bool unused)
 
 /* True if the partition was closed before its open has run. The log of a new topic is created even
  * during a shutdown, because a client waits for it. */
-static bool open_is_cancelled(struct brk_partition *part)
+static bool open_is_cancelled(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool closed = part->state == BRK_PART_CLOSED && (!part->open.create || part->close.remove);
+    bool closed = part->state == BROKER_PART_CLOSED && (!part->open.create || part->close.remove);
     pthread_mutex_unlock(&part->mu);
     return closed;
 }
 
-static void log_open_result(struct brk_partition *part, int rc,
+static void log_open_result(struct broker_partition *part, int rc,
                             const struct sti_storage_state *state, const struct sti_err *err)
 {
     const struct sti_host *host = part->broker->host;
@@ -502,11 +505,11 @@ static void log_open_result(struct brk_partition *part, int rc,
     }
 }
 
-static int open_all(struct brk_partition *part, struct sti_storage_state *state,
+static int open_all(struct broker_partition *part, struct sti_storage_state *state,
                     struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    struct brk_log *log = log_new(part, false);
+    struct broker_log *log = log_new(part, false);
     if (log == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic, part->index);
     }
@@ -518,16 +521,16 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
     check_log_end(part, rc, log, state);
     if (log != NULL) {
         struct sti_err later; /* only the first error is reported */
-        int later_rc = brk_remote_open(part, log, state, rc == STI_OK ? err : &later);
+        int later_rc = broker_remote_open(part, log, state, rc == STI_OK ? err : &later);
         rc = rc == STI_OK ? later_rc : rc;
         load_offsets(part, log, state);
-        later_rc = brk_replication_open(part, rc == STI_OK ? err : &later);
+        later_rc = broker_replication_open(part, rc == STI_OK ? err : &later);
         rc = rc == STI_OK ? later_rc : rc;
         part->open.create = false; /* from now on a missing log means data loss */
     }
     if (rc == STI_OK) {
-        bool durable = brk_is_durable(&part->storage);
-        rc = brk_epoch_bump_check(part->broker, durable, err);
+        bool durable = broker_is_durable(&part->storage);
+        rc = broker_epoch_bump_check(part->broker, durable, err);
         if (rc != STI_OK) {
             (void)sti_err_wrap(err, rc, "%s-%d takes no appends", part->topic, part->index);
         }
@@ -537,42 +540,42 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
 
 /* End an open with the state ONLINE or OFFLINE. Queued batches are appended, or fail with `reason`.
  * @thread strand; after an epoch bump, that of the metadata plugin */
-static void open_finish(struct brk_partition *part, int state, const struct sti_err *reason)
+static void open_finish(struct broker_partition *part, int state, const struct sti_err *reason)
 {
-    struct brk_batch *failed = NULL;
+    struct broker_batch *failed = NULL;
     struct sti_err lost;
     bool poisoned = false;
     pthread_mutex_lock(&part->mu);
-    if (part->state == BRK_PART_OPENING) {
+    if (part->state == BROKER_PART_OPENING) {
         struct sti_err found;
-        brk_partition_offline_reason(part, &found);
-        brk_partition_set_state(part, state, reason);
-        if (state != BRK_PART_ONLINE) {
-            failed = brk_batches_take(&part->append.queue);
+        broker_partition_offline_reason(part, &found);
+        broker_partition_set_state(part, state, reason);
+        if (state != BROKER_PART_ONLINE) {
+            failed = broker_batches_take(&part->append.queue);
         } else if (part->records_lost && part->leads && part->role->replica_count > 1) {
             /* New records would make this log look newer than a complete one. */
-            failed = brk_batches_take(&part->append.queue);
-            (void)brk_records_lost_error(part, &lost);
+            failed = broker_batches_take(&part->append.queue);
+            (void)broker_records_lost_error(part, &lost);
             reason = &lost;
         }
-        brk_append_post(part);
+        broker_append_post(part);
         poisoned = part->poisoned;
-        if (state == BRK_PART_ONLINE && (part->damaged || poisoned)) {
+        if (state == BROKER_PART_ONLINE && (part->damaged || poisoned)) {
             /* Storage failed during the open. The append reports that to the queued batches. */
-            brk_partition_set_state(part, BRK_PART_OFFLINE, &found);
+            broker_partition_set_state(part, BROKER_PART_OFFLINE, &found);
         }
         if (part->records_lost) {
-            brk_failure_report(part);
+            broker_failure_report(part);
         }
         if (part->leads) {
-            brk_verification_post(part);
+            broker_verification_post(part);
         }
     }
-    bool needs_base = brk_awaits_remote_end(part) || brk_base_is_missing(part);
-    bool moves = brk_must_move(part);
+    bool needs_base = broker_awaits_remote_end(part) || broker_base_is_missing(part);
+    bool moves = broker_must_move(part);
     pthread_mutex_unlock(&part->mu);
-    struct brk_location location;
-    if (moves || (brk_location_get(part->broker, part->topic_id, part->index, &location) &&
+    struct broker_location location;
+    if (moves || (broker_location_get(part->broker, part->topic_id, part->index, &location) &&
                   location.other[0] != '\0')) {
         part->broker->partitions->callbacks->schedule_moves(part->broker, 0);
     }
@@ -582,50 +585,50 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
     if (needs_base) {
         part->broker->partitions->callbacks->remote_changed(part, false);
     }
-    brk_batches_complete(failed, reason->code, reason);
-    brk_wake_fetches(part, BRK_WAKE_ALL);
+    broker_batches_complete(failed, reason->code, reason);
+    broker_wake_fetches(part, BROKER_WAKE_ALL);
     part->broker->partitions->callbacks->role_changed(part);
-    brk_retention_post(part);
+    broker_retention_post(part);
 }
 
-void brk_reopen_free(struct brk_reopen *attempt)
+void broker_reopen_free(struct broker_reopen *attempt)
 {
-    struct brk_partition *part = attempt->part;
+    struct broker_partition *part = attempt->part;
     free(attempt);
     pthread_mutex_lock(&part->mu);
     part->health.reopen_posted = false;
     pthread_mutex_unlock(&part->mu);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 /* Finish a reopen or an epoch bump with the status `rc`, and free the attempt. */
-static void reopen_end(struct brk_reopen *attempt, int rc, const struct sti_err *err)
+static void reopen_end(struct broker_reopen *attempt, int rc, const struct sti_err *err)
 {
-    struct brk_partition *part = attempt->part;
+    struct broker_partition *part = attempt->part;
     struct broker *broker = part->broker;
     pthread_mutex_lock(&part->mu);
     if (rc == STI_OK) {
         part->health.unsaved = part->poisoned;
     }
-    brk_retry_backoff(part, rc != STI_OK);
+    broker_retry_backoff(part, rc != STI_OK);
     pthread_mutex_unlock(&part->mu);
-    open_finish(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, err);
-    brk_offline_report(broker);
+    open_finish(part, rc == STI_OK ? BROKER_PART_ONLINE : BROKER_PART_OFFLINE, err);
+    broker_offline_report(broker);
     if (rc == STI_OK) {
         sti_metric_add(broker->metrics.reopened, 1);
         sti_log(broker->host, STI_LOG_INFO, "partition_reopened", "the partition is online again",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("end", brk_log_end(part)));
+                STI_F_INT("end", broker_log_end(part)));
     } else if (rc == STI_E_DATA_LOSS && broker->clustered) {
         broker->partitions->callbacks->unusable(broker); /* the log may be missing */
     }
-    brk_reopen_free(attempt);
+    broker_reopen_free(attempt);
 }
 
 /* The result of bump_begin. @thread of the metadata plugin */
-static void bump_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void bump_done(struct broker_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_reopen *attempt = STI_CONTAINER_OF(proposal, struct brk_reopen, proposal);
+    struct broker_reopen *attempt = STI_CONTAINER_OF(proposal, struct broker_reopen, proposal);
     struct sti_err reason = *err;
     if (status == STI_OK) {
         pthread_mutex_lock(&attempt->part->mu);
@@ -640,29 +643,29 @@ static void bump_done(struct brk_proposal *proposal, int status, const struct st
 
 /* Propose a new leader epoch, because records were lost that consumers or followers may have read.
  * In a cluster, the controller may elect another leader. */
-static void bump_begin(struct brk_reopen *attempt)
+static void bump_begin(struct broker_reopen *attempt)
 {
-    struct brk_partition *part = attempt->part;
+    struct broker_partition *part = attempt->part;
     int32_t by = part->health.lost_epoch - part->role->leader_epoch + 1;
     size_t len = 0;
     uint8_t *command =
         part->broker->clustered
-            ? brk_failure_encode(part, part->role->partition_epoch, CAT_DOUBTFUL, &len)
-            : cat_encode_recovery_bump(part->topic_id, by, &len);
+            ? broker_failure_encode(part, part->role->partition_epoch, CATALOG_DOUBTFUL, &len)
+            : catalog_encode_recovery_bump(part->topic_id, by, &len);
     attempt->proposal.done = bump_done;
-    brk_propose(part->broker, &attempt->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+    broker_propose(part->broker, &attempt->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 /* Raise the leader epoch above health.lost_epoch, and then finish the open.
  * @return STI_OK, STI_E_NO_MEMORY (the caller must finish the open) */
-static int open_bump_epoch(struct brk_partition *part, struct sti_err *err)
+static int open_bump_epoch(struct broker_partition *part, struct sti_err *err)
 {
-    struct brk_reopen *attempt = calloc(1, sizeof *attempt);
+    struct broker_reopen *attempt = calloc(1, sizeof *attempt);
     if (attempt == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic, part->index);
     }
     attempt->part = part;
-    brk_partition_ref(part);
+    broker_partition_ref(part);
     pthread_mutex_lock(&part->mu);
     part->health.reopen_posted = true;
     pthread_mutex_unlock(&part->mu);
@@ -672,9 +675,9 @@ static int open_bump_epoch(struct brk_partition *part, struct sti_err *err)
     return STI_OK;
 }
 
-void brk_open_again(struct brk_reopen *attempt)
+void broker_open_again(struct broker_reopen *attempt)
 {
-    struct brk_partition *part = attempt->part;
+    struct broker_partition *part = attempt->part;
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_err err;
     sti_err_clear(&err);
@@ -692,9 +695,9 @@ void brk_open_again(struct brk_reopen *attempt)
     }
 }
 
-void brk_open_run(struct sti_task *task)
+void broker_open_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, open.task);
+    struct broker_partition *part = STI_CONTAINER_OF(task, struct broker_partition, open.task);
     struct broker *broker = part->broker;
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_err err;
@@ -712,54 +715,55 @@ void brk_open_run(struct sti_task *task)
     }
     log_open_result(part, rc, &state, &err);
     if (!bumping || rc != STI_OK) {
-        open_finish(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, &err);
+        open_finish(part, rc == STI_OK ? BROKER_PART_ONLINE : BROKER_PART_OFFLINE, &err);
     }
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
         broker->partitions->callbacks->schedule_recovery(broker);
-        brk_offline_report(broker); /* first, so that /ready always lists the partition */
+        broker_offline_report(broker); /* first, so that /ready always lists the partition */
     }
-    brk_open_queue_finish(part, rc != STI_OK && rc != STI_E_CANCELLED, state.truncated_bytes);
+    broker_open_queue_finish(part, rc != STI_OK && rc != STI_E_CANCELLED, state.truncated_bytes);
     broker->partitions->callbacks->settled(part->parent, part, false, rc, &err);
 }
 
 /* ---- closing ------------------------------------------------------------------------------- */
 
 /* Take the log away from the partition. Returns false if it still has users. */
-static bool retire_log(struct brk_partition *part)
+static bool retire_log(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    STI_ASSERT(brk_is_closing(part) && !part->append.active);
-    struct brk_log *log = part->log;
+    STI_ASSERT(broker_is_closing(part) && !part->append.active);
+    struct broker_log *log = part->log;
     part->log = NULL;
     pthread_mutex_unlock(&part->mu);
     if (log != NULL) {
         part->close.log = log;
     }
-    return log == NULL || brk_log_retire(log, &part->close.task);
+    return log == NULL || broker_log_retire(log, &part->close.task);
 }
 
-void brk_partition_fail_all(struct brk_partition *part, bool closed)
+void broker_partition_fail_all(struct broker_partition *part, bool closed)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     pthread_mutex_lock(&part->mu);
-    brk_verification_unpark(part);
-    struct brk_batch *queued = brk_batches_take(&part->append.queue);
+    broker_verification_unpark(part);
+    struct broker_batch *queued = broker_batches_take(&part->append.queue);
     bool moved = part->close.moved, remove = part->close.remove && !moved;
     pthread_mutex_unlock(&part->mu);
     if (closed || remove) { /* after a reassignment, the role change has failed them */
-        brk_partition_fail_acks(part, remove ? STI_E_UNKNOWN_TOPIC : STI_E_TIMED_OUT,
-                                remove ? "is being deleted"
+        broker_partition_fail_acks(part, remove ? STI_E_UNKNOWN_TOPIC : STI_E_TIMED_OUT,
+                                   remove
+                                       ? "is being deleted"
                                        : "was closed before the acknowledgement, since this node "
                                          "is stopping; the records may be stored");
     }
-    brk_batches_fail(part, queued, remove ? STI_E_UNKNOWN_TOPIC : STI_E_UNAVAILABLE,
-                     remove  ? "is being deleted"
-                     : moved ? "was moved to other nodes"
-                             : "is closed: this node is stopping");
-    brk_wake_fetches(part, BRK_WAKE_ALL);
+    broker_batches_fail(part, queued, remove ? STI_E_UNKNOWN_TOPIC : STI_E_UNAVAILABLE,
+                        remove  ? "is being deleted"
+                        : moved ? "was moved to other nodes"
+                                : "is closed: this node is stopping");
+    broker_wake_fetches(part, BROKER_WAKE_ALL);
 }
 
-static void log_close_result(struct brk_partition *part, int rc, const struct sti_err *err)
+static void log_close_result(struct broker_partition *part, int rc, const struct sti_err *err)
 {
     if (rc != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "partition_close_failed", err->msg,
@@ -768,24 +772,24 @@ static void log_close_result(struct brk_partition *part, int rc, const struct st
     }
 }
 
-void brk_close_run(struct sti_task *task)
+void broker_close_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, close.task);
+    struct broker_partition *part = STI_CONTAINER_OF(task, struct broker_partition, close.task);
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct sti_host *host = part->broker->host;
     struct sti_err err;
     int rc = STI_OK;
     sti_err_clear(&err);
     if (!retire_log(part)) {
-        return; /* the last brk_log_put posts this task again */
+        return; /* the last broker_log_put posts this task again */
     }
-    brk_verification_clear(part);
-    brk_producers_close(part, part->close.remove ? NULL : part->close.log);
+    broker_verification_clear(part);
+    broker_producers_close(part, part->close.remove ? NULL : part->close.log);
     if (part->close.log != NULL) {
         if (!part->close.remove) {
-            brk_epochs_save(part, part->close.log);
+            broker_epochs_save(part, part->close.log);
         }
-        rc = brk_log_close(part->close.log, part->close.remove, &err);
+        rc = broker_log_close(part->close.log, part->close.remove, &err);
         part->close.log = NULL;
         log_close_result(part, rc, &err);
     }
@@ -796,33 +800,33 @@ void brk_close_run(struct sti_task *task)
     struct sti_replication_partition *repl = part->repl;
     part->repl = NULL;
     part->broker->partitions->callbacks->forget_move(part);
-    brk_activity_progress(part);
+    broker_activity_progress(part);
     if (!part->close.remove && (rc != STI_OK || part->health.unsaved)) {
         atomic_store(&part->broker->partitions->unsaved, true);
     }
     pthread_mutex_unlock(&part->mu);
     if (repl != NULL) {
-        brk_replication(part->broker)->close(repl);
+        broker_replication(part->broker)->close(repl);
     }
-    brk_partition_fail_all(part, true); /* fail the batches that still wait for acks */
+    broker_partition_fail_all(part, true); /* fail the batches that still wait for acks */
     if (part->close.remove) {
         /* An error of the close does not matter, because the log is deleted. */
         sti_err_clear(&err);
-        rc = brk_location_remove_all(part, &err);
+        rc = broker_location_remove_all(part, &err);
         log_close_result(part, rc, &err);
     }
     /* The broker may be freed after this call. */
     part->broker->partitions->callbacks->settled(part->parent, part, true, rc, &err);
     part->parent = NULL;
     host->strand_fini(host->ctx, &part->strand);
-    brk_partition_unref(part); /* the strand's reference */
+    broker_partition_unref(part); /* the strand's reference */
 }
 
 /* ---- configuration changes ------------------------------------------------------------------- */
 
-void brk_settings_run(struct sti_task *task)
+void broker_settings_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, config.task);
+    struct broker_partition *part = STI_CONTAINER_OF(task, struct broker_partition, config.task);
     STI_ASSERT_ON_STRAND(&part->strand);
     struct broker *broker = part->broker;
     struct sti_storage_settings settings;
@@ -836,7 +840,7 @@ void brk_settings_run(struct sti_task *task)
         }
         part->config.values = *part->config.next;
     }
-    struct brk_log *log = part->log;
+    struct broker_log *log = part->log;
     pthread_mutex_unlock(&part->mu);
     bool durable = part->config.values.flush_policy == STI_FLUSH_COMMIT;
     if (log == NULL) {
@@ -844,20 +848,20 @@ void brk_settings_run(struct sti_task *task)
         atomic_store(&part->live.acks_need_sync, durable);
         return;
     }
-    (void)brk_storage_settings(part, &settings);
+    (void)broker_storage_settings(part, &settings);
     int rc = log->vt->configure(log->store, &settings, &err);
     if (rc != STI_OK) {
         sti_log(broker->host, STI_LOG_ERROR, "partition_settings_refused", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
         return;
     }
-    brk_activity_task_ended(part);
-    brk_retention_post(part);
+    broker_activity_task_ended(part);
+    broker_retention_post(part);
     pthread_mutex_lock(&part->mu);
     /* Keep `durable` set if a newer change has requested it in the meantime. */
     durable = durable ||
               (part->config.next != NULL && part->config.next->flush_policy == STI_FLUSH_COMMIT);
     atomic_store(&part->live.acks_need_sync, durable);
     pthread_mutex_unlock(&part->mu);
-    brk_replication_notify(part); /* batches may no longer need to wait for a sync */
+    broker_replication_notify(part); /* batches may no longer need to wait for a sync */
 }

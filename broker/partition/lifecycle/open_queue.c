@@ -28,9 +28,9 @@
 enum { PROGRESS_US = 1000000, HEALTH_US = 100000, PARALLEL_MIN = 2, PARALLEL_MAX = 64 };
 enum { CREATIONS_MAX = 12 }; /* by default, the executor has at least 16 threads */
 
-void brk_open_queue_init(struct broker *broker)
+void broker_open_queue_init(struct broker *broker)
 {
-    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    struct broker_open_queue *queue = &broker->partitions->open_queue;
     int32_t cores = cores_available();
     int64_t parallel = broker->partitions->conf->opening_parallel;
     if (parallel == 0) {
@@ -41,22 +41,23 @@ void brk_open_queue_init(struct broker *broker)
     queue->parallel = (uint32_t)parallel;
 }
 
-void brk_open_queue_fini(struct broker *broker)
+void broker_open_queue_fini(struct broker *broker)
 {
     pthread_mutex_destroy(&broker->partitions->open_queue.mu);
 }
 
 /* At startup, a log that may be missing may also need a long recovery. @locks queue->mu held */
-static bool has_creation_slot(const struct brk_open_queue *queue, const struct brk_partition *part)
+static bool has_creation_slot(const struct broker_open_queue *queue,
+                              const struct broker_partition *part)
 {
     return queue->creation_slots > 0 && part->open.create && !part->open.at_startup;
 }
 
-static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
+static void start_open(struct broker_open_queue *queue, struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&queue->mu);
     list_remove(&part->open.node);
-    part->open.queue_state = BRK_OPEN_POSTED;
+    part->open.queue_state = BROKER_OPEN_POSTED;
     part->open.in_creation_slot = has_creation_slot(queue, part);
     if (part->open.in_creation_slot) {
         queue->creation_slots--;
@@ -64,39 +65,41 @@ static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
         list_push_back(&queue->posted, &part->open.node);
         queue->running++;
     }
-    brk_strand_post(part, &part->open.task);
+    broker_strand_post(part, &part->open.task);
 }
 
-static struct list *urgent_lane(struct brk_open_queue *queue, const struct brk_partition *part)
+static struct list *urgent_lane(struct broker_open_queue *queue,
+                                const struct broker_partition *part)
 {
-    return &queue->urgent[client_key_slot(queue->owners, BRK_OPEN_LANES,
+    return &queue->urgent[client_key_slot(queue->owners, BROKER_OPEN_LANES,
                                           strand_owner(&part->strand))];
 }
 
 /* Queue an urgent partition. Those that were only promoted stay behind all others of their lane.
  * @locks queue->mu held */
-static void push_urgent(struct brk_open_queue *queue, struct brk_partition *part, bool promoted)
+static void push_urgent(struct broker_open_queue *queue, struct broker_partition *part,
+                        bool promoted)
 {
     struct list *lane = urgent_lane(queue, part);
     struct list_node *after = list_last(lane);
     while (!promoted && after != NULL &&
-           STI_CONTAINER_OF(after, struct brk_partition, open.node)->open.promoted) {
+           STI_CONTAINER_OF(after, struct broker_partition, open.node)->open.promoted) {
         after = list_prev(lane, after);
     }
     part->open.promoted = promoted;
-    part->open.queue_state = BRK_OPEN_URGENT;
+    part->open.queue_state = BROKER_OPEN_URGENT;
     list_insert_after(after != NULL ? after : list_sentinel(lane), &part->open.node);
 }
 
 /* True if there is a slot for an urgent partition. @locks queue->mu held */
-static bool has_slot(struct brk_open_queue *queue, const struct brk_partition *part)
+static bool has_slot(struct broker_open_queue *queue, const struct broker_partition *part)
 {
     if (queue->running != queue->parallel) {
         return queue->running < queue->parallel;
     }
     uint64_t owner = strand_owner(
-        &STI_CONTAINER_OF(list_first(&queue->posted), struct brk_partition, open.node)->strand);
-    LIST_FOR_EACH (other, &queue->posted, struct brk_partition, open.node) {
+        &STI_CONTAINER_OF(list_first(&queue->posted), struct broker_partition, open.node)->strand);
+    LIST_FOR_EACH (other, &queue->posted, struct broker_partition, open.node) {
         if (strand_owner(&other->strand) != owner) {
             return false;
         }
@@ -106,13 +109,13 @@ static bool has_slot(struct brk_open_queue *queue, const struct brk_partition *p
 
 /* Return the first urgent partition of the next owner that may start, or NULL.
  * @locks queue->mu held */
-static struct brk_partition *next_urgent(struct brk_open_queue *queue)
+static struct broker_partition *next_urgent(struct broker_open_queue *queue)
 {
     STI_ASSERT_LOCKED(&queue->mu);
-    for (int i = 0; i < BRK_OPEN_LANES; i++) {
-        queue->lane = (queue->lane + 1) % BRK_OPEN_LANES;
-        struct brk_partition *part =
-            LIST_OBJECT(list_first(&queue->urgent[queue->lane]), struct brk_partition, open.node);
+    for (int i = 0; i < BROKER_OPEN_LANES; i++) {
+        queue->lane = (queue->lane + 1) % BROKER_OPEN_LANES;
+        struct broker_partition *part = LIST_OBJECT(list_first(&queue->urgent[queue->lane]),
+                                                    struct broker_partition, open.node);
         if (part != NULL && (has_creation_slot(queue, part) || has_slot(queue, part))) {
             return part;
         }
@@ -121,11 +124,11 @@ static struct brk_partition *next_urgent(struct brk_open_queue *queue)
 }
 
 /* Start to open as many partitions as there are free slots. @locks queue->mu held */
-static void start_next(struct brk_open_queue *queue)
+static void start_next(struct broker_open_queue *queue)
 {
     STI_ASSERT_LOCKED(&queue->mu);
     uint32_t background = queue->parallel > 1 ? queue->parallel - 1 : 1;
-    struct brk_partition *part;
+    struct broker_partition *part;
     while (queue->pauses == 0 && (queue->running <= queue->parallel || queue->creation_slots > 0) &&
            (part = next_urgent(queue)) != NULL) {
         start_open(queue, part);
@@ -133,12 +136,12 @@ static void start_next(struct brk_open_queue *queue)
     while (queue->pauses == 0 && queue->running < background &&
            !list_is_empty(&queue->background)) {
         start_open(queue,
-                   LIST_OBJECT(list_first(&queue->background), struct brk_partition, open.node));
+                   LIST_OBJECT(list_first(&queue->background), struct broker_partition, open.node));
     }
 }
 
 /* Pass on the slot of a posted open, if it still has one. @locks queue->mu held */
-static void release_slot(struct brk_open_queue *queue, struct brk_partition *part)
+static void release_slot(struct broker_open_queue *queue, struct broker_partition *part)
 {
     if (part->open.in_creation_slot) {
         part->open.in_creation_slot = false;
@@ -161,7 +164,7 @@ static bool is_due(_Atomic uint64_t *last, uint64_t now, uint64_t period)
 
 static void health_report(struct broker *broker)
 {
-    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    struct broker_open_queue *queue = &broker->partitions->open_queue;
     const struct sti_host *host = broker->host;
     char detail[128];
     uint32_t pending;
@@ -180,7 +183,7 @@ static void health_report(struct broker *broker)
 
 static void progress_report(struct broker *broker)
 {
-    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    struct broker_open_queue *queue = &broker->partitions->open_queue;
     uint32_t total = atomic_load(&queue->total), pending = atomic_load(&queue->pending);
     sti_log(broker->host, STI_LOG_INFO, "recovery_progress", "opening partitions",
             STI_F_UINT("partitions", total - pending), STI_F_UINT("of", total),
@@ -189,7 +192,7 @@ static void progress_report(struct broker *broker)
 
 static void done_report(struct broker *broker)
 {
-    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    struct broker_open_queue *queue = &broker->partitions->open_queue;
     sti_log(broker->host, STI_LOG_INFO, "recovery_done", "every partition is open or offline",
             STI_F_UINT("partitions", atomic_load(&queue->total)),
             STI_F_UINT("offline", atomic_load(&queue->failed)),
@@ -198,9 +201,9 @@ static void done_report(struct broker *broker)
             STI_F_UINT("ms", (sti_now_us(broker->host) - queue->started_us) / 1000u));
 }
 
-void brk_open_queue_pause(struct broker *broker)
+void broker_open_queue_pause(struct broker *broker)
 {
-    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    struct broker_open_queue *queue = &broker->partitions->open_queue;
     pthread_mutex_lock(&queue->mu);
     queue->pauses++;
     pthread_mutex_unlock(&queue->mu);
@@ -208,9 +211,9 @@ void brk_open_queue_pause(struct broker *broker)
     atomic_store(&queue->progress_us, queue->started_us);
 }
 
-void brk_open_queue_resume(struct broker *broker)
+void broker_open_queue_resume(struct broker *broker)
 {
-    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    struct broker_open_queue *queue = &broker->partitions->open_queue;
     if (atomic_load(&queue->pending) > 0) {
         health_report(broker);
     }
@@ -221,11 +224,11 @@ void brk_open_queue_resume(struct broker *broker)
     pthread_mutex_unlock(&queue->mu);
 }
 
-void brk_open_queue_add(struct brk_partition *part, bool urgent)
+void broker_open_queue_add(struct broker_partition *part, bool urgent)
 {
-    struct brk_open_queue *queue = &part->broker->partitions->open_queue;
+    struct broker_open_queue *queue = &part->broker->partitions->open_queue;
     pthread_mutex_lock(&queue->mu);
-    part->open.queue_state = urgent ? BRK_OPEN_URGENT : BRK_OPEN_BACKGROUND;
+    part->open.queue_state = urgent ? BROKER_OPEN_URGENT : BROKER_OPEN_BACKGROUND;
     part->open.at_startup = !urgent;
     if (!urgent) {
         atomic_fetch_add(&queue->total, 1);
@@ -240,12 +243,12 @@ void brk_open_queue_add(struct brk_partition *part, bool urgent)
     pthread_mutex_unlock(&queue->mu);
 }
 
-static void make_urgent(struct brk_partition *part, bool requested)
+static void make_urgent(struct broker_partition *part, bool requested)
 {
-    struct brk_open_queue *queue = &part->broker->partitions->open_queue;
+    struct broker_open_queue *queue = &part->broker->partitions->open_queue;
     pthread_mutex_lock(&queue->mu);
-    if (part->open.queue_state == BRK_OPEN_BACKGROUND ||
-        (part->open.queue_state == BRK_OPEN_URGENT && part->open.promoted && requested)) {
+    if (part->open.queue_state == BROKER_OPEN_BACKGROUND ||
+        (part->open.queue_state == BROKER_OPEN_URGENT && part->open.promoted && requested)) {
         list_remove(&part->open.node);
         push_urgent(queue, part, !requested);
         start_next(queue);
@@ -253,40 +256,40 @@ static void make_urgent(struct brk_partition *part, bool requested)
     pthread_mutex_unlock(&queue->mu);
 }
 
-void brk_open_queue_prioritize(struct brk_partition *part)
+void broker_open_queue_prioritize(struct broker_partition *part)
 {
     make_urgent(part, true);
 }
 
-void brk_open_queue_promote(struct brk_partition *part)
+void broker_open_queue_promote(struct broker_partition *part)
 {
     make_urgent(part, false);
 }
 
-void brk_open_queue_post_now(struct brk_partition *part)
+void broker_open_queue_post_now(struct broker_partition *part)
 {
-    struct brk_open_queue *queue = &part->broker->partitions->open_queue;
+    struct broker_open_queue *queue = &part->broker->partitions->open_queue;
     STI_ASSERT_LOCKED(&part->mu);
 
     pthread_mutex_lock(&queue->mu);
-    bool is_queued =
-        part->open.queue_state == BRK_OPEN_BACKGROUND || part->open.queue_state == BRK_OPEN_URGENT;
-    if (is_queued && (queue->pauses == 0 || brk_is_closing(part))) {
-        brk_partition_set_disk(part, part->disk); /* it may have gone down in the meantime */
+    bool is_queued = part->open.queue_state == BROKER_OPEN_BACKGROUND ||
+                     part->open.queue_state == BROKER_OPEN_URGENT;
+    if (is_queued && (queue->pauses == 0 || broker_is_closing(part))) {
+        broker_partition_set_disk(part, part->disk); /* it may have gone down in the meantime */
         start_open(queue, part);
     }
 
-    if (part->open.queue_state == BRK_OPEN_POSTED &&
-        brk_disk_check_usable(part->disk, NULL) != STI_OK) {
+    if (part->open.queue_state == BROKER_OPEN_POSTED &&
+        broker_disk_check_usable(part->disk, NULL) != STI_OK) {
         release_slot(queue, part);
     }
     pthread_mutex_unlock(&queue->mu);
 }
 
-void brk_open_queue_add_bytes(struct brk_partition *part, uint64_t bytes)
+void broker_open_queue_add_bytes(struct broker_partition *part, uint64_t bytes)
 {
     struct broker *broker = part->broker;
-    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    struct broker_open_queue *queue = &broker->partitions->open_queue;
     atomic_fetch_add(&queue->bytes, bytes);
     if (part->open.at_startup &&
         is_due(&queue->progress_us, sti_now_us(broker->host), PROGRESS_US)) {
@@ -294,14 +297,14 @@ void brk_open_queue_add_bytes(struct brk_partition *part, uint64_t bytes)
     }
 }
 
-void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut_bytes)
+void broker_open_queue_finish(struct broker_partition *part, bool failed, uint64_t cut_bytes)
 {
     struct broker *broker = part->broker;
-    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    struct broker_open_queue *queue = &broker->partitions->open_queue;
     bool at_startup = part->open.at_startup, last = false;
     pthread_mutex_lock(&queue->mu);
-    STI_ASSERT(part->open.queue_state == BRK_OPEN_POSTED);
-    part->open.queue_state = BRK_OPEN_NONE;
+    STI_ASSERT(part->open.queue_state == BROKER_OPEN_POSTED);
+    part->open.queue_state = BROKER_OPEN_NONE;
     release_slot(queue, part);
     pthread_mutex_unlock(&queue->mu);
     if (!at_startup) {
@@ -314,7 +317,7 @@ void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut
     if (last || is_due(&queue->health_us, now, HEALTH_US)) {
         health_report(broker);
     }
-    if (last && atomic_load(&broker->state) != BRK_STOPPED) {
+    if (last && atomic_load(&broker->state) != BROKER_STOPPED) {
         done_report(broker);
     } else if (!last && is_due(&queue->progress_us, now, PROGRESS_US)) {
         progress_report(broker);

@@ -10,10 +10,10 @@
 #include "broker/partition/internal.h"
 
 /* True if the partition is offline for a reason that a reopen may fix. @locks part->mu held */
-static bool can_reopen(const struct brk_partition *part)
+static bool can_reopen(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (part->state != BRK_PART_OFFLINE || part->health.repairing ||
+    if (part->state != BROKER_PART_OFFLINE || part->health.repairing ||
         (part->damaged && !part->poisoned)) {
         return false;
     }
@@ -41,13 +41,13 @@ static bool can_reopen(const struct brk_partition *part)
 
 /* Change the state to OPENING, and take the log away from readers.
  * @return false if no reopen is needed, or if an append or read is active (retried later) */
-static bool reopen_begin(struct brk_partition *part)
+static bool reopen_begin(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     bool started = can_reopen(part) && !part->append.active &&
                    (part->log == NULL || atomic_load(&part->log->refs) == 1);
     if (started) {
-        brk_partition_set_state(part, BRK_PART_OPENING, NULL);
+        broker_partition_set_state(part, BROKER_PART_OPENING, NULL);
         part->close.log = part->log;
         part->log = NULL;
     }
@@ -55,13 +55,13 @@ static bool reopen_begin(struct brk_partition *part)
     return started;
 }
 
-static void close_handles(struct brk_partition *part)
+static void close_handles(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_err err;
     if (part->close.log != NULL) {
         /* Storage may still send events during the close. An error is expected, and ignored. */
-        (void)brk_log_close(part->close.log, false, &err);
+        (void)broker_log_close(part->close.log, false, &err);
         part->close.log = NULL;
     }
     pthread_mutex_lock(&part->mu);
@@ -71,43 +71,43 @@ static void close_handles(struct brk_partition *part)
     atomic_store(&part->offsets.synced_end, 0);
     pthread_mutex_unlock(&part->mu);
     if (repl != NULL) {
-        brk_replication(part->broker)->close(repl);
+        broker_replication(part->broker)->close(repl);
     }
 }
 
 static void reopen_run(struct sti_task *task)
 {
-    struct brk_reopen *attempt = STI_CONTAINER_OF(task, struct brk_reopen, task);
+    struct broker_reopen *attempt = STI_CONTAINER_OF(task, struct broker_reopen, task);
     if (reopen_begin(attempt->part)) {
         close_handles(attempt->part);
-        brk_open_again(attempt);
+        broker_open_again(attempt);
     } else {
-        brk_reopen_free(attempt);
+        broker_reopen_free(attempt);
     }
 }
 
-bool brk_reopen_if_due(struct brk_partition *part, bool epochs_bumped)
+bool broker_reopen_if_due(struct broker_partition *part, bool epochs_bumped)
 {
     pthread_mutex_lock(&part->mu);
     bool reopen = can_reopen(part);
     /* While the startup epoch bump still fails, reopening a readable log does not help. */
     bool useful = epochs_bumped || part->log == NULL;
     /* Keep a log readable while its open would be refused. */
-    useful = useful && brk_disk_check_usable(part->disk, NULL) == STI_OK;
+    useful = useful && broker_disk_check_usable(part->disk, NULL) == STI_OK;
     bool due = reopen && useful && !part->health.reopen_posted &&
                sti_now_us(part->broker->host) >= part->health.retry_us;
-    struct brk_reopen *attempt = due ? calloc(1, sizeof *attempt) : NULL;
+    struct broker_reopen *attempt = due ? calloc(1, sizeof *attempt) : NULL;
     if (attempt != NULL) {
         attempt->task.run = reopen_run;
         attempt->part = part;
         part->health.reopen_posted = true;
-        brk_partition_ref(part);
+        broker_partition_ref(part);
         /* Post under the lock, so that a later close runs after this task. */
-        brk_strand_post(part, &attempt->task);
+        broker_strand_post(part, &attempt->task);
     }
-    bool report = part->broker->clustered && brk_failure_is_unreported(part);
+    bool report = part->broker->clustered && broker_failure_is_unreported(part);
     if (report) {
-        brk_failure_report(part);
+        broker_failure_report(part);
     }
     bool again = reopen || part->health.reopen_posted || report;
     pthread_mutex_unlock(&part->mu);

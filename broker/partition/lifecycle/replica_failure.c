@@ -33,41 +33,42 @@ enum { IN_FLIGHT_MAX = 64, FULL_PAUSE_US = 10000000, FULL_DOUBLINGS = 4 };
 
 struct report {
     struct sti_task task;
-    struct list_node node;      /* in the queue `reports` */
-    struct brk_partition *part; /* holds a reference */
-    int32_t epoch;              /* the partition epoch of the report */
-    enum cat_replica_state state;
-    bool of_disk; /* from brk_replica_check_disk */
+    struct list_node node;         /* in the queue `reports` */
+    struct broker_partition *part; /* holds a reference */
+    int32_t epoch;                 /* the partition epoch of the report */
+    enum catalog_replica_state state;
+    bool of_disk; /* from broker_replica_check_disk */
 };
 
-uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, int state, size_t *len)
+uint8_t *broker_failure_encode(const struct broker_partition *part, int32_t epoch, int state,
+                               size_t *len)
 {
     struct broker *broker = part->broker;
     int32_t self = broker->host->node->node_id;
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_node *node = cat_node(image, self);
-    const struct cat_report report = {.id = part->topic_id,
-                                      .partition = part->index,
-                                      .partition_epoch = epoch,
-                                      .node = self,
-                                      .incarnation = node == NULL ? 0 : node->incarnation,
-                                      .state = (enum cat_replica_state)state};
-    cat_unref(image);
-    return cat_encode_report(&report, len);
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    const struct catalog_node *node = catalog_node(image, self);
+    const struct catalog_report report = {.id = part->topic_id,
+                                          .partition = part->index,
+                                          .partition_epoch = epoch,
+                                          .node = self,
+                                          .incarnation = node == NULL ? 0 : node->incarnation,
+                                          .state = (enum catalog_replica_state)state};
+    catalog_unref(image);
+    return catalog_encode_report(&report, len);
 }
 
 static void report_free(struct report *report)
 {
-    struct brk_partition *part = report->part;
+    struct broker_partition *part = report->part;
     free(report);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
 static void report_done(struct broker *broker, struct list *rows, int status,
                         const struct sti_err *err)
 {
     struct report *report = STI_CONTAINER_OF(list_pop_front(rows), struct report, node);
-    struct brk_partition *part = report->part;
+    struct broker_partition *part = report->part;
     pthread_mutex_lock(&part->mu);
     if (report->of_disk) {
         part->health.disk_report_posted = false;
@@ -77,15 +78,15 @@ static void report_done(struct broker *broker, struct list *rows, int status,
     bool newer = part->next_role != NULL || part->role->partition_epoch != report->epoch;
     if (status == STI_OK) {
         part->health.reported_epoch = report->epoch;
-        part->records_lost = part->records_lost && report->state != CAT_DOUBTFUL;
+        part->records_lost = part->records_lost && report->state != CATALOG_DOUBTFUL;
     } else if (newer && !report->of_disk) {
-        brk_failure_report(part); /* check again with the new role */
+        broker_failure_report(part); /* check again with the new role */
     }
     pthread_mutex_unlock(&part->mu);
     if (status == STI_OK) {
         sti_log(
             broker->host, STI_LOG_WARN, "replica_reported",
-            report->state == CAT_DOUBTFUL
+            report->state == CATALOG_DOUBTFUL
                 ? "records are missing at the end of this replica: it becomes leader only if no "
                   "other replica can"
                 : "this replica takes no appends: it becomes leader only if no other replica can",
@@ -105,31 +106,33 @@ static uint8_t *report_encode(struct list *rows, uint32_t count, size_t *len)
 {
     STI_ASSERT(count == 1);
     struct report *report = STI_CONTAINER_OF(list_first(rows), struct report, node);
-    if (brk_partition_snapshot(report->part).closing) {
+    if (broker_partition_snapshot(report->part).closing) {
         list_remove(&report->node);
         report_free(report);
         return NULL;
     }
-    return brk_failure_encode(report->part, report->epoch, (int)report->state, len);
+    return broker_failure_encode(report->part, report->epoch, (int)report->state, len);
 }
 
-const struct brk_proposal_kind brk_failure_proposals = {.rows_max = 1,
-                                                        .in_flight_max = IN_FLIGHT_MAX,
-                                                        .flags = STI_PROPOSAL_FREES_SPACE,
-                                                        .encode = report_encode,
-                                                        .done = report_done};
+const struct broker_proposal_kind broker_failure_proposals = {.rows_max = 1,
+                                                              .in_flight_max = IN_FLIGHT_MAX,
+                                                              .flags = STI_PROPOSAL_FREES_SPACE,
+                                                              .encode = report_encode,
+                                                              .done = report_done};
 
 static void report_run(struct sti_task *task)
 {
     struct report *report = STI_CONTAINER_OF(task, struct report, task);
-    struct brk_partition *part = report->part;
+    struct broker_partition *part = report->part;
     pthread_mutex_lock(&part->mu);
-    bool faulty = part->state == BRK_PART_OFFLINE || (part->health.disk_full && part->leads);
+    bool faulty = part->state == BROKER_PART_OFFLINE || (part->health.disk_full && part->leads);
     report->epoch = part->role->partition_epoch;
     /* A loss matters only if this replica can be elected. */
     part->records_lost = part->records_lost && part->electable;
-    bool only_full = part->state == BRK_PART_ONLINE && part->role->isr_count > 1;
-    report->state = part->records_lost ? CAT_DOUBTFUL : only_full ? CAT_BEHIND : CAT_FAULTY;
+    bool only_full = part->state == BROKER_PART_ONLINE && part->role->isr_count > 1;
+    report->state = part->records_lost ? CATALOG_DOUBTFUL
+                    : only_full        ? CATALOG_BEHIND
+                                       : CATALOG_FAULTY;
     part->health.disk_full = false;
     bool send = part->records_lost ||
                 (faulty && part->health.reported_epoch != report->epoch && part->electable);
@@ -138,25 +141,26 @@ static void report_run(struct sti_task *task)
     }
     part->health.report_posted = send;
     pthread_mutex_unlock(&part->mu);
-    brk_replication_notify(part);
+    broker_replication_notify(part);
     if (!send) {
         report_free(report);
         return;
     }
-    (void)brk_proposals_add(&part->broker->partitions->reports, &report->node, !part->open.create);
+    (void)broker_proposals_add(&part->broker->partitions->reports, &report->node,
+                               !part->open.create);
 }
 
-bool brk_failure_is_unreported(const struct brk_partition *part)
+bool broker_failure_is_unreported(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    return part->records_lost || (part->state == BRK_PART_OFFLINE &&
+    return part->records_lost || (part->state == BROKER_PART_OFFLINE &&
                                   part->health.reported_epoch != part->role->partition_epoch);
 }
 
-void brk_failure_report(struct brk_partition *part)
+void broker_failure_report(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (part->health.report_posted || brk_is_closing(part) || !part->broker->clustered) {
+    if (part->health.report_posted || broker_is_closing(part) || !part->broker->clustered) {
         return;
     }
     struct report *report = calloc(1, sizeof *report);
@@ -167,11 +171,11 @@ void brk_failure_report(struct brk_partition *part)
     part->health.report_posted = true;
     report->task.run = report_run;
     report->part = part;
-    brk_partition_ref(part);
-    brk_strand_post(part, &report->task);
+    broker_partition_ref(part);
+    broker_strand_post(part, &report->task);
 }
 
-void brk_replica_report_disk_full(struct brk_partition *part)
+void broker_replica_report_disk_full(struct broker_partition *part)
 {
     uint64_t now_us = sti_now_us(part->broker->host);
     pthread_mutex_lock(&part->mu);
@@ -184,22 +188,22 @@ void brk_replica_report_disk_full(struct brk_partition *part)
         part->health.full_reports =
             is_first ? 0 : (uint8_t)MIN(part->health.full_reports + 1, FULL_DOUBLINGS);
         part->health.disk_full = true;
-        brk_failure_report(part);
+        broker_failure_report(part);
     }
     pthread_mutex_unlock(&part->mu);
 }
 
-bool brk_replica_report_read_error(struct brk_partition *part)
+bool broker_replica_report_read_error(struct broker_partition *part)
 {
     struct sti_err reason;
     sti_err_set(&reason, STI_E_IO, "%s-%d cannot be read from the disk", part->topic, part->index);
 
     pthread_mutex_lock(&part->mu);
     bool has_others = part->role->isr_count > 1;
-    bool goes_offline = has_others && part->state == BRK_PART_ONLINE;
+    bool goes_offline = has_others && part->state == BROKER_PART_ONLINE;
     if (goes_offline) {
-        brk_retry_backoff(part, true);
-        brk_partition_set_state(part, BRK_PART_OFFLINE, &reason);
+        broker_retry_backoff(part, true);
+        broker_partition_set_state(part, BROKER_PART_OFFLINE, &reason);
     }
     pthread_mutex_unlock(&part->mu);
 
@@ -207,7 +211,7 @@ bool brk_replica_report_read_error(struct brk_partition *part)
         sti_log(part->broker->host, STI_LOG_ERROR, "partition_offline", reason.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_STR("code", sti_status_name(STI_E_IO)));
-        brk_offline_report(part->broker);
+        broker_offline_report(part->broker);
         part->broker->partitions->callbacks->schedule_recovery(part->broker);
     }
     return has_others;
@@ -217,10 +221,10 @@ bool brk_replica_report_read_error(struct brk_partition *part)
 
 /* Return the report that is due for a replica on such a disk, or NULL. After a hang the log is
  * intact, so the replica may stay eligible. */
-static struct report *disk_report_new(struct brk_partition *part, bool failed)
+static struct report *disk_report_new(struct broker_partition *part, bool failed)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    const struct brk_role *role = brk_role_latest(part);
+    const struct broker_role *role = broker_role_latest(part);
     int32_t self = part->broker->host->node->node_id;
     if (part->health.disk_report_posted || part->health.reported_epoch == role->partition_epoch) {
         return NULL;
@@ -241,45 +245,45 @@ static struct report *disk_report_new(struct brk_partition *part, bool failed)
 
     *report = (struct report){.part = part,
                               .epoch = role->partition_epoch,
-                              .state = failed ? CAT_FAULTY : CAT_BEHIND,
+                              .state = failed ? CATALOG_FAULTY : CATALOG_BEHIND,
                               .of_disk = true};
     part->health.disk_report_posted = true;
-    brk_partition_ref(part);
+    broker_partition_ref(part);
     return report;
 }
 
 struct disk_change {
     struct sti_task task;
-    struct brk_partition *part;
+    struct broker_partition *part;
 };
 
 static void disk_change_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct disk_change, task)->part;
+    struct broker_partition *part = STI_CONTAINER_OF(task, struct disk_change, task)->part;
 
     pthread_mutex_lock(&part->mu);
-    bool closing = brk_is_closing(part);
+    bool closing = broker_is_closing(part);
     part->health.disk_changed = false;
     pthread_mutex_unlock(&part->mu);
 
     if (!closing) {
-        brk_replication_notify(part);
+        broker_replication_notify(part);
     }
 }
 
-bool brk_replica_check_disk(struct brk_partition *part)
+bool broker_replica_check_disk(struct broker_partition *part)
 {
     const struct sti_host *host = part->broker->host;
-    const struct brk_disk *disk = part->disk;
-    bool down = brk_disk_is_down(disk);
+    const struct broker_disk *disk = part->disk;
+    bool down = broker_disk_is_down(disk);
 
     pthread_mutex_lock(&part->mu);
     if (down && disk->separate != NULL) {
-        brk_open_queue_post_now(part); /* the opens of other disks need its slot */
+        broker_open_queue_post_now(part); /* the opens of other disks need its slot */
     }
 
     bool is_affected = down || part->disk_down || part->health.disk_changed;
-    if (!is_affected || !part->broker->clustered || brk_is_closing(part)) {
+    if (!is_affected || !part->broker->clustered || broker_is_closing(part)) {
         pthread_mutex_unlock(&part->mu);
         return false;
     }
@@ -290,9 +294,9 @@ bool brk_replica_check_disk(struct brk_partition *part)
     part->disk_down = paused;
     bool changed = part->health.disk_changed;
 
-    bool given_up = brk_is_given_up(part);
-    struct brk_batch *queued = given_up ? brk_batches_take(&part->append.queue) : NULL;
-    struct report *report = down && brk_role_latest(part)->replica_count > 1
+    bool given_up = broker_is_given_up(part);
+    struct broker_batch *queued = given_up ? broker_batches_take(&part->append.queue) : NULL;
+    struct report *report = down && broker_role_latest(part)->replica_count > 1
                                 ? disk_report_new(part, disk->failed)
                                 : NULL;
     pthread_mutex_unlock(&part->mu);
@@ -303,16 +307,16 @@ bool brk_replica_check_disk(struct brk_partition *part)
         (void)host->strand_try_run(host->ctx, &part->strand, &change.task);
     }
     if (report != NULL) {
-        (void)brk_proposals_add(&part->broker->partitions->reports, &report->node, true);
+        (void)broker_proposals_add(&part->broker->partitions->reports, &report->node, true);
     }
 
     if (given_up) {
-        brk_partition_fail_acks(
+        broker_partition_fail_acks(
             part, STI_E_TIMED_OUT,
             "is on a failed disk, and another node takes over; the records may be stored");
-        brk_batches_fail(part, queued, STI_E_UNAVAILABLE,
-                         "is on a failed disk, and another node takes over");
-        brk_wake_fetches(part, BRK_WAKE_ALL);
+        broker_batches_fail(part, queued, STI_E_UNAVAILABLE,
+                            "is on a failed disk, and another node takes over");
+        broker_wake_fetches(part, BROKER_WAKE_ALL);
     }
     return paused || changed;
 }

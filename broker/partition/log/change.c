@@ -18,39 +18,40 @@ static const struct steps {
     enum when publishes; /* needed unless the change has failed without an effect */
     const char *renewed; /* the message after a reset */
 } steps[] = {
-    [BRK_CHANGE_LEADER] = {true, IF_NEEDED, IF_NEEDED,
-                           "the leader has deleted the records that this replica needs next: the "
-                           "replica starts with an empty log"},
+    [BROKER_CHANGE_LEADER] =
+        {true, IF_NEEDED, IF_NEEDED,
+         "the leader has deleted the records that this replica needs next: the "
+         "replica starts with an empty log"},
     /* After a failure, publishing drops the base that was taken for the new log. */
-    [BRK_CHANGE_REMOTE] = {true, IF_NEEDED, ALWAYS, BRK_RENEWED_AT_REMOTE_END},
+    [BROKER_CHANGE_REMOTE] = {true, IF_NEEDED, ALWAYS, BROKER_RENEWED_AT_REMOTE_END},
     /* The records are copied again, so none is lost. */
-    [BRK_CHANGE_STALE] = {false, ALWAYS, IF_NEEDED, NULL},
+    [BROKER_CHANGE_STALE] = {false, ALWAYS, IF_NEEDED, NULL},
     /* Likewise. The replica is offline, and its reopen publishes the offsets. */
-    [BRK_CHANGE_REPAIR] = {false, ALWAYS, NEVER, NULL},
+    [BROKER_CHANGE_REPAIR] = {false, ALWAYS, NEVER, NULL},
     /* The offsets stay, and the cleaner writes its own checkpoint. */
-    [BRK_CHANGE_COMPACTION] = {false, NEVER, NEVER, NULL},
+    [BROKER_CHANGE_COMPACTION] = {false, NEVER, NEVER, NULL},
     /* The log is empty. Replication would fetch deleted records if it saw the lower start. */
-    [BRK_CHANGE_LOWER_START] = {false, NEVER, NEVER, NULL},
-    [BRK_CHANGE_RAISE_START] = {false, NEVER, IF_NEEDED, NULL},
+    [BROKER_CHANGE_LOWER_START] = {false, NEVER, NEVER, NULL},
+    [BROKER_CHANGE_RAISE_START] = {false, NEVER, IF_NEEDED, NULL},
 };
 
 /* Log the records from `offset` on, unless they are only the last moments of a failed leader, which
  * nobody has seen. Any others may have been acknowledged. */
-static void report_discarded(struct brk_partition *part, int64_t offset)
+static void report_discarded(struct broker_partition *part, int64_t offset)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_batch_header first, last;
     struct sti_err err;
-    int64_t start = brk_local_start(part);
-    int64_t end = brk_log_end(part);
+    int64_t start = broker_local_start(part);
+    int64_t end = broker_log_end(part);
     offset = MAX(offset, start);
     pthread_mutex_lock(&part->mu);
     bool loss = part->role->loss_epoch > part->offsets.last_epoch;
     bool committed = offset < part->offsets.former_high;
     pthread_mutex_unlock(&part->mu);
     if (offset >= end ||
-        (!loss && !committed && brk_read_header(part->log, offset, &first, &err) == STI_OK &&
-         brk_read_header(part->log, end - 1, &last, &err) == STI_OK &&
+        (!loss && !committed && broker_read_header(part->log, offset, &first, &err) == STI_OK &&
+         broker_read_header(part->log, end - 1, &last, &err) == STI_OK &&
          (double)last.max_timestamp - (double)first.max_timestamp <= FAILOVER_MS)) {
         return;
     }
@@ -62,16 +63,16 @@ static void report_discarded(struct brk_partition *part, int64_t offset)
 
 /* Step 2. A truncation for the leader moves *offset down to the start of a batch: compaction may have
  * merged batches, or the logs differ earlier, which the next fetch finds. */
-static int lower_checkpoints(struct brk_partition *part, const struct brk_log_change *change,
+static int lower_checkpoints(struct broker_partition *part, const struct broker_log_change *change,
                              int64_t *offset, struct sti_err *err)
 {
     enum when when = steps[change->reason].lowers;
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     struct sti_batch_header header = {.base_offset = *offset};
     int rc = STI_OK;
-    if (change->kind == BRK_TRUNCATE && change->reason == BRK_CHANGE_LEADER &&
+    if (change->kind == BROKER_TRUNCATE && change->reason == BROKER_CHANGE_LEADER &&
         *offset < snapshot.written_end) {
-        rc = brk_read_header(part->log, *offset, &header, err);
+        rc = broker_read_header(part->log, *offset, &header, err);
         *offset = MIN(header.base_offset, *offset);
     }
     /* After a restart, the watermark can be below what was compacted. */
@@ -79,73 +80,73 @@ static int lower_checkpoints(struct brk_partition *part, const struct brk_log_ch
         (when == IF_NEEDED && *offset >= MAX(snapshot.high_watermark, snapshot.compacted.end))) {
         return STI_OK;
     }
-    return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_committed_change(part, *offset, err) : rc;
+    return rc == STI_OK || rc == STI_E_DATA_LOSS ? broker_committed_change(part, *offset, err) : rc;
 }
 
 /* Read the offsets from storage, and start a new generation. */
-static void publish_offsets(struct brk_partition *part)
+static void publish_offsets(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    struct sti_storage_state state = brk_log_state(part->log);
-    brk_base_check(part, part->log, &state);
+    struct sti_storage_state state = broker_log_state(part->log);
+    broker_base_check(part, part->log, &state);
     pthread_mutex_lock(&part->mu);
-    STI_ASSERT(brk_is_held(&part->holds) && !part->append.active);
+    STI_ASSERT(broker_is_held(&part->holds) && !part->append.active);
     part->offsets.generation++;
     part->append.next_offset = state.written_end;
-    brk_readers_rewind(&part->readers);
+    broker_readers_rewind(&part->readers);
     part->log->lowest_end = MIN(part->log->lowest_end, state.written_end);
     part->offsets.former_high = MIN(part->offsets.former_high, state.written_end);
     atomic_store(&part->offsets.written_end, state.written_end);
     atomic_store(&part->offsets.synced_end, state.synced_end);
-    if (!brk_has_remote(part)) { /* the log may no longer continue a stored base */
+    if (!broker_has_remote(part)) { /* the log may no longer continue a stored base */
         atomic_store(&part->offsets.remote_start, -1);
     }
-    int64_t high = brk_high_watermark(part);
+    int64_t high = broker_high_watermark(part);
     high = MAX(high, state.log_start);
     atomic_store(&part->offsets.high_watermark, MIN(high, state.written_end));
     atomic_store(&part->offsets.local_start, state.log_start);
-    brk_epochs_changed(part, state.last_epoch);
+    broker_epochs_changed(part, state.last_epoch);
     pthread_mutex_unlock(&part->mu);
-    brk_producers_invalidate(part);
-    brk_replication_notify(part);
+    broker_producers_invalidate(part);
+    broker_replication_notify(part);
 }
 
-int brk_log_change(struct brk_partition *part, const struct brk_log_change *change,
-                   struct sti_err *err)
+int broker_log_change(struct broker_partition *part, const struct broker_log_change *change,
+                      struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct steps *todo = &steps[change->reason];
-    struct brk_log *log = part->log;
-    int64_t offset = change->offset, end = brk_log_end(part);
+    struct broker_log *log = part->log;
+    int64_t offset = change->offset, end = broker_log_end(part);
     if (todo->reports) {
         report_discarded(part, change->valid_end);
     }
     int rc = lower_checkpoints(part, change, &offset, err);
-    if (rc == STI_OK && change->kind == BRK_TRUNCATE) {
+    if (rc == STI_OK && change->kind == BROKER_TRUNCATE) {
         rc = log->vt->truncate(log->store, offset, err);
-    } else if (rc == STI_OK && change->kind == BRK_RESET) {
+    } else if (rc == STI_OK && change->kind == BROKER_RESET) {
         rc = log->vt->reset(log->store, offset, err);
     } else if (rc == STI_OK) {
-        brk_transactions_on_replace(part);
+        broker_transactions_on_replace(part);
         rc = log->vt->replace(log->store, change->staged, err);
-        brk_transactions_on_replace(part);
+        broker_transactions_on_replace(part);
     } else if (change->staged != NULL) {
         (void)log->vt->close(change->staged, NULL);
     }
-    if (rc == STI_OK && change->kind == BRK_RESET && todo->renewed != NULL) {
+    if (rc == STI_OK && change->kind == BROKER_RESET && todo->renewed != NULL) {
         sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", todo->renewed,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("log_end", end), STI_F_INT("log_start", offset));
     }
-    struct sti_storage_state state = brk_log_state(log);
+    struct sti_storage_state state = broker_log_state(log);
     if (todo->publishes == ALWAYS ||
         (todo->publishes == IF_NEEDED && (rc == STI_OK || state.written_end != end))) {
         publish_offsets(part);
-    } else if (change->reason == BRK_CHANGE_LOWER_START) { /* only the next append sees it */
+    } else if (change->reason == BROKER_CHANGE_LOWER_START) { /* only the next append sees it */
         pthread_mutex_lock(&part->mu);
         part->append.next_offset = state.written_end;
         pthread_mutex_unlock(&part->mu);
-        brk_producers_opened(part, &state);
+        broker_producers_opened(part, &state);
     }
     return rc;
 }
@@ -153,11 +154,11 @@ int brk_log_change(struct brk_partition *part, const struct brk_log_change *chan
 /* ---- a follower that is older than the removal of tombstones --------------------------------- */
 
 /* Delete the log, so that it is copied again. @thread strand, with the log held */
-static int stale_log_reset(struct brk_partition *part, int64_t purged_end, struct sti_err *err)
+static int stale_log_reset(struct broker_partition *part, int64_t purged_end, struct sti_err *err)
 {
-    const struct brk_log_change change = {
-        .kind = BRK_RESET, .reason = BRK_CHANGE_STALE, .offset = 0};
-    int rc = brk_log_change(part, &change, err);
+    const struct broker_log_change change = {
+        .kind = BROKER_RESET, .reason = BROKER_CHANGE_STALE, .offset = 0};
+    int rc = broker_log_change(part, &change, err);
     if (rc == STI_OK) {
         sti_log(part->broker->host, STI_LOG_WARN, "stale_log_renewed",
                 "this replica is older than the removal of tombstones and may have deleted keys: "
@@ -169,18 +170,18 @@ static int stale_log_reset(struct brk_partition *part, int64_t purged_end, struc
     return rc;
 }
 
-void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end)
+void broker_replica_check_purged(struct broker_partition *part, int64_t purged_end)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_err err;
     pthread_mutex_lock(&part->mu);
-    bool usable = part->compaction.unchecked && brk_can_append(part);
+    bool usable = part->compaction.unchecked && broker_can_append(part);
     bool behind =
         purged_end > MAX(part->compaction.opened_end, part->compaction.progress.purged_end);
     bool stale = behind && part->compaction.opened_end > 0;
     if (usable && stale && part->electable) { /* the cluster must first stop relying on this log */
         part->records_lost = true;
-        brk_failure_report(part);
+        broker_failure_report(part);
         usable = false;
     }
     pthread_mutex_unlock(&part->mu);
@@ -188,12 +189,12 @@ void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end)
         return;
     }
     int rc = stale    ? stale_log_reset(part, purged_end, &err)
-             : behind ? brk_compacted_truncate(part, INT64_MAX, &err)
+             : behind ? broker_compacted_truncate(part, INT64_MAX, &err)
                       : STI_OK;
     if (rc == STI_OK && behind) { /* the copy lacks the same tombstones as the leader's log */
-        struct brk_compacted progress = brk_partition_snapshot(part).compacted;
+        struct broker_compacted progress = broker_partition_snapshot(part).compacted;
         progress.purged_end = purged_end;
-        rc = brk_compacted_save(part, &progress, &err);
+        rc = broker_compacted_save(part, &progress, &err);
     }
     if (rc != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
@@ -203,5 +204,5 @@ void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end)
     pthread_mutex_lock(&part->mu);
     part->compaction.unchecked = false;
     pthread_mutex_unlock(&part->mu);
-    brk_replication_notify(part);
+    broker_replication_notify(part);
 }

@@ -13,10 +13,10 @@
 
 enum { TEXT_MAX = 96 };
 
-static const char file[] = BRK_BLOB_COMPACTED;
+static const char file[] = BROKER_BLOB_COMPACTED;
 
 /* Parse the checkpoint. Its fifth line is optional. Returns false if it is invalid. */
-static bool parse(const char *text, struct brk_compacted *out)
+static bool parse(const char *text, struct broker_compacted *out)
 {
     int64_t numbers[5] = {-1};
     for (int i = 0; i < 4 || (i == 4 && *text != '\0'); i++) {
@@ -27,23 +27,24 @@ static bool parse(const char *text, struct brk_compacted *out)
         }
         text = end + 1;
     }
-    *out = (struct brk_compacted){.end = numbers[1],
-                                  .changed_end = numbers[2],
-                                  .horizon_ms = numbers[3],
-                                  .purged_end = numbers[4],
-                                  .known = true};
+    *out = (struct broker_compacted){.end = numbers[1],
+                                     .changed_end = numbers[2],
+                                     .horizon_ms = numbers[3],
+                                     .purged_end = numbers[4],
+                                     .known = true};
     return numbers[0] == 0;
 }
 
-void brk_compacted_load(struct brk_log *log)
+void broker_compacted_load(struct broker_log *log)
 {
-    struct brk_partition *part = log->part;
-    struct brk_compacted found;
+    struct broker_partition *part = log->part;
+    struct broker_compacted found;
     void *data = NULL;
     size_t len = 0;
     char text[TEXT_MAX] = "";
     const struct sti_storage *vt = log->vt;
-    if (brk_partition_snapshot(part).compacted.known || (vt->iface.caps & STI_STORAGE_BLOBS) == 0) {
+    if (broker_partition_snapshot(part).compacted.known ||
+        (vt->iface.caps & STI_STORAGE_BLOBS) == 0) {
         return;
     }
     int rc = vt->blob_get(log->store, file, &data, &len, NULL);
@@ -55,7 +56,7 @@ void brk_compacted_load(struct brk_log *log)
         return; /* the next call tries again */
     }
     if (!parse(text, &found)) {
-        found = (struct brk_compacted){.known = true};
+        found = (struct broker_compacted){.known = true};
     }
     pthread_mutex_lock(&part->mu);
     if (!part->compaction.progress.known) {
@@ -65,17 +66,17 @@ void brk_compacted_load(struct brk_log *log)
     pthread_mutex_unlock(&part->mu);
 }
 
-int64_t brk_compacted_empty_end(const struct brk_partition *part)
+int64_t broker_compacted_empty_end(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    const struct brk_compacted *progress = &part->compaction.progress;
-    return progress->known || !brk_has_blobs(part)
+    const struct broker_compacted *progress = &part->compaction.progress;
+    return progress->known || !broker_has_blobs(part)
                ? MAX(progress->changed_end, part->compaction.copied_end)
                : -1;
 }
 
-int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *progress,
-                       struct sti_err *err)
+int broker_compacted_save(struct broker_partition *part, const struct broker_compacted *progress,
+                          struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     char text[TEXT_MAX];
@@ -83,7 +84,7 @@ int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *p
         snprintf(text, sizeof text, "0\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n",
                  progress->end, progress->changed_end, progress->horizon_ms, progress->purged_end);
     int rc = STI_OK;
-    if (brk_has_blobs(part)) {
+    if (broker_has_blobs(part)) {
         rc = part->log->vt->blob_put(part->log->store, file, text, (size_t)len, err);
     }
     if (rc == STI_OK) {
@@ -94,15 +95,15 @@ int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *p
     return rc;
 }
 
-int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct sti_err *err)
+int broker_compacted_truncate(struct broker_partition *part, int64_t offset, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    brk_compacted_load(part->log);
+    broker_compacted_load(part->log);
     pthread_mutex_lock(&part->mu);
     part->compaction.progress.truncations++; /* this cancels a running compaction */
-    struct brk_compacted progress = part->compaction.progress;
+    struct broker_compacted progress = part->compaction.progress;
     pthread_mutex_unlock(&part->mu);
-    if (!progress.known && brk_has_blobs(part)) {
+    if (!progress.known && broker_has_blobs(part)) {
         return sti_err_set(err, STI_E_IO, "%.80s-%d: cannot read the checkpoint %s", part->topic,
                            part->index, file);
     }
@@ -110,28 +111,28 @@ int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct st
         return STI_OK;
     }
     progress.end = offset;
-    return brk_compacted_save(part, &progress, err);
+    return broker_compacted_save(part, &progress, err);
 }
 
-void brk_compacted_note_copies(struct brk_partition *part, const struct brk_batch *batches)
+void broker_compacted_note_copies(struct broker_partition *part, const struct broker_batch *batches)
 {
     int64_t end = 0;
-    for (const struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+    for (const struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         end = batch->header.record_count == 0 ? batch->entry.last_offset + 1 : end;
     }
     if (end == 0) {
         return;
     }
-    brk_compacted_load(part->log);
-    struct brk_compacted progress = brk_partition_snapshot(part).compacted;
+    broker_compacted_load(part->log);
+    struct broker_compacted progress = broker_partition_snapshot(part).compacted;
     if (progress.known && progress.changed_end < end) {
         progress.changed_end = end;
-        (void)brk_compacted_save(part, &progress, NULL); /* replication must go on without it */
+        (void)broker_compacted_save(part, &progress, NULL); /* replication must go on without it */
     }
 }
 
-void brk_compacted_on_open(struct brk_partition *part, const struct sti_storage_state *state,
-                           bool compacted)
+void broker_compacted_on_open(struct broker_partition *part, const struct sti_storage_state *state,
+                              bool compacted)
 {
     bool empty = state->written_end == state->log_start;
     part->compaction.unchecked = compacted && !part->leads && !(empty && part->electable);

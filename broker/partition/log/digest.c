@@ -3,7 +3,7 @@
 
 static int digest_add(void *arg, const struct sti_batch_header *header)
 {
-    struct brk_digest *digest = arg;
+    struct broker_digest *digest = arg;
     const struct {
         int64_t first, last;
         int32_t epoch;
@@ -19,7 +19,7 @@ static int digest_add(void *arg, const struct sti_batch_header *header)
     return 0;
 }
 
-int brk_digest_compute(struct brk_log *log, int64_t offset, struct brk_digest *digest)
+int broker_digest_compute(struct broker_log *log, int64_t offset, struct broker_digest *digest)
 {
     struct sti_err err;
     digest->end = offset;
@@ -27,33 +27,34 @@ int brk_digest_compute(struct brk_log *log, int64_t offset, struct brk_digest *d
     return rc == 1 ? STI_OK : rc;
 }
 
-int64_t brk_digest_start(struct brk_log *log)
+int64_t broker_digest_start(struct broker_log *log)
 {
-    brk_compacted_load(log);
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(log->part);
+    broker_compacted_load(log);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(log->part);
     return MAX(snapshot.local_start, snapshot.compacted.changed_end);
 }
 
-int brk_replica_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
+int broker_replica_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
 {
-    struct brk_partition *part = ctx;
-    struct brk_digest digest = {.left = UINT32_MAX, .to = op->end_offset};
+    struct broker_partition *part = ctx;
+    struct broker_digest digest = {.left = UINT32_MAX, .to = op->end_offset};
     struct sti_err err;
-    struct brk_log *log = brk_log_get(part);
+    struct broker_log *log = broker_log_get(part);
     if (log == NULL) {
         return STI_E_UNAVAILABLE;
     }
     pthread_mutex_lock(&part->mu);
-    int rc = brk_role_check_leader(part, leader_epoch, &err);
+    int rc = broker_role_check_leader(part, leader_epoch, &err);
     pthread_mutex_unlock(&part->mu);
-    op->log_start = brk_digest_start(log);
-    if (rc == STI_OK && (op->offset < op->log_start || op->end_offset > brk_high_watermark(part))) {
+    op->log_start = broker_digest_start(log);
+    if (rc == STI_OK &&
+        (op->offset < op->log_start || op->end_offset > broker_high_watermark(part))) {
         rc = STI_E_OFFSET_OUT_OF_RANGE;
     }
     if (rc == STI_OK) {
-        rc = brk_digest_compute(log, op->offset, &digest);
+        rc = broker_digest_compute(log, op->offset, &digest);
     }
     op->digest = digest.crc;
-    brk_log_put(log);
+    broker_log_put(log);
     return rc;
 }

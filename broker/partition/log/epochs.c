@@ -24,7 +24,7 @@ enum {
     TRIES = 10            /* searches, if the log changes during each */
 };
 
-void brk_epochs_changed(struct brk_partition *part, int32_t last_epoch)
+void broker_epochs_changed(struct broker_partition *part, int32_t last_epoch)
 {
     STI_ASSERT_LOCKED(&part->mu);
     part->epochs.unsaved = part->epochs.unsaved || part->offsets.last_epoch >= 0;
@@ -34,26 +34,27 @@ void brk_epochs_changed(struct brk_partition *part, int32_t last_epoch)
 }
 
 /* False also for a table from before the remote log was known, which may lack its epochs. */
-static bool has_table(const struct brk_partition *part)
+static bool has_table(const struct broker_partition *part)
 {
-    return part->epochs.table != NULL && (part->epochs.table->has_remote || !brk_has_remote(part));
+    return part->epochs.table != NULL &&
+           (part->epochs.table->has_remote || !broker_has_remote(part));
 }
 
-bool brk_epochs_known(const struct brk_partition *part, int32_t epoch)
+bool broker_epochs_known(const struct broker_partition *part, int32_t epoch)
 {
     STI_ASSERT_LOCKED(&part->mu);
     return epoch >= part->offsets.last_epoch || has_table(part);
 }
 
-int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t *found)
+int64_t broker_epochs_end(const struct broker_partition *part, int32_t epoch, int32_t *found)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    int64_t log_start = brk_log_start(part);
-    const struct brk_epochs *epochs = part->epochs.table;
+    int64_t log_start = broker_log_start(part);
+    const struct broker_epochs *epochs = part->epochs.table;
     uint32_t i = 0;
     if (epoch >= part->offsets.last_epoch) {
         *found = part->offsets.last_epoch;
-        return brk_log_end(part);
+        return broker_log_end(part);
     }
     while (epochs->rows[i].epoch <= epoch) { /* the last row is above `epoch` */
         i++;
@@ -63,26 +64,26 @@ int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t 
     return i == 0 ? log_start : MAX(end, log_start);
 }
 
-bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_t last_epoch,
-                        int64_t *end, int32_t *epoch)
+bool broker_epochs_diverge(const struct broker_partition *part, int64_t offset, int32_t last_epoch,
+                           int64_t *end, int32_t *epoch)
 {
-    if (last_epoch < 0 || offset <= brk_log_start(part)) {
+    if (last_epoch < 0 || offset <= broker_log_start(part)) {
         return false;
     }
     /* A base that is newer than an old cluster state lacks the epochs of deleted records. */
-    const struct brk_epochs *epochs = part->epochs.table;
-    if (brk_has_remote(part) && has_table(part) && offset <= epochs->rows[0].start_offset) {
+    const struct broker_epochs *epochs = part->epochs.table;
+    if (broker_has_remote(part) && has_table(part) && offset <= epochs->rows[0].start_offset) {
         return false;
     }
-    *end = brk_epochs_end(part, last_epoch, epoch);
+    *end = broker_epochs_end(part, last_epoch, epoch);
     return *end < offset;
 }
 
 struct search {
-    struct brk_partition *part;
-    struct brk_log *log; /* the caller keeps it open */
+    struct broker_partition *part;
+    struct broker_log *log; /* the caller keeps it open */
     struct sti_batch_header found;
-    struct brk_epochs *epochs;
+    struct broker_epochs *epochs;
 };
 
 static int search_visit(void *arg, const struct sti_batch_header *header)
@@ -108,7 +109,7 @@ static int search_read(struct search *s, int64_t offset, struct sti_err *err)
 static int search_add(struct search *s, struct sti_err *err)
 {
     uint32_t count = s->epochs == NULL ? 0 : s->epochs->count;
-    struct brk_epochs *grown =
+    struct broker_epochs *grown =
         realloc(s->epochs, sizeof *grown + (count + 1u) * sizeof(struct sti_epoch_entry));
     if (grown == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", s->part->topic,
@@ -154,11 +155,11 @@ static int search_all(struct search *s, const struct sti_storage_state *state, s
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE @locks part->mu held */
 static int search_add_remote(struct search *s, struct sti_err *err)
 {
-    const Streamit__Internal__RemoteState *base = brk_base(s->part);
+    const Streamit__Internal__RemoteState *base = broker_base(s->part);
     if (base == NULL) {
-        return brk_base_is_missing(s->part) ? brk_base_missing_error(s->part, err) : STI_OK;
+        return broker_base_is_missing(s->part) ? broker_base_missing_error(s->part, err) : STI_OK;
     }
-    struct brk_epochs *local = s->epochs;
+    struct broker_epochs *local = s->epochs;
     int rc = STI_OK;
     s->epochs = NULL;
     for (size_t i = 0;
@@ -180,7 +181,7 @@ static int search_add_remote(struct search *s, struct sti_err *err)
     return rc;
 }
 
-int brk_epochs_load(struct brk_partition *part, struct brk_log *log, struct sti_err *err)
+int broker_epochs_load(struct broker_partition *part, struct broker_log *log, struct sti_err *err)
 {
     int rc = STI_E_OFFSET_OUT_OF_RANGE;
     for (int i = 0; i < TRIES && rc == STI_E_OFFSET_OUT_OF_RANGE; i++) {
@@ -193,7 +194,7 @@ int brk_epochs_load(struct brk_partition *part, struct brk_log *log, struct sti_
         if (known) {
             return STI_OK;
         }
-        struct sti_storage_state state = brk_log_state(log);
+        struct sti_storage_state state = broker_log_state(log);
         if (state.log_start == state.written_end) { /* the epoch may be that of a remote record */
             state.last_epoch = last_epoch;
         }
@@ -205,7 +206,7 @@ int brk_epochs_load(struct brk_partition *part, struct brk_log *log, struct sti_
         if (rc == STI_OK && s.epochs != NULL && !has_table(part)) {
             if (generation == part->offsets.generation &&
                 state.last_epoch == part->offsets.last_epoch) {
-                s.epochs->has_remote = brk_has_remote(part);
+                s.epochs->has_remote = broker_has_remote(part);
                 free(part->epochs.table);
                 part->epochs.table = s.epochs;
                 s.epochs = NULL;
@@ -222,19 +223,19 @@ int brk_epochs_load(struct brk_partition *part, struct brk_log *log, struct sti_
                : rc;
 }
 
-int brk_epochs_find_end(struct brk_partition *part, struct brk_log *log, int32_t epoch,
-                        int64_t *end, int32_t *found, struct sti_err *err)
+int broker_epochs_find_end(struct broker_partition *part, struct broker_log *log, int32_t epoch,
+                           int64_t *end, int32_t *found, struct sti_err *err)
 {
     int rc = STI_OK;
     *end = *found = -1;
     pthread_mutex_lock(&part->mu);
-    while (rc == STI_OK && epoch >= 0 && !brk_epochs_known(part, epoch)) {
+    while (rc == STI_OK && epoch >= 0 && !broker_epochs_known(part, epoch)) {
         pthread_mutex_unlock(&part->mu);
-        rc = brk_epochs_load(part, log, err);
+        rc = broker_epochs_load(part, log, err);
         pthread_mutex_lock(&part->mu);
     }
     if (rc == STI_OK && epoch >= 0 && epoch <= part->role->leader_epoch) {
-        *end = brk_epochs_end(part, epoch, found);
+        *end = broker_epochs_end(part, epoch, found);
         /* A consumer takes -1 for a truncation. The current epoch exists even without records. */
         if (*found < 0 || epoch == part->role->leader_epoch) {
             *found = epoch;
@@ -244,7 +245,7 @@ int brk_epochs_find_end(struct brk_partition *part, struct brk_log *log, int32_t
     return rc;
 }
 
-void brk_epochs_save(struct brk_partition *part, struct brk_log *log)
+void broker_epochs_save(struct broker_partition *part, struct broker_log *log)
 {
     struct sti_err err;
     char *text = NULL;
@@ -252,7 +253,7 @@ void brk_epochs_save(struct brk_partition *part, struct brk_log *log)
     pthread_mutex_lock(&part->mu);
     bool unsaved = part->epochs.unsaved;
     pthread_mutex_unlock(&part->mu);
-    if (!unsaved || !brk_has_blobs(part) || brk_epochs_load(part, log, &err) != STI_OK) {
+    if (!unsaved || !broker_has_blobs(part) || broker_epochs_load(part, log, &err) != STI_OK) {
         return;
     }
     pthread_mutex_lock(&part->mu);

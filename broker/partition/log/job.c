@@ -3,14 +3,14 @@
 
 #include "broker/partition/internal.h"
 
-void brk_job_init(struct brk_job *job, struct brk_log *log)
+void broker_job_init(struct broker_job *job, struct broker_log *log)
 {
     job->log = log;
     job->part = log->part;
-    brk_partition_ref(job->part);
+    broker_partition_ref(job->part);
 }
 
-static void release_slice(struct brk_job *job)
+static void release_slice(struct broker_job *job)
 {
     if (job->read.slice_count > 0) {
         sti_slice_release(&job->slice);
@@ -18,17 +18,17 @@ static void release_slice(struct brk_job *job)
     }
 }
 
-void brk_job_finish(struct brk_job *job, void *memory)
+void broker_job_finish(struct broker_job *job, void *memory)
 {
-    struct brk_partition *part = job->part;
-    struct brk_log *log = job->log;
+    struct broker_partition *part = job->part;
+    struct broker_log *log = job->log;
     release_slice(job);
     free(memory);
-    brk_log_put(log); /* the broker may be freed after this */
-    brk_partition_unref(part);
+    broker_log_put(log); /* the broker may be freed after this */
+    broker_partition_unref(part);
 }
 
-bool brk_job_ok(struct brk_job *job, int status, const struct sti_err *err)
+bool broker_job_ok(struct broker_job *job, int status, const struct sti_err *err)
 {
     if (status != STI_OK && job->status == STI_OK) {
         if (err == NULL || err->msg[0] == '\0') {
@@ -42,22 +42,22 @@ bool brk_job_ok(struct brk_job *job, int status, const struct sti_err *err)
 }
 
 /* True if the next step may run. */
-static bool may_continue(struct brk_job *job)
+static bool may_continue(struct broker_job *job)
 {
     if (job->status != STI_OK || job->step == NULL) {
         return false;
     }
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(job->part);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(job->part);
     sti_err_clear(&job->err);
     int rc = snapshot.closing     ? STI_E_CANCELLED
              : job->check != NULL ? job->check(job, &snapshot)
                                   : STI_OK;
-    return brk_job_ok(job, rc, &job->err);
+    return broker_job_ok(job, rc, &job->err);
 }
 
 static void step_run(struct sti_task *task)
 {
-    struct brk_job *job = STI_CONTAINER_OF(task, struct brk_job, timer.task);
+    struct broker_job *job = STI_CONTAINER_OF(task, struct broker_job, timer.task);
     if (may_continue(job)) {
         job->step(job);
         return;
@@ -69,7 +69,7 @@ static void step_run(struct sti_task *task)
     job->end(job);
 }
 
-void brk_job_next(struct brk_job *job, brk_job_step *step, uint64_t delay_us)
+void broker_job_next(struct broker_job *job, broker_job_step *step, uint64_t delay_us)
 {
     const struct sti_host *host = job->part->broker->host;
     uint64_t now_us = sti_now_us(host), due_us = MAX(job->due_us, now_us + delay_us);
@@ -84,48 +84,48 @@ void brk_job_next(struct brk_job *job, brk_job_step *step, uint64_t delay_us)
     }
 }
 
-void brk_job_continue(struct brk_job *job, int status, brk_job_step *step)
+void broker_job_continue(struct broker_job *job, int status, broker_job_step *step)
 {
-    (void)brk_job_ok(job, status, &job->err);
-    brk_job_next(job, step, 0);
+    (void)broker_job_ok(job, status, &job->err);
+    broker_job_next(job, step, 0);
 }
 
 static void exclusive_run(struct sti_task *task)
 {
-    struct brk_job *job = STI_CONTAINER_OF(task, struct brk_job, timer.task);
-    struct brk_partition *part = job->part; /* the strand keeps it alive if the job ends */
-    (void)brk_job_ok(job, job->log == part->log ? STI_OK : STI_E_CANCELLED, NULL); /* moved */
+    struct broker_job *job = STI_CONTAINER_OF(task, struct broker_job, timer.task);
+    struct broker_partition *part = job->part; /* the strand keeps it alive if the job ends */
+    (void)broker_job_ok(job, job->log == part->log ? STI_OK : STI_E_CANCELLED, NULL); /* moved */
     if (may_continue(job)) {
         job->step(job);
     } else {
-        brk_job_next(job, NULL, 0);
+        broker_job_next(job, NULL, 0);
     }
-    brk_log_release(part, BRK_HOLD_TASK);
+    broker_log_release(part, BROKER_HOLD_TASK);
 }
 
-void brk_job_exclusive(struct brk_job *job, brk_job_step *step)
+void broker_job_exclusive(struct broker_job *job, broker_job_step *step)
 {
     job->step = step;
     job->timer.task.run = exclusive_run;
-    if (!brk_log_try_hold(job->part, &job->timer.task, BRK_HOLD_TASK)) {
-        brk_job_continue(job, STI_E_CANCELLED, NULL);
+    if (!broker_log_try_hold(job->part, &job->timer.task, BROKER_HOLD_TASK)) {
+        broker_job_continue(job, STI_E_CANCELLED, NULL);
     }
 }
 
-static void io_done(struct brk_job *job, int status, const struct sti_err *err)
+static void io_done(struct broker_job *job, int status, const struct sti_err *err)
 {
-    (void)brk_job_ok(job, status, err);
-    brk_job_next(job, job->step, 0);
+    (void)broker_job_ok(job, status, err);
+    broker_job_next(job, job->step, 0);
 }
 
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
-    struct brk_job *job = STI_CONTAINER_OF(op, struct brk_job, read);
+    struct broker_job *job = STI_CONTAINER_OF(op, struct broker_job, read);
     io_done(job, status == STI_E_OFFSET_OUT_OF_RANGE && job->skips_deleted ? STI_OK : status, err);
 }
 
-void brk_job_read(struct brk_job *job, int64_t from, int64_t to, uint64_t max_bytes,
-                  brk_job_step *step)
+void broker_job_read(struct broker_job *job, int64_t from, int64_t to, uint64_t max_bytes,
+                     broker_job_step *step)
 {
     int rc = STI_OK;
     release_slice(job);
@@ -145,13 +145,13 @@ void brk_job_read(struct brk_job *job, int64_t from, int64_t to, uint64_t max_by
 
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
-    struct brk_job *job = STI_CONTAINER_OF(op, struct brk_job, append);
+    struct broker_job *job = STI_CONTAINER_OF(op, struct broker_job, append);
     release_slice(job); /* a paused move must not keep the space of a deleted segment */
     io_done(job, status, err);
 }
 
-void brk_job_append(struct brk_job *job, struct brk_log *log, const struct sti_storage_append *op,
-                    brk_job_step *step)
+void broker_job_append(struct broker_job *job, struct broker_log *log,
+                       const struct sti_storage_append *op, broker_job_step *step)
 {
     job->step = step;
     job->append = *op;
@@ -166,10 +166,10 @@ void brk_job_append(struct brk_job *job, struct brk_log *log, const struct sti_s
 
 static void sync_done(struct sti_storage_sync *op, int status, const struct sti_err *err)
 {
-    io_done(STI_CONTAINER_OF(op, struct brk_job, sync), status, err);
+    io_done(STI_CONTAINER_OF(op, struct broker_job, sync), status, err);
 }
 
-void brk_job_sync(struct brk_job *job, struct brk_log *log, brk_job_step *step)
+void broker_job_sync(struct broker_job *job, struct broker_log *log, broker_job_step *step)
 {
     job->step = step;
     job->sync = (struct sti_storage_sync){.struct_size = sizeof job->sync, .done = sync_done};

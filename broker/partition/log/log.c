@@ -7,32 +7,32 @@
 
 #include "broker/partition/internal.h"
 
-struct brk_log *brk_log_get(struct brk_partition *part)
+struct broker_log *broker_log_get(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    struct brk_log *log = part->log == NULL ? NULL : brk_log_ref(part->log);
+    struct broker_log *log = part->log == NULL ? NULL : broker_log_ref(part->log);
     pthread_mutex_unlock(&part->mu);
     return log;
 }
 
-void brk_log_put(struct brk_log *log)
+void broker_log_put(struct broker_log *log)
 {
     if (atomic_fetch_sub(&log->refs, 1) == 1) {
-        struct brk_partition *part = log->part;
+        struct broker_partition *part = log->part;
         STI_ASSERT(log->unused != NULL);
         pthread_mutex_lock(&part->mu); /* so that the close cannot end the strand during the post */
-        brk_strand_post(part, log->unused);
+        broker_strand_post(part, log->unused);
         pthread_mutex_unlock(&part->mu);
     }
 }
 
-bool brk_log_retire(struct brk_log *log, struct sti_task *task)
+bool broker_log_retire(struct broker_log *log, struct sti_task *task)
 {
     log->unused = task;
     return atomic_fetch_sub(&log->refs, 1) == 1;
 }
 
-int brk_log_close(struct brk_log *log, bool discard, struct sti_err *err)
+int broker_log_close(struct broker_log *log, bool discard, struct sti_err *err)
 {
     const struct sti_storage *vt = log->vt;
     int rc = (discard && STI_IFACE_HAS(vt, discard) ? vt->discard : vt->close)(log->store, err);
@@ -40,7 +40,7 @@ int brk_log_close(struct brk_log *log, bool discard, struct sti_err *err)
     return rc;
 }
 
-int64_t brk_log_take_lowest_end(struct brk_log *log)
+int64_t broker_log_take_lowest_end(struct broker_log *log)
 {
     pthread_mutex_lock(&log->part->mu);
     int64_t end = log->lowest_end;
@@ -49,14 +49,14 @@ int64_t brk_log_take_lowest_end(struct brk_log *log)
     return end;
 }
 
-uint64_t brk_log_bytes(struct brk_partition *part)
+uint64_t broker_log_bytes(struct broker_partition *part)
 {
-    struct brk_log *log = brk_log_get(part);
+    struct broker_log *log = broker_log_get(part);
     if (log == NULL) {
         return 0;
     }
-    uint64_t bytes = brk_log_state(log).bytes;
-    brk_log_put(log);
+    uint64_t bytes = broker_log_state(log).bytes;
+    broker_log_put(log);
     return bytes;
 }
 
@@ -66,13 +66,13 @@ static int copy_header(void *arg, const struct sti_batch_header *header)
     return 0;
 }
 
-int brk_read_header(struct brk_log *log, int64_t offset, struct sti_batch_header *out,
-                    struct sti_err *err)
+int broker_read_header(struct broker_log *log, int64_t offset, struct sti_batch_header *out,
+                       struct sti_err *err)
 {
     return log->vt->headers(log->store, offset, offset + 1, copy_header, out, err);
 }
 
-void brk_corruption_report(struct brk_log *log, int64_t offset)
+void broker_corruption_report(struct broker_log *log, int64_t offset)
 {
     const struct sti_storage *vt = log->vt;
     struct sti_storage_sync sync = {.struct_size = sizeof sync};
@@ -85,16 +85,16 @@ void brk_corruption_report(struct brk_log *log, int64_t offset)
 
 /* ---- holds ----------------------------------------------------------------------------------- */
 
-void brk_holds_post(struct brk_partition *part)
+void broker_holds_post(struct broker_partition *part)
 {
     while (part->holds.waiting != NULL) {
         struct sti_task *task = part->holds.waiting;
         part->holds.waiting = task->next;
-        brk_strand_post(part, task);
+        broker_strand_post(part, task);
     }
 }
 
-void brk_log_hold(struct brk_partition *part, struct sti_task *task, enum brk_hold reason)
+void broker_log_hold(struct broker_partition *part, struct sti_task *task, enum broker_hold reason)
 {
     STI_ASSERT_LOCKED(&part->mu);
     struct sti_task **at = &part->holds.waiting;
@@ -108,22 +108,24 @@ void brk_log_hold(struct brk_partition *part, struct sti_task *task, enum brk_ho
         task->next = NULL;
         *at = task;
     } else if (task != NULL) {
-        brk_strand_post(part, task);
+        broker_strand_post(part, task);
     }
 }
 
-bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task, enum brk_hold reason)
+bool broker_log_try_hold(struct broker_partition *part, struct sti_task *task,
+                         enum broker_hold reason)
 {
     pthread_mutex_lock(&part->mu);
-    bool open = !brk_is_closing(part);
+    bool open = !broker_is_closing(part);
     if (open) {
-        brk_log_hold(part, task, reason);
+        broker_log_hold(part, task, reason);
     }
     pthread_mutex_unlock(&part->mu);
     return open;
 }
 
-bool brk_log_convert_hold(struct brk_partition *part, enum brk_hold from, enum brk_hold to)
+bool broker_log_convert_hold(struct broker_partition *part, enum broker_hold from,
+                             enum broker_hold to)
 {
     pthread_mutex_lock(&part->mu);
     bool held = part->holds.counts[from] > 0;
@@ -133,15 +135,15 @@ bool brk_log_convert_hold(struct brk_partition *part, enum brk_hold from, enum b
     return held;
 }
 
-void brk_log_release(struct brk_partition *part, enum brk_hold reason)
+void broker_log_release(struct broker_partition *part, enum broker_hold reason)
 {
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(part->holds.counts[reason] > 0 && !part->append.active);
     part->holds.total--;
     part->holds.counts[reason]--;
-    brk_activity_progress(part);
-    if (brk_can_append(part)) {
-        brk_append_post(part);
+    broker_activity_progress(part);
+    if (broker_can_append(part)) {
+        broker_append_post(part);
     }
     pthread_mutex_unlock(&part->mu);
 }

@@ -10,7 +10,7 @@
  *
  * A replica in storage that is not durable has a row too, because a restart leaves nothing to find.
  *
- * A change takes effect in memory at once, and is durable after brk_locations_save. A dropped row is
+ * A change takes effect in memory at once, and is durable after broker_locations_save. A dropped row is
  * obeyed until then, because a restart would still find it.
  */
 #include <search.h>
@@ -33,12 +33,12 @@ struct key {
 struct row {
     struct key key; /* must be first */
     struct list_node node;
-    struct brk_location location;
+    struct broker_location location;
     uint64_t version; /* of its last change; 0: it was loaded */
     bool dropped;
 };
 
-static struct brk_locations *locations_of(const struct broker *broker)
+static struct broker_locations *locations_of(const struct broker *broker)
 {
     return &broker->partitions->locations;
 }
@@ -49,7 +49,7 @@ static int compare_keys(const void *a, const void *b)
 }
 
 /* @return the row; NULL if there is none and `add` is false, or if memory has run out */
-static struct row *row_find(struct brk_locations *locations, const uint8_t topic_id[16],
+static struct row *row_find(struct broker_locations *locations, const uint8_t topic_id[16],
                             int32_t partition, bool add)
 {
     STI_ASSERT_LOCKED(&locations->mu);
@@ -69,7 +69,7 @@ static struct row *row_find(struct brk_locations *locations, const uint8_t topic
     return row;
 }
 
-static void row_free(struct brk_locations *locations, struct row *row)
+static void row_free(struct broker_locations *locations, struct row *row)
 {
     (void)tdelete(row, &locations->tree, compare_keys);
     list_remove(&row->node);
@@ -82,7 +82,7 @@ static void row_set(struct row *row, const char *storage, const char *other)
     (void)snprintf(row->location.other, sizeof row->location.other, "%s", other);
 }
 
-static void row_drop(struct brk_locations *locations, struct row *row)
+static void row_drop(struct broker_locations *locations, struct row *row)
 {
     row->location.other[0] = '\0';
     row->dropped = true;
@@ -91,13 +91,13 @@ static void row_drop(struct brk_locations *locations, struct row *row)
 
 /* ---- the rows -------------------------------------------------------------------------------- */
 
-void brk_locations_init(struct brk_locations *locations)
+void broker_locations_init(struct broker_locations *locations)
 {
     pthread_mutex_init(&locations->write_mu, NULL);
     pthread_mutex_init(&locations->mu, NULL);
 }
 
-void brk_locations_fini(struct brk_locations *locations)
+void broker_locations_fini(struct broker_locations *locations)
 {
     LIST_FOR_EACH_SAFE (row, &locations->rows, struct row, node) {
         row_free(locations, row);
@@ -106,22 +106,22 @@ void brk_locations_fini(struct brk_locations *locations)
     pthread_mutex_destroy(&locations->write_mu);
 }
 
-bool brk_location_get(struct broker *broker, const uint8_t topic_id[16], int32_t partition,
-                      struct brk_location *out)
+bool broker_location_get(struct broker *broker, const uint8_t topic_id[16], int32_t partition,
+                         struct broker_location *out)
 {
-    struct brk_locations *locations = locations_of(broker);
+    struct broker_locations *locations = locations_of(broker);
     pthread_mutex_lock(&locations->mu);
     const struct row *row = row_find(locations, topic_id, partition, false);
-    *out = row != NULL ? row->location : (struct brk_location){.storage = ""};
+    *out = row != NULL ? row->location : (struct broker_location){.storage = ""};
     pthread_mutex_unlock(&locations->mu);
     return row != NULL;
 }
 
-int brk_location_set(const struct brk_partition *part, const struct sti_binding *storage,
-                     const char *other, struct sti_err *err)
+int broker_location_set(const struct broker_partition *part, const struct sti_binding *storage,
+                        const char *other, struct sti_err *err)
 {
-    struct brk_locations *locations = locations_of(part->broker);
-    bool needed = other[0] != '\0' || !brk_is_durable(storage);
+    struct broker_locations *locations = locations_of(part->broker);
+    bool needed = other[0] != '\0' || !broker_is_durable(storage);
     pthread_mutex_lock(&locations->mu);
     struct row *row = row_find(locations, part->topic_id, part->index, needed);
     bool changes =
@@ -139,27 +139,27 @@ int brk_location_set(const struct brk_partition *part, const struct sti_binding 
     return row != NULL || !needed ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
 }
 
-void brk_locations_prune(struct broker *broker)
+void broker_locations_prune(struct broker *broker)
 {
-    struct brk_locations *locations = locations_of(broker);
-    const struct cat_image *image = cat_get(broker->catalog);
+    struct broker_locations *locations = locations_of(broker);
+    const struct catalog_image *image = catalog_get(broker->catalog);
     pthread_mutex_lock(&locations->mu);
     LIST_FOR_EACH (row, &locations->rows, struct row, node) {
-        const struct cat_topic *topic = cat_find_id(image, row->key.topic_id);
+        const struct catalog_topic *topic = catalog_find_id(image, row->key.topic_id);
         bool local = topic != NULL && row->key.partition < topic->partition_count &&
-                     cat_replica_index(&topic->partitions[row->key.partition],
-                                       broker->host->node->node_id) >= 0;
+                     catalog_replica_index(&topic->partitions[row->key.partition],
+                                           broker->host->node->node_id) >= 0;
         if (!local && row->version == 0) { /* a newer row may be ahead of the image */
             row_drop(locations, row);
         }
     }
     pthread_mutex_unlock(&locations->mu);
-    cat_unref(image);
+    catalog_unref(image);
 }
 
-bool brk_locations_use(struct broker *broker, const char *storage)
+bool broker_locations_use(struct broker *broker, const char *storage)
 {
-    struct brk_locations *locations = locations_of(broker);
+    struct broker_locations *locations = locations_of(broker);
     bool found = false;
     pthread_mutex_lock(&locations->mu);
     LIST_FOR_EACH (row, &locations->rows, struct row, node) {
@@ -172,12 +172,12 @@ bool brk_locations_use(struct broker *broker, const char *storage)
 
 /* ---- the note -------------------------------------------------------------------------------- */
 
-int brk_locations_load(struct broker *broker, struct sti_err *err)
+int broker_locations_load(struct broker *broker, struct sti_err *err)
 {
-    struct brk_locations *locations = locations_of(broker);
+    struct broker_locations *locations = locations_of(broker);
     int rc;
     Streamit__Internal__Places *note =
-        brk_note_load(broker, note_name, &streamit__internal__places__descriptor, &rc, err);
+        broker_note_load(broker, note_name, &streamit__internal__places__descriptor, &rc, err);
     if (note == NULL) {
         return rc;
     }
@@ -205,7 +205,7 @@ int brk_locations_load(struct broker *broker, struct sti_err *err)
 }
 
 /* Encode the note. The caller frees it. Returns NULL if memory has run out. */
-static uint8_t *note_make(struct brk_locations *locations, size_t *len)
+static uint8_t *note_make(struct broker_locations *locations, size_t *len)
 {
     STI_ASSERT_LOCKED(&locations->mu);
     Streamit__Internal__Places note = STREAMIT__INTERNAL__PLACES__INIT;
@@ -213,7 +213,7 @@ static uint8_t *note_make(struct brk_locations *locations, size_t *len)
     LIST_FOR_EACH (row, &locations->rows, struct row, node) {
         count++;
     }
-    note.rows = cat_alloc_rows(count, sizeof **note.rows);
+    note.rows = catalog_alloc_rows(count, sizeof **note.rows);
     LIST_FOR_EACH (row, &locations->rows, struct row, node) {
         if (note.rows != NULL && !row->dropped) {
             Streamit__Internal__Place *to = note.rows[note.n_rows++];
@@ -224,14 +224,14 @@ static uint8_t *note_make(struct brk_locations *locations, size_t *len)
             to->other = row->location.other;
         }
     }
-    uint8_t *data = note.rows == NULL ? NULL : cat_pack(&note.base, len);
+    uint8_t *data = note.rows == NULL ? NULL : catalog_pack(&note.base, len);
     free((void *)note.rows);
     return data;
 }
 
-int brk_locations_save(struct broker *broker, struct sti_err *err)
+int broker_locations_save(struct broker *broker, struct sti_err *err)
 {
-    struct brk_locations *locations = locations_of(broker);
+    struct broker_locations *locations = locations_of(broker);
     size_t len = 0;
     pthread_mutex_lock(&locations->write_mu);
     pthread_mutex_lock(&locations->mu);
@@ -239,7 +239,7 @@ int brk_locations_save(struct broker *broker, struct sti_err *err)
     bool changed = version != locations->saved;
     uint8_t *data = changed ? note_make(locations, &len) : NULL;
     pthread_mutex_unlock(&locations->mu);
-    int rc = changed ? brk_note_save(broker, note_name, data, len, err) : STI_OK;
+    int rc = changed ? broker_note_save(broker, note_name, data, len, err) : STI_OK;
     if (changed && rc == STI_OK) {
         pthread_mutex_lock(&locations->mu);
         locations->saved = version;
@@ -257,11 +257,11 @@ int brk_locations_save(struct broker *broker, struct sti_err *err)
 /* ---- searching the instances ----------------------------------------------------------------- */
 
 struct search {
-    const struct brk_partition *part;
+    const struct broker_partition *part;
     const struct sti_storage_open *args;
-    struct brk_location location; /* its row, for a removal */
-    struct sti_binding last;      /* the last instance that has a copy */
-    const char *before;           /* the name of the one before it */
+    struct broker_location location; /* its row, for a removal */
+    struct sti_binding last;         /* the last instance that has a copy */
+    const char *before;              /* the name of the one before it */
     uint32_t count;
     int64_t start, end;       /* of the records of all copies together */
     struct sti_binding whole; /* the last instance that has all of them; no vtable: none */
@@ -271,7 +271,7 @@ struct search {
 static void remove_from(void *arg, const struct sti_binding *storage)
 {
     struct search *search = arg;
-    struct sti_partition_id id = brk_partition_id(search->part);
+    struct sti_partition_id id = broker_partition_id(search->part);
     struct sti_err err = {.code = STI_OK};
     const char *known = search->part->storage.name;
     if (known != NULL && strcmp(known, storage->name) != 0 &&
@@ -280,7 +280,7 @@ static void remove_from(void *arg, const struct sti_binding *storage)
         return; /* a broken disk must not fail the removals on the others */
     }
 
-    int rc = brk_disk_check_usable(brk_disk_find(search->part->broker, storage->name), &err);
+    int rc = broker_disk_check_usable(broker_disk_find(search->part->broker, storage->name), &err);
     if (rc == STI_OK) {
         rc = sti_storage_of(storage)->remove(storage->self, &id, &err);
     }
@@ -290,11 +290,11 @@ static void remove_from(void *arg, const struct sti_binding *storage)
     }
 }
 
-int brk_location_remove_all(const struct brk_partition *part, struct sti_err *err)
+int broker_location_remove_all(const struct broker_partition *part, struct sti_err *err)
 {
-    struct brk_locations *locations = locations_of(part->broker);
+    struct broker_locations *locations = locations_of(part->broker);
     struct search search = {.part = part};
-    (void)brk_location_get(part->broker, part->topic_id, part->index, &search.location);
+    (void)broker_location_get(part->broker, part->topic_id, part->index, &search.location);
     part->broker->host->each(part->broker->host->ctx, STI_STORAGE_ID, remove_from, &search);
     pthread_mutex_lock(&locations->mu);
     struct row *row = row_find(locations, part->topic_id, part->index, false);
@@ -336,7 +336,7 @@ static void look_in(struct search *search, const struct sti_binding *storage)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_err err = {.code = STI_OK};
 
-    int rc = brk_disk_check_usable(brk_disk_find(search->part->broker, storage->name), &err);
+    int rc = broker_disk_check_usable(broker_disk_find(search->part->broker, storage->name), &err);
     if (rc == STI_OK) {
         rc = vt->open(storage->self, search->args, &store, &state, &err);
     }
@@ -349,15 +349,15 @@ static void look_in(struct search *search, const struct sti_binding *storage)
     }
 }
 
-int brk_location_check_free(struct brk_partition *part, const struct sti_binding *storage,
-                            const struct sti_storage_settings *settings, struct sti_err *err)
+int broker_location_check_free(struct broker_partition *part, const struct sti_binding *storage,
+                               const struct sti_storage_settings *settings, struct sti_err *err)
 {
     static const struct sti_storage_events events = {.struct_size = sizeof events};
-    const struct sti_partition_id id = brk_partition_id(part);
+    const struct sti_partition_id id = broker_partition_id(part);
     const struct sti_storage_open args = {
         .struct_size = sizeof args, .id = &id, .settings = settings, .events = &events};
     struct search search = {.part = part, .args = &args};
-    if (brk_is_durable(storage)) {
+    if (broker_is_durable(storage)) {
         look_in(&search, storage);
     }
     *err = search.err;
@@ -365,21 +365,22 @@ int brk_location_check_free(struct brk_partition *part, const struct sti_binding
                              : sti_err_set(err, STI_E_PRECONDITION,
                                            "it has an unknown copy, perhaps after a restore of the "
                                            "metadata: remove that copy, or the one in %.40s",
-                                           brk_partition_snapshot(part).storage.name);
+                                           broker_partition_snapshot(part).storage.name);
 }
 
 static void look_in_other(void *arg, const struct sti_binding *storage)
 {
     struct search *search = arg;
-    if (brk_is_durable(storage) &&
+    if (broker_is_durable(storage) &&
         strcmp(storage->name, search->part->config.values.storage) != 0) {
         look_in(search, storage);
     }
 }
 
-/* brk_location_find for a replica without a row. */
-static int search_instances(const struct brk_partition *part, const struct sti_storage_open *args,
-                            struct sti_binding *out, struct sti_err *err)
+/* broker_location_find for a replica without a row. */
+static int search_instances(const struct broker_partition *part,
+                            const struct sti_storage_open *args, struct sti_binding *out,
+                            struct sti_err *err)
 {
     const struct sti_storage_events events = {.struct_size = sizeof events,
                                               .recovering = args->events->recovering};
@@ -390,13 +391,13 @@ static int search_instances(const struct brk_partition *part, const struct sti_s
     quiet.settings = &settings;
     quiet.events = &events;
     part->broker->host->each(part->broker->host->ctx, STI_STORAGE_ID, look_in_other, &search);
-    int rc = brk_storage_bind(part->broker, part->config.values.storage, out, err);
+    int rc = broker_storage_bind(part->broker, part->config.values.storage, out, err);
     /* An instance that has failed may have the log. But a broken disk must not block new logs. */
     if (search.count == 0 && (search.err.code == STI_OK ||
-                              (search.err.code == STI_E_IO && brk_partition_is_new(part)))) {
+                              (search.err.code == STI_E_IO && broker_partition_is_new(part)))) {
         return rc;
     }
-    if (rc == STI_OK && brk_is_durable(out)) {
+    if (rc == STI_OK && broker_is_durable(out)) {
         look_in(&search, out);
     }
     /* A plugin that wraps other instances shows their records too, so several may have the log.
@@ -420,12 +421,12 @@ static int search_instances(const struct brk_partition *part, const struct sti_s
     return STI_OK;
 }
 
-int brk_location_find(const struct brk_partition *part, const struct sti_storage_open *args,
-                      struct sti_binding *out, struct sti_err *err)
+int broker_location_find(const struct broker_partition *part, const struct sti_storage_open *args,
+                         struct sti_binding *out, struct sti_err *err)
 {
-    struct brk_location location;
-    int rc = brk_location_get(part->broker, part->topic_id, part->index, &location)
-                 ? brk_storage_bind(part->broker, location.storage, out, err)
+    struct broker_location location;
+    int rc = broker_location_get(part->broker, part->topic_id, part->index, &location)
+                 ? broker_storage_bind(part->broker, location.storage, out, err)
                  : search_instances(part, args, out, err);
     if (rc == STI_E_NOT_FOUND && location.storage[0] != '\0') {
         return sti_err_set(
@@ -437,6 +438,6 @@ int brk_location_find(const struct brk_partition *part, const struct sti_storage
         return rc;
     }
     /* No append may reach a copy before the row that chooses it is durable. */
-    return location.other[0] != '\0' ? brk_locations_save(part->broker, err)
-                                     : brk_location_set(part, out, "", err);
+    return location.other[0] != '\0' ? broker_locations_save(part->broker, err)
+                                     : broker_location_set(part, out, "", err);
 }

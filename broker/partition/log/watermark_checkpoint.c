@@ -31,9 +31,9 @@ static bool is_valid(const Streamit__Internal__Marks *marks)
     return valid;
 }
 
-void brk_watermarks_load(struct broker *broker)
+void broker_watermarks_load(struct broker *broker)
 {
-    struct brk_watermarks *all = &broker->partitions->checkpoint;
+    struct broker_watermarks *all = &broker->partitions->checkpoint;
     struct sti_err err;
     if (!broker->clustered) {
         return; /* `scheduled` stays true, so no write is ever scheduled */
@@ -42,7 +42,7 @@ void brk_watermarks_load(struct broker *broker)
     atomic_store(&all->scheduled, false);
     int rc;
     Streamit__Internal__Marks *marks =
-        brk_note_load(broker, note_name, &streamit__internal__marks__descriptor, &rc, &err);
+        broker_note_load(broker, note_name, &streamit__internal__marks__descriptor, &rc, &err);
     if (!is_valid(marks)) {
         sti_log(broker->host, STI_LOG_WARN, "watermarks_lost",
                 "the stored high watermarks cannot be read: replicas start without them",
@@ -50,25 +50,25 @@ void brk_watermarks_load(struct broker *broker)
         streamit__internal__marks__free_unpacked(marks, NULL);
         return;
     }
-    brk_note_sort(marks->rows, marks->n_rows);
+    broker_note_sort(marks->rows, marks->n_rows);
     all->loaded = marks;
 }
 
-bool brk_watermarks_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
-                         struct brk_watermarks_entry *out)
+bool broker_watermarks_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
+                            struct broker_watermarks_entry *out)
 {
     const Streamit__Internal__Marks *marks = broker->partitions->checkpoint.loaded;
     const Streamit__Internal__Mark *found =
-        marks == NULL ? NULL : brk_note_find(marks->rows, marks->n_rows, id, partition);
+        marks == NULL ? NULL : broker_note_find(marks->rows, marks->n_rows, id, partition);
     if (found != NULL) {
-        *out = (struct brk_watermarks_entry){.high_watermark = found->high_watermark,
-                                             .partition_epoch = found->partition_epoch,
-                                             .last_epoch = found->last_epoch};
+        *out = (struct broker_watermarks_entry){.high_watermark = found->high_watermark,
+                                                .partition_epoch = found->partition_epoch,
+                                                .last_epoch = found->last_epoch};
     }
     return found != NULL;
 }
 
-void brk_watermarks_unload(struct broker *broker)
+void broker_watermarks_unload(struct broker *broker)
 {
     streamit__internal__marks__free_unpacked(broker->partitions->checkpoint.loaded, NULL);
     broker->partitions->checkpoint.loaded = NULL;
@@ -80,9 +80,9 @@ struct mark {
 };
 
 /* Append the struct mark of a partition to a buffer. */
-static void mark_add(struct brk_partition *part, void *marks)
+static void mark_add(struct broker_partition *part, void *marks)
 {
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     struct mark mark = {.row = STREAMIT__INTERNAL__MARK__INIT};
     memcpy(mark.id, part->topic_id, sizeof mark.id);
     mark.row.partition = part->index;
@@ -97,7 +97,7 @@ static int checkpoint_write(struct broker *broker, struct sti_err *err)
     Streamit__Internal__Marks note = STREAMIT__INTERNAL__MARKS__INIT;
     struct buffer marks = {0};
     size_t len = 0;
-    brk_table_visit(broker, mark_add, &marks);
+    broker_table_visit(broker, mark_add, &marks);
     size_t count = marks.len / sizeof(struct mark);
     note.rows = marks.failed ? NULL : calloc(count + 1, sizeof(void *));
     for (; note.rows != NULL && note.n_rows < count; note.n_rows++) {
@@ -105,16 +105,16 @@ static int checkpoint_write(struct broker *broker, struct sti_err *err)
         mark->row.topic_id = (ProtobufCBinaryData){.len = sizeof mark->id, .data = mark->id};
         note.rows[note.n_rows] = &mark->row;
     }
-    uint8_t *data = note.rows == NULL ? NULL : cat_pack(&note.base, &len);
+    uint8_t *data = note.rows == NULL ? NULL : catalog_pack(&note.base, &len);
     free(note.rows);
     free(marks.data);
-    return brk_note_save(broker, note_name, data, len, err);
+    return broker_note_save(broker, note_name, data, len, err);
 }
 
-uint64_t brk_watermarks_run(void *ctx)
+uint64_t broker_watermarks_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_watermarks *all = &broker->partitions->checkpoint;
+    struct broker_watermarks *all = &broker->partitions->checkpoint;
     struct sti_err err;
     atomic_store(&all->scheduled, false); /* a change from now on schedules another write */
     int rc = checkpoint_write(broker, &err);
@@ -123,15 +123,15 @@ uint64_t brk_watermarks_run(void *ctx)
                 STI_F_STR("code", sti_status_name(rc)));
     }
     all->failed = rc != STI_OK;
-    return BRK_NEVER;
+    return BROKER_NEVER;
 }
 
-void brk_watermarks_stop(struct broker *broker)
+void broker_watermarks_stop(struct broker *broker)
 {
-    struct brk_watermarks *all = &broker->partitions->checkpoint;
-    brk_ticker_stop(&all->ticker);
+    struct broker_watermarks *all = &broker->partitions->checkpoint;
+    broker_ticker_stop(&all->ticker);
     if (all->enabled && atomic_load(&all->scheduled)) {
-        (void)brk_watermarks_run(broker);
+        (void)broker_watermarks_run(broker);
     }
-    brk_watermarks_unload(broker);
+    broker_watermarks_unload(broker);
 }

@@ -37,35 +37,35 @@ enum {
     US_PER_S = 1000000
 };
 
-static const char *const files[] = {BRK_BLOB_PRODUCERS_0, BRK_BLOB_PRODUCERS_1};
+static const char *const files[] = {BROKER_BLOB_PRODUCERS_0, BROKER_BLOB_PRODUCERS_1};
 
-static struct producers_limits limits_of(const struct brk_partition *part)
+static struct producers_limits limits_of(const struct broker_partition *part)
 {
     return (struct producers_limits){.max = atomic_load(&part->live.producers_max),
                                      .idle_max_s = atomic_load(&part->live.producer_idle_max_s),
                                      .pool = &part->broker->partitions->producer_bytes};
 }
 
-static struct txnindex_limits txnindex_limits_of(const struct brk_partition *part)
+static struct txnindex_limits txnindex_limits_of(const struct broker_partition *part)
 {
-    struct brk_partitions *parts = part->broker->partitions;
+    struct broker_partitions *parts = part->broker->partitions;
     return (struct txnindex_limits){.spans_max = (uint32_t)parts->conf->transactions_aborted_max,
                                     .pool = &parts->producer_bytes,
                                     .shares = &parts->span_bytes,
                                     .owner = strand_owner(&part->strand),
                                     .now_us = sti_now_us(part->broker->host),
-                                    .high_watermark = brk_high_watermark(part)};
+                                    .high_watermark = broker_high_watermark(part)};
 }
 
-static uint32_t now_s(const struct brk_partition *part)
+static uint32_t now_s(const struct broker_partition *part)
 {
     return (uint32_t)(sti_now_us(part->broker->host) / US_PER_S);
 }
 
 /* Update the producer metrics. `before` is the number of producers that they include so far. */
-static void update_metrics(struct brk_partition *part, uint32_t before)
+static void update_metrics(struct broker_partition *part, uint32_t before)
 {
-    struct brk_metrics *m = &part->broker->metrics;
+    struct broker_metrics *m = &part->broker->metrics;
     struct producers *producers = &part->producers.known;
     if (producers->count != before) {
         sti_metric_add(m->producers, producers->count);
@@ -77,68 +77,68 @@ static void update_metrics(struct brk_partition *part, uint32_t before)
     }
 }
 
-void brk_producers_invalidate(struct brk_partition *part)
+void broker_producers_invalidate(struct broker_partition *part)
 {
     uint32_t before = part->producers.known.count;
     producers_clear(&part->producers.known);
     part->producers.complete = false;
-    brk_transactions_publish(part, NULL, false);
+    broker_transactions_publish(part, NULL, false);
     update_metrics(part, before);
 }
 
-void brk_producers_opened(struct brk_partition *part, const struct sti_storage_state *state)
+void broker_producers_opened(struct broker_partition *part, const struct sti_storage_state *state)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    brk_producers_invalidate(part);
-    part->producers.complete = state->written_end == state->log_start &&
-                               !brk_start_is_unknown(part) &&
-                               (!brk_has_remote(part) || state->log_start <= brk_log_start(part));
+    broker_producers_invalidate(part);
+    part->producers.complete =
+        state->written_end == state->log_start && !broker_start_is_unknown(part) &&
+        (!broker_has_remote(part) || state->log_start <= broker_log_start(part));
     if (part->producers.complete) {
-        brk_transactions_publish(part, &(struct txnindex){.account = NULL}, false);
+        broker_transactions_publish(part, &(struct txnindex){.account = NULL}, false);
     }
     part->producers.saved_end = -1;
     part->producers.behind = state->bytes; /* an upper bound, until a snapshot is loaded */
 }
 
-void brk_producers_compacted(struct brk_partition *part, int64_t end)
+void broker_producers_compacted(struct broker_partition *part, int64_t end)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     if (part->producers.saved_end < 0 || part->producers.saved_end > end) {
         return;
     }
     /* Compaction may have changed the batch that validates the newest snapshot. */
-    struct sti_storage_state state = brk_log_state(part->log);
+    struct sti_storage_state state = broker_log_state(part->log);
     part->producers.saved_end = -1;
     part->producers.behind = state.bytes;
 }
 
-int brk_committed_change(struct brk_partition *part, int64_t offset, struct sti_err *err)
+int broker_committed_change(struct broker_partition *part, int64_t offset, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     int rc = STI_OK;
     /* The other replica may have aborted batches that compaction had removed here. A snapshot would
      * still match the log, but not list them. */
-    if (brk_has_transactions(part->broker)) {
-        brk_producers_invalidate(part);
+    if (broker_has_transactions(part->broker)) {
+        broker_producers_invalidate(part);
         if (atomic_load(&part->producers.saving)) {
             return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: a snapshot is being written",
                                part->topic, part->index);
         }
-        for (int i = 0; i < 2 && rc == STI_OK && brk_has_blobs(part); i++) {
+        for (int i = 0; i < 2 && rc == STI_OK && broker_has_blobs(part); i++) {
             rc = part->log->vt->blob_put(part->log->store, files[i], "", 0, err);
         }
     }
-    return rc == STI_OK ? brk_compacted_truncate(part, offset, err) : rc;
+    return rc == STI_OK ? broker_compacted_truncate(part, offset, err) : rc;
 }
 
-void brk_producers_expire(struct brk_partition *part)
+void broker_producers_expire(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     uint32_t before = part->producers.known.count;
     const struct producers_limits limits = limits_of(part);
     bool forgot = part->producers.known.forgot != 0;
     producers_expire(&part->producers.known, &limits, now_s(part));
-    brk_aborted_forget(part, brk_local_start(part));
+    broker_aborted_forget(part, broker_local_start(part));
     if (forgot && part->producers.known.forgot == 0) { /* the last snapshot still has the marks */
         part->producers.behind += SAVE_AFTER + (uint64_t)before * PRODUCER_COST;
     }
@@ -148,7 +148,7 @@ void brk_producers_expire(struct brk_partition *part)
 /* ---- loading the state ----------------------------------------------------------------------- */
 
 struct load {
-    struct brk_partition *part;
+    struct broker_partition *part;
     struct producers *producers;
     struct producers_limits limits;
     struct txnindex index;
@@ -162,11 +162,11 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
 {
     struct load *load = arg;
     uint64_t steps = load->cost / PROGRESS_COST;
-    load->cost += header->total_len + BRK_BATCH_COST;
+    load->cost += header->total_len + BROKER_BATCH_COST;
     /* Without a snapshot, appends wait while the whole log is read. That is no hung disk. */
     if (load->cost / PROGRESS_COST > steps) {
         pthread_mutex_lock(&load->part->mu);
-        brk_activity_progress(load->part);
+        broker_activity_progress(load->part);
         pthread_mutex_unlock(&load->part->mu);
     }
     if ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0) {
@@ -183,10 +183,10 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
 
 /* Drop what compaction has removed since a snapshot that ends at `end`.
  * @return false if it may have changed a transaction that is open in the snapshot */
-static bool follow_compaction(struct brk_partition *part, struct txnindex *index, int64_t end)
+static bool follow_compaction(struct broker_partition *part, struct txnindex *index, int64_t end)
 {
-    brk_compacted_load(part->log);
-    struct brk_compacted compacted = brk_partition_snapshot(part).compacted;
+    broker_compacted_load(part->log);
+    struct broker_compacted compacted = broker_partition_snapshot(part).compacted;
     txnindex_trim(index, compacted.end);
     return compacted.known && (index->open.count == 0 || end >= compacted.end);
 }
@@ -195,7 +195,7 @@ static bool follow_compaction(struct brk_partition *part, struct txnindex *index
  * because the state can also be rebuilt from the log. */
 static void load_snapshot(struct load *load, int file, int64_t *end)
 {
-    struct brk_partition *part = load->part;
+    struct broker_partition *part = load->part;
     struct producers found = {.tables = NULL};
     struct producers_end to;
     struct sti_batch_header last;
@@ -212,7 +212,7 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
     }
     free(data);
     if (rc == STI_OK && to.offset > *end && to.offset <= part->append.next_offset &&
-        brk_read_header(part->log, to.offset - 1, &last, NULL) == STI_OK &&
+        broker_read_header(part->log, to.offset - 1, &last, NULL) == STI_OK &&
         sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
         last.crc == to.crc && (used == 0 || follow_compaction(part, &index, to.offset))) {
         producers_move(load->producers, &found);
@@ -226,7 +226,7 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
     txnindex_clear(&index);
 }
 
-static int load_state(struct brk_partition *part, struct sti_err *err)
+static int load_state(struct broker_partition *part, struct sti_err *err)
 {
     struct producers *producers = &part->producers.known;
     struct load load = {.part = part,
@@ -234,18 +234,19 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
                         .limits = limits_of(part),
                         .index_limits = txnindex_limits_of(part),
                         .now_s = now_s(part)};
-    int64_t end = brk_local_start(part);
+    int64_t end = broker_local_start(part);
     uint32_t before = producers->count;
     producers_clear(producers);
     part->producers.saved_end = -1;
-    if (brk_has_blobs(part)) {
+    if (broker_has_blobs(part)) {
         load_snapshot(&load, 0, &end);
         load_snapshot(&load, 1, &end);
     }
     int rc = STI_OK;
-    if (part->producers.saved_end < 0 && (brk_has_remote(part) || brk_start_is_unknown(part))) {
-        rc =
-            brk_base_producers(part, producers, &load.limits, load.now_s, &load.producers_end, err);
+    if (part->producers.saved_end < 0 &&
+        (broker_has_remote(part) || broker_start_is_unknown(part))) {
+        rc = broker_base_producers(part, producers, &load.limits, load.now_s, &load.producers_end,
+                                   err);
     }
     if (rc == STI_OK) {
         rc = part->log->vt->headers(part->log->store, end, part->append.next_offset, replay_header,
@@ -261,32 +262,32 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
     part->producers.complete = rc == STI_OK;
     part->producers.behind = load.cost;
     update_metrics(part, before);
-    brk_transactions_publish(part, rc == STI_OK ? &load.index : NULL, rc == STI_E_DATA_LOSS);
-    if ((rc == STI_OK || rc == STI_E_DATA_LOSS) && brk_has_transactions(part->broker)) {
-        brk_wake_fetches(part, BRK_WAKE_ALL);
+    broker_transactions_publish(part, rc == STI_OK ? &load.index : NULL, rc == STI_E_DATA_LOSS);
+    if ((rc == STI_OK || rc == STI_E_DATA_LOSS) && broker_has_transactions(part->broker)) {
+        broker_wake_fetches(part, BROKER_WAKE_ALL);
     }
-    if (rc == STI_OK && part->leads && brk_has_transactions(part->broker)) {
+    if (rc == STI_OK && part->leads && broker_has_transactions(part->broker)) {
         part->broker->partitions->callbacks->transaction_ended(part, -1);
     }
     return rc;
 }
 
-int brk_producers_load(struct brk_partition *part, struct sti_err *err)
+int broker_producers_load(struct broker_partition *part, struct sti_err *err)
 {
     return part->producers.complete ? STI_OK
            : part->append.is_inline ? STI_E_WOULD_BLOCK
                                     : load_state(part, err);
 }
 
-int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct sti_err *err)
+int broker_producers_hold(struct broker_partition *part, struct sti_task *task, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
     uint32_t max = part->append.queue.head == NULL ? DESCRIPTIONS_MAX : 1;
-    int rc = brk_is_closing(part)                                     ? STI_E_UNAVAILABLE
-             : brk_hold_count(&part->holds, BRK_HOLD_DESCRIBE) >= max ? STI_E_THROTTLED
-                                                                      : STI_OK;
+    int rc = broker_is_closing(part)                                        ? STI_E_UNAVAILABLE
+             : broker_hold_count(&part->holds, BROKER_HOLD_DESCRIBE) >= max ? STI_E_THROTTLED
+                                                                            : STI_OK;
     if (rc == STI_OK) {
-        brk_log_hold(part, task, BRK_HOLD_DESCRIBE);
+        broker_log_hold(part, task, BROKER_HOLD_DESCRIBE);
     }
     pthread_mutex_unlock(&part->mu);
     return rc == STI_OK ? rc
@@ -297,7 +298,7 @@ int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct
 }
 
 struct description {
-    struct brk_partition *part;
+    struct broker_partition *part;
     struct sti_transaction_call *call;
 };
 
@@ -305,7 +306,7 @@ static void describe_producer(void *arg, const struct producer_view *producer)
 {
     const struct description *to = arg;
     const struct txnindex_span *open =
-        txnindex_open(brk_transaction_index(&to->part->transactions), producer->id);
+        txnindex_open(broker_transaction_index(&to->part->transactions), producer->id);
     int64_t idle_ms = (int64_t)(now_s(to->part) - producer->used_s) * 1000;
     const struct sti_producer_info info = {
         .struct_size = sizeof info,
@@ -317,21 +318,21 @@ static void describe_producer(void *arg, const struct producer_view *producer)
     to->call->visit_producer(to->call, &info);
 }
 
-int brk_producers_describe(struct brk_partition *part, struct sti_transaction_call *call,
-                           struct sti_err *err)
+int broker_producers_describe(struct broker_partition *part, struct sti_transaction_call *call,
+                              struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct description to = {.part = part, .call = call};
-    int rc = part->log != NULL ? brk_producers_load(part, err)
+    int rc = part->log != NULL ? broker_producers_load(part, err)
                                : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open",
                                              part->topic, part->index);
     if (rc != STI_OK) {
         return rc;
     }
     producers_visit(&part->producers.known, describe_producer, &to);
-    for (uint32_t i = 0; i < brk_transaction_index(&part->transactions)->open.count; i++) {
+    for (uint32_t i = 0; i < broker_transaction_index(&part->transactions)->open.count; i++) {
         const struct txnindex_span *open =
-            &brk_transaction_index(&part->transactions)->open.rows[i];
+            &broker_transaction_index(&part->transactions)->open.rows[i];
         /* The batches of committed offsets have no sequence, so they leave no producer state. */
         if (!producers_has(&part->producers.known, open->producer_id)) {
             describe_producer(&to, &(struct producer_view){.id = open->producer_id,
@@ -349,8 +350,8 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
  * its state, so UNWRITTEN_MAX limits the waiting snapshots of the node. */
 struct snapshot_write {
     struct fair_task turn;
-    struct brk_partition *part;
-    struct brk_log *log;
+    struct broker_partition *part;
+    struct broker_log *log;
     const char *file;
     uint8_t *data;
     size_t len;
@@ -358,7 +359,7 @@ struct snapshot_write {
 
 static void write_snapshot(const struct snapshot_write *s)
 {
-    struct brk_partition *part = s->part;
+    struct broker_partition *part = s->part;
     struct sti_err err;
     int rc = s->log->vt->blob_put(s->log->store, s->file, s->data, s->len, &err);
     if (rc != STI_OK) { /* the next load reads more of the log instead */
@@ -371,32 +372,32 @@ static void write_snapshot(const struct snapshot_write *s)
 static void snapshot_run(struct sti_task *task)
 {
     struct snapshot_write *s = STI_CONTAINER_OF(task, struct snapshot_write, turn.task);
-    struct brk_partition *part = s->part;
-    struct brk_log *log = s->log;
+    struct broker_partition *part = s->part;
+    struct broker_log *log = s->log;
     write_snapshot(s);
     atomic_fetch_sub(&part->broker->partitions->snapshot_bytes, s->len);
     fair_queue_leave(&part->broker->fair_queues.syncs, s->turn.owner);
     free(s);
     atomic_store(&part->producers.saving, false);
-    brk_log_put(log); /* the broker may be freed after this */
-    brk_partition_unref(part);
+    broker_log_put(log); /* the broker may be freed after this */
+    broker_partition_unref(part);
 }
 
 /* Encode a snapshot for the current log end, and choose its file. Returns false on failure. */
-static bool make_snapshot(struct brk_partition *part, struct brk_log *log,
+static bool make_snapshot(struct broker_partition *part, struct broker_log *log,
                           struct snapshot_write *out)
 {
     struct producers_end end = {.offset = part->append.next_offset};
     struct sti_batch_header last;
-    int64_t synced = atomic_load(&part->offsets.synced_end), high = brk_high_watermark(part);
-    if (brk_read_header(log, end.offset - 1, &last, NULL) != STI_OK) {
+    int64_t synced = atomic_load(&part->offsets.synced_end), high = broker_high_watermark(part);
+    if (broker_read_header(log, end.offset - 1, &last, NULL) != STI_OK) {
         return false;
     }
     end.leader_epoch = last.leader_epoch;
     end.crc = last.crc;
     *out = (struct snapshot_write){.part = part, .log = log};
     out->data = producers_save(&part->producers.known, &end, &out->len);
-    out->data = txnindex_save(brk_transaction_index(&part->transactions), out->data, &out->len);
+    out->data = txnindex_save(broker_transaction_index(&part->transactions), out->data, &out->len);
     if (out->data == NULL) {
         return false;
     }
@@ -410,24 +411,24 @@ static bool make_snapshot(struct brk_partition *part, struct brk_log *log,
     return true;
 }
 
-bool brk_producers_snapshot_is_due(const struct brk_partition *part)
+bool broker_producers_snapshot_is_due(const struct broker_partition *part)
 {
     return part->producers.behind >=
            SAVE_AFTER + (uint64_t)part->producers.known.count * PRODUCER_COST;
 }
 
-void brk_producers_save(struct brk_partition *part)
+void broker_producers_save(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct snapshot_write snapshot;
     struct sti_err err;
-    if (!brk_has_blobs(part)) {
+    if (!broker_has_blobs(part)) {
         part->producers.behind = 0;
     } else if (!part->producers.complete) {
         sti_err_clear(&err);
         (void)load_state(part, &err); /* this may find a recent snapshot */
     }
-    if (!brk_producers_snapshot_is_due(part) || atomic_load(&part->producers.saving) ||
+    if (!broker_producers_snapshot_is_due(part) || atomic_load(&part->producers.saving) ||
         atomic_load(&part->broker->partitions->snapshot_bytes) >= UNWRITTEN_MAX) {
         return;
     }
@@ -446,29 +447,30 @@ void brk_producers_save(struct brk_partition *part)
 
     atomic_store(&part->producers.saving, true);
     atomic_fetch_add(&part->broker->partitions->snapshot_bytes, s->len);
-    brk_partition_ref(part);
-    (void)brk_log_ref(s->log);
+    broker_partition_ref(part);
+    (void)broker_log_ref(s->log);
     fair_queue_enter(&part->broker->fair_queues.syncs, &s->turn);
 }
 
-void brk_producers_close(struct brk_partition *part, struct brk_log *log)
+void broker_producers_close(struct broker_partition *part, struct broker_log *log)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct snapshot_write snapshot;
     if (log != NULL && part->producers.complete &&
-        (part->producers.known.count > 0 || brk_has_transactions(part->broker)) &&
-        part->producers.behind >= SAVE_AT_CLOSE && brk_has_blobs(part) &&
+        (part->producers.known.count > 0 || broker_has_transactions(part->broker)) &&
+        part->producers.behind >= SAVE_AT_CLOSE && broker_has_blobs(part) &&
         make_snapshot(part, log, &snapshot)) {
         write_snapshot(&snapshot);
     }
-    brk_producers_invalidate(part);
+    broker_producers_invalidate(part);
 }
 
 /* ---- batches --------------------------------------------------------------------------------- */
 
 /* Give a duplicate the offsets, epoch and timestamp of its original, which starts at `first`.
  * @return STI_E_IDEMPOTENT_REPLAY; STI_E_WOULD_BLOCK if an inline append would have to read */
-static int answer_duplicate(struct brk_partition *part, struct brk_batch *batch, int64_t first)
+static int answer_duplicate(struct broker_partition *part, struct broker_batch *batch,
+                            int64_t first)
 {
     struct sti_append_batch *entry = &batch->entry;
     struct sti_batch_header found;
@@ -479,7 +481,7 @@ static int answer_duplicate(struct brk_partition *part, struct brk_batch *batch,
     entry->last_offset = first + batch->header.last_offset_delta;
     /* An original in the current append has the same epoch and time as the duplicate. */
     if (first < part->append.next_offset &&
-        brk_read_header(part->log, first, &found, NULL) == STI_OK) {
+        broker_read_header(part->log, first, &found, NULL) == STI_OK) {
         entry->leader_epoch = found.leader_epoch;
         entry->max_timestamp = found.max_timestamp;
         batch->header.attributes = found.attributes;
@@ -488,8 +490,8 @@ static int answer_duplicate(struct brk_partition *part, struct brk_batch *batch,
     return STI_E_IDEMPOTENT_REPLAY;
 }
 
-static int sequence_error(const struct brk_partition *part, const struct brk_batch *batch, int rc,
-                          struct sti_err *err)
+static int sequence_error(const struct broker_partition *part, const struct broker_batch *batch,
+                          int rc, struct sti_err *err)
 {
     const struct sti_batch_header *h = &batch->header;
     const char *reason = rc == STI_E_FENCED ? "a newer epoch of this producer has written already"
@@ -504,7 +506,7 @@ static int sequence_error(const struct brk_partition *part, const struct brk_bat
 
 /* Check that the sender of a batch may use its producer ID, which has an owner. A node without an
  * auth plugin does not know its clients, and accepts every ID. */
-static int check_owner(struct brk_partition *part, const struct brk_batch *batch,
+static int check_owner(struct broker_partition *part, const struct broker_batch *batch,
                        struct sti_err *err)
 {
     struct broker *broker = part->broker;
@@ -514,10 +516,10 @@ static int check_owner(struct brk_partition *part, const struct brk_batch *batch
     if (!broker->limits->has_auth || producers_is_claimed(&part->producers.known, id, principal)) {
         return STI_OK;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    bool owns = cat_has_producer_key(image) &&
+    const struct catalog_image *image = catalog_get(broker->catalog);
+    bool owns = catalog_has_producer_key(image) &&
                 producer_id_tag_of(image->producer_key, principal) == producer_id_tag(id);
-    cat_unref(image);
+    catalog_unref(image);
     if (owns) {
         producers_claim(&part->producers.known, id, principal);
         return STI_OK;
@@ -525,20 +527,20 @@ static int check_owner(struct brk_partition *part, const struct brk_batch *batch
     (void)sti_err_set(err, STI_E_UNKNOWN_PRODUCER,
                       "%.80s-%d: producer id %lld was not given to %.60s: get a new id",
                       part->topic, part->index, (long long)id, principal);
-    (void)brk_audit(broker,
-                    (struct sti_audit){.principal = principal,
-                                       .peer = request == NULL ? "" : request->peer,
-                                       .listener = request == NULL ? "" : request->listener,
-                                       .action = "use producer id",
-                                       .resource = sti_resource_name(STI_RESOURCE_TOPIC),
-                                       .name = part->topic,
-                                       .reason = "the id was not given to this principal"},
-                    NULL);
+    (void)broker_audit(broker,
+                       (struct sti_audit){.principal = principal,
+                                          .peer = request == NULL ? "" : request->peer,
+                                          .listener = request == NULL ? "" : request->listener,
+                                          .action = "use producer id",
+                                          .resource = sti_resource_name(STI_RESOURCE_TOPIC),
+                                          .name = part->topic,
+                                          .reason = "the id was not given to this principal"},
+                       NULL);
     return STI_E_UNKNOWN_PRODUCER;
 }
 
 /* Charge the sender of a batch for a producer that is new in this partition. */
-static int reserve_producer(struct brk_partition *part, struct brk_batch *batch,
+static int reserve_producer(struct broker_partition *part, struct broker_batch *batch,
                             struct sti_err *err)
 {
     const struct producers_limits limits = limits_of(part);
@@ -557,12 +559,12 @@ static int reserve_producer(struct brk_partition *part, struct brk_batch *batch,
 /* True if a transactional batch has a sequence number that was used before the open transaction.
  * `rc` and `first` are the results of producers_check. In the old protocol such a batch need not be a
  * retry: librdkafka uses the numbers of batches again that it has abandoned in an abort. */
-static bool reuses_sequence(struct brk_partition *part, const struct sti_batch_header *header,
+static bool reuses_sequence(struct broker_partition *part, const struct sti_batch_header *header,
                             int rc, int64_t first)
 {
     if (rc == STI_E_IDEMPOTENT_REPLAY) {
         const struct txnindex_span *open =
-            txnindex_open(brk_transaction_index(&part->transactions), header->producer_id);
+            txnindex_open(broker_transaction_index(&part->transactions), header->producer_id);
         return open == NULL || first < open->first;
     }
     return rc == STI_E_OUT_OF_ORDER_SEQUENCE &&
@@ -570,7 +572,8 @@ static bool reuses_sequence(struct brk_partition *part, const struct sti_batch_h
 }
 
 /* Check the sequence of a client's batch, and charge the client for a new producer. */
-static int check_client(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+static int check_client(struct broker_partition *part, struct broker_batch *batch,
+                        struct sti_err *err)
 {
     const struct producers *producers = &part->producers.known;
     const struct sti_batch_header *header = &batch->header;
@@ -594,9 +597,9 @@ static int check_client(struct brk_partition *part, struct brk_batch *batch, str
     } else if (rc == STI_E_UNKNOWN_PRODUCER && transaction != NULL) {
         /* It has no open transaction here, so this is no retry. The coordinator has confirmed it. */
         bool continues = (transaction->flags & STI_TRANSACTION_EXPLICIT) != 0 &&
-                         brk_may_continue_unknown(part->broker, batch);
+                         broker_may_continue_unknown(part->broker, batch);
         rc = continues || header->base_sequence == 0 ? STI_OK : STI_E_OUT_OF_ORDER_SEQUENCE;
-    } else if (rc == STI_E_UNKNOWN_PRODUCER && brk_may_continue_unknown(part->broker, batch)) {
+    } else if (rc == STI_E_UNKNOWN_PRODUCER && broker_may_continue_unknown(part->broker, batch)) {
         rc = STI_OK;
     }
     if (rc == STI_E_IDEMPOTENT_REPLAY) {
@@ -605,13 +608,13 @@ static int check_client(struct brk_partition *part, struct brk_batch *batch, str
     if (rc != STI_OK) {
         return sequence_error(part, batch, rc, err);
     }
-    rc = brk_conditions_check(part, batch, err);
+    rc = broker_conditions_check(part, batch, err);
     return rc != STI_OK || producers_has(producers, header->producer_id)
                ? rc
                : reserve_producer(part, batch, err);
 }
 
-static int note_producer(struct brk_partition *part, const struct brk_batch *batch)
+static int note_producer(struct broker_partition *part, const struct broker_batch *batch)
 {
     const struct producers_limits limits = limits_of(part);
     uint32_t before = part->producers.known.count;
@@ -623,36 +626,37 @@ static int note_producer(struct brk_partition *part, const struct brk_batch *bat
 }
 
 /* Readers know of a transaction and of its abort before the batch or marker is written. */
-static int note_transactional(struct brk_partition *part, const struct brk_batch *batch)
+static int note_transactional(struct broker_partition *part, const struct broker_batch *batch)
 {
     const struct txnindex_limits limits = txnindex_limits_of(part);
     if (batch->replicated &&
-        !brk_has_transactions(part->broker)) { /* it came before the metadata */
+        !broker_has_transactions(part->broker)) { /* it came before the metadata */
         atomic_store(&part->broker->partitions->has_transactions, true);
     }
     pthread_mutex_lock(&part->mu);
-    bool room = txnindex_reserve(brk_transaction_index(&part->transactions), &limits);
+    bool room = txnindex_reserve(broker_transaction_index(&part->transactions), &limits);
     pthread_mutex_unlock(&part->mu);
     int rc = room ? note_producer(part, batch) : STI_E_NO_MEMORY;
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
-        txnindex_note(brk_transaction_index(&part->transactions), &limits, &batch->header,
+        txnindex_note(broker_transaction_index(&part->transactions), &limits, &batch->header,
                       batch->entry.base_offset);
         pthread_mutex_unlock(&part->mu);
     }
     return rc;
 }
 
-static int check_producer(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+static int check_producer(struct broker_partition *part, struct broker_batch *batch,
+                          struct sti_err *err)
 {
     const struct sti_batch_header *header = &batch->header;
-    int rc = brk_producers_load(part, err);
+    int rc = broker_producers_load(part, err);
     /* Markers and the transactional batches of a coordinator have no sequence. */
     if (rc == STI_OK && !batch->replicated && header->base_sequence >= 0 &&
         (header->attributes & STI_BATCH_CONTROL) == 0) {
         rc = check_client(part, batch, err);
     } else if (rc == STI_OK) {
-        rc = brk_conditions_check(part, batch, err);
+        rc = broker_conditions_check(part, batch, err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -666,12 +670,13 @@ static int check_producer(struct brk_partition *part, struct brk_batch *batch, s
 /* ---- rows of a stream ------------------------------------------------------------------------ */
 
 /* Return the order of the stream to which the batch belongs, or NULL if there is none. */
-static struct sti_produce_order *order_of(const struct brk_batch *batch)
+static struct sti_produce_order *order_of(const struct broker_batch *batch)
 {
     return batch->row == NULL ? NULL : batch->row->order;
 }
 
-int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+int broker_sequence_check(struct broker_partition *part, struct broker_batch *batch,
+                          struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct sti_produce_row *row = batch->row;
@@ -687,7 +692,7 @@ int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, stru
                          part->index);
         err->traits |= STI_TRAIT_RETRIABLE;
     } else {
-        rc = brk_conditions_check(part, batch, err);
+        rc = broker_conditions_check(part, batch, err);
     }
     if (order != NULL && follows && (rc == STI_OK || rc == STI_E_IDEMPOTENT_REPLAY)) {
         order->epoch = row->order_epoch;
@@ -702,10 +707,10 @@ static bool is_counted(const struct sti_produce_order *order, int32_t sequence)
     return producers_sequence(order->next, -1 - (int64_t)sequence) < INT32_MAX / 2;
 }
 
-void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *batches)
+void broker_sequence_failed(struct broker_partition *part, const struct broker_batch *batches)
 {
     bool has_producer = false;
-    for (const struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+    for (const struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         struct sti_produce_order *order = order_of(batch);
         has_producer = has_producer || batch->header.producer_id >= 0;
         if (order != NULL && order->epoch == batch->row->order_epoch &&
@@ -714,9 +719,9 @@ void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *bat
         }
     }
     if (has_producer) {
-        brk_producers_invalidate(part);
+        broker_producers_invalidate(part);
     }
-    if (has_producer && brk_has_transactions(part->broker)) {
-        brk_verification_schedule(part, sti_now_us(part->broker->host) + RELOAD_US);
+    if (has_producer && broker_has_transactions(part->broker)) {
+        broker_verification_schedule(part, sti_now_us(part->broker->host) + RELOAD_US);
     }
 }

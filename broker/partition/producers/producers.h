@@ -6,17 +6,17 @@
 #include "lib/limits/resource_pool.h"
 
 enum {
-    BRK_REFUSALS = 1024,      /* hash slots for refused sequences */
-    BRK_BATCH_COST = 16 << 10 /* the fixed cost of reading a batch, expressed in bytes */
+    BROKER_REFUSALS = 1024,      /* hash slots for refused sequences */
+    BROKER_BATCH_COST = 16 << 10 /* the fixed cost of reading a batch, expressed in bytes */
 };
 
 /* The sequences that were refused recently: refused_sequences.c. */
-struct brk_refusals {
+struct broker_refusals {
     pthread_mutex_t mu; /* a leaf */
-    struct brk_refusal {
+    struct broker_refusal {
         uint64_t key, until_us;
         int32_t sequence;
-    } slots[BRK_REFUSALS];
+    } slots[BROKER_REFUSALS];
 };
 
 /* ---- producer_id.c --------------------------------------------------------------------------- */
@@ -201,43 +201,44 @@ int producers_load(struct producers *producers, const struct producers_limits *l
                    const uint8_t *data, size_t len, uint32_t now_s, struct producers_end *end);
 
 /* part->producers. @thread strand */
-struct brk_partition_producers {
+struct broker_partition_producers {
     struct producers known;
     int64_t saved_end;   /* the end offset of the newest snapshot; -1 if none is known */
-    uint64_t behind;     /* log bytes after that snapshot, plus BRK_BATCH_COST for each batch */
+    uint64_t behind;     /* log bytes after that snapshot, plus BROKER_BATCH_COST for each batch */
     uint8_t file;        /* the index of the file with that snapshot */
     bool complete;       /* `known` matches the log */
     _Atomic bool saving; /* a snapshot is being written */
 };
 
 /* Count appended batches towards the next snapshot. */
-static inline void brk_producers_on_append(struct brk_partition_producers *state, uint64_t bytes,
-                                           uint32_t batch_count)
+static inline void broker_producers_on_append(struct broker_partition_producers *state,
+                                              uint64_t bytes, uint32_t batch_count)
 {
-    state->behind += bytes + (uint64_t)batch_count * BRK_BATCH_COST;
+    state->behind += bytes + (uint64_t)batch_count * BROKER_BATCH_COST;
 }
 
 /* ---- refused_sequences.c --------------------------------------------------------------------- */
 
 /* Remember the sequence of a row that has failed, if it has STI_PRODUCE_ANY_SEQUENCE. */
-void brk_refusal_note(struct broker *broker, const struct sti_request *request,
-                      const struct sti_produce_row *row);
+void broker_refusal_note(struct broker *broker, const struct sti_request *request,
+                         const struct sti_produce_row *row);
 /* True if a batch of an unknown producer may be appended whatever its sequence is: refused_sequences.c. */
-bool brk_may_continue_unknown(struct broker *broker, const struct brk_batch *batch);
+bool broker_may_continue_unknown(struct broker *broker, const struct broker_batch *batch);
 
 /* ---- idempotence.c --------------------------------------------------------------------------- */
 
-/* Hold the log for a task that calls brk_producers_describe, and ends BRK_HOLD_DESCRIBE. Readers
+/* Hold the log for a task that calls broker_producers_describe, and ends BROKER_HOLD_DESCRIBE. Readers
  * may ask for that, so they must not keep appends waiting.
  * @return STI_OK; STI_E_THROTTLED, STI_E_UNAVAILABLE: the task does not run */
-int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct sti_err *err);
+int broker_producers_hold(struct broker_partition *part, struct sti_task *task,
+                          struct sti_err *err);
 /* Visit the remembered producers and the open transactions. May block to load them.
  * @return STI_OK, STI_E_UNAVAILABLE, or an error of the load @thread strand, with the log held */
-int brk_producers_describe(struct brk_partition *part, struct sti_transaction_call *call,
-                           struct sti_err *err);
+int broker_producers_describe(struct broker_partition *part, struct sti_transaction_call *call,
+                              struct sti_err *err);
 /* Report that compaction has rewritten batches below `end`. That keeps the producer state, but may
  * invalidate its snapshot. @thread strand */
-void brk_producers_compacted(struct brk_partition *part, int64_t end);
+void broker_producers_compacted(struct broker_partition *part, int64_t end);
 
 /* ---- idempotence.c: on the strand, or in the active append ----------------------------------- */
 
@@ -245,31 +246,32 @@ void brk_producers_compacted(struct brk_partition *part, int64_t end);
  * @return STI_OK (append it); STI_E_IDEMPOTENT_REPLAY (a duplicate, which now has the offsets of
  * its original); STI_E_WOULD_BLOCK (an inline append must be deferred; nothing has changed); an
  * error of producers_check, STI_E_PRECONDITION (a gap in a stream), STI_E_NO_MEMORY, or an error of
- * storage's `headers`; a result of brk_conditions_check */
-int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err);
-/* Undo brk_sequence_check for batches whose append has failed. */
-void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *batches);
+ * storage's `headers`; a result of broker_conditions_check */
+int broker_sequence_check(struct broker_partition *part, struct broker_batch *batch,
+                          struct sti_err *err);
+/* Undo broker_sequence_check for batches whose append has failed. */
+void broker_sequence_failed(struct broker_partition *part, const struct broker_batch *batches);
 /* Reset the producer state for a log that was opened or restarted. */
-void brk_producers_opened(struct brk_partition *part, const struct sti_storage_state *state);
+void broker_producers_opened(struct broker_partition *part, const struct sti_storage_state *state);
 /* Load the producer state, unless it is loaded.
  * @return STI_OK, STI_E_WOULD_BLOCK (in an inline append), STI_E_NO_MEMORY, or an error of storage's
  * `headers` */
-int brk_producers_load(struct brk_partition *part, struct sti_err *err);
+int broker_producers_load(struct broker_partition *part, struct sti_err *err);
 /* Drop the producer state. The next batch of an idempotent producer loads it again. */
-void brk_producers_invalidate(struct brk_partition *part);
+void broker_producers_invalidate(struct broker_partition *part);
 /* Call this before committed batches from `offset` on are removed, or replaced by those of another
  * replica. It lowers the compaction checkpoint. With transactions it also drops the producer state
  * and its snapshots.
  * @return STI_OK; STI_E_UNAVAILABLE or an error of storage's `blob_put`: the log must not be changed
  * @thread strand, with the log held */
-int brk_committed_change(struct brk_partition *part, int64_t offset, struct sti_err *err);
+int broker_committed_change(struct broker_partition *part, int64_t offset, struct sti_err *err);
 /* True if enough was appended to justify a new snapshot. This is cheap. */
-bool brk_producers_snapshot_is_due(const struct brk_partition *part);
+bool broker_producers_snapshot_is_due(const struct broker_partition *part);
 /* Write a snapshot in the background. May block to load the state first. */
-void brk_producers_save(struct brk_partition *part);
+void broker_producers_save(struct broker_partition *part);
 /* Free the state. If enough has changed and `log` is not NULL, write a snapshot to it first. */
-void brk_producers_close(struct brk_partition *part, struct brk_log *log);
+void broker_producers_close(struct broker_partition *part, struct broker_log *log);
 /* Remove the producers that were idle for too long. */
-void brk_producers_expire(struct brk_partition *part);
+void broker_producers_expire(struct broker_partition *part);
 
 #endif /* STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCERS_H */

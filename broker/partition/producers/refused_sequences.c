@@ -23,14 +23,14 @@ static uint64_t key_of(const struct sti_request *request, const struct sti_produ
     const int64_t numbers[] = {request == NULL ? 0 : (int64_t)request->connection, row->partition,
                                header->producer_id, header->producer_epoch};
     uint64_t key = hash64_bytes(HASH64_INIT, numbers, sizeof numbers);
-    key = brk_id_is_zero(row->topic_id) ? hash64_text(key, row->topic)
-                                        : hash64_bytes(key, row->topic_id, sizeof row->topic_id);
+    key = broker_id_is_zero(row->topic_id) ? hash64_text(key, row->topic)
+                                           : hash64_bytes(key, row->topic_id, sizeof row->topic_id);
     return client_key_of(request) >> OWNER_SHIFT << OWNER_SHIFT |
            ((key ^ key >> 32) & ((UINT64_C(1) << OWNER_SHIFT) - 1));
 }
 
 /* Return the number of slots of a set that belong to the client of `key`. */
-static unsigned owned_count(const struct brk_refusal *set, uint64_t key)
+static unsigned owned_count(const struct broker_refusal *set, uint64_t key)
 {
     unsigned count = 0;
     for (unsigned i = 0; i < SET_SLOTS; i++) {
@@ -40,12 +40,13 @@ static unsigned owned_count(const struct brk_refusal *set, uint64_t key)
 }
 
 /* Return the slot that has a key, or else the one to replace for it. @locks refusals->mu held */
-static struct brk_refusal *slot_of(struct brk_refusals *refusals, uint64_t key, uint64_t now_us)
+static struct broker_refusal *slot_of(struct broker_refusals *refusals, uint64_t key,
+                                      uint64_t now_us)
 {
-    struct brk_refusal *set = &refusals->slots[key % (BRK_REFUSALS / SET_SLOTS) * SET_SLOTS];
-    struct brk_refusal *victim = set;
+    struct broker_refusal *set = &refusals->slots[key % (BROKER_REFUSALS / SET_SLOTS) * SET_SLOTS];
+    struct broker_refusal *victim = set;
     unsigned most = 0;
-    for (struct brk_refusal *slot = set; slot < set + SET_SLOTS; slot++) {
+    for (struct broker_refusal *slot = set; slot < set + SET_SLOTS; slot++) {
         if (slot->key == key) {
             return slot;
         }
@@ -59,7 +60,7 @@ static struct brk_refusal *slot_of(struct brk_refusals *refusals, uint64_t key, 
 }
 
 /* True if the slot has a recent refusal of this key with a lower sequence. Sequences wrap around. */
-static bool is_lower(const struct brk_refusal *slot, uint64_t key, int32_t sequence,
+static bool is_lower(const struct broker_refusal *slot, uint64_t key, int32_t sequence,
                      uint64_t now_us)
 {
     int32_t distance = producers_sequence(sequence, -(int64_t)slot->sequence);
@@ -72,10 +73,10 @@ static bool header_of(const struct sti_produce_row *row, struct sti_batch_header
     return sti_batch_check(row->slices, row->slice_count, 0, UINT64_MAX, out, NULL) == STI_OK;
 }
 
-void brk_refusal_note(struct broker *broker, const struct sti_request *request,
-                      const struct sti_produce_row *row)
+void broker_refusal_note(struct broker *broker, const struct sti_request *request,
+                         const struct sti_produce_row *row)
 {
-    struct brk_refusals *refusals = &broker->partitions->refusals;
+    struct broker_refusals *refusals = &broker->partitions->refusals;
     struct sti_batch_header header;
     if ((row->flags & STI_PRODUCE_ANY_SEQUENCE) == 0 || !header_of(row, &header) ||
         header.producer_id < 0) {
@@ -83,17 +84,17 @@ void brk_refusal_note(struct broker *broker, const struct sti_request *request,
     }
     uint64_t key = key_of(request, row, &header), now = sti_now_us(broker->host);
     pthread_mutex_lock(&refusals->mu);
-    struct brk_refusal *slot = slot_of(refusals, key, now);
+    struct broker_refusal *slot = slot_of(refusals, key, now);
     if (!is_lower(slot, key, header.base_sequence, now)) {
-        *slot = (struct brk_refusal){
+        *slot = (struct broker_refusal){
             .key = key, .until_us = now + REMEMBER_US, .sequence = header.base_sequence};
     }
     pthread_mutex_unlock(&refusals->mu);
 }
 
-bool brk_may_continue_unknown(struct broker *broker, const struct brk_batch *batch)
+bool broker_may_continue_unknown(struct broker *broker, const struct broker_batch *batch)
 {
-    struct brk_refusals *refusals = &broker->partitions->refusals;
+    struct broker_refusals *refusals = &broker->partitions->refusals;
     if (batch->row == NULL || (batch->row->flags & STI_PRODUCE_ANY_SEQUENCE) == 0) {
         return false;
     }

@@ -16,18 +16,19 @@
 /* A segment takes a small share of its disk. On a low disk it is also closed soon. */
 enum { DISK_SEGMENTS = 128, SEGMENT_BYTES_MIN = 1 << 20, SHORT_SEGMENT_MS = 30000 };
 
-void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic)
+void broker_remote_update(struct broker_partition *part, const struct catalog_topic *topic)
 {
-    uint32_t settings_crc = topic->remotes != NULL ? cat_settings_crc(topic) : 0;
-    const char *stopped = cat_setting(topic, CAT_COPY_DISABLE, NULL);
-    const struct cat_remote none = {0};
-    const struct cat_remote *row = topic->remotes != NULL ? &topic->remotes[part->index] : &none;
+    uint32_t settings_crc = topic->remotes != NULL ? catalog_settings_crc(topic) : 0;
+    const char *stopped = catalog_setting(topic, CATALOG_COPY_DISABLE, NULL);
+    const struct catalog_remote none = {0};
+    const struct catalog_remote *row =
+        topic->remotes != NULL ? &topic->remotes[part->index] : &none;
     pthread_mutex_lock(&part->mu);
     if (part->remote == NULL && topic->remotes != NULL &&
         (part->remote = calloc(1, sizeof *part->remote)) == NULL) {
-        brk_fatal(part->broker, "out of memory while applying a committed remote log");
+        broker_fatal(part->broker, "out of memory while applying a committed remote log");
     }
-    struct brk_remote *remote = part->remote;
+    struct broker_remote *remote = part->remote;
     bool changed = remote != NULL && (remote->enabled != (topic->remotes != NULL) ||
                                       remote->generation != topic->remote_generation ||
                                       remote->row.version != row->version);
@@ -38,7 +39,7 @@ void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic
     bool attach = changed && topic->remotes != NULL && !remote->attached;
     if (changed) {
         if (remote->generation != topic->remote_generation) {
-            brk_goals_clear(remote);
+            broker_goals_clear(remote);
         }
         remote->enabled = topic->remotes != NULL;
         remote->attached |= attach;
@@ -51,31 +52,32 @@ void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic
     pthread_mutex_unlock(&part->mu);
     if (changed) {
         part->broker->partitions->callbacks->remote_changed(part, attach);
-        brk_retention_post(part);
+        broker_retention_post(part);
     }
 }
 
 /* True if a follower whose log ends below the remote end must start a new one there. */
-static bool cannot_catch_up(const struct brk_partition *part)
+static bool cannot_catch_up(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    return brk_awaits_remote_end(part) || brk_base_is_missing(part) || brk_is_damaged(part) ||
-           brk_log_end(part) < part->offsets.leader_start || brk_disk_is_tight(part->disk);
+    return broker_awaits_remote_end(part) || broker_base_is_missing(part) ||
+           broker_is_damaged(part) || broker_log_end(part) < part->offsets.leader_start ||
+           broker_disk_is_tight(part->disk);
 }
 
-static bool wants_base(const struct brk_partition *part)
+static bool wants_base(const struct broker_partition *part)
 {
-    const Streamit__Internal__RemoteState *base = brk_base(part);
-    const struct cat_remote *row = &part->remote->row;
-    return brk_has_remote(part) && brk_can_change(part) &&
+    const Streamit__Internal__RemoteState *base = broker_base(part);
+    const struct catalog_remote *row = &part->remote->row;
+    return broker_has_remote(part) && broker_can_change(part) &&
            (base == NULL || base->nonce != row->nonce) &&
-           (brk_log_end(part) >= row->end || cannot_catch_up(part));
+           (broker_log_end(part) >= row->end || cannot_catch_up(part));
 }
 
 /* True if a restore would find other settings than the topic has now. */
-static bool is_outdated(const struct brk_partition *part)
+static bool is_outdated(const struct broker_partition *part)
 {
-    const Streamit__Internal__RemoteState *base = brk_base(part);
+    const Streamit__Internal__RemoteState *base = broker_base(part);
     return base != NULL && base->nonce == part->remote->row.nonce &&
            base->settings_crc != part->remote->settings_crc;
 }
@@ -87,46 +89,46 @@ static int64_t upload_ms(const struct topic_config *values)
     return values->retention_ms >= 0 ? MIN(ms, values->retention_ms) : ms;
 }
 
-bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_view *out)
+bool broker_remote_view(struct broker_partition *part, bool detach, struct broker_remote_view *out)
 {
     pthread_mutex_lock(&part->mu);
-    struct brk_remote *remote = part->remote;
+    struct broker_remote *remote = part->remote;
     /* The strand may not have applied the newest settings yet. */
     const struct topic_config *values =
         part->config.next != NULL ? part->config.next : &part->config.values;
-    bool tiered = remote->enabled && !brk_is_closing(part);
+    bool tiered = remote->enabled && !broker_is_closing(part);
     remote->attached = remote->attached && (tiered || !detach);
-    *out = (struct brk_remote_view){.online = brk_can_append(part),
-                                    .leads = part->leads && !part->records_lost,
-                                    .stopped = remote->stopped,
-                                    .manifest_missing = remote->manifest_missing,
-                                    .outdated = is_outdated(part),
-                                    .wants_base = wants_base(part),
-                                    .generation = remote->generation,
-                                    .log_generation = part->offsets.generation,
-                                    .leader_epoch = part->role->leader_epoch,
-                                    .row = remote->row,
-                                    .local_start = brk_local_start(part),
-                                    .high_watermark = brk_high_watermark(part),
-                                    .upload_ms = upload_ms(values),
-                                    .local_ms = topic_config_local_ms(values),
-                                    .retention_ms = values->retention_ms,
-                                    .retention_bytes = values->retention_bytes};
+    *out = (struct broker_remote_view){.online = broker_can_append(part),
+                                       .leads = part->leads && !part->records_lost,
+                                       .stopped = remote->stopped,
+                                       .manifest_missing = remote->manifest_missing,
+                                       .outdated = is_outdated(part),
+                                       .wants_base = wants_base(part),
+                                       .generation = remote->generation,
+                                       .log_generation = part->offsets.generation,
+                                       .leader_epoch = part->role->leader_epoch,
+                                       .row = remote->row,
+                                       .local_start = broker_local_start(part),
+                                       .high_watermark = broker_high_watermark(part),
+                                       .upload_ms = upload_ms(values),
+                                       .local_ms = topic_config_local_ms(values),
+                                       .retention_ms = values->retention_ms,
+                                       .retention_bytes = values->retention_bytes};
     memcpy(out->goals, remote->goals, sizeof out->goals);
     pthread_mutex_unlock(&part->mu);
     return tiered;
 }
 
-void brk_remote_absent(struct brk_partition *part, uint32_t generation)
+void broker_remote_absent(struct broker_partition *part, uint32_t generation)
 {
     pthread_mutex_lock(&part->mu);
-    if (part->remote->generation == generation && !brk_has_remote(part)) {
+    if (part->remote->generation == generation && !broker_has_remote(part)) {
         atomic_store(&part->offsets.remote_start, -1);
     }
     pthread_mutex_unlock(&part->mu);
 }
 
-void brk_remote_set_manifest_missing(struct brk_partition *part, uint64_t nonce, bool missing)
+void broker_remote_set_manifest_missing(struct broker_partition *part, uint64_t nonce, bool missing)
 {
     pthread_mutex_lock(&part->mu);
     if (part->remote->row.nonce == nonce) {
@@ -135,17 +137,17 @@ void brk_remote_set_manifest_missing(struct brk_partition *part, uint64_t nonce,
     pthread_mutex_unlock(&part->mu);
 }
 
-bool brk_storage_settings(struct brk_partition *part, struct sti_storage_settings *out)
+bool broker_storage_settings(struct broker_partition *part, struct sti_storage_settings *out)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     topic_config_for_storage(&part->config.values, out);
-    if (brk_must_move(part) && !brk_is_durable(&part->storage)) {
+    if (broker_must_move(part) && !broker_is_durable(&part->storage)) {
         out->flush_policy = STI_FLUSH_ONROLL; /* the policy is for the instance that it moves to */
     }
     pthread_mutex_lock(&part->mu);
-    struct brk_remote *remote = part->remote;
+    struct broker_remote *remote = part->remote;
     bool tiered = remote != NULL && remote->enabled && part->disk != NULL;
-    bool short_segments = tiered && brk_disk_is_tight(part->disk);
+    bool short_segments = tiered && broker_disk_is_tight(part->disk);
     bool changed = remote != NULL && remote->short_segments != short_segments;
     if (changed) {
         remote->short_segments = short_segments;
@@ -168,52 +170,53 @@ bool brk_storage_settings(struct brk_partition *part, struct sti_storage_setting
  * No checksum covers the epoch of a batch. A log is known to continue the remote one if it has later
  * records from the epoch of the commit, or has taken that manifest as its base. Another epoch is
  * then corruption, which must not cost the records that are not uploaded. */
-static int64_t leader_restart_offset(struct brk_partition *part, struct brk_log *log)
+static int64_t leader_restart_offset(struct broker_partition *part, struct broker_log *log)
 {
     const struct sti_storage *vt = log->vt;
     pthread_mutex_lock(&part->mu);
-    struct cat_remote row = brk_has_remote(part) ? part->remote->row : (struct cat_remote){0};
-    const Streamit__Internal__RemoteState *base = brk_base(part);
+    struct catalog_remote row =
+        broker_has_remote(part) ? part->remote->row : (struct catalog_remote){0};
+    const Streamit__Internal__RemoteState *base = broker_base(part);
     bool has_base = base != NULL && base->nonce == row.nonce;
     pthread_mutex_unlock(&part->mu);
-    enum brk_match match =
-        row.version == 0 ? BRK_CONTINUES : brk_log_match(log, row.end, row.last_epoch);
-    struct sti_storage_state state = brk_log_state(log);
-    if (match == BRK_DIFFERS && state.written_end > row.end &&
+    enum broker_match match =
+        row.version == 0 ? BROKER_CONTINUES : broker_log_match(log, row.end, row.last_epoch);
+    struct sti_storage_state state = broker_log_state(log);
+    if (match == BROKER_DIFFERS && state.written_end > row.end &&
         (has_base || state.last_epoch >= row.epoch)) {
         if (STI_IFACE_HAS(vt, inspect)) {
             vt->inspect(log->store, row.end - 1);
         }
         return -1;
     }
-    return match == BRK_ENDS_EARLIER || match == BRK_DIFFERS ? row.end : -1;
+    return match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS ? row.end : -1;
 }
 
-int brk_remote_open(struct brk_partition *part, struct brk_log *log,
-                    struct sti_storage_state *state, struct sti_err *err)
+int broker_remote_open(struct broker_partition *part, struct broker_log *log,
+                       struct sti_storage_state *state, struct sti_err *err)
 {
     const struct sti_storage *vt = log->vt;
     int rc = STI_OK;
-    brk_base_load(part, log);
+    broker_base_load(part, log);
     bool leads = part->leads && (state->flags & STI_STORAGE_STATE_DAMAGED) == 0;
     int64_t start = leads ? leader_restart_offset(part, log) : -1;
     if (start >= 0 && (rc = vt->reset(log->store, start, err)) == STI_OK) {
-        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", BRK_RENEWED_AT_REMOTE_END,
+        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", BROKER_RENEWED_AT_REMOTE_END,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("log_end", state->written_end), STI_F_INT("log_start", start));
-        *state = brk_log_state(log);
+        *state = broker_log_state(log);
     }
-    brk_base_check(part, log, state);
+    broker_base_check(part, log, state);
     return rc;
 }
 
 /* Start a new log at the remote end `end`. @thread strand, with the log held */
-static bool renew(struct brk_partition *part, int64_t end)
+static bool renew(struct broker_partition *part, int64_t end)
 {
     struct sti_err err;
-    const struct brk_log_change change = {
-        .kind = BRK_RESET, .reason = BRK_CHANGE_REMOTE, .offset = end, .valid_end = end};
-    int rc = brk_log_change(part, &change, &err);
+    const struct broker_log_change change = {
+        .kind = BROKER_RESET, .reason = BROKER_CHANGE_REMOTE, .offset = end, .valid_end = end};
+    int rc = broker_log_change(part, &change, &err);
     if (rc != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
@@ -221,14 +224,14 @@ static bool renew(struct brk_partition *part, int64_t end)
     return rc == STI_OK;
 }
 
-void brk_remote_before_leading(struct brk_partition *part)
+void broker_remote_before_leading(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     int32_t self = part->broker->host->node->node_id, checked = part->role->leader_epoch;
     /* Another role may arrive while the lock is released. A reopen makes its own check. */
-    while (brk_has_remote(part) && part->next_role->leader == self &&
+    while (broker_has_remote(part) && part->next_role->leader == self &&
            part->next_role->leader_epoch != checked && part->log != NULL &&
-           part->state != BRK_PART_OFFLINE) {
+           part->state != BROKER_PART_OFFLINE) {
         checked = part->next_role->leader_epoch;
         pthread_mutex_unlock(&part->mu);
         int64_t start = leader_restart_offset(part, part->log);
@@ -241,45 +244,46 @@ void brk_remote_before_leading(struct brk_partition *part)
 /* ---- a new base ------------------------------------------------------------------------------ */
 
 /* True if a follower must start a new log at `end`, which its log does not continue. */
-static bool must_renew(const struct brk_partition *part, enum brk_match match, int64_t end)
+static bool must_renew(const struct broker_partition *part, enum broker_match match, int64_t end)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (part->leads || brk_is_repairing(&part->health)) {
+    if (part->leads || broker_is_repairing(&part->health)) {
         return false;
     }
-    if (match == BRK_DIFFERS) { /* without an accepted loss, acknowledged records never differ */
-        return brk_high_watermark(part) <= end || part->role->loss_epoch > part->offsets.last_epoch;
+    if (match == BROKER_DIFFERS) { /* without an accepted loss, acknowledged records never differ */
+        return broker_high_watermark(part) <= end ||
+               part->role->loss_epoch > part->offsets.last_epoch;
     }
     /* A repair cannot fetch what the leader has deleted. */
-    bool is_beyond_repair = match == BRK_UNREADABLE && brk_is_damaged(part) && !part->electable &&
-                            part->role->leader >= 0 &&
-                            part->offsets.leader_start > brk_local_start(part);
-    return (match == BRK_ENDS_EARLIER || is_beyond_repair) && end >= part->offsets.leader_start &&
-           cannot_catch_up(part);
+    bool is_beyond_repair = match == BROKER_UNREADABLE && broker_is_damaged(part) &&
+                            !part->electable && part->role->leader >= 0 &&
+                            part->offsets.leader_start > broker_local_start(part);
+    return (match == BROKER_ENDS_EARLIER || is_beyond_repair) &&
+           end >= part->offsets.leader_start && cannot_catch_up(part);
 }
 
 /* @return true if the state is the base now. @thread strand, with the log held */
-static bool base_take(struct brk_partition *part, const Streamit__Internal__RemoteState *state)
+static bool base_take(struct broker_partition *part, const Streamit__Internal__RemoteState *state)
 {
-    enum brk_match match = brk_log_match(part->log, state->end, brk_state_epoch(state));
+    enum broker_match match = broker_log_match(part->log, state->end, broker_state_epoch(state));
     pthread_mutex_lock(&part->mu);
-    bool renews = must_renew(part, match, state->end), was_missing = brk_base_is_missing(part);
+    bool renews = must_renew(part, match, state->end), was_missing = broker_base_is_missing(part);
     pthread_mutex_unlock(&part->mu);
-    if ((match != BRK_CONTINUES && !renews) || !brk_base_set(part, state)) {
+    if ((match != BROKER_CONTINUES && !renews) || !broker_base_set(part, state)) {
         return false;
     }
     if (renews && !renew(part, state->end)) {
         return false;
     }
     if (was_missing) {
-        brk_producers_invalidate(part);
+        broker_producers_invalidate(part);
     }
     pthread_mutex_lock(&part->mu);
-    if (renews && brk_is_damaged(part)) {
-        brk_damage_ended(part);
+    if (renews && broker_is_damaged(part)) {
+        broker_damage_ended(part);
     }
     if (was_missing) {
-        brk_verification_retry(part);
+        broker_verification_retry(part);
     }
     pthread_mutex_unlock(&part->mu);
     return true;
@@ -287,47 +291,47 @@ static bool base_take(struct brk_partition *part, const Streamit__Internal__Remo
 
 static void offer_run(struct sti_task *task)
 {
-    struct brk_base_offer *offer = STI_CONTAINER_OF(task, struct brk_base_offer, task);
-    struct brk_partition *part = offer->part;
+    struct broker_base_offer *offer = STI_CONTAINER_OF(task, struct broker_base_offer, task);
+    struct broker_partition *part = offer->part;
     pthread_mutex_lock(&part->mu);
-    bool usable = brk_can_change(part) && brk_has_remote(part) &&
+    bool usable = broker_can_change(part) && broker_has_remote(part) &&
                   part->remote->generation == offer->state->generation;
     pthread_mutex_unlock(&part->mu);
     bool taken = usable && base_take(part, offer->state);
-    brk_log_release(part, BRK_HOLD_TASK);
+    broker_log_release(part, BROKER_HOLD_TASK);
     if (taken) {
-        brk_retention_post(part);
+        broker_retention_post(part);
     }
     offer->done(offer, taken);
 }
 
-bool brk_base_offer(struct brk_base_offer *offer)
+bool broker_base_offer(struct broker_base_offer *offer)
 {
     offer->task.run = offer_run;
-    return brk_log_try_hold(offer->part, &offer->task, BRK_HOLD_TASK);
+    return broker_log_try_hold(offer->part, &offer->task, BROKER_HOLD_TASK);
 }
 
-int64_t brk_remote_restart_offset(struct brk_partition *part, int64_t leader_start)
+int64_t broker_remote_restart_offset(struct broker_partition *part, int64_t leader_start)
 {
     pthread_mutex_lock(&part->mu);
-    const Streamit__Internal__RemoteState *base = brk_base(part);
-    int64_t end = brk_has_remote(part) ? part->remote->row.end : -1;
+    const Streamit__Internal__RemoteState *base = broker_base(part);
+    int64_t end = broker_has_remote(part) ? part->remote->row.end : -1;
     int64_t start = end < 0 ? leader_start
                     : base != NULL && base->end >= leader_start && base->end <= end
                         ? base->end
-                        : MIN(brk_local_start(part), end);
+                        : MIN(broker_local_start(part), end);
     pthread_mutex_unlock(&part->mu);
     return start;
 }
 
 /* ---- goals of clients ------------------------------------------------------------------------ */
 
-void brk_goals_fail(struct brk_partition *part, uint32_t goals, const struct sti_err *reason,
-                    uint64_t until_us)
+void broker_goals_fail(struct broker_partition *part, uint32_t goals, const struct sti_err *reason,
+                       uint64_t until_us)
 {
     pthread_mutex_lock(&part->mu);
-    struct brk_remote *remote = part->remote;
-    for (int i = 0; i < BRK_GOALS; i++) {
+    struct broker_remote *remote = part->remote;
+    for (int i = 0; i < BROKER_GOALS; i++) {
         remote->goals[i] = (goals >> i & 1u) != 0 ? 0 : remote->goals[i];
     }
     remote->failed_goals = goals;
@@ -336,22 +340,24 @@ void brk_goals_fail(struct brk_partition *part, uint32_t goals, const struct sti
     pthread_mutex_unlock(&part->mu);
 }
 
-int brk_goal_set(struct brk_partition *part, enum brk_goal goal, int64_t *offset,
-                 struct sti_err *err)
+int broker_goal_set(struct broker_partition *part, enum broker_goal goal, int64_t *offset,
+                    struct sti_err *err)
 {
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
-    struct brk_remote *remote = part->remote;
-    int64_t reached =
-        goal == BRK_GOAL_UPLOAD && brk_has_remote(part) ? remote->row.end : brk_log_start(part);
+    struct broker_remote *remote = part->remote;
+    int64_t reached = goal == BROKER_GOAL_UPLOAD && broker_has_remote(part)
+                          ? remote->row.end
+                          : broker_log_start(part);
     bool is_new = false;
-    if (brk_start_is_unknown(part)) {
-        rc = brk_start_unknown_error(part, err);
-    } else if (reached >= *offset && (goal != BRK_GOAL_UPLOAD || !is_outdated(part))) {
+    if (broker_start_is_unknown(part)) {
+        rc = broker_start_unknown_error(part, err);
+    } else if (reached >= *offset && (goal != BROKER_GOAL_UPLOAD || !is_outdated(part))) {
         *offset = reached;
-    } else if (goal == BRK_GOAL_UPLOAD && remote->stopped && reached < *offset) {
+    } else if (goal == BROKER_GOAL_UPLOAD && remote->stopped && reached < *offset) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
-                         "the uploads of topic %.150s are stopped: set " CAT_COPY_DISABLE "=false",
+                         "the uploads of topic %.150s are stopped: set " CATALOG_COPY_DISABLE
+                         "=false",
                          part->topic);
     } else if ((remote->failed_goals >> goal & 1u) != 0 &&
                sti_now_us(part->broker->host) < remote->failure_until_us) {
@@ -362,8 +368,9 @@ int brk_goal_set(struct brk_partition *part, enum brk_goal goal, int64_t *offset
         remote->goals[goal] = MAX(remote->goals[goal], *offset);
         rc = sti_err_set(err, STI_E_TIMED_OUT,
                          "%.80s-%d: the %s up to offset %lld is still in progress; it is at %lld",
-                         part->topic, part->index, goal == BRK_GOAL_UPLOAD ? "upload" : "deletion",
-                         (long long)*offset, (long long)reached);
+                         part->topic, part->index,
+                         goal == BROKER_GOAL_UPLOAD ? "upload" : "deletion", (long long)*offset,
+                         (long long)reached);
     }
     pthread_mutex_unlock(&part->mu);
     if (is_new) {

@@ -17,64 +17,65 @@
 #include "streamit/internal/remote.pb-c.h"
 
 /* What a client waits for. Each is the index of an offset in `goals`. */
-enum brk_goal { BRK_GOAL_UPLOAD = 0, BRK_GOAL_DELETE = 1, BRK_GOALS = 2 };
+enum broker_goal { BROKER_GOAL_UPLOAD = 0, BROKER_GOAL_DELETE = 1, BROKER_GOALS = 2 };
 
 /* Allocated when a partition is first tiered, and freed with it. @locks part->mu */
-struct brk_remote {
+struct broker_remote {
     bool enabled;          /* the topic is tiered now */
     bool stopped;          /* remote.log.copy.disable: nothing is uploaded */
     bool attached;         /* broker/tiering has the partition in its list */
     bool manifest_missing; /* the manifest of `row` was not found */
     bool unannounced;      /* replication and fetches have not been told of the last change */
-    uint32_t generation;   /* see cat_topic.remote_generation */
-    uint32_t settings_crc; /* see cat_settings_crc */
-    struct cat_remote row;
+    uint32_t generation;   /* see catalog_topic.remote_generation */
+    uint32_t settings_crc; /* see catalog_settings_crc */
+    struct catalog_remote row;
     /* NULL, or the base. Its producers are left out while `saved` is set. Strand writes. */
     Streamit__Internal__RemoteState *base;
-    bool short_segments;      /* storage has the short segments of a low disk. @thread strand */
-    bool saved;               /* storage has the base as a blob */
-    int64_t goals[BRK_GOALS]; /* 0: none. They end with the leader epoch */
-    uint32_t failed_goals;    /* bit i: goal i fails with `failure` until failure_until_us */
+    bool short_segments;         /* storage has the short segments of a low disk. @thread strand */
+    bool saved;                  /* storage has the base as a blob */
+    int64_t goals[BROKER_GOALS]; /* 0: none. They end with the leader epoch */
+    uint32_t failed_goals;       /* bit i: goal i fails with `failure` until failure_until_us */
     uint64_t failure_until_us;
     struct sti_err failure;
 };
 
 /* A partition as broker/tiering needs it, at one moment. */
-struct brk_remote_view {
+struct broker_remote_view {
     bool online, leads;
-    bool stopped;          /* see struct brk_remote */
+    bool stopped;          /* see struct broker_remote */
     bool manifest_missing; /* the committed manifest was not found in the store */
     bool outdated;         /* the manifest has older settings than the topic */
     bool wants_base;       /* the replica needs the state of the manifest in `row` */
     uint32_t generation, log_generation;
     int32_t leader_epoch;
-    struct cat_remote row;
+    struct catalog_remote row;
     int64_t local_start, high_watermark;
-    int64_t goals[BRK_GOALS];
+    int64_t goals[BROKER_GOALS];
     int64_t upload_ms; /* the longest time that a record waits for its upload */
     int64_t local_ms, retention_ms, retention_bytes; /* -1: no limit */
 };
 
 /* A state that is offered to a replica. The caller keeps both valid until `done`. */
-struct brk_base_offer {
+struct broker_base_offer {
     struct sti_task task;
-    struct brk_partition *part;
+    struct broker_partition *part;
     const Streamit__Internal__RemoteState *state;
-    void (*done)(struct brk_base_offer *offer, bool taken); /* @thread strand */
+    void (*done)(struct broker_base_offer *offer, bool taken); /* @thread strand */
 };
 
-enum { BRK_START_UNKNOWN = -2 };
+enum { BROKER_START_UNKNOWN = -2 };
 
 /* True if the replica has stored a base, but an old cluster state has no remote log. This ends when
  * the leader has looked at the store. Any thread. */
-static inline bool brk_start_is_unknown(const struct brk_partition *part)
+static inline bool broker_start_is_unknown(const struct broker_partition *part)
 {
-    return atomic_load(&part->offsets.remote_start) == BRK_START_UNKNOWN &&
+    return atomic_load(&part->offsets.remote_start) == BROKER_START_UNKNOWN &&
            atomic_load(&part->offsets.local_start) > 0;
 }
 
 /* Return the error for a client that needs such a log start. */
-static inline int brk_start_unknown_error(const struct brk_partition *part, struct sti_err *err)
+static inline int broker_start_unknown_error(const struct broker_partition *part,
+                                             struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE,
                        "%.80s-%d looks for older records in the object store", part->topic,
@@ -82,26 +83,26 @@ static inline int brk_start_unknown_error(const struct brk_partition *part, stru
 }
 
 /* How a local log relates to a remote log. */
-enum brk_match {
-    BRK_CONTINUES,
-    BRK_ENDS_EARLIER,
-    BRK_BEGINS_LATER,
-    BRK_DIFFERS,
-    BRK_UNREADABLE /* the header that decides is corrupted */
+enum broker_match {
+    BROKER_CONTINUES,
+    BROKER_ENDS_EARLIER,
+    BROKER_BEGINS_LATER,
+    BROKER_DIFFERS,
+    BROKER_UNREADABLE /* the header that decides is corrupted */
 };
 
 /* The leader epoch of the record before the end of a valid state. */
-static inline int32_t brk_state_epoch(const Streamit__Internal__RemoteState *state)
+static inline int32_t broker_state_epoch(const Streamit__Internal__RemoteState *state)
 {
     return state->epochs[state->n_epochs - 1];
 }
 
 /* The message of the event log_renewed. */
-#define BRK_RENEWED_AT_REMOTE_END                                                                  \
+#define BROKER_RENEWED_AT_REMOTE_END                                                               \
     "this replica lacks records that the object store has: it starts with an empty log at the "    \
     "remote end"
 
-static inline void brk_remote_free(struct brk_remote *remote)
+static inline void broker_remote_free(struct broker_remote *remote)
 {
     if (remote != NULL) {
         streamit__internal__remote_state__free_unpacked(remote->base, NULL);
@@ -110,24 +111,24 @@ static inline void brk_remote_free(struct brk_remote *remote)
 }
 
 /* True if the topic is tiered now. @locks part->mu held, also for the next four */
-static inline bool brk_is_tiered(const struct brk_partition *part)
+static inline bool broker_is_tiered(const struct broker_partition *part)
 {
     return part->remote != NULL && part->remote->enabled;
 }
 
-static inline bool brk_uploads_are_stopped(const struct brk_partition *part)
+static inline bool broker_uploads_are_stopped(const struct broker_partition *part)
 {
-    return brk_is_tiered(part) && part->remote->stopped;
+    return broker_is_tiered(part) && part->remote->stopped;
 }
 
 /* The committed remote log of a partition that is or was tiered. */
-static inline const struct cat_remote *brk_remote_row(const struct brk_partition *part)
+static inline const struct catalog_remote *broker_remote_row(const struct broker_partition *part)
 {
     return &part->remote->row;
 }
 
 /* True once after each change, which replication and fetches must then learn. */
-static inline bool brk_remote_take_change(struct brk_partition *part)
+static inline bool broker_remote_take_change(struct broker_partition *part)
 {
     bool remote_changed = part->remote != NULL && part->remote->unannounced;
     if (remote_changed) {
@@ -136,7 +137,7 @@ static inline bool brk_remote_take_change(struct brk_partition *part)
     return remote_changed;
 }
 
-static inline void brk_goals_clear(struct brk_remote *remote)
+static inline void broker_goals_clear(struct broker_remote *remote)
 {
     memset(remote->goals, 0, sizeof remote->goals);
 }
@@ -145,78 +146,79 @@ static inline void brk_goals_clear(struct brk_remote *remote)
 
 /* Encode a message with a format version and a checksum (docs/internals/FORMAT.md).
  * @return bytes that the caller frees; NULL if memory has run out */
-uint8_t *brk_frame_pack(const ProtobufCMessage *message, size_t *len);
+uint8_t *broker_frame_pack(const ProtobufCMessage *message, size_t *len);
 /* Decode such a message. Returns NULL if it is corrupted, or has a newer format. */
-void *brk_frame_unpack(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len);
+void *broker_frame_unpack(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len);
 /* True if a decoded state is consistent in itself. `state` may be NULL. */
-bool brk_remote_state_is_valid(const Streamit__Internal__RemoteState *state);
+bool broker_remote_state_is_valid(const Streamit__Internal__RemoteState *state);
 
 /* ---- remote.c: these take part->mu ----------------------------------------------------------- */
 
 /* Take the partition's row from a new image. Ends the process if memory has run out. */
-void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic);
+void broker_remote_update(struct broker_partition *part, const struct catalog_topic *topic);
 /* Read a partition that was reported by the callback remote_changed.
  * @param detach  if the result is false, report the partition again when it is tiered again
  * @return false if it is closed or no longer tiered */
-bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_view *out);
+bool broker_remote_view(struct broker_partition *part, bool detach, struct broker_remote_view *out);
 /* Let a replica take the state of a committed manifest as its base. A follower whose log cannot
  * continue it starts a new log at its end.
  * @return false if the partition is closing; `done` then does not run */
-bool brk_base_offer(struct brk_base_offer *offer);
-/* Report that the store has no remote log to adopt: see brk_start_is_unknown. */
-void brk_remote_absent(struct brk_partition *part, uint32_t generation);
+bool broker_base_offer(struct broker_base_offer *offer);
+/* Report that the store has no remote log to adopt: see broker_start_is_unknown. */
+void broker_remote_absent(struct broker_partition *part, uint32_t generation);
 /* Note whether the manifest `nonce` is missing. The leader then looks for a newer one. */
-void brk_remote_set_manifest_missing(struct brk_partition *part, uint64_t nonce, bool missing);
+void broker_remote_set_manifest_missing(struct broker_partition *part, uint64_t nonce,
+                                        bool missing);
 /* Drop the goals in the set `goals`, and tell their clients why, until `until_us`. */
-void brk_goals_fail(struct brk_partition *part, uint32_t goals, const struct sti_err *reason,
-                    uint64_t until_us);
+void broker_goals_fail(struct broker_partition *part, uint32_t goals, const struct sti_err *reason,
+                       uint64_t until_us);
 
 /* ---- remote_state.c -------------------------------------------------------------------------- */
 
 /* Compare the log with a remote log that ends at `end` in `last_epoch`. Blocks on the disk. */
-enum brk_match brk_log_match(struct brk_log *log, int64_t end, int32_t last_epoch);
+enum broker_match broker_log_match(struct broker_log *log, int64_t end, int32_t last_epoch);
 /* Return the base, or NULL. @locks part->mu held, also for the next two */
-const Streamit__Internal__RemoteState *brk_base(const struct brk_partition *part);
+const Streamit__Internal__RemoteState *broker_base(const struct broker_partition *part);
 /* True if there is no base, although only the object store has the first records. */
-bool brk_base_is_missing(const struct brk_partition *part);
+bool broker_base_is_missing(const struct broker_partition *part);
 /* True if the log is empty, and must start again at the remote end before it fetches. */
-bool brk_awaits_remote_end(const struct brk_partition *part);
+bool broker_awaits_remote_end(const struct broker_partition *part);
 /* Return STI_E_UNAVAILABLE, the error of a replica whose base is missing. */
-int brk_base_missing_error(const struct brk_partition *part, struct sti_err *err);
+int broker_base_missing_error(const struct broker_partition *part, struct sti_err *err);
 /* Make a copy of `state` the base. Returns false if memory has run out.
  * @thread strand, like the next four */
-bool brk_base_set(struct brk_partition *part, const Streamit__Internal__RemoteState *state);
+bool broker_base_set(struct broker_partition *part, const Streamit__Internal__RemoteState *state);
 /* Write the base to its blob if that has failed before. */
-void brk_base_save(struct brk_partition *part);
-/* Read the base from its blob, unless there is one. brk_base_check must follow. */
-void brk_base_load(struct brk_partition *part, struct brk_log *log);
+void broker_base_save(struct broker_partition *part);
+/* Read the base from its blob, unless there is one. broker_base_check must follow. */
+void broker_base_load(struct broker_partition *part, struct broker_log *log);
 /* Drop the base unless the log continues it. Call this after each change other than an append or a
  * trim. An empty log gets the epoch of the remote record before it in state->last_epoch. */
-void brk_base_check(struct brk_partition *part, struct brk_log *log,
-                    struct sti_storage_state *state);
+void broker_base_check(struct broker_partition *part, struct broker_log *log,
+                       struct sti_storage_state *state);
 /* Load the producers of the base, if there is one, and raise *end to its offset.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the base is missing) */
-int brk_base_producers(struct brk_partition *part, struct producers *producers,
-                       const struct producers_limits *limits, uint32_t now_s, int64_t *end,
-                       struct sti_err *err);
+int broker_base_producers(struct broker_partition *part, struct producers *producers,
+                          const struct producers_limits *limits, uint32_t now_s, int64_t *end,
+                          struct sti_err *err);
 
 /* ---- remote.c: on the strand ----------------------------------------------------------------- */
 
 /* Write the settings for storage. A tiered partition gets shorter segments while its disk is low.
  * @return true if that has changed since the last call */
-bool brk_storage_settings(struct brk_partition *part, struct sti_storage_settings *out);
+bool broker_storage_settings(struct broker_partition *part, struct sti_storage_settings *out);
 /* Load the base of a log that was just opened, and reset the log of a leader if it must be.
  * @param state  is updated @return STI_OK, or an error of storage's `reset` */
-int brk_remote_open(struct brk_partition *part, struct brk_log *log,
-                    struct sti_storage_state *state, struct sti_err *err);
+int broker_remote_open(struct broker_partition *part, struct broker_log *log,
+                       struct sti_storage_state *state, struct sti_err *err);
 /* Reset the log if next_role makes this node the leader, and the log must be reset for that.
  * @locks part->mu held; it is released meanwhile. The log must be held */
-void brk_remote_before_leading(struct brk_partition *part);
+void broker_remote_before_leading(struct broker_partition *part);
 /* Return the offset at which a follower starts again if it has nothing in common with its leader. */
-int64_t brk_remote_restart_offset(struct brk_partition *part, int64_t leader_start);
+int64_t broker_remote_restart_offset(struct broker_partition *part, int64_t leader_start);
 /* Ask for an upload or a deletion up to *offset. With STI_OK, *offset is what was reached.
- * @return STI_OK, STI_E_TIMED_OUT (not yet), or the reason of brk_goals_fail */
-int brk_goal_set(struct brk_partition *part, enum brk_goal goal, int64_t *offset,
-                 struct sti_err *err);
+ * @return STI_OK, STI_E_TIMED_OUT (not yet), or the reason of broker_goals_fail */
+int broker_goal_set(struct broker_partition *part, enum broker_goal goal, int64_t *offset,
+                    struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_PARTITION_REMOTE_REMOTE_H */

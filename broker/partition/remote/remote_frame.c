@@ -18,7 +18,7 @@ enum {
     MALLOC_OVERHEAD = 16
 };
 
-uint8_t *brk_frame_pack(const ProtobufCMessage *message, size_t *len)
+uint8_t *broker_frame_pack(const ProtobufCMessage *message, size_t *len)
 {
     *len = FRAME_HEAD + protobuf_c_message_get_packed_size(message);
     uint8_t *data = malloc(*len);
@@ -47,7 +47,7 @@ static void limited_free(void *arg, void *data)
     free(data);
 }
 
-void *brk_frame_unpack(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len)
+void *broker_frame_unpack(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len)
 {
     bool intact =
         len > FRAME_HEAD && load_be16(data) == FRAME_VERSION &&
@@ -59,7 +59,7 @@ void *brk_frame_unpack(const ProtobufCMessageDescriptor *type, const uint8_t *da
                   : NULL;
 }
 
-bool brk_remote_state_is_valid(const Streamit__Internal__RemoteState *state)
+bool broker_remote_state_is_valid(const Streamit__Internal__RemoteState *state)
 {
     bool valid = state != NULL && state->n_epochs > 0 && state->n_epochs == state->n_epoch_starts;
     for (size_t i = 0; valid && i < state->n_epochs; i++) {

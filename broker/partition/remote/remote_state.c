@@ -8,42 +8,42 @@
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
-enum brk_match brk_log_match(struct brk_log *log, int64_t end, int32_t last_epoch)
+enum broker_match broker_log_match(struct broker_log *log, int64_t end, int32_t last_epoch)
 {
     struct sti_batch_header header = {.leader_epoch = -1};
-    struct sti_storage_state state = brk_log_state(log);
+    struct sti_storage_state state = broker_log_state(log);
     if (state.log_start >= end) {
-        return state.log_start == end ? BRK_CONTINUES : BRK_BEGINS_LATER;
+        return state.log_start == end ? BROKER_CONTINUES : BROKER_BEGINS_LATER;
     }
     if (state.written_end < end) {
-        return BRK_ENDS_EARLIER;
+        return BROKER_ENDS_EARLIER;
     }
-    if (brk_read_header(log, end - 1, &header, NULL) != STI_OK || header.leader_epoch < 0) {
-        return BRK_UNREADABLE;
+    if (broker_read_header(log, end - 1, &header, NULL) != STI_OK || header.leader_epoch < 0) {
+        return BROKER_UNREADABLE;
     }
-    return header.leader_epoch == last_epoch ? BRK_CONTINUES : BRK_DIFFERS;
+    return header.leader_epoch == last_epoch ? BROKER_CONTINUES : BROKER_DIFFERS;
 }
 
 /* ---- the base -------------------------------------------------------------------------------- */
 
-const Streamit__Internal__RemoteState *brk_base(const struct brk_partition *part)
+const Streamit__Internal__RemoteState *broker_base(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    const struct brk_remote *remote = part->remote;
-    bool current = brk_has_remote(part) && remote->base != NULL &&
+    const struct broker_remote *remote = part->remote;
+    bool current = broker_has_remote(part) && remote->base != NULL &&
                    remote->base->generation == remote->generation;
     return current ? remote->base : NULL;
 }
 
-bool brk_base_is_missing(const struct brk_partition *part)
+bool broker_base_is_missing(const struct broker_partition *part)
 {
-    int64_t start = brk_local_start(part);
+    int64_t start = broker_local_start(part);
     /* No base fits a leader whose log begins above the remote end. It must upload without one. */
-    return brk_has_remote(part) && brk_base(part) == NULL && start > brk_log_start(part) &&
+    return broker_has_remote(part) && broker_base(part) == NULL && start > broker_log_start(part) &&
            !(part->leads && start > part->remote->row.end);
 }
 
-int brk_base_missing_error(const struct brk_partition *part, struct sti_err *err)
+int broker_base_missing_error(const struct broker_partition *part, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE,
                        "%.80s-%d waits for its epochs and producers from the object store",
@@ -54,27 +54,28 @@ int brk_base_missing_error(const struct brk_partition *part, struct sti_err *err
 static Streamit__Internal__RemoteState *state_unpack(const uint8_t *data, size_t len)
 {
     Streamit__Internal__RemoteState *state =
-        brk_frame_unpack(&streamit__internal__remote_state__descriptor, data, len);
-    if (!brk_remote_state_is_valid(state)) {
+        broker_frame_unpack(&streamit__internal__remote_state__descriptor, data, len);
+    if (!broker_remote_state_is_valid(state)) {
         streamit__internal__remote_state__free_unpacked(state, NULL);
         return NULL;
     }
     return state;
 }
 
-static Streamit__Internal__RemoteState *blob_read(struct brk_partition *part, struct brk_log *log)
+static Streamit__Internal__RemoteState *blob_read(struct broker_partition *part,
+                                                  struct broker_log *log)
 {
     void *data = NULL;
     size_t len = 0;
-    bool found = brk_has_blobs(part) &&
-                 log->vt->blob_get(log->store, BRK_BLOB_REMOTE, &data, &len, NULL) == STI_OK;
+    bool found = broker_has_blobs(part) &&
+                 log->vt->blob_get(log->store, BROKER_BLOB_REMOTE, &data, &len, NULL) == STI_OK;
     Streamit__Internal__RemoteState *state = found ? state_unpack(data, len) : NULL;
     free(data);
     return state;
 }
 
 /* Replace the base by `state`, which is given and may be NULL. */
-static void base_replace(struct brk_partition *part, Streamit__Internal__RemoteState *state,
+static void base_replace(struct broker_partition *part, Streamit__Internal__RemoteState *state,
                          bool saved)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -90,15 +91,15 @@ static void base_replace(struct brk_partition *part, Streamit__Internal__RemoteS
     streamit__internal__remote_state__free_unpacked(old, NULL);
 }
 
-bool brk_base_set(struct brk_partition *part, const Streamit__Internal__RemoteState *state)
+bool broker_base_set(struct broker_partition *part, const Streamit__Internal__RemoteState *state)
 {
     size_t len;
-    uint8_t *data = brk_frame_pack(&state->base, &len);
+    uint8_t *data = broker_frame_pack(&state->base, &len);
     Streamit__Internal__RemoteState *copy = data == NULL ? NULL : state_unpack(data, len);
     if (copy != NULL) { /* a full disk must not keep the replica from deleting records */
         bool saved =
-            brk_has_blobs(part) &&
-            part->log->vt->blob_put(part->log->store, BRK_BLOB_REMOTE, data, len, NULL) == STI_OK;
+            broker_has_blobs(part) && part->log->vt->blob_put(part->log->store, BROKER_BLOB_REMOTE,
+                                                              data, len, NULL) == STI_OK;
         base_replace(part, copy, saved);
     }
     free(data);
@@ -106,75 +107,75 @@ bool brk_base_set(struct brk_partition *part, const Streamit__Internal__RemoteSt
 }
 
 /* The base for the strand, which alone replaces it. */
-static const Streamit__Internal__RemoteState *base_get(struct brk_partition *part, bool *saved)
+static const Streamit__Internal__RemoteState *base_get(struct broker_partition *part, bool *saved)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     pthread_mutex_lock(&part->mu);
-    const Streamit__Internal__RemoteState *base = brk_base(part);
+    const Streamit__Internal__RemoteState *base = broker_base(part);
     *saved = base != NULL && part->remote->saved;
     pthread_mutex_unlock(&part->mu);
     return base;
 }
 
-void brk_base_save(struct brk_partition *part)
+void broker_base_save(struct broker_partition *part)
 {
     bool saved;
     const Streamit__Internal__RemoteState *base = base_get(part, &saved);
-    if (base != NULL && !saved && brk_has_blobs(part)) {
-        (void)brk_base_set(part, base);
+    if (base != NULL && !saved && broker_has_blobs(part)) {
+        (void)broker_base_set(part, base);
     }
 }
 
-void brk_base_load(struct brk_partition *part, struct brk_log *log)
+void broker_base_load(struct broker_partition *part, struct broker_log *log)
 {
     bool saved;
-    if (brk_has_remote(part) && base_get(part, &saved) == NULL) {
+    if (broker_has_remote(part) && base_get(part, &saved) == NULL) {
         base_replace(part, blob_read(part, log), true);
     }
     pthread_mutex_lock(&part->mu);
-    bool unused = part->remote != NULL && part->remote->enabled && !brk_has_remote(part);
+    bool unused = part->remote != NULL && part->remote->enabled && !broker_has_remote(part);
     pthread_mutex_unlock(&part->mu);
     Streamit__Internal__RemoteState *stored = unused ? blob_read(part, log) : NULL;
     if (stored != NULL &&
-        brk_log_match(log, stored->end, brk_state_epoch(stored)) == BRK_CONTINUES) {
+        broker_log_match(log, stored->end, broker_state_epoch(stored)) == BROKER_CONTINUES) {
         pthread_mutex_lock(&part->mu);
-        if (stored->generation == part->remote->generation && !brk_has_remote(part)) {
-            atomic_store(&part->offsets.remote_start, BRK_START_UNKNOWN);
+        if (stored->generation == part->remote->generation && !broker_has_remote(part)) {
+            atomic_store(&part->offsets.remote_start, BROKER_START_UNKNOWN);
         }
         pthread_mutex_unlock(&part->mu);
     }
     streamit__internal__remote_state__free_unpacked(stored, NULL);
 }
 
-void brk_base_check(struct brk_partition *part, struct brk_log *log,
-                    struct sti_storage_state *state)
+void broker_base_check(struct broker_partition *part, struct broker_log *log,
+                       struct sti_storage_state *state)
 {
     bool saved;
     const Streamit__Internal__RemoteState *base = base_get(part, &saved);
     if (base != NULL) {
-        enum brk_match match = brk_log_match(log, base->end, brk_state_epoch(base));
-        if (match != BRK_CONTINUES && match != BRK_UNREADABLE) {
+        enum broker_match match = broker_log_match(log, base->end, broker_state_epoch(base));
+        if (match != BROKER_CONTINUES && match != BROKER_UNREADABLE) {
             base_replace(part, NULL, false);
             base = NULL;
         }
     }
     pthread_mutex_lock(&part->mu);
-    if (brk_has_remote(part) && state->log_start == state->written_end) {
-        const struct cat_remote *row = &part->remote->row;
-        state->last_epoch = base != NULL                     ? brk_state_epoch(base)
+    if (broker_has_remote(part) && state->log_start == state->written_end) {
+        const struct catalog_remote *row = &part->remote->row;
+        state->last_epoch = base != NULL                     ? broker_state_epoch(base)
                             : row->end == state->written_end ? row->last_epoch
                                                              : -1;
     }
     pthread_mutex_unlock(&part->mu);
 }
 
-int brk_base_producers(struct brk_partition *part, struct producers *producers,
-                       const struct producers_limits *limits, uint32_t now_s, int64_t *end,
-                       struct sti_err *err)
+int broker_base_producers(struct broker_partition *part, struct producers *producers,
+                          const struct producers_limits *limits, uint32_t now_s, int64_t *end,
+                          struct sti_err *err)
 {
     bool saved;
     const Streamit__Internal__RemoteState *base = base_get(part, &saved), *full = base;
-    saved = saved || brk_start_is_unknown(part); /* then only the blob has the base */
+    saved = saved || broker_start_is_unknown(part); /* then only the blob has the base */
     Streamit__Internal__RemoteState *stored = saved ? blob_read(part, part->log) : NULL;
     struct producers_end to;
     int rc = STI_OK;
@@ -193,14 +194,14 @@ int brk_base_producers(struct brk_partition *part, struct producers *producers,
         base_replace(part, NULL, false);
     }
     pthread_mutex_lock(&part->mu);
-    bool missing = brk_base_is_missing(part);
+    bool missing = broker_base_is_missing(part);
     pthread_mutex_unlock(&part->mu);
-    return missing ? brk_base_missing_error(part, err) : rc == STI_E_NO_MEMORY ? rc : STI_OK;
+    return missing ? broker_base_missing_error(part, err) : rc == STI_E_NO_MEMORY ? rc : STI_OK;
 }
 
-bool brk_awaits_remote_end(const struct brk_partition *part)
+bool broker_awaits_remote_end(const struct broker_partition *part)
 {
-    int64_t end = brk_log_end(part);
-    return brk_has_remote(part) && brk_base(part) == NULL && end == brk_local_start(part) &&
-           end < part->remote->row.end;
+    int64_t end = broker_log_end(part);
+    return broker_has_remote(part) && broker_base(part) == NULL &&
+           end == broker_local_start(part) && end < part->remote->row.end;
 }

@@ -5,38 +5,38 @@
 
 #include "broker/partition/internal.h"
 
-int64_t brk_stable_offset(const struct brk_partition *part)
+int64_t broker_stable_offset(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    int64_t high = brk_high_watermark(part);
-    if (!brk_has_transactions(part->broker)) {
+    int64_t high = broker_high_watermark(part);
+    if (!broker_has_transactions(part->broker)) {
         return high;
     }
     if (!part->transactions.known) {
         return -1;
     }
     int64_t stable = txnindex_stable(&part->transactions.index, high);
-    int64_t start = brk_log_start(part);
+    int64_t start = broker_log_start(part);
     return MAX(stable, MIN(start, high));
 }
 
-int64_t brk_stable_offset_load(struct brk_partition *part)
+int64_t broker_stable_offset_load(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    int64_t stable = brk_stable_offset(part);
+    int64_t stable = broker_stable_offset(part);
     if (stable < 0) {
-        brk_verification_post(part);
+        broker_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
     return stable;
 }
 
-struct brk_open_transaction brk_oldest_transaction(struct brk_partition *part)
+struct broker_open_transaction broker_oldest_transaction(struct broker_partition *part)
 {
-    struct brk_open_transaction oldest = {.age_ms = 0};
+    struct broker_open_transaction oldest = {.age_ms = 0};
     pthread_mutex_lock(&part->mu);
     const struct txnindex_spans *open = &part->transactions.index.open;
-    int64_t stable = brk_stable_offset(part);
+    int64_t stable = broker_stable_offset(part);
     if (open->count > 0 && open->rows->first <= stable) {
         oldest.producer_id = open->rows->producer_id;
         oldest.offset = stable;
@@ -46,7 +46,7 @@ struct brk_open_transaction brk_oldest_transaction(struct brk_partition *part)
     return oldest;
 }
 
-int brk_stable_check(struct brk_partition *part, struct sti_err *err)
+int broker_stable_check(struct broker_partition *part, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
     bool damaged = part->transactions.damaged;
@@ -65,25 +65,25 @@ int brk_stable_check(struct brk_partition *part, struct sti_err *err)
  * deletion or an upload, so these must not wait for its replication. A tiered topic does wait while it
  * has enough in-sync replicas.
  * @return -1 if the transactions are not loaded yet @locks part->mu held */
-static int64_t decided_end(struct brk_partition *part)
+static int64_t decided_end(struct broker_partition *part)
 {
-    int64_t stable = brk_stable_offset(part);
+    int64_t stable = broker_stable_offset(part);
     if (stable < 0) {
-        brk_verification_post(part);
+        broker_verification_post(part);
         return -1;
     }
 
     bool can_replicate = (int64_t)part->role->isr_count >= part->role->min_insync;
-    if (brk_is_tiered(part) && can_replicate) {
+    if (broker_is_tiered(part) && can_replicate) {
         return stable;
     }
 
     const struct txnindex_spans *open = &part->transactions.index.open;
-    int64_t high = brk_high_watermark(part);
+    int64_t high = broker_high_watermark(part);
     return open->count == 0 ? high : MAX(stable, MIN(open->rows[0].first, high));
 }
 
-int64_t brk_uploadable_end(struct brk_partition *part)
+int64_t broker_uploadable_end(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     int64_t end = decided_end(part);
@@ -91,61 +91,61 @@ int64_t brk_uploadable_end(struct brk_partition *part)
     return end;
 }
 
-int64_t brk_deletable_end(struct brk_partition *part)
+int64_t broker_deletable_end(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     /* No transaction ends in a corrupted log. */
-    bool corrupted = part->transactions.damaged || brk_is_damaged(part);
-    int64_t end = corrupted ? brk_high_watermark(part) : decided_end(part);
+    bool corrupted = part->transactions.damaged || broker_is_damaged(part);
+    int64_t end = corrupted ? broker_high_watermark(part) : decided_end(part);
     pthread_mutex_unlock(&part->mu);
     return end;
 }
 
 /* ---- the task of verification.c -------------------------------------------------------------- */
 
-void brk_verification_post(struct brk_partition *part)
+void broker_verification_post(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (brk_has_transactions(part->broker) && !part->transactions.posted && !brk_is_closing(part) &&
-        part->state != BRK_PART_OPENING) {
+    if (broker_has_transactions(part->broker) && !part->transactions.posted &&
+        !broker_is_closing(part) && part->state != BROKER_PART_OPENING) {
         part->transactions.posted = true;
-        brk_log_hold(part, &part->transactions.task, BRK_HOLD_TASK);
+        broker_log_hold(part, &part->transactions.task, BROKER_HOLD_TASK);
     }
 }
 
-static void on_timeout(struct brk_timeout *timeout)
+static void on_timeout(struct broker_timeout *timeout)
 {
-    struct brk_partition *part =
-        STI_CONTAINER_OF(timeout, struct brk_partition, transactions.timeout);
+    struct broker_partition *part =
+        STI_CONTAINER_OF(timeout, struct broker_partition, transactions.timeout);
     pthread_mutex_lock(&part->mu);
     part->transactions.due_us = 0;
-    brk_verification_post(part);
+    broker_verification_post(part);
     pthread_mutex_unlock(&part->mu);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
-void brk_verification_schedule(struct brk_partition *part, uint64_t due_us)
+void broker_verification_schedule(struct broker_partition *part, uint64_t due_us)
 {
-    struct brk_timeouts *timeouts = &part->broker->timeouts;
-    struct brk_timeout *timeout = &part->transactions.timeout;
+    struct broker_timeouts *timeouts = &part->broker->timeouts;
+    struct broker_timeout *timeout = &part->transactions.timeout;
     pthread_mutex_lock(&part->mu);
     bool armed = part->transactions.due_us != 0;
     /* If the timeout has just expired, the task runs anyway, and schedules its next run. */
-    if (!brk_is_closing(part) &&
-        (!armed || (due_us < part->transactions.due_us && brk_timeout_cancel(timeouts, timeout)))) {
+    if (!broker_is_closing(part) && (!armed || (due_us < part->transactions.due_us &&
+                                                broker_timeout_cancel(timeouts, timeout)))) {
         if (!armed) {
-            brk_partition_ref(part);
+            broker_partition_ref(part);
         }
         part->transactions.due_us = due_us;
         timeout->expire = on_timeout;
-        brk_timeout_start(timeouts, timeout, due_us);
+        broker_timeout_start(timeouts, timeout, due_us);
     }
     pthread_mutex_unlock(&part->mu);
 }
 
 /* ---- aborted transactions -------------------------------------------------------------------- */
 
-void brk_aborted_forget(struct brk_partition *part, int64_t offset)
+void broker_aborted_forget(struct broker_partition *part, int64_t offset)
 {
     pthread_mutex_lock(&part->mu);
     if (txnindex_search(&part->transactions.index.aborted, offset) > 0) {
@@ -206,13 +206,13 @@ static int by_first_offset(const void *a, const void *b)
     return (one->first_offset > other->first_offset) - (one->first_offset < other->first_offset);
 }
 
-/* As brk_aborted_find, but transactions with a marker below `since` may be left out. */
-static int find_since(struct brk_partition *part, struct brk_log *log, int64_t from, int64_t to,
-                      int64_t since, struct buffer *out)
+/* As broker_aborted_find, but transactions with a marker below `since` may be left out. */
+static int find_since(struct broker_partition *part, struct broker_log *log, int64_t from,
+                      int64_t to, int64_t since, struct buffer *out)
 {
     size_t before = out->len;
     pthread_mutex_lock(&part->mu);
-    int rc = brk_stable_offset(part) >= 0 ? STI_OK : STI_E_UNAVAILABLE;
+    int rc = broker_stable_offset(part) >= 0 ? STI_OK : STI_E_UNAVAILABLE;
     int64_t end = collect(&part->transactions.index.aborted, MAX(from, since), to, out);
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK && end >= 0) {
@@ -237,22 +237,23 @@ static int find_since(struct brk_partition *part, struct brk_log *log, int64_t f
     return rc;
 }
 
-int brk_aborted_find(struct brk_partition *part, struct brk_log *log, int64_t from, int64_t to,
-                     struct buffer *out)
+int broker_aborted_find(struct broker_partition *part, struct broker_log *log, int64_t from,
+                        int64_t to, struct buffer *out)
 {
     return find_since(part, log, from, to, from, out);
 }
 
-int brk_transaction_outcome(struct brk_partition *part, struct brk_log *log, int64_t producer_id,
-                            int64_t offset, int64_t *since, enum sti_outcome *outcome)
+int broker_transaction_outcome(struct broker_partition *part, struct broker_log *log,
+                               int64_t producer_id, int64_t offset, int64_t *since,
+                               enum sti_outcome *outcome)
 {
     const struct sti_batch_header header = {
         .base_offset = offset, .attributes = STI_BATCH_TRANSACTIONAL, .producer_id = producer_id};
     struct buffer found = {0};
     *outcome = STI_OUTCOME_NONE;
     pthread_mutex_lock(&part->mu);
-    int64_t high = brk_high_watermark(part);
-    bool known = brk_stable_offset(part) >= 0;
+    int64_t high = broker_high_watermark(part);
+    bool known = broker_stable_offset(part) >= 0;
     const struct txnindex_span *open = txnindex_open(&part->transactions.index, producer_id);
     bool is_open = open != NULL && open->first <= offset;
     bool pending = is_open || offset >= high ||
@@ -261,7 +262,7 @@ int brk_transaction_outcome(struct brk_partition *part, struct brk_log *log, int
         *since = high;
     }
     if (!known) {
-        brk_verification_post(part);
+        broker_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
     if (!known || pending) {
@@ -277,9 +278,9 @@ int brk_transaction_outcome(struct brk_partition *part, struct brk_log *log, int
     free(found.data);
     /* The caller may have read the batch before compaction removed it, and its entry in the list. */
     if (*outcome == STI_OUTCOME_COMMIT &&
-        offset < brk_partition_snapshot(part).compacted.changed_end) {
+        offset < broker_partition_snapshot(part).compacted.changed_end) {
         struct sti_batch_header now = {.record_count = 0};
-        rc = log == NULL ? STI_E_WOULD_BLOCK : brk_read_header(log, offset, &now, NULL);
+        rc = log == NULL ? STI_E_WOULD_BLOCK : broker_read_header(log, offset, &now, NULL);
         *outcome = rc != STI_OK           ? STI_OUTCOME_NONE
                    : now.record_count > 0 ? STI_OUTCOME_COMMIT
                                           : STI_OUTCOME_ABORT;
@@ -289,17 +290,17 @@ int brk_transaction_outcome(struct brk_partition *part, struct brk_log *log, int
 
 /* ---- transactions that block compaction ------------------------------------------------------ */
 
-int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
+int64_t broker_log_far_end(struct broker_partition *part, uint64_t bytes_max)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    struct brk_log *log = brk_log_get(part);
-    int64_t end = 0, start = brk_local_start(part), newest_ms;
+    struct broker_log *log = broker_log_get(part);
+    int64_t end = 0, start = broker_local_start(part), newest_ms;
     if (log == NULL) {
         return 0;
     }
     const struct sti_storage *vt = log->vt;
     if (STI_IFACE_HAS(vt, replace)) {
-        state = brk_log_state(log);
+        state = broker_log_state(log);
     }
     for (uint64_t left = state.bytes, bytes; left > bytes_max; left -= MIN(bytes, left)) {
         if (vt->segment(log->store, MAX(start, end), &end, &bytes, &newest_ms) != STI_OK) {
@@ -309,25 +310,25 @@ int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
     }
     if (end > 0) { /* a compaction may have replaced segments meanwhile */
         uint64_t before = state.bytes;
-        state = brk_log_state(log);
+        state = broker_log_state(log);
         end = state.bytes < before ? 0 : end;
     }
-    brk_log_put(log);
+    broker_log_put(log);
     return end;
 }
 
-static void evicted(struct brk_verification *verification)
+static void evicted(struct broker_verification *verification)
 {
     /* After a failure the transaction is still open, and the caller asks again. */
     free(verification);
 }
 
-void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max)
+void broker_transactions_evict(struct broker_partition *part, int64_t before, uint64_t bytes_max)
 {
-    if (!brk_has_transactions(part->broker)) {
+    if (!broker_has_transactions(part->broker)) {
         return;
     }
-    int64_t end = brk_log_far_end(part, bytes_max);
+    int64_t end = broker_log_far_end(part, bytes_max);
     struct buffer old = {0};
     pthread_mutex_lock(&part->mu);
     const struct txnindex_spans *open = &part->transactions.index.open;
@@ -338,25 +339,25 @@ void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t
     }
     if (old.len > 0) {
         part->transactions.evicted_end = MIN(before, end);
-        brk_verification_post(part);
+        broker_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
     const struct txnindex_span *spans = (const void *)old.data;
     for (size_t i = 0; !old.failed && i < old.len / sizeof *spans; i++) {
-        struct brk_verification *verification = malloc(sizeof *verification);
+        struct broker_verification *verification = malloc(sizeof *verification);
         if (verification != NULL) {
-            *verification = (struct brk_verification){.kind = BRK_ASK_EVICT,
-                                                      .producer_id = spans[i].producer_id,
-                                                      .epoch = (int32_t)spans[i].epoch,
-                                                      .done = evicted};
+            *verification = (struct broker_verification){.kind = BROKER_ASK_EVICT,
+                                                         .producer_id = spans[i].producer_id,
+                                                         .epoch = (int32_t)spans[i].epoch,
+                                                         .done = evicted};
             part->broker->partitions->callbacks->ask(part->broker, verification);
         }
     }
     free(old.data);
 }
 
-void brk_transactions_publish(struct brk_partition *part, const struct txnindex *index,
-                              bool damaged)
+void broker_transactions_publish(struct broker_partition *part, const struct txnindex *index,
+                                 bool damaged)
 {
     pthread_mutex_lock(&part->mu);
     struct txnindex old = part->transactions.index;
@@ -368,12 +369,12 @@ void brk_transactions_publish(struct brk_partition *part, const struct txnindex 
     txnindex_clear(&old);
 }
 
-uint32_t brk_transactions_version(const struct brk_partition *part)
+uint32_t broker_transactions_version(const struct broker_partition *part)
 {
     return atomic_load(&part->transactions.version);
 }
 
-void brk_transactions_on_replace(struct brk_partition *part)
+void broker_transactions_on_replace(struct broker_partition *part)
 {
     atomic_fetch_add(&part->transactions.version, 1);
 }

@@ -8,13 +8,13 @@
 #include "lib/base/buffer.h"
 
 /* The batches of one producer that wait for its coordinator. @locks part->mu */
-struct brk_unverified {
+struct broker_unverified {
     struct list_node node; /* in part->transactions.parked, unless the queue is empty */
-    struct brk_batch_queue queue;
+    struct broker_batch_queue queue;
 };
 
 /* How a transaction ends. */
-struct brk_decision {
+struct broker_decision {
     int64_t producer_id;
     int32_t epoch, coordinator_epoch; /* for the marker's bytes; they decide nothing */
     uint64_t number;                  /* of the transaction; never 0, and never used again */
@@ -22,39 +22,39 @@ struct brk_decision {
 };
 
 /* A marker to append. The caller sets `done`, which runs without locks. */
-struct brk_marker {
-    struct brk_batch batch;
+struct broker_marker {
+    struct broker_batch batch;
     uint64_t number;
-    void (*done)(struct brk_marker *marker, int status);
+    void (*done)(struct broker_marker *marker, int status);
     struct sti_slice slices[2];
     uint8_t bytes[STI_MARKER_LEN];
 };
 
 /* A partition of a transaction, and its state when it was added. */
-struct brk_participant {
+struct broker_participant {
     uint8_t topic_id[16];
     int32_t partition, leader_epoch;
     uint64_t added;   /* the index of the cluster state from which on the partition exists */
     bool is_volatile; /* it has one replica, on storage that is not durable */
 };
 
-enum { BRK_EVICT_US = 15000000 }; /* the lowest age of a transaction that may be evicted */
+enum { BROKER_EVICT_US = 15000000 }; /* the lowest age of a transaction that may be evicted */
 
-enum { BRK_MUST_PARK = 1 };
+enum { BROKER_MUST_PARK = 1 };
 
-enum brk_verification_kind {
-    BRK_ASK_ADD = 1,   /* may batches of this transactional id, producer and epoch be appended? */
-    BRK_ASK_CHECK = 2, /* what has become of the transaction of this producer and epoch? */
-    BRK_ASK_ABORT = 3, /* from an operator: abort it */
-    BRK_ASK_EVICT = 4  /* from a group coordinator: abort it, so that its log can be compacted */
+enum broker_verification_kind {
+    BROKER_ASK_ADD = 1, /* may batches of this transactional id, producer and epoch be appended? */
+    BROKER_ASK_CHECK = 2, /* what has become of the transaction of this producer and epoch? */
+    BROKER_ASK_ABORT = 3, /* from an operator: abort it */
+    BROKER_ASK_EVICT = 4  /* from a group coordinator: abort it, so that its log can be compacted */
 };
 
 /* A request to the coordinator of a producer: verification.c. */
-struct brk_verification {
-    int kind; /* enum brk_verification_kind */
+struct broker_verification {
+    int kind; /* enum broker_verification_kind */
     int64_t producer_id;
     int32_t epoch;
-    struct brk_participant participant;    /* the callback `ask` sets `added` */
+    struct broker_participant participant; /* the callback `ask` sets `added` */
     bool must_be_added;                    /* ADD in the old protocol */
     char id[STI_TRANSACTIONAL_ID_MAX + 1]; /* ADD */
     /* ADD: the client of the batch, as in struct sti_request. It pays for the verification. */
@@ -67,24 +67,24 @@ struct brk_verification {
     uint32_t left_ms;
     uint64_t owner; /* client_key_of of the client of the transaction */
     struct sti_err err;
-    void (*done)(struct brk_verification *verification); /* any thread, without locks */
-    struct brk_partition *part;                          /* for verification.c, like the next two */
+    void (*done)(struct broker_verification *verification); /* any thread, without locks */
+    struct broker_partition *part; /* for verification.c, like the next two */
     bool urgent;
     struct sti_task task;
 };
 
 /* A request in the name of the client of a verification. It borrows the strings. */
 static inline struct sti_request
-brk_verification_request(const struct brk_verification *verification)
+broker_verification_request(const struct broker_verification *verification)
 {
-    struct sti_request request = brk_internal_request;
+    struct sti_request request = broker_internal_request;
     request.principal = verification->principal;
     request.client_id = verification->client_id;
     request.peer = verification->peer;
     return request;
 }
 
-struct brk_open_transaction {
+struct broker_open_transaction {
     int64_t producer_id, offset, age_ms;
 };
 
@@ -167,18 +167,18 @@ int txnindex_load(struct txnindex *index, const struct txnindex_limits *limits, 
 /* ---- last_stable.c --------------------------------------------------------------------------- */
 
 /* part->transactions. @locks part->mu, unless a field says otherwise */
-struct brk_partition_transactions {
+struct broker_partition_transactions {
     struct txnindex index; /* a part of the producer state */
     bool known;            /* `index` matches the log */
     bool damaged;          /* `index` could not be loaded, because of corruption */
     /* Changes when `index` may lose an aborted transaction of batches that were read before. It is
          * odd while compaction replaces segments. */
     _Atomic uint32_t version;
-    bool becomes_volatile; /* see brk_verification_set_volatile */
-    struct list parked;    /* each brk_unverified that has batches */
+    bool becomes_volatile; /* see broker_verification_set_volatile */
+    struct list parked;    /* each broker_unverified that has batches */
     struct sti_task task;  /* loads the state, and asks coordinators */
     bool posted;
-    struct brk_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */
+    struct broker_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */
     uint64_t due_us;
     int64_t evicted_end; /* `task` asks about the transactions that began below it */
     struct list entries; /* for the active append, or with the log held */
@@ -189,30 +189,30 @@ struct brk_partition_transactions {
 };
 
 /* For the active append and tasks that hold the log. They take part->mu only to change it. */
-static inline struct txnindex *brk_transaction_index(struct brk_partition_transactions *state)
+static inline struct txnindex *broker_transaction_index(struct broker_partition_transactions *state)
 {
     return &state->index;
 }
 
 /* Return the last stable offset, or -1 if the producer state is not loaded. @locks part->mu held */
-int64_t brk_stable_offset(const struct brk_partition *part);
+int64_t broker_stable_offset(const struct broker_partition *part);
 /* Likewise, but -1 also starts the load, on a follower too. When that has ended, fetches are
  * woken, and on a leader the callback transaction_ended runs. @locks takes part->mu */
-int64_t brk_stable_offset_load(struct brk_partition *part);
+int64_t broker_stable_offset_load(struct broker_partition *part);
 /* The open transaction at the last stable offset; all zero: none is known. @locks takes part->mu */
-struct brk_open_transaction brk_oldest_transaction(struct brk_partition *part);
+struct broker_open_transaction broker_oldest_transaction(struct broker_partition *part);
 /* Check that corruption does not keep the last stable offset unknown.
  * @return STI_OK, STI_E_DATA_LOSS @locks takes part->mu */
-int brk_stable_check(struct brk_partition *part, struct sti_err *err);
-/* Return the offset below which records may be deleted: as brk_stable_offset_load, but a marker need
+int broker_stable_check(struct broker_partition *part, struct sti_err *err);
+/* Return the offset below which records may be deleted: as broker_stable_offset_load, but a marker need
  * not be replicated. In a corrupted log it is the high watermark. @locks takes part->mu */
-int64_t brk_deletable_end(struct brk_partition *part);
-/* Return the offset below which records may be uploaded: as brk_stable_offset_load, but below
+int64_t broker_deletable_end(struct broker_partition *part);
+/* Return the offset below which records may be uploaded: as broker_stable_offset_load, but below
  * min.insync.replicas a marker need not be replicated. @locks takes part->mu */
-int64_t brk_uploadable_end(struct brk_partition *part);
+int64_t broker_uploadable_end(struct broker_partition *part);
 /* Drop the aborted transactions whose markers are below `offset`. Their records are gone.
  * @thread strand, while no append is active @locks takes part->mu */
-void brk_aborted_forget(struct brk_partition *part, int64_t offset);
+void broker_aborted_forget(struct broker_partition *part, int64_t offset);
 /* Append a struct sti_aborted to `out` for each aborted transaction that overlaps the offsets from
  * `from` to before `to`, sorted for sti_batch_is_visible. The result is final below the LSO. It
  * fits batches that were read before only if transactions.version has not changed since. The
@@ -221,68 +221,69 @@ void brk_aborted_forget(struct brk_partition *part, int64_t offset);
  * @return STI_OK, STI_E_WOULD_BLOCK (headers must be read), STI_E_UNAVAILABLE (the state is not
  * loaded, or the headers are being replaced), STI_E_NO_MEMORY, or an error of storage's `headers`
  * @locks takes part->mu */
-int brk_aborted_find(struct brk_partition *part, struct brk_log *log, int64_t from, int64_t to,
-                     struct buffer *out);
+int broker_aborted_find(struct broker_partition *part, struct broker_log *log, int64_t from,
+                        int64_t to, struct buffer *out);
 /* Find the outcome of the transactional batch that begins at `offset`. It is STI_OUTCOME_NONE until
  * the marker is below the high watermark. A batch that compaction has emptied counts as aborted.
  * @param since  NULL, or an offset that the marker is not below; 0 at first. It is raised while the
  *               transaction is open, so that the headers of a long one need not be read
- * @return as brk_aborted_find */
-int brk_transaction_outcome(struct brk_partition *part, struct brk_log *log, int64_t producer_id,
-                            int64_t offset, int64_t *since, enum sti_outcome *outcome);
+ * @return as broker_aborted_find */
+int broker_transaction_outcome(struct broker_partition *part, struct broker_log *log,
+                               int64_t producer_id, int64_t offset, int64_t *since,
+                               enum sti_outcome *outcome);
 /* Return the end of the last segment that has, with all later ones, more than `bytes_max`. It is 0 if
  * the log is not that long, or if its storage cannot compact. @thread any */
-int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max);
+int64_t broker_log_far_end(struct broker_partition *part, uint64_t bytes_max);
 /* Ask the coordinators to abort the open transactions that began below `before`, and have more than
- * `bytes_max` of the log after them. A coordinator spares those younger than BRK_EVICT_US.
+ * `bytes_max` of the log after them. A coordinator spares those younger than BROKER_EVICT_US.
  * Markers can be slow, so the leader also asks for the outcome, and ends aborted transactions itself.
  * @thread any @locks takes part->mu */
-void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max);
+void broker_transactions_evict(struct broker_partition *part, int64_t before, uint64_t bytes_max);
 /* Post the task that loads and verifies them, unless there are no transactions. @locks part->mu held */
-void brk_verification_post(struct brk_partition *part);
+void broker_verification_post(struct broker_partition *part);
 /* Post it at `due_us` or earlier. @locks takes part->mu */
-void brk_verification_schedule(struct brk_partition *part, uint64_t due_us);
+void broker_verification_schedule(struct broker_partition *part, uint64_t due_us);
 /* Show readers these transactions, which are given. NULL: they are not known. @locks takes part->mu */
-void brk_transactions_publish(struct brk_partition *part, const struct txnindex *index,
-                              bool damaged);
+void broker_transactions_publish(struct broker_partition *part, const struct txnindex *index,
+                                 bool damaged);
 /* Return a number that changes when the aborted transactions of batches that were read may change. */
-uint32_t brk_transactions_version(const struct brk_partition *part);
+uint32_t broker_transactions_version(const struct broker_partition *part);
 /* Call this before segments are replaced, and again afterwards. */
-void brk_transactions_on_replace(struct brk_partition *part);
+void broker_transactions_on_replace(struct broker_partition *part);
 
 /* ---- verification.c -------------------------------------------------------------------------- */
 
 /* Check that the header of a batch fits batch->transaction and its acks.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err);
-/* Prepare marker->batch for brk_log_append. Its `done` drops the caller's reference to `part`. */
-void brk_marker_init(struct brk_marker *marker, struct brk_partition *part,
-                     const struct brk_decision *decision);
-/* Check a transactional batch or a marker of this leader, before brk_sequence_check.
- * @return STI_OK; BRK_MUST_PARK (pass it to brk_verification_park); STI_E_THROTTLED; STI_E_UNAVAILABLE (the
- * marker must be sent again); an error of brk_producers_load */
-int brk_verification_check(struct brk_partition *part, struct brk_batch *batch,
-                           struct sti_err *err);
-void brk_verification_park(struct brk_partition *part, struct brk_batch *batch);
+int broker_transaction_check(const struct broker_batch *batch, struct sti_err *err);
+/* Prepare marker->batch for broker_log_append. Its `done` drops the caller's reference to `part`. */
+void broker_marker_init(struct broker_marker *marker, struct broker_partition *part,
+                        const struct broker_decision *decision);
+/* Check a transactional batch or a marker of this leader, before broker_sequence_check.
+ * @return STI_OK; BROKER_MUST_PARK (pass it to broker_verification_park); STI_E_THROTTLED; STI_E_UNAVAILABLE (the
+ * marker must be sent again); an error of broker_producers_load */
+int broker_verification_check(struct broker_partition *part, struct broker_batch *batch,
+                              struct sti_err *err);
+void broker_verification_park(struct broker_partition *part, struct broker_batch *batch);
 /* Return all parked batches to the front of the append queue. @locks part->mu held */
-void brk_verification_unpark(struct brk_partition *part);
+void broker_verification_unpark(struct broker_partition *part);
 /* Forget all joins, and cancel their verifications. @thread strand, with the log held */
-void brk_verification_clear(struct brk_partition *part);
+void broker_verification_clear(struct broker_partition *part);
 /* Tell the coordinators of the open transactions that the running move ends in storage that is not
  * durable. @return true if all have stored that @thread strand, with the log held */
-bool brk_verification_report_volatile(struct brk_partition *part);
+bool broker_verification_report_volatile(struct broker_partition *part);
 /* Say whether a move to storage that is not durable is running. @locks takes part->mu */
-void brk_verification_set_volatile(struct brk_partition *part, bool moves);
+void broker_verification_set_volatile(struct broker_partition *part, bool moves);
 /* A marker was refused because too few replicas are in sync. Ask its coordinator now, and then write
  * the marker, so that retention can free the disks of the followers. @locks part->mu held */
-void brk_marker_refused(struct brk_partition *part, int64_t producer_id);
+void broker_marker_refused(struct broker_partition *part, int64_t producer_id);
 /* Load the transactions again without waiting for the retry. @thread strand @locks part->mu held */
-void brk_verification_retry(struct brk_partition *part);
+void broker_verification_retry(struct broker_partition *part);
 /* Prepare the transactions of a new partition. */
-void brk_verification_init(struct brk_partition *part);
+void broker_verification_init(struct broker_partition *part);
 /* Count a marker from a coordinator. Returns false if the node has `max`, and the partition has one. */
-bool brk_marker_admit(struct brk_partition *part, uint32_t max);
-/* Undo brk_marker_admit when the marker is answered. Any thread may call both. */
-void brk_marker_release(struct brk_partition *part);
+bool broker_marker_admit(struct broker_partition *part, uint32_t max);
+/* Undo broker_marker_admit when the marker is answered. Any thread may call both. */
+void broker_marker_release(struct broker_partition *part);
 
 #endif /* STREAMIT_BROKER_PARTITION_TRANSACTIONS_TRANSACTIONS_H */

@@ -38,13 +38,13 @@ enum {
 struct txn_entry {
     struct list_node node;
     int64_t producer_id;
-    uint64_t owner;                   /* client_key_of of its client; 0: not known yet */
-    uint64_t number;                  /* of the transaction; 0: not known */
-    uint64_t due_us;                  /* when to ask again */
-    struct brk_verification *pending; /* in flight, or NULL */
+    uint64_t owner;                      /* client_key_of of its client; 0: not known yet */
+    uint64_t number;                     /* of the transaction; 0: not known */
+    uint64_t due_us;                     /* when to ask again */
+    struct broker_verification *pending; /* in flight, or NULL */
     uint64_t urgent_us; /* after a failed verification, it is not urgent before this time */
     bool is_check;      /* its kind; a close can free the verification on any thread */
-    struct brk_unverified parked;
+    struct broker_unverified parked;
     bool reported;  /* the coordinator has is_volatile, or gets it before the first batch */
     bool confirmed; /* batches with this epoch and transactional id may be appended */
     int32_t epoch;
@@ -59,14 +59,14 @@ static int compare_ids(const void *a, const void *b)
 
 /* Each transactional batch looks for its entry. Clients choose the IDs, so they could make them
  * collide in a hash table. */
-static struct txn_entry *entry_find(const struct brk_partition *part, int64_t producer_id)
+static struct txn_entry *entry_find(const struct broker_partition *part, int64_t producer_id)
 {
     int64_t **found = tfind(&producer_id, &part->transactions.entries_by_id, compare_ids);
     return found == NULL ? NULL : STI_CONTAINER_OF(*found, struct txn_entry, producer_id);
 }
 
 /* Find or add an entry. Returns NULL if memory has run out. */
-static struct txn_entry *entry_get(struct brk_partition *part, int64_t producer_id)
+static struct txn_entry *entry_get(struct broker_partition *part, int64_t producer_id)
 {
     struct txn_entry *entry = entry_find(part, producer_id);
     if (entry == NULL && (entry = calloc(1, sizeof *entry)) != NULL) {
@@ -81,7 +81,7 @@ static struct txn_entry *entry_get(struct brk_partition *part, int64_t producer_
     return entry;
 }
 
-static void entry_free(struct brk_partition *part, struct txn_entry *entry)
+static void entry_free(struct broker_partition *part, struct txn_entry *entry)
 {
     STI_ASSERT(entry->parked.queue.head == NULL);
     (void)tdelete(&entry->producer_id, &part->transactions.entries_by_id, compare_ids);
@@ -90,21 +90,22 @@ static void entry_free(struct brk_partition *part, struct txn_entry *entry)
     free(entry);
 }
 
-static void entry_schedule(struct brk_partition *part, struct txn_entry *entry, uint64_t delay_us)
+static void entry_schedule(struct broker_partition *part, struct txn_entry *entry,
+                           uint64_t delay_us)
 {
     entry->due_us = sti_now_us(part->broker->host) + delay_us;
-    brk_verification_schedule(part, entry->due_us);
+    broker_verification_schedule(part, entry->due_us);
 }
 
 /* Only the active append and tasks that hold the log change the state, so they read it freely. */
-static const struct txnindex_span *open_of(const struct brk_partition *part, int64_t producer_id)
+static const struct txnindex_span *open_of(const struct broker_partition *part, int64_t producer_id)
 {
     return txnindex_open(&part->transactions.index, producer_id);
 }
 
 /* ---- parked batches -------------------------------------------------------------------------- */
 
-static bool has_parked(struct brk_partition *part, const struct txn_entry *entry)
+static bool has_parked(struct broker_partition *part, const struct txn_entry *entry)
 {
     pthread_mutex_lock(&part->mu);
     bool any = entry->parked.queue.head != NULL;
@@ -112,7 +113,7 @@ static bool has_parked(struct brk_partition *part, const struct txn_entry *entry
     return any;
 }
 
-static void queue_push(struct brk_batch_queue *queue, struct brk_batch *batch)
+static void queue_push(struct broker_batch_queue *queue, struct broker_batch *batch)
 {
     batch->next = NULL;
     batch->prev = queue->tail;
@@ -121,7 +122,7 @@ static void queue_push(struct brk_batch_queue *queue, struct brk_batch *batch)
 }
 
 /* Move the batches of `from` to the front of the append queue. @locks part->mu held */
-static void queue_prepend(struct brk_partition *part, struct brk_batch_queue *from)
+static void queue_prepend(struct broker_partition *part, struct broker_batch_queue *from)
 {
     if (from->head != NULL) {
         from->tail->next = part->append.queue.head;
@@ -135,13 +136,14 @@ static void queue_prepend(struct brk_partition *part, struct brk_batch_queue *fr
     }
 }
 
-void brk_verification_unpark(struct brk_partition *part)
+void broker_verification_unpark(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     for (struct list_node *node; (node = list_last(&part->transactions.parked)) != NULL;) {
-        struct brk_batch_queue *queue = &STI_CONTAINER_OF(node, struct brk_unverified, node)->queue;
+        struct broker_batch_queue *queue =
+            &STI_CONTAINER_OF(node, struct broker_unverified, node)->queue;
         list_remove(node);
-        for (struct brk_batch *batch = queue->head; batch != NULL; batch = batch->next) {
+        for (struct broker_batch *batch = queue->head; batch != NULL; batch = batch->next) {
             batch->parked = NULL;
         }
         queue_prepend(part, queue);
@@ -151,16 +153,16 @@ void brk_verification_unpark(struct brk_partition *part)
 /* End the wait of a producer's batches. Those whose verification has failed get its error, and the others
  * are checked again. A client whose verification has failed may have named the producer of another one.
  * So it goes last, and keeps only some batches: each can cause a new verification. The log is held. */
-static void parked_release(struct brk_partition *part, struct txn_entry *entry,
-                           const struct brk_verification *q)
+static void parked_release(struct broker_partition *part, struct txn_entry *entry,
+                           const struct broker_verification *q)
 {
-    struct brk_batch_queue again = {NULL, NULL}, last = {NULL, NULL}, refused = {NULL, NULL};
-    struct brk_batch_queue excess = {NULL, NULL};
+    struct broker_batch_queue again = {NULL, NULL}, last = {NULL, NULL}, refused = {NULL, NULL};
+    struct broker_batch_queue excess = {NULL, NULL};
     uint32_t retried = 0;
-    const struct sti_request asker = brk_verification_request(q);
+    const struct sti_request asker = broker_verification_request(q);
     uint64_t owner = client_key_of(&asker);
     pthread_mutex_lock(&part->mu);
-    struct brk_batch *batch = entry->parked.queue.head, *next;
+    struct broker_batch *batch = entry->parked.queue.head, *next;
     entry->parked.queue = again;
     list_remove(&entry->parked.node);
     for (; batch != NULL; batch = next) {
@@ -169,11 +171,11 @@ static void parked_release(struct brk_partition *part, struct txn_entry *entry,
         bool foreign = q->status == STI_E_UNKNOWN_PRODUCER;
         bool named = (foreign || batch->header.producer_epoch == q->epoch) &&
                      strcmp(batch->transaction->id, q->id) == 0;
-        bool meant = q->status != STI_OK && (q->kind != BRK_ASK_ADD || named);
+        bool meant = q->status != STI_OK && (q->kind != BROKER_ASK_ADD || named);
         if (meant && q->status == STI_E_THROTTLED && batch->row != NULL) {
             batch->row->retry_after_ms = RETRY_US / 1000;
         }
-        if (meant || !brk_can_append(part)) {
+        if (meant || !broker_can_append(part)) {
             queue_push(&refused, batch);
         } else if (q->status == STI_OK || client_key_of(batch->request) != owner) {
             queue_push(&again, batch);
@@ -183,60 +185,61 @@ static void parked_release(struct brk_partition *part, struct txn_entry *entry,
     }
     queue_prepend(part, &last);
     queue_prepend(part, &again);
-    struct brk_batch *failed = brk_batches_take(&refused);
-    struct brk_batch *dropped = brk_batches_take(&excess);
+    struct broker_batch *failed = broker_batches_take(&refused);
+    struct broker_batch *dropped = broker_batches_take(&excess);
     pthread_mutex_unlock(&part->mu);
     if (q->status != STI_OK) {
-        brk_batches_complete(failed, q->status, &q->err);
+        broker_batches_complete(failed, q->status, &q->err);
     } else {
-        brk_batches_fail(part, failed, STI_E_UNAVAILABLE, "is not online");
+        broker_batches_fail(part, failed, STI_E_UNAVAILABLE, "is not online");
     }
-    brk_batches_fail(part, dropped, STI_E_UNAVAILABLE, "has refused an earlier batch; try again");
+    broker_batches_fail(part, dropped, STI_E_UNAVAILABLE,
+                        "has refused an earlier batch; try again");
 }
 
 /* ---- markers --------------------------------------------------------------------------------- */
 
-static void marker_done(struct brk_batch *batch, int status, const struct sti_err *err)
+static void marker_done(struct broker_batch *batch, int status, const struct sti_err *err)
 {
-    struct brk_marker *marker = STI_CONTAINER_OF(batch, struct brk_marker, batch);
-    struct brk_partition *part = batch->part;
+    struct broker_marker *marker = STI_CONTAINER_OF(batch, struct broker_marker, batch);
+    struct broker_partition *part = batch->part;
     (void)err;
     if (status == STI_OK) {
         part->broker->partitions->callbacks->transaction_ended(part, batch->header.producer_id);
     }
     marker->done(marker, status);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
 }
 
-void brk_marker_init(struct brk_marker *marker, struct brk_partition *part,
-                     const struct brk_decision *decision)
+void broker_marker_init(struct broker_marker *marker, struct broker_partition *part,
+                        const struct broker_decision *decision)
 {
     const struct sti_host *host = part->broker->host;
     struct sti_slice slice = sti_slice_borrow(marker->bytes, sizeof marker->bytes);
     marker->number = decision->number;
-    marker->batch = (struct brk_batch){.part = part,
-                                       .done = marker_done,
-                                       .acks = STI_ACKS_QUORUM,
-                                       .started_us = sti_now_us(host),
-                                       .slices = marker->slices};
+    marker->batch = (struct broker_batch){.part = part,
+                                          .done = marker_done,
+                                          .acks = STI_ACKS_QUORUM,
+                                          .started_us = sti_now_us(host),
+                                          .slices = marker->slices};
     sti_batch_marker(marker->bytes, decision->producer_id, decision->epoch, decision->commit,
                      decision->coordinator_epoch, sti_now_ms(host));
     (void)sti_batch_header_decode(marker->bytes, sizeof marker->bytes, &marker->batch.header, NULL);
-    brk_batch_set_payload(&marker->batch, &slice, 1);
+    broker_batch_set_payload(&marker->batch, &slice, 1);
 }
 
-static void marker_free(struct brk_marker *marker, int status)
+static void marker_free(struct broker_marker *marker, int status)
 {
     (void)status; /* after a failure the transaction is still open, and the leader asks again */
     free(marker);
 }
 
 /* End an open transaction with a marker, before all queued batches. The log is held. */
-static void end_locally(struct brk_partition *part, struct txn_entry *entry, int32_t epoch,
+static void end_locally(struct broker_partition *part, struct txn_entry *entry, int32_t epoch,
                         int outcome)
 {
-    struct brk_marker *marker = calloc(1, sizeof *marker);
-    struct brk_batch_queue queue = {NULL, NULL};
+    struct broker_marker *marker = calloc(1, sizeof *marker);
+    struct broker_batch_queue queue = {NULL, NULL};
     entry->confirmed = false;
     entry->number = NUMBER_LOCAL;
     entry_schedule(part, entry, RETRY_US);
@@ -250,14 +253,14 @@ static void end_locally(struct brk_partition *part, struct txn_entry *entry, int
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("producer_id", entry->producer_id));
     }
-    brk_partition_ref(part);
+    broker_partition_ref(part);
     marker->done = marker_free;
-    brk_marker_init(marker, part,
-                    &(struct brk_decision){.producer_id = entry->producer_id,
-                                           .epoch = epoch,
-                                           .commit = outcome == STI_OUTCOME_COMMIT,
-                                           .number = NUMBER_LOCAL});
-    marker->batch.state = BRK_BATCH_QUEUED;
+    broker_marker_init(marker, part,
+                       &(struct broker_decision){.producer_id = entry->producer_id,
+                                                 .epoch = epoch,
+                                                 .commit = outcome == STI_OUTCOME_COMMIT,
+                                                 .number = NUMBER_LOCAL});
+    marker->batch.state = BROKER_BATCH_QUEUED;
     queue_push(&queue, &marker->batch);
     pthread_mutex_lock(&part->mu);
     queue_prepend(part, &queue);
@@ -269,7 +272,7 @@ static void end_locally(struct brk_partition *part, struct txn_entry *entry, int
 /* Find out if the open transaction of a producer began before the last loss of records. Its marker
  * may then be lost, and in the old protocol an answer can be about a later one of the same epoch.
  * @return STI_OK, or an error of storage's `headers` */
-static int check_loss(struct brk_partition *part, int64_t producer_id, bool *lost)
+static int check_loss(struct broker_partition *part, int64_t producer_id, bool *lost)
 {
     const struct txnindex_span *open = open_of(part, producer_id);
     struct sti_batch_header first = {.leader_epoch = -1};
@@ -279,14 +282,14 @@ static int check_loss(struct brk_partition *part, int64_t producer_id, bool *los
         return STI_OK;
     }
     /* An earlier leader that had the marker may have deleted the first batches. */
-    int64_t offset = MAX(open->first, brk_local_start(part));
-    int rc = brk_read_header(part->log, offset, &first, &err);
+    int64_t offset = MAX(open->first, broker_local_start(part));
+    int rc = broker_read_header(part->log, offset, &first, &err);
     *lost = first.leader_epoch < part->role->loss_epoch;
     return rc == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : rc;
 }
 
-static void apply_answer(struct brk_partition *part, struct txn_entry *entry,
-                         const struct brk_verification *q, bool lost)
+static void apply_answer(struct broker_partition *part, struct txn_entry *entry,
+                         const struct broker_verification *q, bool lost)
 {
     const struct txnindex_span *open = open_of(part, q->producer_id);
     bool is_open = q->status == STI_OK && q->outcome == STI_OUTCOME_NONE && q->number != 0;
@@ -300,7 +303,7 @@ static void apply_answer(struct brk_partition *part, struct txn_entry *entry,
         entry->owner = q->owner;
         entry->reported = q->participant.is_volatile;
         entry_schedule(part, entry, q->left_ms * UINT64_C(1000) + GRACE_US);
-        if (q->kind == BRK_ASK_ADD) {
+        if (q->kind == BROKER_ASK_ADD) {
             entry->confirmed = true;
             entry->epoch = q->epoch;
             memcpy(entry->id, q->id, sizeof entry->id);
@@ -312,27 +315,27 @@ static void apply_answer(struct brk_partition *part, struct txn_entry *entry,
     }
 }
 
-static void verification_free(struct brk_verification *q)
+static void verification_free(struct broker_verification *q)
 {
     if (q->urgent) {
         atomic_fetch_sub(&q->part->broker->partitions->urgent_checks, 1);
     }
-    brk_partition_unref(q->part);
+    broker_partition_unref(q->part);
     free(q);
 }
 
 static void answer_run(struct sti_task *task)
 {
-    struct brk_verification *q = STI_CONTAINER_OF(task, struct brk_verification, task);
-    struct brk_partition *part = q->part;
+    struct broker_verification *q = STI_CONTAINER_OF(task, struct broker_verification, task);
+    struct broker_partition *part = q->part;
     struct txn_entry *entry = entry_find(part, q->producer_id);
     if (entry != NULL && entry->pending == q) {
         bool lost = false;
         entry->pending = NULL;
         entry->urgent_us =
             q->status == STI_OK ? 0 : sti_now_us(part->broker->host) + URGENT_RETRY_US;
-        if (brk_partition_snapshot(part).state != BRK_PART_ONLINE ||
-            brk_producers_load(part, &q->err) != STI_OK ||
+        if (broker_partition_snapshot(part).state != BROKER_PART_ONLINE ||
+            broker_producers_load(part, &q->err) != STI_OK ||
             check_loss(part, q->producer_id, &lost) != STI_OK) {
             q->status = sti_err_set(&q->err, STI_E_UNAVAILABLE, "%s-%d is not online", part->topic,
                                     part->index);
@@ -340,38 +343,38 @@ static void answer_run(struct sti_task *task)
         parked_release(part, entry, q);
         apply_answer(part, entry, q, lost);
     }
-    brk_log_release(part, BRK_HOLD_TASK);
+    broker_log_release(part, BROKER_HOLD_TASK);
     verification_free(q);
 }
 
-static void answered(struct brk_verification *q)
+static void answered(struct broker_verification *q)
 {
-    if (!brk_log_try_hold(q->part, &q->task, BRK_HOLD_TASK)) {
+    if (!broker_log_try_hold(q->part, &q->task, BROKER_HOLD_TASK)) {
         verification_free(q); /* the close fails the parked batches */
     }
 }
 
 /* True if this is the only replica, and is in storage that is not durable or is moving there.
  * @locks part->mu held */
-static bool is_volatile(struct brk_partition *part)
+static bool is_volatile(struct broker_partition *part)
 {
     return part->role->replica_count == 1 &&
-           (!brk_is_durable(&part->storage) || part->transactions.becomes_volatile);
+           (!broker_is_durable(&part->storage) || part->transactions.becomes_volatile);
 }
 
 /* Ask for the first parked batch of the producer, or else about its transaction. An open transaction
  * without a number goes first: its marker needs the number, and the batch may wait for that marker.
  * @param urgent  the verification counts towards URGENT_MAX */
-static void ask(struct brk_partition *part, struct txn_entry *entry, bool urgent)
+static void ask(struct broker_partition *part, struct txn_entry *entry, bool urgent)
 {
     const struct txnindex_span *open = open_of(part, entry->producer_id);
-    struct brk_verification *q = entry->pending = calloc(1, sizeof *q);
+    struct broker_verification *q = entry->pending = calloc(1, sizeof *q);
     if (q == NULL) {
         entry_schedule(part, entry, RETRY_US);
         return;
     }
-    *q = (struct brk_verification){
-        .kind = BRK_ASK_CHECK,
+    *q = (struct broker_verification){
+        .kind = BROKER_ASK_CHECK,
         .producer_id = entry->producer_id,
         .epoch = open != NULL ? (int32_t)open->epoch : entry->epoch,
         .participant = {.partition = part->index, .leader_epoch = part->role->leader_epoch},
@@ -382,10 +385,10 @@ static void ask(struct brk_partition *part, struct txn_entry *entry, bool urgent
     memcpy(q->participant.topic_id, part->topic_id, sizeof part->topic_id);
     pthread_mutex_lock(&part->mu);
     q->participant.is_volatile = is_volatile(part);
-    const struct brk_batch *batch =
+    const struct broker_batch *batch =
         open != NULL && entry->number == 0 ? NULL : entry->parked.queue.head;
     if (batch != NULL) {
-        q->kind = BRK_ASK_ADD;
+        q->kind = BROKER_ASK_ADD;
         q->epoch = batch->header.producer_epoch;
         q->must_be_added = (batch->transaction->flags & STI_TRANSACTION_EXPLICIT) != 0;
         (void)snprintf(q->id, sizeof q->id, "%s", batch->transaction->id);
@@ -396,18 +399,18 @@ static void ask(struct brk_partition *part, struct txn_entry *entry, bool urgent
         (void)snprintf(q->peer, sizeof q->peer, "%s", batch->request->peer);
     }
     pthread_mutex_unlock(&part->mu);
-    entry->is_check = q->kind == BRK_ASK_CHECK;
+    entry->is_check = q->kind == BROKER_ASK_CHECK;
     entry->reported =
         q->participant.is_volatile && (entry->reported || (open == NULL && !entry->confirmed));
     atomic_fetch_add(&part->broker->partitions->urgent_checks, urgent);
-    brk_partition_ref(part);
+    broker_partition_ref(part);
     part->broker->partitions->callbacks->ask(part->broker, q);
 }
 
 /* After a loss, do not wait for the coordinator. A follower may have compacted the transaction with a
  * marker that it has truncated since. If it led next, it would not end the transaction.
  * @return true if the transaction is being ended */
-static bool end_if_lost(struct brk_partition *part, struct txn_entry *entry)
+static bool end_if_lost(struct broker_partition *part, struct txn_entry *entry)
 {
     bool lost;
     if (check_loss(part, entry->producer_id, &lost) != STI_OK || !lost) {
@@ -418,7 +421,7 @@ static bool end_if_lost(struct brk_partition *part, struct txn_entry *entry)
 }
 
 /* True if only the last eighth of the entries is left, which is for clients that have few. */
-static bool is_nearly_full(const struct brk_partition *part)
+static bool is_nearly_full(const struct broker_partition *part)
 {
     int64_t max = part->broker->partitions->conf->transactions_open_max;
     return part->transactions.entry_count >= max - max / POOL_RESERVE_PART;
@@ -426,7 +429,8 @@ static bool is_nearly_full(const struct brk_partition *part)
 
 /* An entry whose owner is unknown counts for every client. So it must not wait long for its verification
  * in a nearly full partition. */
-static bool is_urgent(const struct brk_partition *part, const struct txn_entry *entry, uint64_t now)
+static bool is_urgent(const struct broker_partition *part, const struct txn_entry *entry,
+                      uint64_t now)
 {
     return entry->owner == 0 && entry->urgent_us <= now && is_nearly_full(part) &&
            atomic_load(&part->broker->partitions->urgent_checks) < URGENT_MAX;
@@ -435,12 +439,12 @@ static bool is_urgent(const struct brk_partition *part, const struct txn_entry *
 /* Ask about the transactions that are new to this leader, or whose time is over. No client pays for
  * these verifications, and all transactions of a client can be due at once. So each run asks only a few,
  * and the others follow every RETRY_US. A batch or a marker causes its own verification at once.
- * @param evicted_end  transactions that began below this offset are due: see brk_transactions_evict */
-static void ask_due(struct brk_partition *part, int64_t evicted_end)
+ * @param evicted_end  transactions that began below this offset are due: see broker_transactions_evict */
+static void ask_due(struct broker_partition *part, int64_t evicted_end)
 {
     const struct txnindex_spans *open = &part->transactions.index.open;
     struct list *entries = &part->transactions.entries, asked = {0};
-    uint64_t now = sti_now_us(part->broker->host), due = BRK_NEVER;
+    uint64_t now = sti_now_us(part->broker->host), due = BROKER_NEVER;
     uint32_t checks = 0;
     for (uint32_t i = 0; i < open->count; i++) {
         struct txn_entry *entry = entry_get(part, open->rows[i].producer_id);
@@ -465,15 +469,16 @@ static void ask_due(struct brk_partition *part, int64_t evicted_end)
         }
     }
     list_move_all(entries, &asked);
-    if (due != BRK_NEVER) {
-        brk_verification_schedule(part, due);
+    if (due != BROKER_NEVER) {
+        broker_verification_schedule(part, due);
     }
 }
 
 /* Load the producer state, and ask about open transactions. @thread strand, with the log held */
 static void verification_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, transactions.task);
+    struct broker_partition *part =
+        STI_CONTAINER_OF(task, struct broker_partition, transactions.task);
     uint64_t now = sti_now_us(part->broker->host);
     struct sti_err err;
     sti_err_clear(&err);
@@ -481,11 +486,11 @@ static void verification_run(struct sti_task *task)
     part->transactions.posted = false;
     int64_t evicted_end = part->transactions.evicted_end;
     part->transactions.evicted_end = 0;
-    bool readable = brk_can_read(part);
-    bool serves = part->leads && brk_can_append(part);
+    bool readable = broker_can_read(part);
+    bool serves = part->leads && broker_can_append(part);
     pthread_mutex_unlock(&part->mu);
     if (readable && now >= part->transactions.retry_us &&
-        brk_producers_load(part, &err) != STI_OK) {
+        broker_producers_load(part, &err) != STI_OK) {
         part->transactions.retry_us = now + LOAD_RETRY_US;
         sti_log(part->broker->host, STI_LOG_WARN, "last_stable_unknown", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
@@ -493,14 +498,14 @@ static void verification_run(struct sti_task *task)
     if (serves && part->transactions.known) {
         ask_due(part, evicted_end);
     } else if (serves) {
-        brk_verification_schedule(part, part->transactions.retry_us);
+        broker_verification_schedule(part, part->transactions.retry_us);
     }
-    brk_log_release(part, BRK_HOLD_TASK);
+    broker_log_release(part, BROKER_HOLD_TASK);
 }
 
-bool brk_verification_report_volatile(struct brk_partition *part)
+bool broker_verification_report_volatile(struct broker_partition *part)
 {
-    if (part->role->replica_count > 1 || !brk_has_transactions(part->broker)) {
+    if (part->role->replica_count > 1 || !broker_has_transactions(part->broker)) {
         return true;
     }
     const struct txnindex_spans *open = &part->transactions.index.open;
@@ -516,30 +521,30 @@ bool brk_verification_report_volatile(struct brk_partition *part)
         }
     }
     if (!all) {
-        brk_verification_schedule(part, now);
+        broker_verification_schedule(part, now);
     }
     return all;
 }
 
-void brk_verification_clear(struct brk_partition *part)
+void broker_verification_clear(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    brk_verification_unpark(part);
+    broker_verification_unpark(part);
     pthread_mutex_unlock(&part->mu);
     LIST_FOR_EACH_SAFE (entry, &part->transactions.entries, struct txn_entry, node) {
         entry_free(part, entry);
     }
-    if (brk_timeout_cancel(&part->broker->timeouts, &part->transactions.timeout)) {
+    if (broker_timeout_cancel(&part->broker->timeouts, &part->transactions.timeout)) {
         pthread_mutex_lock(&part->mu);
         part->transactions.due_us = 0;
         pthread_mutex_unlock(&part->mu);
-        brk_partition_unref(part);
+        broker_partition_unref(part);
     }
 }
 
 /* ---- batches --------------------------------------------------------------------------------- */
 
-int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err)
+int broker_transaction_check(const struct broker_batch *batch, struct sti_err *err)
 {
     const struct sti_transaction *t = batch->transaction;
     const struct sti_batch_header *h = &batch->header;
@@ -562,7 +567,7 @@ int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err)
                                        batch->part->topic, batch->part->index, wrong);
 }
 
-static int check_marker(struct brk_partition *part, const struct brk_marker *marker,
+static int check_marker(struct broker_partition *part, const struct broker_marker *marker,
                         struct sti_err *err)
 {
     int64_t producer_id = marker->batch.header.producer_id;
@@ -576,8 +581,8 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
         return sti_err_set(err, STI_E_UNAVAILABLE, "the marker may belong to another transaction");
     }
     /* A client can add thousands of empty partitions, and each would get its first files. */
-    if (brk_disk_reserve_is_low(part->disk) && part->append.next_offset == brk_local_start(part) &&
-        !is_open) {
+    if (broker_disk_reserve_is_low(part->disk) &&
+        part->append.next_offset == broker_local_start(part) && !is_open) {
         return sti_err_set(err, STI_E_DISK_FULL,
                            "the disk is full, and its reserve is not used for empty partitions");
     }
@@ -596,7 +601,7 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
 }
 
 /* True if a client may have more than `limit` entries. After a load, some owners are not known yet. */
-static bool has_more(const struct brk_partition *part, uint64_t owner, int64_t limit)
+static bool has_more(const struct broker_partition *part, uint64_t owner, int64_t limit)
 {
     LIST_FOR_EACH (entry, &part->transactions.entries, struct txn_entry, node) {
         if ((entry->owner == owner || entry->owner == 0) && limit-- == 0) {
@@ -607,7 +612,7 @@ static bool has_more(const struct brk_partition *part, uint64_t owner, int64_t l
 }
 
 /* Check that a client may have one more entry. */
-static int check_room(const struct brk_partition *part, const struct sti_request *request,
+static int check_room(const struct broker_partition *part, const struct sti_request *request,
                       struct sti_err *err)
 {
     uint64_t owner = client_key_of(request);
@@ -624,14 +629,15 @@ static int check_room(const struct brk_partition *part, const struct sti_request
                        part->topic, part->index, name, (long long)max);
 }
 
-int brk_verification_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+int broker_verification_check(struct broker_partition *part, struct broker_batch *batch,
+                              struct sti_err *err)
 {
     const struct sti_batch_header *header = &batch->header;
-    int rc = brk_producers_load(part, err);
+    int rc = broker_producers_load(part, err);
     if (rc != STI_OK || (header->attributes & STI_BATCH_CONTROL) != 0) {
         return rc != STI_OK
                    ? rc
-                   : check_marker(part, STI_CONTAINER_OF(batch, struct brk_marker, batch), err);
+                   : check_marker(part, STI_CONTAINER_OF(batch, struct broker_marker, batch), err);
     }
     struct txn_entry *entry = entry_find(part, header->producer_id);
     if (entry == NULL) {
@@ -654,15 +660,15 @@ int brk_verification_check(struct brk_partition *part, struct brk_batch *batch, 
                            (long long)header->producer_id);
     }
     bool verified = entry->confirmed && entry->epoch == header->producer_epoch;
-    return verified && !has_parked(part, entry) ? STI_OK : BRK_MUST_PARK;
+    return verified && !has_parked(part, entry) ? STI_OK : BROKER_MUST_PARK;
 }
 
-void brk_verification_park(struct brk_partition *part, struct brk_batch *batch)
+void broker_verification_park(struct broker_partition *part, struct broker_batch *batch)
 {
     struct txn_entry *entry = entry_find(part, batch->header.producer_id);
     pthread_mutex_lock(&part->mu);
     bool late = batch->timed_out;
-    batch->state = late ? BRK_BATCH_DONE : BRK_BATCH_QUEUED;
+    batch->state = late ? BROKER_BATCH_DONE : BROKER_BATCH_QUEUED;
     if (!late) {
         if (entry->parked.queue.head == NULL) {
             list_push_back(&part->transactions.parked, &entry->parked.node);
@@ -672,7 +678,7 @@ void brk_verification_park(struct brk_partition *part, struct brk_batch *batch)
     }
     pthread_mutex_unlock(&part->mu);
     if (late) {
-        brk_batches_fail(part, batch, STI_E_TIMED_OUT, "has not joined the transaction in time");
+        broker_batches_fail(part, batch, STI_E_TIMED_OUT, "has not joined the transaction in time");
     }
     if (entry->pending != NULL) {
         return;
@@ -686,35 +692,35 @@ void brk_verification_park(struct brk_partition *part, struct brk_batch *batch)
     }
 }
 
-void brk_verification_set_volatile(struct brk_partition *part, bool moves)
+void broker_verification_set_volatile(struct broker_partition *part, bool moves)
 {
     pthread_mutex_lock(&part->mu);
     part->transactions.becomes_volatile = moves;
     pthread_mutex_unlock(&part->mu);
 }
 
-void brk_marker_refused(struct brk_partition *part, int64_t producer_id)
+void broker_marker_refused(struct broker_partition *part, int64_t producer_id)
 {
     const struct txnindex_span *open = txnindex_open(&part->transactions.index, producer_id);
     /* A smaller ISR that is only proposed may still be refused. */
     if (open != NULL && (int64_t)part->role->isr_count < part->role->min_insync) {
         part->transactions.evicted_end = MAX(part->transactions.evicted_end, open->first + 1);
-        brk_verification_post(part);
+        broker_verification_post(part);
     }
 }
 
-void brk_verification_retry(struct brk_partition *part)
+void broker_verification_retry(struct broker_partition *part)
 {
     part->transactions.retry_us = 0;
-    brk_verification_post(part);
+    broker_verification_post(part);
 }
 
-void brk_verification_init(struct brk_partition *part)
+void broker_verification_init(struct broker_partition *part)
 {
     part->transactions.task.run = verification_run;
 }
 
-bool brk_marker_admit(struct brk_partition *part, uint32_t max)
+bool broker_marker_admit(struct broker_partition *part, uint32_t max)
 {
     _Atomic uint32_t *all = &part->broker->partitions->markers;
     if (atomic_load(all) >= max && atomic_load(&part->transactions.markers) > 0) {
@@ -725,7 +731,7 @@ bool brk_marker_admit(struct brk_partition *part, uint32_t max)
     return true;
 }
 
-void brk_marker_release(struct brk_partition *part)
+void broker_marker_release(struct broker_partition *part)
 {
     atomic_fetch_sub(&part->broker->partitions->markers, 1);
     atomic_fetch_sub(&part->transactions.markers, 1);

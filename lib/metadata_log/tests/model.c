@@ -73,7 +73,7 @@ const struct sti_metadata_fsm model_fsm = {.struct_size = sizeof(struct sti_meta
 
 static int open_in(const char *dir, const char *name, int flags)
 {
-    char *path = mdc_path_join(dir, name);
+    char *path = metalog_path_join(dir, name);
     int fd = path == NULL ? -1 : open(path, flags | O_CLOEXEC, 0600);
     if (fd < 0) {
         perror(name);
@@ -91,7 +91,7 @@ uint8_t *model_load(const char *dir, const char *name, size_t *len)
         abort();
     }
     uint8_t *data = malloc((size_t)st.st_size + 1);
-    if (data == NULL || mdc_read_upto(fd, data, (size_t)st.st_size, 0, len) != 0) {
+    if (data == NULL || metalog_read_upto(fd, data, (size_t)st.st_size, 0, len) != 0) {
         abort();
     }
     (void)close(fd);

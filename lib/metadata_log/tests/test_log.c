@@ -48,22 +48,22 @@ static int teardown(void **state)
 }
 
 /* Append one frame of `count` commands of `len` bytes each. */
-static int append(struct mdc_log *log, size_t count, size_t len, bool *uncertain)
+static int append(struct metalog_log *log, size_t count, size_t len, bool *uncertain)
 {
-    struct mdc_command commands[8];
+    struct metalog_command commands[8];
     uint8_t *bytes = malloc(count * len);
     assert_non_null(bytes);
     for (size_t i = 0; i < count * len; i++) {
         bytes[i] = (uint8_t)(1 + (i + log->end_index) % 250);
     }
     for (size_t i = 0; i < count; i++) {
-        commands[i] = (struct mdc_command){.data = bytes + i * len, .len = len};
+        commands[i] = (struct metalog_command){.data = bytes + i * len, .len = len};
         if (len >= 4) {
             store_be32(bytes + i * len, (uint32_t)(log->end_index + 1 + i));
         }
     }
     struct sti_err err;
-    int rc = mdc_log_append(log, commands, count, uncertain, &err);
+    int rc = metalog_log_append(log, commands, count, uncertain, &err);
     free(bytes);
     return rc;
 }
@@ -71,15 +71,15 @@ static int append(struct mdc_log *log, size_t count, size_t len, bool *uncertain
 /* A log of frames: one command of 40 bytes, three of 100, and one of `last_len`. */
 static void make_log(struct fixture *f, size_t last_len)
 {
-    struct mdc_log log;
+    struct metalog_log log;
     bool uncertain;
-    assert_int_equal(mdc_log_create(&log, f->dir_fd, f->dir, 0, 64 * 1024, &uncertain, NULL),
+    assert_int_equal(metalog_log_create(&log, f->dir_fd, f->dir, 0, 64 * 1024, &uncertain, NULL),
                      STI_OK);
     assert_int_equal(append(&log, 1, 40, &uncertain), STI_OK);
     assert_int_equal(append(&log, 3, 100, &uncertain), STI_OK);
     assert_int_equal(append(&log, 1, last_len, &uncertain), STI_OK);
     assert_int_equal(log.end_index, 5);
-    mdc_log_close(&log);
+    metalog_log_close(&log);
 }
 
 static int visit(void *arg, uint64_t index, const void *command, size_t len, struct sti_err *err)
@@ -89,15 +89,16 @@ static int visit(void *arg, uint64_t index, const void *command, size_t len, str
 }
 
 /* Open and replay. The log is left open only on success. */
-static int replay(struct fixture *f, struct mdc_log *log, struct model *model, struct sti_err *err)
+static int replay(struct fixture *f, struct metalog_log *log, struct model *model,
+                  struct sti_err *err)
 {
     memset(model, 0, sizeof *model);
     sti_err_clear(err);
-    int rc = mdc_log_open(log, f->dir_fd, f->dir, 0, 64 * 1024, err);
+    int rc = metalog_log_open(log, f->dir_fd, f->dir, 0, 64 * 1024, err);
     if (rc == STI_OK) {
-        rc = mdc_log_replay(log, 0, visit, model, err);
+        rc = metalog_log_replay(log, 0, visit, model, err);
         if (rc != STI_OK) {
-            mdc_log_close(log);
+            metalog_log_close(log);
         }
     }
     assert_false(model->gap);
@@ -107,7 +108,7 @@ static int replay(struct fixture *f, struct mdc_log *log, struct model *model, s
 static void test_round_trip(void **state)
 {
     struct fixture *f = *state;
-    struct mdc_log log;
+    struct metalog_log log;
     struct model model;
     struct sti_err err;
     make_log(f, 1000);
@@ -118,47 +119,47 @@ static void test_round_trip(void **state)
     }
     assert_int_equal(log.end_index, 5);
     assert_int_equal(log.cut_bytes, 0);
-    assert_int_equal(log.pos % MDC_SECTOR, 0);
+    assert_int_equal(log.pos % METALOG_SECTOR, 0);
     bool uncertain;
-    assert_int_equal(mdc_log_recover_tail(&log, &err), STI_OK);
+    assert_int_equal(metalog_log_recover_tail(&log, &err), STI_OK);
     assert_int_equal(append(&log, 2, 10, &uncertain), STI_OK);
-    mdc_log_close(&log);
+    metalog_log_close(&log);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);
     assert_int_equal(model.count, 7);
-    mdc_log_close(&log);
+    metalog_log_close(&log);
 }
 
 static void test_replay_after_index(void **state)
 {
     struct fixture *f = *state;
-    struct mdc_log log;
+    struct metalog_log log;
     struct model model = {.count = 2};
     struct sti_err err;
     make_log(f, 50);
-    assert_int_equal(mdc_log_open(&log, f->dir_fd, f->dir, 0, 4096, &err), STI_OK);
-    assert_int_equal(mdc_log_replay(&log, 2, visit, &model, &err), STI_OK);
+    assert_int_equal(metalog_log_open(&log, f->dir_fd, f->dir, 0, 4096, &err), STI_OK);
+    assert_int_equal(metalog_log_replay(&log, 2, visit, &model, &err), STI_OK);
     assert_int_equal(model.count, 5);
     assert_false(model.gap);
-    mdc_log_close(&log);
+    metalog_log_close(&log);
 }
 
 /* Whatever is left of the last frame, it is cut and the log goes on. */
 static void check_torn(struct fixture *f, const uint8_t *bytes, size_t len, uint64_t expected)
 {
-    struct mdc_log log;
+    struct metalog_log log;
     struct model model;
     struct sti_err err;
     bool uncertain;
     model_store(f->dir, log_0, bytes, len);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);
     assert_int_equal(model.count, expected);
-    assert_int_equal(mdc_log_recover_tail(&log, &err), STI_OK);
+    assert_int_equal(metalog_log_recover_tail(&log, &err), STI_OK);
     assert_int_equal(append(&log, 1, 30, &uncertain), STI_OK);
-    mdc_log_close(&log);
+    metalog_log_close(&log);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);
     assert_int_equal(model.count, expected + 1);
     assert_int_equal(log.cut_bytes, 0);
-    mdc_log_close(&log);
+    metalog_log_close(&log);
 }
 
 static void test_torn_at_every_byte(void **state)
@@ -168,9 +169,9 @@ static void test_torn_at_every_byte(void **state)
     make_log(f, 700);
     uint8_t *whole = model_load(f->dir, log_0, &len);
     uint8_t *cut = malloc(len);
-    size_t last = MDC_LOG_HEADER_LEN + 2 * MDC_SECTOR;
-    size_t frame_end = last + MDC_FRAME_OVERHEAD + MDC_COMMAND_OVERHEAD + 700;
-    assert_int_equal(len, last + 2 * MDC_SECTOR);
+    size_t last = METALOG_LOG_HEADER_LEN + 2 * METALOG_SECTOR;
+    size_t frame_end = last + METALOG_FRAME_OVERHEAD + METALOG_COMMAND_OVERHEAD + 700;
+    assert_int_equal(len, last + 2 * METALOG_SECTOR);
     for (size_t at = last; at <= len; at++) {
         check_torn(f, whole, at, at < frame_end ? 4 : 5);
         memcpy(cut, whole, at);
@@ -184,13 +185,13 @@ static void test_torn_at_every_byte(void **state)
 static void test_missing_sector_is_a_tail(void **state)
 {
     struct fixture *f = *state;
-    size_t len, last = MDC_LOG_HEADER_LEN + 2 * MDC_SECTOR;
+    size_t len, last = METALOG_LOG_HEADER_LEN + 2 * METALOG_SECTOR;
     make_log(f, 5000);
     uint8_t *whole = model_load(f->dir, log_0, &len);
     uint8_t *holed = malloc(len);
-    for (size_t at = last; at < len; at += MDC_SECTOR) {
+    for (size_t at = last; at < len; at += METALOG_SECTOR) {
         memcpy(holed, whole, len);
-        memset(holed + at, 0, MDC_SECTOR);
+        memset(holed + at, 0, METALOG_SECTOR);
         check_torn(f, holed, len, 4);
     }
     free(holed);
@@ -200,7 +201,7 @@ static void test_missing_sector_is_a_tail(void **state)
 static void test_flip_of_every_byte(void **state)
 {
     struct fixture *f = *state;
-    struct mdc_log log;
+    struct metalog_log log;
     struct model model;
     struct sti_err err;
     size_t len;
@@ -208,9 +209,9 @@ static void test_flip_of_every_byte(void **state)
     uint8_t *bytes = model_load(f->dir, log_0, &len);
     /* Beginning and length of everything that a checksum or mark covers. */
     const size_t parts[][2] = {{0, 64},
-                               {512, MDC_FRAME_OVERHEAD + 44},
-                               {1024, MDC_FRAME_OVERHEAD + 3 * 104},
-                               {1536, MDC_FRAME_OVERHEAD + 704}};
+                               {512, METALOG_FRAME_OVERHEAD + 44},
+                               {1024, METALOG_FRAME_OVERHEAD + 3 * 104},
+                               {1536, METALOG_FRAME_OVERHEAD + 704}};
     for (size_t p = 0; p < sizeof parts / sizeof parts[0]; p++) {
         for (size_t i = 0; i < parts[p][1]; i++) {
             char position[64];
@@ -230,7 +231,7 @@ static void test_flip_of_every_byte(void **state)
 static void test_version_from_the_future(void **state)
 {
     struct fixture *f = *state;
-    struct mdc_log log;
+    struct metalog_log log;
     struct model model;
     struct sti_err err;
     size_t len;
@@ -247,13 +248,13 @@ static void test_version_from_the_future(void **state)
 static void test_full_disk_changes_nothing(void **state)
 {
     struct fixture *f = *state;
-    struct mdc_log log;
+    struct metalog_log log;
     struct model model;
     struct sti_err err;
     bool uncertain;
     make_log(f, 700);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);
-    assert_int_equal(mdc_log_recover_tail(&log, &err), STI_OK);
+    assert_int_equal(metalog_log_recover_tail(&log, &err), STI_OK);
     for (size_t partial = 0; partial < 600; partial += 37) {
         fault_partial(partial);
         fault_set(FAULT_PWRITE, 1, 1, ENOSPC);
@@ -263,16 +264,16 @@ static void test_full_disk_changes_nothing(void **state)
     }
     fault_reset();
     assert_int_equal(append(&log, 1, 500, &uncertain), STI_OK);
-    mdc_log_close(&log);
+    metalog_log_close(&log);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);
     assert_int_equal(model.count, 6);
-    mdc_log_close(&log);
+    metalog_log_close(&log);
 }
 
 static void test_failed_sync_is_uncertain(void **state)
 {
     struct fixture *f = *state;
-    struct mdc_log log;
+    struct metalog_log log;
     struct model model;
     struct sti_err err;
     bool uncertain;
@@ -285,34 +286,35 @@ static void test_failed_sync_is_uncertain(void **state)
     fault_set(FAULT_FTRUNCATE, 1, 1, EIO);
     assert_int_equal(append(&log, 1, 50, &uncertain), STI_E_IO);
     assert_true(uncertain);
-    mdc_log_close(&log);
+    metalog_log_close(&log);
 }
 
 static void test_last_frame_is_written_again(void **state)
 {
     struct fixture *f = *state;
-    struct mdc_log log;
+    struct metalog_log log;
     struct model model;
     struct sti_err err;
     make_log(f, 70);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);
     unsigned writes = fault_count(FAULT_PWRITE), syncs = fault_count(FAULT_FDATASYNC);
-    assert_int_equal(mdc_log_recover_tail(&log, &err), STI_OK);
+    assert_int_equal(metalog_log_recover_tail(&log, &err), STI_OK);
     assert_int_equal(fault_count(FAULT_PWRITE), writes + 1);
     assert_int_equal(fault_count(FAULT_FDATASYNC), syncs + 1);
     fault_set(FAULT_FDATASYNC, 1, 1, EIO);
-    assert_int_equal(mdc_log_recover_tail(&log, &err), STI_E_IO);
-    mdc_log_close(&log);
+    assert_int_equal(metalog_log_recover_tail(&log, &err), STI_E_IO);
+    metalog_log_close(&log);
 }
 
 static void test_reserve(void **state)
 {
     struct fixture *f = *state;
-    struct mdc_log log;
+    struct metalog_log log;
     struct sti_err err;
     bool uncertain;
-    assert_int_equal(mdc_log_create(&log, f->dir_fd, f->dir, 0, 16384, &uncertain, &err), STI_OK);
-    assert_int_equal(log.reserved_pos, MDC_LOG_HEADER_LEN + 16384);
+    assert_int_equal(metalog_log_create(&log, f->dir_fd, f->dir, 0, 16384, &uncertain, &err),
+                     STI_OK);
+    assert_int_equal(log.reserved_pos, METALOG_LOG_HEADER_LEN + 16384);
     fault_set(FAULT_FALLOCATE, 1, -1, ENOSPC);
     for (int i = 0; i < 20; i++) {
         assert_int_equal(append(&log, 1, 100, &uncertain), STI_OK);
@@ -326,21 +328,24 @@ static void test_reserve(void **state)
         assert_int_equal(append(&log, 1, 100, &uncertain), STI_OK);
     }
     assert_false(log.space_low);
-    mdc_log_close(&log);
+    metalog_log_close(&log);
 }
 
 static void test_oversized_group(void **state)
 {
     struct fixture *f = *state;
-    struct mdc_log log;
+    struct metalog_log log;
     struct sti_err err;
     bool uncertain;
-    struct mdc_command command = {.data = "x", .len = MDC_FRAME_LEN_MAX};
-    assert_int_equal(mdc_log_create(&log, f->dir_fd, f->dir, 0, 4096, &uncertain, &err), STI_OK);
-    assert_int_equal(mdc_log_append(&log, &command, 1, &uncertain, &err), STI_E_MESSAGE_TOO_LARGE);
-    assert_int_equal(mdc_log_append(&log, &command, 0, &uncertain, &err), STI_E_MESSAGE_TOO_LARGE);
+    struct metalog_command command = {.data = "x", .len = METALOG_FRAME_LEN_MAX};
+    assert_int_equal(metalog_log_create(&log, f->dir_fd, f->dir, 0, 4096, &uncertain, &err),
+                     STI_OK);
+    assert_int_equal(metalog_log_append(&log, &command, 1, &uncertain, &err),
+                     STI_E_MESSAGE_TOO_LARGE);
+    assert_int_equal(metalog_log_append(&log, &command, 0, &uncertain, &err),
+                     STI_E_MESSAGE_TOO_LARGE);
     assert_int_equal(log.end_index, 0);
-    mdc_log_close(&log);
+    metalog_log_close(&log);
 }
 
 int main(void)

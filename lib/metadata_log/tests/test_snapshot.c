@@ -39,7 +39,7 @@ static int setup(void **state)
     for (uint32_t i = 0; i < COMMANDS; i++) {
         fx.model.values[i] = i * 3;
     }
-    mdc_snapshot_name(fx.name, COMMANDS);
+    metalog_snapshot_name(fx.name, COMMANDS);
     return fx.dir_fd < 0;
 }
 
@@ -56,15 +56,15 @@ static int take(struct sti_err *err)
 {
     uint64_t len;
     sti_err_clear(err);
-    return mdc_snapshot_write(fx.dir_fd, fx.dir, COMMANDS, model_fsm.snapshot, &fx.model, &len,
-                              err);
+    return metalog_snapshot_write(fx.dir_fd, fx.dir, COMMANDS, model_fsm.snapshot, &fx.model, &len,
+                                  err);
 }
 
 static int check(struct sti_err *err)
 {
     uint8_t *file;
     uint64_t len;
-    int rc = mdc_snapshot_read(fx.dir_fd, fx.dir, COMMANDS, &file, &len, err);
+    int rc = metalog_snapshot_read(fx.dir_fd, fx.dir, COMMANDS, &file, &len, err);
     assert_true((rc == STI_OK) == (file != NULL));
     free(file);
     return rc;
@@ -76,14 +76,14 @@ static void test_round_trip(void **state)
     struct sti_err err;
     uint8_t *file;
     uint64_t len, read_len;
-    assert_int_equal(
-        mdc_snapshot_write(fx.dir_fd, fx.dir, COMMANDS, model_fsm.snapshot, &fx.model, &len, &err),
-        STI_OK);
-    assert_int_equal(len, MDC_SNAPSHOT_HEADER_LEN + 4 * COMMANDS);
-    assert_int_equal(mdc_snapshot_read(fx.dir_fd, fx.dir, COMMANDS, &file, &read_len, &err),
+    assert_int_equal(metalog_snapshot_write(fx.dir_fd, fx.dir, COMMANDS, model_fsm.snapshot,
+                                            &fx.model, &len, &err),
+                     STI_OK);
+    assert_int_equal(len, METALOG_SNAPSHOT_HEADER_LEN + 4 * COMMANDS);
+    assert_int_equal(metalog_snapshot_read(fx.dir_fd, fx.dir, COMMANDS, &file, &read_len, &err),
                      STI_OK);
     assert_int_equal(read_len, len);
-    assert_int_equal(load_be32(file + MDC_SNAPSHOT_HEADER_LEN + 4), 3);
+    assert_int_equal(load_be32(file + METALOG_SNAPSHOT_HEADER_LEN + 4), 3);
     free(file);
     assert_int_equal(model_files(fx.dir, "snapshot-"), 1);
 }
@@ -114,11 +114,12 @@ static void test_large_and_empty(void **state)
         uint8_t *file;
         uint64_t len;
         assert_int_equal(
-            mdc_snapshot_write(fx.dir_fd, fx.dir, 9, large_snapshot, &size, &len, NULL), STI_OK);
-        assert_int_equal(mdc_snapshot_read(fx.dir_fd, fx.dir, 9, &file, &len, NULL), STI_OK);
-        assert_int_equal(len, MDC_SNAPSHOT_HEADER_LEN + size);
+            metalog_snapshot_write(fx.dir_fd, fx.dir, 9, large_snapshot, &size, &len, NULL),
+            STI_OK);
+        assert_int_equal(metalog_snapshot_read(fx.dir_fd, fx.dir, 9, &file, &len, NULL), STI_OK);
+        assert_int_equal(len, METALOG_SNAPSHOT_HEADER_LEN + size);
         for (size_t at = 0; at < size; at += 777) {
-            assert_int_equal(file[MDC_SNAPSHOT_HEADER_LEN + at], (uint8_t)(at / 1000));
+            assert_int_equal(file[METALOG_SNAPSHOT_HEADER_LEN + at], (uint8_t)(at / 1000));
         }
         free(file);
     }
@@ -138,7 +139,7 @@ static void test_flip_of_every_byte(void **state)
         assert_int_equal(check(&err), STI_E_DATA_LOSS);
         assert_non_null(strstr(err.msg, fx.name));
         assert_non_null(
-            strstr(err.msg, i < MDC_SNAPSHOT_HEADER_LEN ? "position 0:" : "position 64:"));
+            strstr(err.msg, i < METALOG_SNAPSHOT_HEADER_LEN ? "position 0:" : "position 64:"));
     }
     free(bytes);
 }
@@ -204,8 +205,9 @@ static void test_error_of_the_state_machine(void **state)
     (void)state;
     uint64_t len;
     struct sti_err err;
-    assert_int_equal(mdc_snapshot_write(fx.dir_fd, fx.dir, 3, failing_snapshot, NULL, &len, &err),
-                     STI_E_INTERNAL);
+    assert_int_equal(
+        metalog_snapshot_write(fx.dir_fd, fx.dir, 3, failing_snapshot, NULL, &len, &err),
+        STI_E_INTERNAL);
     assert_string_equal(err.msg, "cannot");
     assert_int_equal(model_files(fx.dir, "snapshot-"), 0);
 }
@@ -215,7 +217,7 @@ static void note_is(const char *name, const char *expected)
     struct sti_err err;
     void *data;
     size_t len;
-    assert_int_equal(mdc_note_read(fx.dir_fd, fx.dir, name, &data, &len, &err), STI_OK);
+    assert_int_equal(metalog_note_read(fx.dir_fd, fx.dir, name, &data, &len, &err), STI_OK);
     assert_int_equal(len, strlen(expected));
     assert_memory_equal(data, expected, len);
     free(data);
@@ -227,18 +229,18 @@ static void test_notes(void **state)
     struct sti_err err;
     void *data;
     size_t len, read_len;
-    assert_int_equal(mdc_note_read(fx.dir_fd, fx.dir, "a", &data, &len, &err), STI_E_NOT_FOUND);
+    assert_int_equal(metalog_note_read(fx.dir_fd, fx.dir, "a", &data, &len, &err), STI_E_NOT_FOUND);
     assert_null(data);
-    assert_int_equal(mdc_note_write(fx.dir_fd, fx.dir, "a", "first", 5, &err), STI_OK);
-    assert_int_equal(mdc_note_write(fx.dir_fd, fx.dir, "b", "", 0, &err), STI_OK);
-    assert_int_equal(mdc_note_write(fx.dir_fd, fx.dir, "a", "2nd", 3, &err), STI_OK);
+    assert_int_equal(metalog_note_write(fx.dir_fd, fx.dir, "a", "first", 5, &err), STI_OK);
+    assert_int_equal(metalog_note_write(fx.dir_fd, fx.dir, "b", "", 0, &err), STI_OK);
+    assert_int_equal(metalog_note_write(fx.dir_fd, fx.dir, "a", "2nd", 3, &err), STI_OK);
     note_is("a", "2nd");
     note_is("b", "");
     uint8_t *file = model_load(fx.dir, "note-a", &len);
     for (size_t at = 0; at < len; at++) {
         file[at] ^= 4;
         model_store(fx.dir, "note-a", file, len);
-        int rc = mdc_note_read(fx.dir_fd, fx.dir, "a", &data, &read_len, &err);
+        int rc = metalog_note_read(fx.dir_fd, fx.dir, "a", &data, &read_len, &err);
         assert_true(rc == STI_E_DATA_LOSS || rc == STI_E_UNSUPPORTED);
         assert_non_null(strstr(err.msg, "note-a"));
         file[at] ^= 4;

@@ -14,18 +14,18 @@
 
 enum { BYTES_MAX = 4096, RANDOM_ROUNDS = 200000, PAYLOAD_MAX = 2000 };
 
-static struct pco_frame call_frame(void)
+static struct peerconn_frame call_frame(void)
 {
-    struct pco_frame frame = {.kind = PCO_CALL, .id = 77, .timeout_ms = 4000000000u};
+    struct peerconn_frame frame = {.kind = PEERCONN_CALL, .id = 77, .timeout_ms = 4000000000u};
     (void)snprintf(frame.service, sizeof frame.service, "%s", "replica");
     (void)snprintf(frame.method, sizeof frame.method, "%s", "fetch");
     return frame;
 }
 
-static struct pco_frame hello_frame(int status)
+static struct peerconn_frame hello_frame(int status)
 {
-    struct pco_frame frame = {.kind = PCO_HELLO, .id = 1 << 20, .status = status};
-    frame.hello = (struct pco_hello){
+    struct peerconn_frame frame = {.kind = PEERCONN_HELLO, .id = 1 << 20, .status = status};
+    frame.hello = (struct peerconn_hello){
         .major = 0, .minor = 2, .node_id = 5, .expected_id = -1, .incarnation = UINT64_MAX - 1};
     (void)snprintf(frame.hello.cluster_id, sizeof frame.hello.cluster_id, "%s",
                    "0123456789abcdef0123456789abcdef");
@@ -34,18 +34,18 @@ static struct pco_frame hello_frame(int status)
     return frame;
 }
 
-static struct pco_frame answer_frame(int status)
+static struct peerconn_frame answer_frame(int status)
 {
-    struct pco_frame frame = {.kind = PCO_RESPONSE, .id = UINT64_MAX, .status = status};
+    struct peerconn_frame frame = {.kind = PEERCONN_RESPONSE, .id = UINT64_MAX, .status = status};
     (void)snprintf(frame.text, sizeof frame.text, "%s", status == 0 ? "" : "no such offset");
     return frame;
 }
 
 /* The frame's bytes, each in its own memory so that a read beyond them is found. */
-static size_t flatten(const struct pco_frame *frame, const char *payload, uint8_t *out)
+static size_t flatten(const struct peerconn_frame *frame, const char *payload, uint8_t *out)
 {
     struct sti_slice slice = sti_slice_borrow(payload, strlen(payload));
-    struct pco_message *message = pco_message_new(frame, &slice, 1);
+    struct peerconn_message *message = peerconn_message_new(frame, &slice, 1);
     size_t len = 0;
     assert_non_null(message);
     for (uint32_t i = 0; i < message->slice_count; i++) {
@@ -55,9 +55,9 @@ static size_t flatten(const struct pco_frame *frame, const char *payload, uint8_
     assert_int_equal(len, message->len);
     assert_int_equal(message->payload_len, strlen(payload));
     assert_int_equal(message->copied, strlen(payload));
-    pco_message_free(message);
-    assert_true(len >= PCO_FIXED_BYTES);
-    return len < PCO_FIXED_BYTES ? PCO_FIXED_BYTES : len; /* for the analyser, too */
+    peerconn_message_free(message);
+    assert_true(len >= PEERCONN_FIXED_BYTES);
+    return len < PEERCONN_FIXED_BYTES ? PEERCONN_FIXED_BYTES : len; /* for the analyser, too */
 }
 
 /* As one exact allocation, or cut into slices of `step` bytes. */
@@ -74,7 +74,7 @@ static uint32_t cut(const uint8_t *bytes, size_t len, size_t step, struct sti_sl
     return count;
 }
 
-static int read_one(const uint8_t *bytes, size_t len, size_t step, struct pco_frame *out,
+static int read_one(const uint8_t *bytes, size_t len, size_t step, struct peerconn_frame *out,
                     uint64_t *left)
 {
     static struct sti_slice slices[BYTES_MAX];
@@ -82,7 +82,7 @@ static int read_one(const uint8_t *bytes, size_t len, size_t step, struct pco_fr
     uint8_t *memory;
     uint32_t count = cut(bytes, len, step, slices, &memory);
     struct cursor cursor = cursor_of_slices(slices, count);
-    int rc = pco_frame_read(&cursor, PAYLOAD_MAX, out, &err);
+    int rc = peerconn_frame_read(&cursor, PAYLOAD_MAX, out, &err);
     if (rc == STI_OK) {
         static struct sti_slice pieces[BYTES_MAX];
         assert_true(out->payload_len <= cursor.left);
@@ -108,14 +108,15 @@ static int read_one(const uint8_t *bytes, size_t len, size_t step, struct pco_fr
 static void frames_are_read_again(void **state)
 {
     (void)state;
-    struct pco_frame frames[] = {call_frame(), hello_frame(0), hello_frame(STI_E_PERMISSION_DENIED),
-                                 answer_frame(0), answer_frame(STI_E_OFFSET_OUT_OF_RANGE)};
+    struct peerconn_frame frames[] = {call_frame(), hello_frame(0),
+                                      hello_frame(STI_E_PERMISSION_DENIED), answer_frame(0),
+                                      answer_frame(STI_E_OFFSET_OUT_OF_RANGE)};
     const char *const payloads[] = {"a payload", "", "", "an answer", ""};
     for (size_t i = 0; i < sizeof frames / sizeof frames[0]; i++) {
         uint8_t bytes[BYTES_MAX];
         size_t len = flatten(&frames[i], payloads[i], bytes);
         for (size_t step = 1; step <= len; step++) {
-            struct pco_frame got;
+            struct peerconn_frame got;
             uint64_t left;
             assert_int_equal(read_one(bytes, len, step, &got, &left), STI_OK);
             assert_int_equal(left, 0);
@@ -127,7 +128,7 @@ static void frames_are_read_again(void **state)
             assert_string_equal(got.method, frames[i].method);
             assert_string_equal(got.text, frames[i].text);
             assert_int_equal(got.payload_len, strlen(payloads[i]));
-            if (got.kind == PCO_HELLO) {
+            if (got.kind == PEERCONN_HELLO) {
                 assert_string_equal(got.hello.cluster_id, frames[i].hello.cluster_id);
                 assert_int_equal(got.hello.node_id, 5);
                 assert_int_equal(got.hello.expected_id, -1);
@@ -141,7 +142,7 @@ static void frames_are_read_again(void **state)
 static void several_frames_share_a_message(void **state)
 {
     (void)state;
-    struct pco_frame call = call_frame(), answer = answer_frame(0), got;
+    struct peerconn_frame call = call_frame(), answer = answer_frame(0), got;
     uint8_t bytes[BYTES_MAX];
     size_t first = flatten(&call, "one", bytes);
     size_t len = first + flatten(&answer, "two", bytes + first);
@@ -153,22 +154,23 @@ static void several_frames_share_a_message(void **state)
 static void what_is_cut_short_is_refused(void **state)
 {
     (void)state;
-    struct pco_frame frames[] = {call_frame(), hello_frame(0), answer_frame(STI_E_IO)};
+    struct peerconn_frame frames[] = {call_frame(), hello_frame(0), answer_frame(STI_E_IO)};
     for (size_t i = 0; i < 3; i++) {
         uint8_t bytes[BYTES_MAX];
         size_t len = flatten(&frames[i], i == 0 ? "payload" : "", bytes);
         for (size_t shorter = 0; shorter < len; shorter++) {
-            struct pco_frame got;
+            struct peerconn_frame got;
             uint64_t left;
             assert_int_equal(read_one(bytes, shorter, 5, &got, &left), STI_E_CORRUPT_BATCH);
         }
     }
 }
 
-static void refused(const struct pco_frame *frame, const char *payload, size_t at, uint8_t value)
+static void refused(const struct peerconn_frame *frame, const char *payload, size_t at,
+                    uint8_t value)
 {
     uint8_t bytes[BYTES_MAX];
-    struct pco_frame got;
+    struct peerconn_frame got;
     uint64_t left;
     size_t len = flatten(frame, payload, bytes);
     bytes[at] = value;
@@ -178,7 +180,7 @@ static void refused(const struct pco_frame *frame, const char *payload, size_t a
 static void each_field_is_checked(void **state)
 {
     (void)state;
-    struct pco_frame call = call_frame(), hello = hello_frame(0), answer = answer_frame(0);
+    struct peerconn_frame call = call_frame(), hello = hello_frame(0), answer = answer_frame(0);
     refused(&call, "x", 0, 23); /* shorter than its fixed part */
     refused(&call, "x", 0, 30); /* ends within a name */
     refused(&call, "x", 3, 1);  /* longer than the message */
@@ -205,7 +207,7 @@ static void a_large_payload_is_refused(void **state)
     (void)state;
     char payload[PAYLOAD_MAX + 2];
     uint8_t bytes[BYTES_MAX];
-    struct pco_frame call = call_frame(), got;
+    struct peerconn_frame call = call_frame(), got;
     uint64_t left;
     memset(payload, 'p', sizeof payload - 1);
     payload[sizeof payload - 1] = '\0';
@@ -221,11 +223,11 @@ static void a_sentence_is_made_text(void **state)
 {
     (void)state;
     uint8_t bytes[BYTES_MAX];
-    struct pco_frame answer = answer_frame(STI_E_IO), got;
+    struct peerconn_frame answer = answer_frame(STI_E_IO), got;
     uint64_t left;
     size_t len = flatten(&answer, "", bytes);
-    bytes[PCO_FIXED_BYTES] = 0;
-    bytes[PCO_FIXED_BYTES + 1] = 0x1b;
+    bytes[PEERCONN_FIXED_BYTES] = 0;
+    bytes[PEERCONN_FIXED_BYTES + 1] = 0x1b;
     assert_int_equal(read_one(bytes, len, 1000, &got, &left), STI_OK);
     assert_string_equal(got.text, "?? such offset");
 }
@@ -234,11 +236,11 @@ static void random_bytes_are_safe(void **state)
 {
     (void)state;
     uint64_t random = 1;
-    struct pco_frame frames[] = {call_frame(), hello_frame(STI_E_IO), answer_frame(0)};
+    struct peerconn_frame frames[] = {call_frame(), hello_frame(STI_E_IO), answer_frame(0)};
     unsigned taken = 0;
     for (unsigned round = 0; round < RANDOM_ROUNDS; round++) {
         uint8_t bytes[BYTES_MAX];
-        struct pco_frame got;
+        struct peerconn_frame got;
         uint64_t left;
         size_t len = flatten(&frames[round % 3], round % 3 == 1 ? "" : "payload", bytes);
         random = random * UINT64_C(6364136223846793005) + UINT64_C(1442695040888963407);

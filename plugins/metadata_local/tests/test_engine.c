@@ -36,9 +36,9 @@ struct call {
 static struct fixture {
     char *dir;
     struct test_host *th;
-    struct mdl_engine *engine;
+    struct localmeta_engine *engine;
     struct model model;
-    struct mdl_conf conf;
+    struct localmeta_conf conf;
 } fx;
 
 static int setup(void **state)
@@ -47,10 +47,10 @@ static int setup(void **state)
     memset(&fx, 0, sizeof fx);
     fault_reset();
     fx.dir = test_dir_new("mdl-engine");
-    fx.conf = (struct mdl_conf){.snapshot_log_bytes = 1 << 20,
-                                .snapshot_log_commands = 100000,
-                                .log_reserve_bytes = 64 * 1024,
-                                .proposals_max = 1000};
+    fx.conf = (struct localmeta_conf){.snapshot_log_bytes = 1 << 20,
+                                      .snapshot_log_commands = 100000,
+                                      .log_reserve_bytes = 64 * 1024,
+                                      .proposals_max = 1000};
     return 0;
 }
 
@@ -59,8 +59,9 @@ static int begin_rc(struct sti_err *err)
     memset(&fx.model, 0, sizeof fx.model);
     fx.th = test_host_new(fx.dir, 4);
     assert_int_equal(
-        mdl_engine_new(&fx.engine, test_host_for(fx.th, "metadata_local"), &fx.conf, err), STI_OK);
-    return mdl_engine_open(fx.engine, &model_fsm, &fx.model, err);
+        localmeta_engine_new(&fx.engine, test_host_for(fx.th, "metadata_local"), &fx.conf, err),
+        STI_OK);
+    return localmeta_engine_open(fx.engine, &model_fsm, &fx.model, err);
 }
 
 /* Is nothing of the store there yet? */
@@ -87,8 +88,8 @@ static void begin(void)
 static void end(void)
 {
     if (fx.engine != NULL) {
-        mdl_engine_close(fx.engine);
-        mdl_engine_free(fx.engine);
+        localmeta_engine_close(fx.engine);
+        localmeta_engine_free(fx.engine);
         test_host_free(fx.th);
         fx.engine = NULL;
     }
@@ -124,7 +125,7 @@ static int propose_with(struct call *call, uint32_t value, uint32_t flags)
                                            .command = call->bytes,
                                            .len = sizeof call->bytes,
                                            .done = on_done};
-    return mdl_engine_propose(fx.engine, &call->proposal, &call->err);
+    return localmeta_engine_propose(fx.engine, &call->proposal, &call->err);
 }
 
 static int propose(struct call *call, uint32_t value)
@@ -173,7 +174,7 @@ static void test_commit_and_restart(void **state)
     int32_t leader;
     begin();
     assert_int_equal(fx.model.leader_calls, 1);
-    assert_true(mdl_engine_is_leader(fx.engine, &term, &leader));
+    assert_true(localmeta_engine_is_leader(fx.engine, &term, &leader));
     assert_int_equal(term, 1);
     assert_int_equal(leader, 1);
     for (uint32_t i = 1; i <= 30; i++) {
@@ -211,15 +212,18 @@ static void test_refused_before_the_log(void **state)
     struct call call;
     struct sti_err err;
     begin();
-    assert_int_equal(mdl_engine_open(fx.engine, &model_fsm, &fx.model, &err), STI_E_PRECONDITION);
+    assert_int_equal(localmeta_engine_open(fx.engine, &model_fsm, &fx.model, &err),
+                     STI_E_PRECONDITION);
     call.proposal = (struct sti_proposal){.command = "x", .len = STI_METADATA_COMMAND_MAX + 1};
-    assert_int_equal(mdl_engine_propose(fx.engine, &call.proposal, &err), STI_E_MESSAGE_TOO_LARGE);
+    assert_int_equal(localmeta_engine_propose(fx.engine, &call.proposal, &err),
+                     STI_E_MESSAGE_TOO_LARGE);
     call.proposal.len = 0;
-    assert_int_equal(mdl_engine_propose(fx.engine, &call.proposal, &err), STI_E_INVALID_ARGUMENT);
-    mdl_engine_close(fx.engine);
+    assert_int_equal(localmeta_engine_propose(fx.engine, &call.proposal, &err),
+                     STI_E_INVALID_ARGUMENT);
+    localmeta_engine_close(fx.engine);
     assert_int_equal(propose(&call, 1), STI_E_UNAVAILABLE);
-    assert_false(mdl_engine_is_leader(fx.engine, NULL, NULL));
-    mdl_engine_close(fx.engine);
+    assert_false(localmeta_engine_is_leader(fx.engine, NULL, NULL));
+    localmeta_engine_close(fx.engine);
 }
 
 static void test_largest_command(void **state)
@@ -232,7 +236,7 @@ static void test_largest_command(void **state)
     uint8_t *bytes = calloc(1, STI_METADATA_COMMAND_MAX);
     call.proposal =
         (struct sti_proposal){.command = bytes, .len = STI_METADATA_COMMAND_MAX, .done = on_done};
-    assert_int_equal(mdl_engine_propose(fx.engine, &call.proposal, NULL), STI_OK);
+    assert_int_equal(localmeta_engine_propose(fx.engine, &call.proposal, NULL), STI_OK);
     assert_int_equal(await(&call), STI_OK);
     free(bytes);
     end();
@@ -329,7 +333,7 @@ static void test_close_finishes_what_waits(void **state)
     for (uint32_t i = 0; i < 300; i++) {
         assert_int_equal(propose(&calls[i], i + 1), STI_OK);
     }
-    mdl_engine_close(fx.engine);
+    localmeta_engine_close(fx.engine);
     for (uint32_t i = 0; i < 300; i++) {
         assert_int_equal(calls[i].runs, 1);
         assert_int_equal(calls[i].status, STI_OK);
@@ -386,7 +390,7 @@ static void test_snapshots_come_by_themselves(void **state)
     }
     end();
     assert_int_equal(fx.model.snapshots, 3);
-    char *folder = mdc_path_join(fx.dir, "metadata_local");
+    char *folder = metalog_path_join(fx.dir, "metadata_local");
     assert_int_equal(model_files(folder, "snapshot-"), 2);
     assert_int_equal(model_files(folder, "log-"), 2);
     free(folder);
@@ -478,7 +482,7 @@ static void test_reserved_space_is_used_when_full(void **state)
 {
     (void)state;
     struct call call;
-    uint32_t committed = 0, all = 64 * 1024 / MDC_SECTOR;
+    uint32_t committed = 0, all = 64 * 1024 / METALOG_SECTOR;
     begin();
     fault_set(FAULT_FALLOCATE, 1, -1, ENOSPC);
     while (committed < all && commit(committed + 1) == STI_OK) {
@@ -512,7 +516,7 @@ static void test_a_full_disk_parts_a_group(void **state)
     struct call calls[40];
     begin();
     fault_set(FAULT_FALLOCATE, 1, -1, ENOSPC);
-    for (uint32_t i = 0; i < 64 * 1024 / MDC_SECTOR / 2; i++) {
+    for (uint32_t i = 0; i < 64 * 1024 / METALOG_SECTOR / 2; i++) {
         assert_int_equal(commit(1), STI_OK);
     }
     size_t before = fx.model.count;
@@ -553,7 +557,7 @@ static void test_the_reserve_outlives_a_stop(void **state)
     }
     end();
     assert_int_equal(fx.model.count, 31);
-    assert_true(allocated(0) < 40 * MDC_SECTOR);
+    assert_true(allocated(0) < 40 * METALOG_SECTOR);
     assert_true(allocated(30) >= 64 * 1024);
 }
 
@@ -576,7 +580,7 @@ static void test_file_size_limit(void **state)
     assert_int_equal(setrlimit(RLIMIT_FSIZE, &old), 0);
     (void)signal(SIGXFSZ, handler);
     assert_int_equal(refused, STI_E_DISK_FULL);
-    assert_int_equal(committed, 128 * 1024 / MDC_SECTOR - 1); /* all but the header's sector */
+    assert_int_equal(committed, 128 * 1024 / METALOG_SECTOR - 1); /* all but the header's sector */
     assert_int_equal(commit(committed + 1), STI_OK);
     end();
     begin();
@@ -618,7 +622,7 @@ static void test_damage_at_open(void **state)
         assert_int_equal(commit(i), STI_OK);
     }
     end();
-    char *folder = mdc_path_join(fx.dir, "metadata_local");
+    char *folder = metalog_path_join(fx.dir, "metadata_local");
     uint8_t *bytes = model_load(folder, "log-00000000000000000000", &len);
     bytes[1024 + 30] ^= 1;
     model_store(folder, "log-00000000000000000000", bytes, len);

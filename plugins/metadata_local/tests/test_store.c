@@ -24,7 +24,7 @@ enum { RESERVE = 8192 };
 
 static struct fixture {
     char *data_dir, *dir;
-    struct mdl_store store;
+    struct localmeta_store store;
     struct model model;
     struct sti_err err;
 } fx;
@@ -35,7 +35,7 @@ static int setup(void **state)
     memset(&fx, 0, sizeof fx);
     fault_reset();
     fx.data_dir = test_dir_new("mdl-store");
-    fx.dir = mdc_path_join(fx.data_dir, "local");
+    fx.dir = metalog_path_join(fx.data_dir, "local");
     return fx.dir == NULL;
 }
 
@@ -53,25 +53,25 @@ static int start(void)
     memset(&fx.model, 0, sizeof fx.model);
     sti_err_clear(&fx.err);
     bool uncertain;
-    int rc =
-        mdl_store_open(&fx.store, fx.data_dir, "local", RESERVE, &model_fsm, &fx.model, &fx.err);
+    int rc = localmeta_store_open(&fx.store, fx.data_dir, "local", RESERVE, &model_fsm, &fx.model,
+                                  &fx.err);
     if (rc == STI_OK && fx.store.needs_log) {
         assert_int_equal(fx.store.log.fd, -1);
-        rc = mdl_store_create_log(&fx.store, &uncertain, &fx.err);
+        rc = localmeta_store_create_log(&fx.store, &uncertain, &fx.err);
         if (rc != STI_OK) {
-            mdl_store_close(&fx.store);
+            localmeta_store_close(&fx.store);
         }
     }
     return rc;
 }
 
-/* Append and apply the next command. @return as mdc_log_append */
+/* Append and apply the next command. @return as metalog_log_append */
 static int put(bool *uncertain)
 {
     uint8_t bytes[40] = {0};
-    struct mdc_command command = {.data = bytes, .len = sizeof bytes};
+    struct metalog_command command = {.data = bytes, .len = sizeof bytes};
     store_be32(bytes, (uint32_t)fx.store.log.end_index + 1);
-    int rc = mdc_log_append(&fx.store.log, &command, 1, uncertain, &fx.err);
+    int rc = metalog_log_append(&fx.store.log, &command, 1, uncertain, &fx.err);
     if (rc == STI_OK) {
         int verdict;
         (void)model_fsm.apply(&fx.model, fx.store.log.end_index, bytes, sizeof bytes, &verdict,
@@ -91,7 +91,7 @@ static void put_many(unsigned count)
 static void snapshot(void)
 {
     bool uncertain;
-    assert_int_equal(mdl_store_snapshot(&fx.store, &uncertain, &fx.err), STI_OK);
+    assert_int_equal(localmeta_store_snapshot(&fx.store, &uncertain, &fx.err), STI_OK);
 }
 
 /* The state must be commands 1 to `count`, each with its own number. */
@@ -106,7 +106,7 @@ static void check_state(uint64_t count)
 
 static void restart_and_check(uint64_t count)
 {
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
     int rc = start();
     if (rc != STI_OK) {
         fail_msg("%s", fx.err.msg);
@@ -126,7 +126,7 @@ static void flip(const char *name, size_t pos)
 
 static void drop(const char *name)
 {
-    char *path = mdc_path_join(fx.dir, name);
+    char *path = metalog_path_join(fx.dir, name);
     assert_int_equal(unlink(path), 0);
     free(path);
 }
@@ -144,7 +144,7 @@ static void test_restart(void **state)
     put_many(3);
     restart_and_check(8);
     assert_int_equal(fx.store.recovery.commands, 3);
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
 }
 
 static void test_old_files_go(void **state)
@@ -164,7 +164,7 @@ static void test_old_files_go(void **state)
     snapshot();
     snapshot();
     restart_and_check(21);
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
 }
 
 static void test_foreign_and_unfinished_files(void **state)
@@ -183,7 +183,7 @@ static void test_foreign_and_unfinished_files(void **state)
     assert_int_equal(model_files(fx.dir, "snapshot-00000000000000000009.bak"), 1);
     assert_int_equal(model_files(fx.dir, "snapshot-00000000000000000009.tmp"), 0);
     assert_int_equal(model_files(fx.dir, "log-00000000000000000009.tmp"), 0);
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
 }
 
 static void test_damaged_snapshot_falls_back(void **state)
@@ -196,9 +196,9 @@ static void test_damaged_snapshot_falls_back(void **state)
     put_many(4);
     snapshot();
     put_many(2);
-    mdl_store_close(&fx.store);
-    mdc_snapshot_name(newest, 8);
-    mdc_snapshot_name(older, 4);
+    localmeta_store_close(&fx.store);
+    metalog_snapshot_name(newest, 8);
+    metalog_snapshot_name(older, 4);
     flip(newest, 70);
     assert_int_equal(start(), STI_OK);
     check_state(10);
@@ -209,7 +209,7 @@ static void test_damaged_snapshot_falls_back(void **state)
     assert_int_equal(model_files(fx.dir, newest), 0);
     restart_and_check(10);
     assert_int_equal(fx.store.recovery.snapshots_damaged, 0);
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
 }
 
 static void test_only_snapshot_damaged_replays_from_the_start(void **state)
@@ -220,12 +220,12 @@ static void test_only_snapshot_damaged_replays_from_the_start(void **state)
     put_many(4);
     snapshot();
     put_many(1);
-    mdl_store_close(&fx.store);
-    mdc_snapshot_name(newest, 4);
+    localmeta_store_close(&fx.store);
+    metalog_snapshot_name(newest, 4);
     flip(newest, 3);
     assert_int_equal(start(), STI_OK);
     check_state(5);
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
 }
 
 static void test_both_snapshots_damaged(void **state)
@@ -237,9 +237,9 @@ static void test_both_snapshots_damaged(void **state)
     snapshot();
     put_many(4);
     snapshot();
-    mdl_store_close(&fx.store);
-    mdc_snapshot_name(newest, 8);
-    mdc_snapshot_name(older, 4);
+    localmeta_store_close(&fx.store);
+    metalog_snapshot_name(newest, 8);
+    metalog_snapshot_name(older, 4);
     flip(newest, 70);
     flip(older, 70);
     assert_int_equal(start(), STI_E_DATA_LOSS);
@@ -256,7 +256,7 @@ static void test_missing_log(void **state)
     snapshot();
     put_many(4);
     snapshot();
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
     drop("log-00000000000000000004");
     drop("log-00000000000000000008");
     assert_int_equal(start(), STI_E_DATA_LOSS);
@@ -272,8 +272,8 @@ static void test_closed_log_that_lost_its_end(void **state)
     put_many(4);
     snapshot();
     put_many(1);
-    mdl_store_close(&fx.store);
-    mdc_snapshot_name(newest, 4);
+    localmeta_store_close(&fx.store);
+    metalog_snapshot_name(newest, 4);
     flip(newest, 70);
     uint8_t *bytes = model_load(fx.dir, "log-00000000000000000000", &len);
     model_store(fx.dir, "log-00000000000000000000", bytes, len - 600);
@@ -289,7 +289,7 @@ static void test_no_new_log_for_the_snapshot(void **state)
     assert_int_equal(start(), STI_OK);
     put_many(4);
     fault_set(FAULT_RENAMEAT, 2, 1, ENOSPC); /* the first is the snapshot's */
-    assert_int_equal(mdl_store_snapshot(&fx.store, &uncertain, &fx.err), STI_E_DISK_FULL);
+    assert_int_equal(localmeta_store_snapshot(&fx.store, &uncertain, &fx.err), STI_E_DISK_FULL);
     assert_false(uncertain);
     put_many(2);
     restart_and_check(6);
@@ -297,7 +297,7 @@ static void test_no_new_log_for_the_snapshot(void **state)
     snapshot();
     put_many(1);
     restart_and_check(7);
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
 }
 
 static void test_log_that_may_not_be_seen(void **state)
@@ -307,10 +307,10 @@ static void test_log_that_may_not_be_seen(void **state)
     assert_int_equal(start(), STI_OK);
     put_many(4);
     fault_set(FAULT_FSYNC, 2, 1, EIO); /* of the folder, behind the new log's name */
-    assert_int_equal(mdl_store_snapshot(&fx.store, &uncertain, &fx.err), STI_E_IO);
+    assert_int_equal(localmeta_store_snapshot(&fx.store, &uncertain, &fx.err), STI_E_IO);
     assert_true(uncertain);
     restart_and_check(4);
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
 }
 
 static void test_bad_log_behind_a_sound_snapshot(void **state)
@@ -320,14 +320,14 @@ static void test_bad_log_behind_a_sound_snapshot(void **state)
     put_many(4);
     snapshot();
     put_many(3);
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
     flip("log-00000000000000000004", 512 + 40);
     assert_int_equal(start(), STI_E_DATA_LOSS);
     assert_non_null(strstr(fx.err.msg, "log-00000000000000000004: position 512:"));
     flip("log-00000000000000000004", 512 + 40);
     assert_int_equal(start(), STI_OK);
     check_state(7);
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
 }
 
 /* Open, write and take snapshots until a call fails. @return commands acknowledged */
@@ -347,11 +347,11 @@ static uint64_t live(unsigned *proposed)
             break;
         }
         acked++;
-        if (i % 4 == 3 && mdl_store_snapshot(&fx.store, &uncertain, &fx.err) != STI_OK) {
+        if (i % 4 == 3 && localmeta_store_snapshot(&fx.store, &uncertain, &fx.err) != STI_OK) {
             break;
         }
     }
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
     return acked;
 }
 
@@ -366,7 +366,7 @@ static void test_death_at_every_call(void **state)
         test_dir_remove(fx.data_dir);
         free(fx.dir);
         fx.data_dir = test_dir_new("mdl-store");
-        fx.dir = mdc_path_join(fx.data_dir, "local");
+        fx.dir = metalog_path_join(fx.data_dir, "local");
         fault_reset();
         fault_die_at(nth);
         uint64_t acked = live(&proposed);
@@ -382,7 +382,7 @@ static void test_death_at_every_call(void **state)
         snapshot();
         put_many(1);
         restart_and_check(count + 7);
-        mdl_store_close(&fx.store);
+        localmeta_store_close(&fx.store);
     }
 }
 
@@ -394,17 +394,17 @@ static void test_error_of_every_call_at_open(void **state)
     fault_reset();
     assert_int_equal(start(), STI_OK);
     unsigned total = fault_changes();
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
     for (unsigned nth = 1; nth <= total; nth++) {
         fault_reset();
         fault_die_at(nth);
         if (start() == STI_OK) {
-            mdl_store_close(&fx.store);
+            localmeta_store_close(&fx.store);
         }
         fault_reset();
         assert_int_equal(start(), STI_OK);
         check_state(12);
-        mdl_store_close(&fx.store);
+        localmeta_store_close(&fx.store);
     }
 }
 
@@ -414,21 +414,21 @@ static void test_commands_that_are_not_applied(void **state)
     (void)state;
     assert_int_equal(start(), STI_OK);
     put_many(3);
-    mdl_store_close(&fx.store);
+    localmeta_store_close(&fx.store);
     const int verdicts[] = {STI_E_ALREADY_EXISTS, STI_E_UNKNOWN_TOPIC, STI_E_INVALID_ARGUMENT};
     for (size_t i = 0; i < sizeof verdicts / sizeof verdicts[0]; i++) {
         fx.model = (struct model){.verdict = verdicts[i]};
-        assert_int_equal(mdl_store_open(&fx.store, fx.data_dir, "local", RESERVE, &model_fsm,
-                                        &fx.model, &fx.err),
+        assert_int_equal(localmeta_store_open(&fx.store, fx.data_dir, "local", RESERVE, &model_fsm,
+                                              &fx.model, &fx.err),
                          STI_OK);
         assert_int_equal(fx.model.count, 3);
-        mdl_store_close(&fx.store);
+        localmeta_store_close(&fx.store);
     }
     const int failures[] = {STI_E_UNSUPPORTED, STI_E_DATA_LOSS, STI_E_NO_MEMORY};
     for (size_t i = 0; i < sizeof failures / sizeof failures[0]; i++) {
         fx.model = (struct model){.fatal = failures[i]};
-        assert_int_equal(mdl_store_open(&fx.store, fx.data_dir, "local", RESERVE, &model_fsm,
-                                        &fx.model, &fx.err),
+        assert_int_equal(localmeta_store_open(&fx.store, fx.data_dir, "local", RESERVE, &model_fsm,
+                                              &fx.model, &fx.err),
                          failures[i]);
         assert_int_equal(fx.model.count, 1); /* nothing is applied behind it */
         assert_non_null(strstr(fx.err.msg, "log-00000000000000000000: command 1: not applied"));

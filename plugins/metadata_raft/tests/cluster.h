@@ -5,8 +5,8 @@
  * command is applied twice; an acknowledged command has the index that was reported; a refused
  * command is never applied.
  */
-#ifndef MRA_TEST_CLUSTER_H
-#define MRA_TEST_CLUSTER_H
+#ifndef QUORUM_TEST_CLUSTER_H
+#define QUORUM_TEST_CLUSTER_H
 
 #include "streamit/metadata.h"
 #include "virtual_host.h"
@@ -98,4 +98,4 @@ void cluster_wait_members(struct cluster *cluster, unsigned voters, unsigned mem
 uint64_t cluster_random(struct cluster *cluster, uint64_t below);
 _Noreturn void cluster_fail(struct cluster *cluster, const char *fmt, ...) STI_PRINTF(2, 3);
 
-#endif /* MRA_TEST_CLUSTER_H */
+#endif /* QUORUM_TEST_CLUSTER_H */

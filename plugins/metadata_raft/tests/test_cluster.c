@@ -51,8 +51,8 @@ static void test_commands_in_few_entries_cause_a_snapshot(void **state)
         node_propose(&cluster->nodes[0]);
     }
     cluster_run(cluster, 2000);
-    const struct mra *mra = cluster->nodes[0].metadata;
-    assert_in_range(mra->raft.trail.snapshot.index, 1, 100);
+    const struct quorum *quorum = cluster->nodes[0].metadata;
+    assert_in_range(quorum->raft.trail.snapshot.index, 1, 100);
     cluster_free(cluster);
 }
 
@@ -426,17 +426,17 @@ static void test_resign(void **state)
 }
 
 /* The response to a pre-vote carries a term that no node has yet. */
-static void receive_late_pre_vote(struct mra *mra, struct mra_event *event)
+static void receive_late_pre_vote(struct quorum *quorum, struct quorum_event *event)
 {
     (void)event;
     struct raft_message message = {.type = RAFT_REQUEST_VOTE_RESULT};
     message.request_vote_result = (struct raft_request_vote_result){
-        .version = 2, .term = raft_current_term(&mra->raft) + 1, .pre_vote = true};
-    struct buffer bytes = MRA_BUFFER;
+        .version = 2, .term = raft_current_term(&quorum->raft) + 1, .pre_vote = true};
+    struct buffer bytes = QUORUM_BUFFER;
 
-    mra_message_put(&mra->io, &message, &bytes);
-    mra_io_receive(&mra->io, mra->self.raft_id + 1, bytes.data, bytes.len);
-    mra_buffer_fini(&bytes);
+    quorum_message_put(&quorum->io, &message, &bytes);
+    quorum_io_receive(&quorum->io, quorum->self.raft_id + 1, bytes.data, bytes.len);
+    quorum_buffer_fini(&bytes);
 }
 
 static void test_late_pre_vote_starts_no_election(void **state)
@@ -446,9 +446,9 @@ static void test_late_pre_vote_starts_no_election(void **state)
     const struct node *leader = cluster_leader(cluster);
     uint64_t term = leader->leads;
 
-    struct mra_event events[3];
+    struct quorum_event events[3];
     for (unsigned i = 0; i < 3; i++) {
-        mra_post(cluster->nodes[i].metadata, &events[i], receive_late_pre_vote);
+        quorum_post(cluster->nodes[i].metadata, &events[i], receive_late_pre_vote);
     }
     cluster_run(cluster, 3000);
 
@@ -520,7 +520,7 @@ static void test_proposals_leave_room_on_the_link_to_the_leader(void **state)
         node_propose(other);
         cluster_run(cluster, 1);
     }
-    assert_in_range(((const struct mra *)other->metadata)->proposals.calls, 1, 16);
+    assert_in_range(((const struct quorum *)other->metadata)->proposals.calls, 1, 16);
     cluster_heal(cluster);
     cluster_run(cluster, 3000);
     assert_int_equal(cluster->acknowledged, cluster->proposed);
@@ -698,14 +698,14 @@ static void test_votes_follow_the_racks(void **state)
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         struct cluster *cluster = start_with_voters(i + 1, 6, (unsigned)strlen(cases[i].voting));
         struct node *leader = cluster_leader(cluster);
-        const struct mra *mra = leader->metadata;
+        const struct quorum *quorum = leader->metadata;
 
         set_racks(cluster, cases[i].racks);
         assert_voting_racks(cluster, 1000, cases[i].voting);
 
-        raft_index end = mra->io.next;
+        raft_index end = quorum->io.next;
         cluster_run(cluster, 2000);
-        assert_int_equal(mra->io.next, end); /* the votes are at rest */
+        assert_int_equal(quorum->io.next, end); /* the votes are at rest */
         assert_ptr_equal(cluster_leader(cluster), leader);
         cluster_free(cluster);
     }

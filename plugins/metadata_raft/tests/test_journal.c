@@ -28,37 +28,37 @@ struct story {
     uint64_t snapshot, snapshot_term;
 };
 
-static struct mra_journal journal;
+static struct quorum_journal journal;
 static char *dir;
 
-static int open_journal(struct mra_stored *stored, struct sti_err *err)
+static int open_journal(struct quorum_stored *stored, struct sti_err *err)
 {
     sti_err_clear(err);
-    return mra_journal_open(&journal, dir, "raft", RESERVE, stored, err);
+    return quorum_journal_open(&journal, dir, "raft", RESERVE, stored, err);
 }
 
 static int fill(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
 {
     const struct story *s = ctx;
-    struct buffer out = MRA_BUFFER;
+    struct buffer out = QUORUM_BUFFER;
     buffer_put64(&out, s->snapshot_term);
     buffer_put64(&out, s->snapshot);
     int rc = sink->write(sink->ctx, out.data, out.len, err);
-    mra_buffer_fini(&out);
+    quorum_buffer_fini(&out);
     return rc;
 }
 
-static void put_entry(struct mra_records *records, uint64_t index, uint64_t term)
+static void put_entry(struct quorum_records *records, uint64_t index, uint64_t term)
 {
     char text[40];
     int len = snprintf(text, sizeof text, "%" PRIu64 "/%" PRIu64, index, term);
-    mra_record_entry(records, index, term, 1, text, (size_t)len);
+    quorum_record_entry(records, index, term, 1, text, (size_t)len);
 }
 
 /* Write a vote, and some entries, of which the first may replace others. */
 static int write_some(struct story *s, unsigned step)
 {
-    struct mra_records records = {.bytes = MRA_BUFFER};
+    struct quorum_records records = {.bytes = QUORUM_BUFFER};
     struct story next = *s;
     bool uncertain;
     uint64_t from = s->last + 1;
@@ -67,14 +67,14 @@ static int write_some(struct story *s, unsigned step)
         next.term++;
     }
     next.vote = step;
-    mra_record_vote(&records, next.term, next.vote);
+    quorum_record_vote(&records, next.term, next.vote);
     for (uint64_t i = from; i < from + 4; i++) {
         put_entry(&records, i, next.term);
         next.terms[i] = next.term;
         next.last = i;
     }
-    int rc = mra_journal_write(&journal, &records, &uncertain, NULL);
-    mra_buffer_fini(&records.bytes);
+    int rc = quorum_journal_write(&journal, &records, &uncertain, NULL);
+    quorum_buffer_fini(&records.bytes);
     if (rc == STI_OK) {
         *s = next;
     }
@@ -88,8 +88,8 @@ static int take_snapshot(struct story *s, bool installed)
     next.snapshot = installed ? s->last + 10 : s->last - 1;
     next.snapshot_term = installed ? s->term : s->terms[next.snapshot];
     uint64_t keep = installed || next.snapshot < 5 ? 1 : next.snapshot - 4;
-    int rc = mra_journal_snapshot(&journal, next.snapshot, installed ? 0 : keep, fill, &next,
-                                  &uncertain, NULL);
+    int rc = quorum_journal_snapshot(&journal, next.snapshot, installed ? 0 : keep, fill, &next,
+                                     &uncertain, NULL);
     if (installed) {
         next.first = next.snapshot + 1;
         next.last = next.snapshot;
@@ -104,19 +104,19 @@ static int take_snapshot(struct story *s, bool installed)
  */
 static bool live(struct story *s)
 {
-    struct mra_records records = {.bytes = MRA_BUFFER};
-    struct mra_stored stored;
+    struct quorum_records records = {.bytes = QUORUM_BUFFER};
+    struct quorum_stored stored;
     bool uncertain;
     *s = (struct story){.term = 1, .first = 1, .last = 1, .terms = {0, 1}};
     int rc = open_journal(&stored, &(struct sti_err){0});
     if (rc != STI_OK) {
         return false;
     }
-    mra_record_vote(&records, 1, 0);
+    quorum_record_vote(&records, 1, 0);
     put_entry(&records, 1, 1);
-    rc = mra_journal_begin(&journal, cluster_id, 77, false, &records, &stored, &uncertain, NULL);
-    mra_buffer_fini(&records.bytes);
-    mra_stored_fini(&stored);
+    rc = quorum_journal_begin(&journal, cluster_id, 77, false, &records, &stored, &uncertain, NULL);
+    quorum_buffer_fini(&records.bytes);
+    quorum_stored_fini(&stored);
     bool begun = rc == STI_OK;
     for (unsigned step = 1; rc == STI_OK && step < STEPS; step++) {
         rc = step % 20 == 0  ? take_snapshot(s, true)
@@ -127,7 +127,7 @@ static bool live(struct story *s)
 }
 
 /* All that was durable is there; what was under way may be, too. */
-static void check(const struct story *s, const struct mra_stored *stored)
+static void check(const struct story *s, const struct quorum_stored *stored)
 {
     assert_int_equal(stored->raft_id, 77);
     assert_string_equal(stored->cluster_id, cluster_id);
@@ -139,7 +139,7 @@ static void check(const struct story *s, const struct mra_stored *stored)
         assert_true(last >= s->last || stored->term > s->term);
     }
     for (uint64_t i = stored->snapshot_index + 1; i <= last && i <= s->last; i++) {
-        const struct mra_stored_entry *kept = &stored->entries[i - stored->first];
+        const struct quorum_stored_entry *kept = &stored->entries[i - stored->first];
         char text[40];
         int len = snprintf(text, sizeof text, "%" PRIu64 "/%" PRIu64, i, kept->term);
         assert_int_equal(kept->len, len);
@@ -156,7 +156,7 @@ static void begin(void)
 
 static void end(void)
 {
-    mra_journal_close(&journal);
+    quorum_journal_close(&journal);
     fault_reset();
     test_dir_remove(dir);
 }
@@ -167,7 +167,7 @@ static void test_every_last_call(void **state)
     unsigned changes = 0;
     for (unsigned at = 1; at <= changes + 1; at++) {
         struct story s;
-        struct mra_stored stored;
+        struct quorum_stored stored;
         struct sti_err err;
         begin();
         fault_die_at(at <= changes || changes == 0 ? at : UINT32_MAX);
@@ -179,13 +179,13 @@ static void test_every_last_call(void **state)
             changes = fault_changes();
             at = 0;
         }
-        mra_journal_close(&journal);
+        quorum_journal_close(&journal);
         fault_reset();
         assert_int_equal(open_journal(&stored, &err), STI_OK);
         if (begun) {
             check(&s, &stored);
         }
-        mra_stored_fini(&stored);
+        quorum_stored_fini(&stored);
         end();
     }
     assert_true(changes > 100);
@@ -199,19 +199,19 @@ static void flip(const struct story *s, const char *name, size_t stride)
     (void)snprintf(path, sizeof path, "%s/raft", dir);
     uint8_t *file = model_load(path, name, &len);
     for (size_t at = 0; at < len; at += stride) {
-        struct mra_stored stored;
+        struct quorum_stored stored;
         struct sti_err err;
         file[at] ^= 0x10;
         model_store(path, name, file, len);
         int rc = open_journal(&stored, &err);
         if (rc == STI_OK) {
             check(s, &stored);
-            mra_stored_fini(&stored);
+            quorum_stored_fini(&stored);
         } else {
             assert_true(rc == STI_E_DATA_LOSS || rc == STI_E_UNSUPPORTED);
             assert_non_null(strstr(err.msg, "raft"));
         }
-        mra_journal_close(&journal);
+        quorum_journal_close(&journal);
         file[at] ^= 0x10;
         model_store(path, name, file, len);
     }
@@ -226,10 +226,10 @@ static void test_damage(void **state)
     begin();
     assert_true(live(&s));
     uint64_t base = journal.log.base;
-    mra_journal_close(&journal);
-    mdc_log_name(name, base);
+    quorum_journal_close(&journal);
+    metalog_log_name(name, base);
     flip(&s, name, 97);
-    mdc_snapshot_name(name, s.snapshot);
+    metalog_snapshot_name(name, s.snapshot);
     flip(&s, name, 1);
     end();
 }
@@ -239,9 +239,9 @@ static void test_full_disk(void **state)
 {
     (void)state;
     struct story s;
-    struct mra_stored stored;
+    struct quorum_stored stored;
     struct sti_err err;
-    struct mra_records records = {.bytes = MRA_BUFFER};
+    struct quorum_records records = {.bytes = QUORUM_BUFFER};
     bool uncertain;
     begin();
     assert_true(live(&s));
@@ -250,15 +250,15 @@ static void test_full_disk(void **state)
     }
     fault_set(FAULT_FALLOCATE, 1, -1, 28);
     fault_set(FAULT_PWRITE, 2, 1, 28);
-    assert_int_equal(mra_journal_write(&journal, &records, &uncertain, &err), STI_E_DISK_FULL);
+    assert_int_equal(quorum_journal_write(&journal, &records, &uncertain, &err), STI_E_DISK_FULL);
     assert_false(uncertain);
     fault_reset();
-    assert_int_equal(mra_journal_write(&journal, &records, &uncertain, &err), STI_OK);
-    mra_buffer_fini(&records.bytes);
-    mra_journal_close(&journal);
+    assert_int_equal(quorum_journal_write(&journal, &records, &uncertain, &err), STI_OK);
+    quorum_buffer_fini(&records.bytes);
+    quorum_journal_close(&journal);
     assert_int_equal(open_journal(&stored, &err), STI_OK);
     assert_int_equal(stored.first + stored.count - 1, s.last + 600);
-    mra_stored_fini(&stored);
+    quorum_stored_fini(&stored);
     end();
 }
 

@@ -35,13 +35,13 @@ static void fake_visit(void *ctx, const struct sti_metrics_visitor *visitor, voi
 static const struct sti_host host = {.struct_size = sizeof host, .metrics_visit = fake_visit};
 
 /* The changes that a visit finds, as one text. */
-static const char *told(struct mlg_stats *stats)
+static const char *told(struct logexport_stats *stats)
 {
     static char out[4096];
     out[0] = '\0';
-    mlg_stats_visit(stats, &host);
+    logexport_stats_visit(stats, &host);
     for (size_t i = 0; i < stats->now.count; i++) {
-        const struct mlg_stat *entry = &stats->now.rows[i];
+        const struct logexport_stat *entry = &stats->now.rows[i];
         size_t used = strlen(out);
         if (entry->changed) {
             snprintf(out + used, sizeof out - used, "%s=%g ", entry->key, entry->change);
@@ -60,7 +60,7 @@ static void test_what_is_told(void **state)
                            {STI_METRIC_GAUGE, "zero", NULL, 0},
                            {STI_METRIC_HISTOGRAM, "h_seconds", NULL, 0},
                            {0, NULL, NULL, 0}};
-    struct mlg_stats stats = {.match = all, .match_count = 1, .series_max = 100};
+    struct logexport_stats stats = {.match = all, .match_count = 1, .series_max = 100};
     (void)state;
     series = now;
     totals = (struct sti_histogram_totals){.count = 2, .sum = 1500000};
@@ -73,7 +73,7 @@ static void test_what_is_told(void **state)
     assert_string_equal(told(&stats), "");
     now[0].value = 4; /* created again */
     assert_string_equal(told(&stats), "c_total{t=\"a\"}=4 ");
-    mlg_stats_fini(&stats);
+    logexport_stats_fini(&stats);
 }
 
 static void test_bounds(void **state)
@@ -82,7 +82,7 @@ static void test_bounds(void **state)
                            {STI_METRIC_COUNTER, "b_total", NULL, 1},
                            {STI_METRIC_COUNTER, "c_total", NULL, 1},
                            {0, NULL, NULL, 0}};
-    struct mlg_stats stats = {.match = all, .match_count = 1, .series_max = 2};
+    struct logexport_stats stats = {.match = all, .match_count = 1, .series_max = 2};
     (void)state;
     series = now;
     assert_string_equal(told(&stats), "a_total=1 b_total=1 ");
@@ -91,7 +91,7 @@ static void test_bounds(void **state)
     series = now + 1;
     assert_string_equal(told(&stats), "c_total=1 ");
     assert_int_equal(stats.left_out, 0);
-    mlg_stats_fini(&stats);
+    logexport_stats_fini(&stats);
 }
 
 static void test_match(void **state)
@@ -101,11 +101,11 @@ static void test_match(void **state)
                            {STI_METRIC_GAUGE, "queue_depth", NULL, 2},
                            {STI_METRIC_GAUGE, "queue_depth_max", NULL, 3},
                            {0, NULL, NULL, 0}};
-    struct mlg_stats stats = {.match = two, .match_count = 2, .series_max = 100};
+    struct logexport_stats stats = {.match = two, .match_count = 2, .series_max = 100};
     (void)state;
     series = now;
     assert_string_equal(told(&stats), "streamit_produce_x_total=1 queue_depth=2 ");
-    mlg_stats_fini(&stats);
+    logexport_stats_fini(&stats);
 }
 
 int main(void)

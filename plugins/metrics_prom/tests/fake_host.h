@@ -1,6 +1,6 @@
 /* fake_host.h -- a host whose metrics, state and health the test sets. Nothing else works on it. */
-#ifndef MPR_TEST_FAKE_HOST_H
-#define MPR_TEST_FAKE_HOST_H
+#ifndef PROM_TEST_FAKE_HOST_H
+#define PROM_TEST_FAKE_HOST_H
 
 #include "streamit/plugin.h"
 
@@ -29,4 +29,4 @@ extern struct fake {
 
 void fake_reset(void);
 
-#endif /* MPR_TEST_FAKE_HOST_H */
+#endif /* PROM_TEST_FAKE_HOST_H */

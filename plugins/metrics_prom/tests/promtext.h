@@ -1,6 +1,6 @@
 /* promtext.h -- a strict reader of Prometheus text 0.0.4. */
-#ifndef MPR_TEST_PROMTEXT_H
-#define MPR_TEST_PROMTEXT_H
+#ifndef PROM_TEST_PROMTEXT_H
+#define PROM_TEST_PROMTEXT_H
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -31,4 +31,4 @@ bool prom_parse(struct prom_text *text, const char *data, size_t len);
 double prom_value(const struct prom_text *text, const char *name, const char *labels);
 const struct prom_family *prom_family_of(const struct prom_text *text, const char *name);
 
-#endif /* MPR_TEST_PROMTEXT_H */
+#endif /* PROM_TEST_PROMTEXT_H */

@@ -139,7 +139,7 @@ enum { SHARE = 8 };
 
 static struct test_host *host;
 static struct sti_host table; /* of `host`, with the clock below */
-static struct con *con;
+static struct console *console;
 
 static int32_t node_id;
 
@@ -168,30 +168,30 @@ static int setup(void **state)
     now_us = 1000000;
     (void)sem_init(&fetching, 0, 0);
     (void)sem_init(&unblocked, 0, 0);
-    con = con_new(&table, 4 * SHARE, SHARE);
-    assert_non_null(con);
-    assert_int_equal(con_start(con, true, &err), STI_OK);
+    console = console_new(&table, 4 * SHARE, SHARE);
+    assert_non_null(console);
+    assert_int_equal(console_start(console, true, &err), STI_OK);
     return 0;
 }
 
 static int teardown(void **state)
 {
     (void)state;
-    assert_true(con_drain(con, 10000));
-    con_free(con);
+    assert_true(console_drain(console, 10000));
+    console_free(console);
     test_host_free(host);
     return 0;
 }
 
 struct asked {
-    struct con_query query; /* first */
+    struct console_query query; /* first */
     bool answered, gone;
     unsigned rank; /* in the order of all answers */
     char peer[32];
     char body[256]; /* the beginning of the result */
 };
 
-static void on_done(struct con_query *query)
+static void on_done(struct console_query *query)
 {
     static _Atomic unsigned answers;
     struct asked *asked = (struct asked *)(void *)query;
@@ -199,7 +199,7 @@ static void on_done(struct con_query *query)
     __atomic_store_n(&asked->answered, true, __ATOMIC_RELEASE);
 }
 
-static bool is_gone(const struct con_query *query)
+static bool is_gone(const struct console_query *query)
 {
     return __atomic_load_n(&((const struct asked *)(const void *)query)->gone, __ATOMIC_RELAXED);
 }
@@ -219,7 +219,7 @@ static void ask_from(struct asked *asked, const char *what, const char *address,
                   .is_gone = is_gone,
                   .done = on_done}};
     (void)snprintf(asked->peer, sizeof asked->peer, "%s:1", address);
-    con_query_start(con, &asked->query);
+    console_query_start(console, &asked->query);
 }
 
 static void ask(struct asked *asked, const char *what, const char *mechanism)
@@ -309,7 +309,7 @@ static void test_clients_have_shares_and_take_turns(void **state)
     static struct asked flood[SHARE + 1], other;
     static struct sti_task block = {.run = block_run};
     (void)state;
-    table.strand_post(table.ctx, &con->strand, &block);
+    table.strand_post(table.ctx, &console->strand, &block);
     for (size_t i = 0; i <= SHARE; i++) {
         ask(&flood[i], "node", "none");
     }
@@ -346,7 +346,7 @@ static void test_records_take_one_thread_and_not_the_strand(void **state)
                                             .args = json_pack("{s:s}", "topic", "own"),
                                             .principal = "User:eve",
                                             .done = on_done}};
-        con_query_start(con, &reads[i].query);
+        console_query_start(console, &reads[i].query);
     }
     assert_int_equal(sem_wait(&fetching), 0);
     ask(&other, "node", "none");
@@ -365,7 +365,7 @@ static void search_start(struct asked *asked)
                                       .principal = "User:eve",
                                       .is_gone = is_gone,
                                       .done = on_done}};
-    con_query_start(con, &asked->query);
+    console_query_start(console, &asked->query);
 }
 
 static void test_searches_can_be_cancelled(void **state)
@@ -392,31 +392,31 @@ static void test_the_history_has_15_minutes(void **state)
         table.metric(table.ctx, STI_METRIC_COUNTER, "streamit_produce_bytes_total", NULL, "");
     struct sti_histogram *latency =
         table.histogram(table.ctx, "streamit_produce_seconds", NULL, "");
-    struct sti_timer *timer = &con->history.timer;
+    struct sti_timer *timer = &console->history.timer;
     (void)state;
     table.timer_arm = held_timer_arm;
     now_us = 5000000;
-    con_history_start(con);
+    console_history_start(console);
     for (uint64_t n = 1; n <= 200; n++) {
         sti_metric_add(in, 5 * n);
         sti_histogram_record(latency, 1000);
         now_us += 5000000;
         assert_int_equal(armed_us, now_us + 10000);
         assert_true(table.timer_cancel(table.ctx, timer));
-        table.strand_post(table.ctx, &con->strand, &timer->task);
-        test_host_settle(host, &con->strand);
+        table.strand_post(table.ctx, &console->strand, &timer->task);
+        test_host_settle(host, &console->strand);
     }
-    json_t *rows = con_history_rows(&con->history, 0);
+    json_t *rows = console_history_rows(&console->history, 0);
     assert_int_equal(json_array_size(rows), 180);
     assert_int_equal(json_integer_value(json_array_get(json_array_get(rows, 0), 0)), 21);
     json_decref(rows);
-    char *text = con_dump(con_history_rows(&con->history, 199));
+    char *text = console_dump(console_history_rows(&console->history, 199));
     assert_string_equal(text, "[[200,1005,200,0,10,1]]");
     free(text);
     /* The console ends only after a timer that has fired already. */
     assert_true(table.timer_cancel(table.ctx, timer));
-    assert_false(con_drain(con, 0));
-    table.strand_post(table.ctx, &con->strand, &timer->task);
+    assert_false(console_drain(console, 0));
+    table.strand_post(table.ctx, &console->strand, &timer->task);
 }
 
 /* Send a password. @return true if its login waits in the broker */
@@ -441,15 +441,15 @@ static void login_end(struct asked *asked, int status)
 /* The broker orders the logins, so all reach it. Only those without a caller are limited. */
 static void test_abandoned_logins_are_cancelled_and_limited(void **state)
 {
-    static struct asked guesses[CON_LOGINS_MAX], user;
+    static struct asked guesses[CONSOLE_LOGINS_MAX], user;
     (void)state;
-    for (size_t i = 0; i < CON_LOGINS_MAX; i++) {
+    for (size_t i = 0; i < CONSOLE_LOGINS_MAX; i++) {
         assert_true(login_waits(&guesses[i], "10.0.0.1", "wrong"));
         __atomic_store_n(&guesses[i].gone, true, __ATOMIC_RELAXED);
     }
     assert_false(login_waits(&user, "10.0.0.1", "right"));
     assert_int_equal(wait_for(&user), STI_E_THROTTLED);
-    login_end(&guesses[CON_LOGINS_MAX - 1], STI_E_CANCELLED);
+    login_end(&guesses[CONSOLE_LOGINS_MAX - 1], STI_E_CANCELLED);
     assert_true(login_waits(&user, "10.0.0.1", "right"));
     login_end(&user, STI_OK);
     while (login_count > 0) {
@@ -464,7 +464,7 @@ static void test_drain(void **state)
     struct asked asked, late;
     ask(&asked, "groups", "none");
     wait_held();
-    assert_false(con_drain(con, 0));
+    assert_false(console_drain(console, 0));
     assert_false(asked.answered);
     ask(&late, "node", "none");
     assert_true(late.answered);
@@ -481,10 +481,10 @@ static bool is_local(const char *address, const char *name, bool forwarded)
     struct sockaddr_in in = {.sin_family = AF_INET};
     struct sockaddr_in6 in6 = {.sin6_family = AF_INET6};
     if (inet_pton(AF_INET, address, &in.sin_addr) == 1) {
-        return mpr_is_local((struct sockaddr *)&in, name, forwarded);
+        return prom_is_local((struct sockaddr *)&in, name, forwarded);
     }
     assert_int_equal(inet_pton(AF_INET6, address, &in6.sin6_addr), 1);
-    return mpr_is_local((struct sockaddr *)&in6, name, forwarded);
+    return prom_is_local((struct sockaddr *)&in6, name, forwarded);
 }
 
 static void test_local(void **state)

@@ -24,8 +24,8 @@ static int setup(void **state)
 
 static void parse_metrics(void)
 {
-    struct mpr_page page;
-    mpr_page_make(&page, &fake.host, "GET", "/metrics", 0);
+    struct prom_page page;
+    prom_page_make(&page, &fake.host, "GET", "/metrics", 0);
     assert_int_equal(page.status, 200);
     assert_string_equal(page.content_type, "text/plain; version=0.0.4; charset=utf-8");
     if (!prom_parse(&parsed, page.body, page.len)) {
@@ -129,8 +129,8 @@ static void test_process(void **state)
 /* The body and status of a path. */
 static void check_page(const char *method, const char *path, unsigned status, const char *body)
 {
-    struct mpr_page page;
-    mpr_page_make(&page, &fake.host, method, path, 0);
+    struct prom_page page;
+    prom_page_make(&page, &fake.host, method, path, 0);
     assert_int_equal(page.status, status);
     assert_string_equal(page.body, body);
     free(page.body);
@@ -203,14 +203,14 @@ static void test_unknown_paths_and_methods(void **state)
 static void test_console(void **state)
 {
     (void)state;
-    struct mpr_page page;
-    mpr_page_make(&page, &fake.host, "GET", "/", MPR_CONSOLE);
+    struct prom_page page;
+    prom_page_make(&page, &fake.host, "GET", "/", PROM_CONSOLE);
     assert_int_equal(page.status, 200);
     assert_string_equal(page.content_type, "text/html; charset=utf-8");
     assert_memory_equal(page.body, "<!doctype html>", 15);
     assert_memory_equal(page.body + page.len - 8, "</html>\n", 8);
     free(page.body);
-    mpr_page_make(&page, &fake.host, "GET", "/console.js", MPR_CONSOLE);
+    prom_page_make(&page, &fake.host, "GET", "/console.js", PROM_CONSOLE);
     assert_string_equal(page.content_type, "text/javascript; charset=utf-8");
     assert_memory_equal(page.body, "'use strict';", 13);
     free(page.body);

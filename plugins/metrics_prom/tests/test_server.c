@@ -23,15 +23,15 @@
 #include "server.h"
 #include "test_host.h"
 
-static struct mpr_server *server;
+static struct prom_server *server;
 static struct test_host *real; /* time and timers */
 
-static const struct mpr_conf conf = {.address = "127.0.0.1",
-                                     .port = 0,
-                                     .connections_max = 16,
-                                     .connections_per_address_max = 8,
-                                     .response_bytes_max = 100 << 20,
-                                     .timeout_ms = 1500};
+static const struct prom_conf conf = {.address = "127.0.0.1",
+                                      .port = 0,
+                                      .connections_max = 16,
+                                      .connections_per_address_max = 8,
+                                      .response_bytes_max = 100 << 20,
+                                      .timeout_ms = 1500};
 
 static int setup(void **state)
 {
@@ -44,7 +44,7 @@ static int setup(void **state)
     fake.host.clock_us = host->clock_us;
     fake.host.timer_arm = host->timer_arm;
     fake.host.timer_cancel = host->timer_cancel;
-    if (mpr_server_start(&server, &fake.host, &conf, NULL, NULL, &err) != STI_OK) {
+    if (prom_server_start(&server, &fake.host, &conf, NULL, NULL, &err) != STI_OK) {
         print_error("%s\n", err.msg);
         return 1;
     }
@@ -54,7 +54,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
-    mpr_server_stop(server);
+    prom_server_stop(server);
     server = NULL;
     test_host_free(real);
     return 0;
@@ -65,7 +65,7 @@ static int dial_from(uint8_t from)
 {
     const struct timeval patience = {.tv_sec = 20};
     struct sockaddr_in to = {.sin_family = AF_INET,
-                             .sin_port = htons(mpr_server_port(server)),
+                             .sin_port = htons(prom_server_port(server)),
                              .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     assert_true(fd >= 0);
@@ -143,7 +143,7 @@ static void test_pages(void **state)
 {
     (void)state;
     char expected[64];
-    snprintf(expected, sizeof expected, "127.0.0.1:%u", mpr_server_port(server));
+    snprintf(expected, sizeof expected, "127.0.0.1:%u", prom_server_port(server));
     assert_string_equal(fake.announced, expected);
     check_alive();
     char *answer = ask("GET /metrics?x=1" CLOSING);
@@ -244,26 +244,26 @@ static void test_host_names(void **state)
                                           ":1",
                                           NULL};
     static const char *const option[] = {"ops.example", "*.corp.example"};
-    struct mpr_names local = {.machine = "alpha", .address = "bound.example", .loopback = true};
-    struct mpr_names open = {.machine = "alpha", .address = "bound.example"}, listed = open;
+    struct prom_names local = {.machine = "alpha", .address = "bound.example", .loopback = true};
+    struct prom_names open = {.machine = "alpha", .address = "bound.example"}, listed = open;
     listed.more = (struct sti_option_strings){.items = option, .count = 2};
     for (size_t i = 0; i < sizeof own / sizeof own[0]; i++) {
-        assert_true(mpr_names_accept(&local, own[i], false));
-        assert_true(mpr_names_accept(&listed, own[i], false));
+        assert_true(prom_names_accept(&local, own[i], false));
+        assert_true(prom_names_accept(&listed, own[i], false));
     }
     for (size_t i = 0; i < sizeof services / sizeof services[0]; i++) {
-        assert_true(mpr_names_accept(&open, services[i], false));
-        assert_false(mpr_names_accept(&local, services[i], false));
+        assert_true(prom_names_accept(&open, services[i], false));
+        assert_false(prom_names_accept(&local, services[i], false));
     }
     for (size_t i = 0; i < sizeof foreign / sizeof foreign[0]; i++) {
-        assert_false(mpr_names_accept(&local, foreign[i], true));
-        assert_false(mpr_names_accept(&listed, foreign[i], true));
-        assert_false(mpr_names_accept(&open, foreign[i], false));
-        assert_true(mpr_names_accept(&open, foreign[i], true));
+        assert_false(prom_names_accept(&local, foreign[i], true));
+        assert_false(prom_names_accept(&listed, foreign[i], true));
+        assert_false(prom_names_accept(&open, foreign[i], false));
+        assert_true(prom_names_accept(&open, foreign[i], true));
     }
-    assert_true(mpr_names_accept(&listed, "ops.example:9090", false));
-    assert_true(mpr_names_accept(&listed, "a.corp.example", false));
-    assert_false(mpr_names_accept(&listed, "acorp.example", false));
+    assert_true(prom_names_accept(&listed, "ops.example:9090", false));
+    assert_true(prom_names_accept(&listed, "a.corp.example", false));
+    assert_false(prom_names_accept(&listed, "acorp.example", false));
 }
 
 static void test_garbage_costs_the_sender_only(void **state)
@@ -357,7 +357,7 @@ static void held_metrics_visit(void *ctx, const struct sti_metrics_visitor *visi
 /* A server without timeouts, whose pages of metrics end when the test says so. */
 static int setup_held(void **state)
 {
-    static struct mpr_conf patient;
+    static struct prom_conf patient;
     patient = conf;
     patient.timeout_ms = 600000;
     page_count = 0;
@@ -365,9 +365,9 @@ static int setup_held(void **state)
     (void)sem_init(&page_begun, 0, 0);
     (void)sem_init(&page_may_end, 0, 0);
     int rc = setup(state);
-    mpr_server_stop(server);
+    prom_server_stop(server);
     fake.host.metrics_visit = held_metrics_visit;
-    return rc != 0 || mpr_server_start(&server, &fake.host, &patient, NULL, NULL, NULL) != STI_OK;
+    return rc != 0 || prom_server_start(&server, &fake.host, &patient, NULL, NULL, NULL) != STI_OK;
 }
 
 static int scrape_from(uint8_t from)
@@ -545,19 +545,20 @@ static void test_a_request_takes_no_longer(void **state)
 static void test_port_in_use_names_the_address(void **state)
 {
     (void)state;
-    struct mpr_server *second;
-    struct mpr_conf taken = conf;
+    struct prom_server *second;
+    struct prom_conf taken = conf;
     struct sti_err err;
     char expected[128];
-    taken.port = mpr_server_port(server);
-    assert_int_equal(mpr_server_start(&second, &fake.host, &taken, NULL, NULL, &err), STI_E_IN_USE);
+    taken.port = prom_server_port(server);
+    assert_int_equal(prom_server_start(&second, &fake.host, &taken, NULL, NULL, &err),
+                     STI_E_IN_USE);
     assert_null(second);
     snprintf(expected, sizeof expected,
              "cannot listen on 127.0.0.1:%u: another process uses the port, perhaps another node",
-             mpr_server_port(server));
+             prom_server_port(server));
     assert_string_equal(err.msg, expected);
     taken.address = "256.1.1.1.";
-    assert_int_equal(mpr_server_start(&second, &fake.host, &taken, NULL, NULL, &err),
+    assert_int_equal(prom_server_start(&second, &fake.host, &taken, NULL, NULL, &err),
                      STI_E_INVALID_ARGUMENT);
     assert_non_null(strstr(err.msg, "cannot listen on 256.1.1.1.:"));
 }

@@ -95,17 +95,17 @@ static void call(struct sti_peer_connection *connection, struct sti_slice_owner 
 
 static void payloads_are_not_copied(void **state)
 {
-    struct pgr_conf conf = {.host = "127.0.0.1",
-                            .poller_threads = 1,
-                            .keepalive_ms = 60000,
-                            .keepalive_timeout_ms = 20000,
-                            .peer = {.message_bytes_max = 4 << 20,
-                                     .calls_in_flight_max = 16,
-                                     .bytes_in_flight_max = 16 << 20,
-                                     .connections_max = 4,
-                                     .connect_timeout_ms = 20000,
-                                     .reconnect_min_ms = 50,
-                                     .reconnect_max_ms = 1000}};
+    struct grpcpeer_conf conf = {.host = "127.0.0.1",
+                                 .poller_threads = 1,
+                                 .keepalive_ms = 60000,
+                                 .keepalive_timeout_ms = 20000,
+                                 .peer = {.message_bytes_max = 4 << 20,
+                                          .calls_in_flight_max = 16,
+                                          .bytes_in_flight_max = 16 << 20,
+                                          .connections_max = 4,
+                                          .connect_timeout_ms = 20000,
+                                          .reconnect_min_ms = 50,
+                                          .reconnect_max_ms = 1000}};
     struct test_host *th = test_host_new("/nonexistent", 2);
     void *self;
     struct sti_err err;

@@ -22,17 +22,17 @@ enum { WAIT_MS = 60000, CONNECTIONS = 4, CALLS = 8, HELD_MAX = 64, PAYLOAD = 100
 #define PEER ((const struct sti_peer *)(const void *)sti_plugin.provides[0])
 #define PATH "/streamit.internal.Peer/Connect"
 
-static const struct pgr_conf conf = {.host = "127.0.0.1",
-                                     .poller_threads = 1,
-                                     .keepalive_ms = 60000,
-                                     .keepalive_timeout_ms = 20000,
-                                     .peer = {.message_bytes_max = 1 << 20,
-                                              .calls_in_flight_max = CALLS,
-                                              .bytes_in_flight_max = 16 << 20,
-                                              .connections_max = CONNECTIONS,
-                                              .connect_timeout_ms = 20000,
-                                              .reconnect_min_ms = 50,
-                                              .reconnect_max_ms = 1000}};
+static const struct grpcpeer_conf conf = {.host = "127.0.0.1",
+                                          .poller_threads = 1,
+                                          .keepalive_ms = 60000,
+                                          .keepalive_timeout_ms = 20000,
+                                          .peer = {.message_bytes_max = 1 << 20,
+                                                   .calls_in_flight_max = CALLS,
+                                                   .bytes_in_flight_max = 16 << 20,
+                                                   .connections_max = CONNECTIONS,
+                                                   .connect_timeout_ms = 20000,
+                                                   .reconnect_min_ms = 50,
+                                                   .reconnect_max_ms = 1000}};
 
 struct node {
     struct test_host *th;
@@ -189,18 +189,18 @@ static void hold(void *ctx, struct sti_peer_incoming *incoming)
 }
 
 /* @return how many bytes of the stream's window it took */
-static int64_t send_frame(int fd, const struct pco_frame *frame, size_t payload_len)
+static int64_t send_frame(int fd, const struct peerconn_frame *frame, size_t payload_len)
 {
-    static uint8_t payload[PAYLOAD], out[PAYLOAD + PCO_HEAD_MAX];
+    static uint8_t payload[PAYLOAD], out[PAYLOAD + PEERCONN_HEAD_MAX];
     struct sti_slice slice = sti_slice_borrow(payload, payload_len);
-    struct pco_message *message = pco_message_new(frame, &slice, 1);
+    struct peerconn_message *message = peerconn_message_new(frame, &slice, 1);
     size_t len = 0;
     assert_non_null(message);
     for (uint32_t i = 0; i < message->slice_count; i++) {
         memcpy(out + len, message->slices[i].data, (size_t)message->slices[i].len);
         len += (size_t)message->slices[i].len;
     }
-    pco_message_free(message);
+    peerconn_message_free(message);
     assert_true(raw_message(fd, 1, out, len, len, false));
     return (int64_t)len + 5;
 }
@@ -214,9 +214,10 @@ static int64_t get32(const uint8_t *p)
 static int greet(const struct node *node, int64_t *window)
 {
     struct raw_frame frame = {0};
-    struct pco_frame hello = {.kind = PCO_HELLO,
-                              .id = 1 << 20,
-                              .hello = {.major = PCO_MAJOR, .node_id = 7, .expected_id = -1}};
+    struct peerconn_frame hello = {
+        .kind = PEERCONN_HELLO,
+        .id = 1 << 20,
+        .hello = {.major = PEERCONN_MAJOR, .node_id = 7, .expected_id = -1}};
     const struct sti_host *host = test_host_for(node->th, "peer");
     host->cluster_id(host->ctx, hello.hello.cluster_id);
     int fd = raw_open(node->port);
@@ -240,13 +241,13 @@ static void test_flow_control(void **state)
     struct raw_frame frame;
     const struct sti_peer_service service = {
         .struct_size = sizeof service, .name = "test", .handle = hold, .ctx = node};
-    struct pco_frame call = {.kind = PCO_CALL, .service = "test", .method = "x"};
+    struct peerconn_frame call = {.kind = PEERCONN_CALL, .service = "test", .method = "x"};
     int64_t window;
     int sent = 0;
     assert_int_equal(PEER->serve(node->self, &service, &err), STI_OK);
     int fd = greet(node, &window);
     for (bool open = true; open && sent < HELD_MAX;) {
-        while (open && window < PAYLOAD + PCO_HEAD_MAX) {
+        while (open && window < PAYLOAD + PEERCONN_HEAD_MAX) {
             open = raw_until(fd, &frame, RAW_WINDOW, 1, 300);
             window += open ? get32(frame.payload) : 0;
         }

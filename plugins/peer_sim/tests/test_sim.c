@@ -29,7 +29,7 @@ struct call {
 
 struct world {
     struct virtual_host *vh;
-    struct psi_conf conf[NODES];
+    struct simpeer_conf conf[NODES];
     void *nodes[NODES];
     struct sti_peer_connection *links[NODES][NODES];
     int states[NODES][NODES];
@@ -72,20 +72,20 @@ static struct world *world_new(uint64_t seed, int64_t lost_per_million)
     assert_non_null(w);
     w->vh = virtual_host_new(seed);
     for (int i = 0; i < NODES; i++) {
-        w->conf[i] = (struct psi_conf){.network = "test",
-                                       .address = addresses[i],
-                                       .seed = (int64_t)seed,
-                                       .delay_min_us = 100,
-                                       .delay_max_us = 2000,
-                                       .lost_per_million = lost_per_million,
-                                       .detect_ms = DETECT_MS,
-                                       .peer = {.message_bytes_max = 1 << 20,
-                                                .calls_in_flight_max = 100,
-                                                .bytes_in_flight_max = 1 << 20,
-                                                .connections_max = 16,
-                                                .connect_timeout_ms = 1000,
-                                                .reconnect_min_ms = 10,
-                                                .reconnect_max_ms = 100}};
+        w->conf[i] = (struct simpeer_conf){.network = "test",
+                                           .address = addresses[i],
+                                           .seed = (int64_t)seed,
+                                           .delay_min_us = 100,
+                                           .delay_max_us = 2000,
+                                           .lost_per_million = lost_per_million,
+                                           .detect_ms = DETECT_MS,
+                                           .peer = {.message_bytes_max = 1 << 20,
+                                                    .calls_in_flight_max = 100,
+                                                    .bytes_in_flight_max = 1 << 20,
+                                                    .connections_max = 16,
+                                                    .connect_timeout_ms = 1000,
+                                                    .reconnect_min_ms = 10,
+                                                    .reconnect_max_ms = 100}};
         struct virtual_node *node =
             virtual_node_new(w->vh, &(struct sti_node){.node_id = i + 1}, "c1");
         const struct sti_host *host = virtual_node_host(node, "peer");
@@ -296,22 +296,22 @@ static void a_closed_link_does_not_wait_for_a_slow_message(void **state)
 {
     (void)state;
     struct world *w = world_new(7, 0);
-    struct psi_node *node = w->nodes[0];
-    struct pco_link *slow = NULL;
+    struct simpeer_node *node = w->nodes[0];
+    struct peerconn_link *slow = NULL;
     virtual_host_run(w->vh, 100000);
-    LIST_FOR_EACH (link, &node->core.links, struct pco_link, node) {
+    LIST_FOR_EACH (link, &node->core.links, struct peerconn_link, node) {
         slow = !link->incoming && link->node_id == 2 ? link : slow;
     }
     assert_non_null(slow);
     NETWORK->limit_rate(node, 100);
     assert_int_equal(begin(w, 0, 1, &w->calls[0], 0), STI_OK);
     NETWORK->limit_rate(node, 0);
-    pco_link_ref(slow);
+    peerconn_link_ref(slow);
     node->core.ops->finish(slow);
     virtual_host_run(w->vh, 100000);
     unsigned before = node->core.link_count;
     node->core.ops->close(slow);
-    pco_link_unref(slow);
+    peerconn_link_unref(slow);
     assert_int_equal(node->core.link_count, before - 1);
     assert_int_equal(w->handled, 0);
     virtual_host_run(w->vh, 10000000);
@@ -324,15 +324,15 @@ static void a_link_that_was_closed_does_not_connect(void **state)
 {
     (void)state;
     struct world *w = world_new(7, 0);
-    struct psi_node *node = w->nodes[0], *target = w->nodes[1];
+    struct simpeer_node *node = w->nodes[0], *target = w->nodes[1];
     virtual_host_run(w->vh, 100000);
     unsigned before = target->live;
-    struct pco_link *link = node->core.ops->new_link(node, addresses[1]);
-    pco_link_ref(link);
+    struct peerconn_link *link = node->core.ops->new_link(node, addresses[1]);
+    peerconn_link_ref(link);
     node->core.ops->close(link);
     virtual_host_run(w->vh, 1000);
     node->core.ops->open(link);
-    pco_link_unref(link);
+    peerconn_link_unref(link);
     assert_int_equal(target->live, before);
     world_free(w);
 }

@@ -52,7 +52,7 @@ static int open_with(struct seen *seen, const struct sti_replication_role *role,
                                         .ops = &ops,
                                         .ctx = seen,
                                         .role = role};
-    return rno_partition_open(&args, part, err);
+    return noreplication_partition_open(&args, part, err);
 }
 
 static void told(const struct seen *seen, uint32_t generation, int64_t offset, int synced)
@@ -71,12 +71,12 @@ static void test_written_ends(void **state)
     (void)state;
     assert_int_equal(open_with(&seen, &role, &part, NULL), STI_OK);
     told(&seen, 7, 10, 1);
-    rno_partition_progress(part, 7, 15, 10);
+    noreplication_partition_progress(part, 7, 15, 10);
     told(&seen, 7, 15, 0);
     role = role_of(8, 5, 5, false); /* a truncation */
-    rno_partition_role(part, &role);
+    noreplication_partition_role(part, &role);
     told(&seen, 8, 5, 1);
-    rno_partition_close(part);
+    noreplication_partition_close(part);
 }
 
 static void test_synced_ends(void **state)
@@ -87,14 +87,14 @@ static void test_synced_ends(void **state)
     (void)state;
     assert_int_equal(open_with(&seen, &role, &part, NULL), STI_OK);
     told(&seen, 0, 7, 1);
-    rno_partition_progress(part, 0, 20, 7);
+    noreplication_partition_progress(part, 0, 20, 7);
     told(&seen, 0, 7, 1);
-    rno_partition_progress(part, 0, 20, 20);
+    noreplication_partition_progress(part, 0, 20, 20);
     told(&seen, 0, 20, 1);
     role = role_of(0, 30, 20, false); /* the policy has changed */
-    rno_partition_role(part, &role);
+    noreplication_partition_role(part, &role);
     told(&seen, 0, 30, 0);
-    rno_partition_close(part);
+    noreplication_partition_close(part);
 }
 
 static void test_more_replicas_are_refused(void **state)

@@ -8,16 +8,16 @@ static struct fixture fx;
 static int setup(void **state)
 {
     (void)state;
-    fx_init(&fx, 2);
-    fx_option(&fx, "bytes_max", 1048576);
-    fx_start(&fx);
+    fixture_init(&fx, 2);
+    fixture_option(&fx, "bytes_max", 1048576);
+    fixture_start(&fx);
     return 0;
 }
 
 static int teardown(void **state)
 {
     (void)state;
-    fx_fini(&fx);
+    fixture_fini(&fx);
     return 0;
 }
 
@@ -27,11 +27,11 @@ static void test_bound_is_kept(void **unused)
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_storage_usage usage = {.struct_size = sizeof usage};
-    struct fx_read read;
+    struct fixture_read read;
     int64_t next = 0;
     int rc;
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
-    while ((rc = fx_append(&fx, part, next, 1, 5000, 1, 5)) == STI_OK) {
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+    while ((rc = fixture_append(&fx, part, next, 1, 5000, 1, 5)) == STI_OK) {
         next += 5;
         assert_true(next < 1000);
     }
@@ -41,13 +41,13 @@ static void test_bound_is_kept(void **unused)
     assert_int_equal(state.flags, 0);
     fx.api->usage(part, &usage);
     assert_true(usage.bytes > 500000 && usage.bytes <= 1048576);
-    assert_int_equal(fx_read(&fx, part, 0, next, 1 << 21, 0, &read), STI_OK);
-    assert_int_equal(fx_read_check(&read, 0), next);
-    fx_read_release(&read);
+    assert_int_equal(fixture_read(&fx, part, 0, next, 1 << 21, 0, &read), STI_OK);
+    assert_int_equal(fixture_read_check(&read, 0), next);
+    fixture_read_release(&read);
     assert_int_equal(fx.api->trim(part, next, NULL), STI_OK);
     test_host_settle(fx.th, NULL);
     test_host_settle(fx.th, NULL);
-    assert_int_equal(fx_append(&fx, part, next, 1, 5000, 1, 5), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, next, 1, 5000, 1, 5), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -59,11 +59,11 @@ static void test_trim_frees_a_segment_below_the_start(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     int64_t end, newest_ms;
     uint64_t bytes;
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 0, 1, 100, 1, 2), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 0, 1, 100, 1, 2), STI_OK);
     assert_int_equal(fx.api->trim(part, 1, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 1, NULL), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 1, 1, 300000, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 1, 1, 300000, 1, 1), STI_OK);
     assert_int_equal(fx.api->segment(part, 0, &end, &bytes, &newest_ms), STI_OK);
     assert_int_equal(end, 1);
     assert_int_equal(fx.api->trim(part, end, NULL), STI_OK);
@@ -79,21 +79,21 @@ static void test_room(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_storage_space before = {.struct_size = sizeof before},
                              after = {.struct_size = sizeof after};
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
     assert_int_equal(fx.api->space(fx.self, &before, NULL), STI_OK);
     assert_int_equal(before.total_bytes, 1048576);
-    assert_int_equal(fx_append(&fx, part, 0, 1, 100000, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 0, 1, 100000, 1, 1), STI_OK);
     assert_int_equal(fx.api->space(fx.self, &after, NULL), STI_OK);
     assert_true(after.free_bytes + 90000 <= before.free_bytes); /* an empty segment may have gone */
     int64_t next = 1;
-    while (fx_append(&fx, part, next, 1, 5000, 1, 5) == STI_OK) {
+    while (fixture_append(&fx, part, next, 1, 5000, 1, 5) == STI_OK) {
         next += 5;
     }
     assert_int_equal(fx.api->space(fx.self, &after, NULL), STI_OK);
     assert_int_equal(after.total_bytes, 1048576);
     assert_true(after.free_bytes < 200000);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    assert_int_equal(fx_remove(&fx, "t"), STI_OK);
+    assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
     do { /* the segments go on the executor, and stop waits for the last of them */
         test_host_settle(fx.th, NULL);
         assert_int_equal(fx.api->space(fx.self, &after, NULL), STI_OK);
@@ -127,15 +127,15 @@ static void test_empty_after_a_restart(void **unused)
     (void)unused;
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &state), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &state), STI_OK);
     assert_int_equal(state.written_end, 1);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    fx_stop(&fx);
-    fx_start(&fx);
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &state), STI_E_NOT_FOUND);
+    fixture_stop(&fx);
+    fixture_start(&fx);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &state), STI_E_NOT_FOUND);
 }
 
 #define CASE(f) cmocka_unit_test_setup_teardown(f, setup, teardown)

@@ -43,10 +43,10 @@ static void after_failure(struct script *s, int rc)
         bool poisoned = (state.flags & STI_STORAGE_STATE_POISONED) != 0;
         if (poisoned) {
             struct sti_storage_partition *again;
-            assert_int_equal(fx_append(s->fx, s->part, state.written_end, 1, 10, 1, 1),
+            assert_int_equal(fixture_append(s->fx, s->part, state.written_end, 1, 10, 1, 1),
                              STI_E_POISONED);
-            assert_int_equal(fx_sync(s->fx, s->part, NULL), STI_E_POISONED);
-            assert_int_equal(fx_open(s->fx, topic, 0, &again, &state), STI_E_IN_USE);
+            assert_int_equal(fixture_sync(s->fx, s->part, NULL), STI_E_POISONED);
+            assert_int_equal(fixture_open(s->fx, topic, 0, &again, &state), STI_E_IN_USE);
         }
         int closed = s->fx->api->close(s->part, NULL);
         assert_true(closed == STI_OK || closed == STI_E_IO || closed == STI_E_DISK_FULL);
@@ -70,7 +70,7 @@ static void need_open(struct script *s)
         if (create) {
             m->exists = MODEL_CREATING;
         }
-        int rc = fx_open(s->fx, topic, create ? STI_STORAGE_CREATE : 0, &s->part, &state);
+        int rc = fixture_open(s->fx, topic, create ? STI_STORAGE_CREATE : 0, &s->part, &state);
         if (rc == STI_OK) {
             m->exists = MODEL_THERE;
             if (create) {
@@ -102,8 +102,8 @@ void script_configure(struct fixture *fx, int32_t policy)
     fx->settings.flush_policy = policy;
     fx->settings.segment_bytes = 4096;
     if (policy == SCRIPT_JOURNAL) {
-        fx_use_journal(fx);
-        fx_option(fx, "journal_bytes_max", 8192);
+        fixture_use_journal(fx);
+        fixture_option(fx, "journal_bytes_max", 8192);
     }
 }
 
@@ -122,8 +122,8 @@ static void append(struct script *s, uint32_t count, uint32_t payload, uint32_t 
     }
     m->attempted = m->acked + batches;
     uint64_t needed = 0;
-    int rc = fx_append_epoch(s->fx, s->part, base, count, payload, 1000 + base, batches, m->epoch,
-                             &needed);
+    int rc = fixture_append_epoch(s->fx, s->part, base, count, payload, 1000 + base, batches,
+                                  m->epoch, &needed);
     if (rc == STI_OK) {
         m->acked = m->attempted;
         await_journal(s);
@@ -144,7 +144,7 @@ static void sync_all(struct script *s)
 {
     int64_t synced;
     need_open(s);
-    int rc = fx_sync(s->fx, s->part, &synced);
+    int rc = fixture_sync(s->fx, s->part, &synced);
     if (rc == STI_OK) {
         assert_int_equal(synced, model_end(s->model, s->model->acked));
     } else {
@@ -185,18 +185,18 @@ static void trim_oldest(struct script *s)
 static void truncate_to(struct script *s, uint32_t keep, bool read)
 {
     struct model *m = s->model;
-    struct fx_read held;
+    struct fixture_read held;
     need_open(s);
     int64_t offset = keep >= m->acked ? model_end(m, m->acked) : m->batches[keep].base_offset;
     if (keep >= m->acked || offset < m->start) {
         return;
     }
     struct sti_err err = {0};
-    read = read && fx_read(s->fx, s->part, offset, offset + 1, 1, 0, &held) == STI_OK;
+    read = read && fixture_read(s->fx, s->part, offset, offset + 1, 1, 0, &held) == STI_OK;
     m->cut = offset;
     int rc = s->fx->api->truncate(s->part, offset, &err);
     if (read) {
-        fx_read_release(&held);
+        fixture_read_release(&held);
     }
     if (rc == STI_OK) {
         m->acked = m->attempted = keep;
@@ -236,8 +236,8 @@ static void replace(struct script *s)
     for (uint32_t i = 0; rc == STI_OK && i < m->acked; i++) {
         const struct model_batch *b = &m->batches[i];
         if (b->base_offset >= from && b->base_offset < to) {
-            rc = fx_append_epoch(s->fx, staged, b->base_offset, b->count, b->payload, b->timestamp,
-                                 1, b->epoch, NULL);
+            rc = fixture_append_epoch(s->fx, staged, b->base_offset, b->count, b->payload,
+                                      b->timestamp, 1, b->epoch, NULL);
             if (rc != STI_OK) {
                 (void)api->close(staged, NULL);
             }
@@ -288,7 +288,7 @@ static void remove_it(struct script *s)
     for (int attempt = 0; m->exists != MODEL_NONE; attempt++) {
         assert_true(attempt < 4);
         m->exists = MODEL_REMOVING;
-        int rc = fx_remove(s->fx, topic);
+        int rc = fixture_remove(s->fx, topic);
         if (rc == STI_OK) {
             script_reset(m);
         } else {
@@ -301,8 +301,8 @@ static void read_all(struct script *s)
 {
     need_open(s);
     for (int64_t at = s->model->start, end = model_end(s->model, s->model->acked); at < end;) {
-        struct fx_read read;
-        int rc = fx_read(s->fx, s->part, at, end, 8192, STI_READ_MEMORY, &read);
+        struct fixture_read read;
+        int rc = fixture_read(s->fx, s->part, at, end, 8192, STI_READ_MEMORY, &read);
         if (rc != STI_OK) {
             assert_true(s->faults);
             assert_true(rc == STI_E_IO || rc == STI_E_DISK_FULL || rc == STI_E_NO_MEMORY ||
@@ -310,8 +310,8 @@ static void read_all(struct script *s)
             s->failures++;
             return; /* a read that fails costs nothing else */
         }
-        at = fx_read_check(&read, at);
-        fx_read_release(&read);
+        at = fixture_read_check(&read, at);
+        fixture_read_release(&read);
     }
 }
 
@@ -320,7 +320,7 @@ static void lose_index(struct script *s)
 {
     char path[400];
     need_open(s);
-    fx_path(s->fx, topic, "", path, sizeof path);
+    fixture_path(s->fx, topic, "", path, sizeof path);
     DIR *dir = opendir(path);
     struct dirent *entry;
     char first[32] = "~";
@@ -467,24 +467,24 @@ static void check_bytes(struct script *s)
     int64_t offset = m->start, end = model_end(m, m->acked);
     uint8_t want[2048];
     while (offset < end) {
-        struct fx_read read;
+        struct fixture_read read;
         size_t len, pos = 0;
-        assert_int_equal(fx_read(s->fx, s->part, offset, end, 65536, STI_READ_MEMORY, &read),
+        assert_int_equal(fixture_read(s->fx, s->part, offset, end, 65536, STI_READ_MEMORY, &read),
                          STI_OK);
-        uint8_t *data = fx_read_bytes(&read, &len);
+        uint8_t *data = fixture_read_bytes(&read, &len);
         assert_true(len > 0);
         while (pos < len) {
             const struct model_batch *b = batch_at(m, offset);
             assert_non_null(b);
-            size_t want_len = fx_batch(NULL, 0, b->count, b->payload, b->epoch, 0);
+            size_t want_len = fixture_batch(NULL, 0, b->count, b->payload, b->epoch, 0);
             assert_true(want_len <= sizeof want && want_len <= len - pos);
-            (void)fx_batch(want, b->base_offset, b->count, b->payload, b->epoch, b->timestamp);
+            (void)fixture_batch(want, b->base_offset, b->count, b->payload, b->epoch, b->timestamp);
             assert_memory_equal(data + pos, want, want_len);
             pos += want_len;
             offset = b->base_offset + b->count;
         }
         free(data);
-        fx_read_release(&read);
+        fixture_read_release(&read);
     }
     assert_int_equal(offset, end > m->start ? end : m->start);
 }
@@ -521,7 +521,7 @@ static void check_folder(struct script *s)
         assert_int_equal(api->trim(s->part, end, NULL), STI_OK);
     }
     char path[400], log[500];
-    fx_path(s->fx, topic, "", path, sizeof path);
+    fixture_path(s->fx, topic, "", path, sizeof path);
     DIR *dir = opendir(path);
     struct dirent *entry;
     unsigned logs = 0;
@@ -565,7 +565,7 @@ void script_check(struct script *s)
     struct model *m = s->model;
     struct sti_storage_state state = {.struct_size = sizeof state};
     int (*hook)(const char *point) = sti_fault_set_hook(NULL); /* what has failed is over */
-    int rc = fx_open(s->fx, topic, 0, &s->part, &state);
+    int rc = fixture_open(s->fx, topic, 0, &s->part, &state);
     if (rc == STI_E_NOT_FOUND) {
         assert_int_not_equal(m->exists, MODEL_THERE);
         script_reset(m);
@@ -586,7 +586,7 @@ void script_reopen(struct script *s)
 {
     if (s->model->exists == MODEL_THERE) {
         struct sti_storage_state state = {.struct_size = sizeof state};
-        if (fx_open(s->fx, topic, 0, &s->part, &state) == STI_OK) {
+        if (fixture_open(s->fx, topic, 0, &s->part, &state) == STI_OK) {
             check_ends(s, &state);
             append(s, 2, 300, 2);
             (void)s->fx->api->close(s->part, NULL);

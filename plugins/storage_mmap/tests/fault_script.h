@@ -47,7 +47,7 @@ struct script {
 };
 
 enum { SCRIPT_JOURNAL = STI_FLUSH_COMMIT + 1, SCRIPT_POLICIES };
-/* Before fx_start: set a flush policy, or SCRIPT_JOURNAL for `commit` with the journal. */
+/* Before fixture_start: set a flush policy, or SCRIPT_JOURNAL for `commit` with the journal. */
 void script_configure(struct fixture *fx, int32_t policy);
 void script_reset(struct model *model);
 /* Run the whole script. Without `faults` every call must succeed. */

@@ -11,7 +11,7 @@
 
 #include "streamit/log_files.h"
 
-uint8_t *fx_slurp(const char *path, size_t *len)
+uint8_t *fixture_slurp(const char *path, size_t *len)
 {
     int fd = open(path, O_RDONLY);
     struct stat st = {0};
@@ -25,7 +25,7 @@ uint8_t *fx_slurp(const char *path, size_t *len)
     return data;
 }
 
-void fx_spill(const char *path, const void *data, size_t len)
+void fixture_spill(const char *path, const void *data, size_t len)
 {
     int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC, 0640);
     assert_true(fd >= 0);
@@ -33,12 +33,12 @@ void fx_spill(const char *path, const void *data, size_t len)
     close(fd);
 }
 
-void fx_segment_path(const struct fixture *fx, const char *topic, int64_t base, const char *suffix,
-                     char *out, size_t len)
+void fixture_segment_path(const struct fixture *fx, const char *topic, int64_t base,
+                          const char *suffix, char *out, size_t len)
 {
     char name[STI_LOG_NAME_LEN];
     sti_log_name(name, base, suffix);
-    fx_path(fx, topic, name, out, len);
+    fixture_path(fx, topic, name, out, len);
 }
 
 static void empty_folder(const char *path)
@@ -61,35 +61,35 @@ static void list_adopt(const struct fixture *fx, const char *topic, const char *
     struct sti_log_segment rows[64];
     char path[600], text[8192];
     size_t len, at;
-    fx_path(fx, topic, STI_FILE_RECOVERY, path, sizeof path);
+    fixture_path(fx, topic, STI_FILE_RECOVERY, path, sizeof path);
     if (access(path, F_OK) != 0) {
         return;
     }
-    uint8_t *data = fx_slurp(path, &len);
+    uint8_t *data = fixture_slurp(path, &len);
     data[len] = '\0';
     if (sti_recovery_point_parse((char *)data, len, &point, &at, NULL, NULL) == STI_OK) {
         assert_true(point.segment_count <= sizeof rows / sizeof *rows);
         for (uint32_t i = 0; i < point.segment_count; i++) {
             assert_true(sti_recovery_segment_next((char *)data, &at, &rows[i]));
         }
-        memset(point.topic_id, topic[0], sizeof point.topic_id); /* as fx_open gives them */
+        memset(point.topic_id, topic[0], sizeof point.topic_id); /* as fixture_open gives them */
         if (boot_id != NULL) {
             (void)snprintf(point.boot_id, sizeof point.boot_id, "%s", boot_id);
         }
         int n = sti_recovery_point_format(text, sizeof text, &point, rows);
         assert_true(n > 0);
-        fx_spill(path, text, (size_t)n);
+        fixture_spill(path, text, (size_t)n);
     }
     free(data);
 }
 
-void fx_copy_folder(const struct fixture *fx, const char *from, const char *to)
+void fixture_copy_folder(const struct fixture *fx, const char *from, const char *to)
 {
     char path[300], other[600];
     struct dirent *entry;
-    fx_path(fx, to, "", path, sizeof path);
+    fixture_path(fx, to, "", path, sizeof path);
     empty_folder(path);
-    fx_path(fx, from, "", path, sizeof path);
+    fixture_path(fx, from, "", path, sizeof path);
     DIR *dir = opendir(path);
     assert_non_null(dir);
     while ((entry = readdir(dir)) != NULL) {
@@ -97,28 +97,28 @@ void fx_copy_folder(const struct fixture *fx, const char *from, const char *to)
             continue; /* the topic id is another one's */
         }
         size_t len;
-        fx_path(fx, from, entry->d_name, other, sizeof other);
-        uint8_t *data = fx_slurp(other, &len);
-        fx_path(fx, to, entry->d_name, other, sizeof other);
-        fx_spill(other, data, len);
+        fixture_path(fx, from, entry->d_name, other, sizeof other);
+        uint8_t *data = fixture_slurp(other, &len);
+        fixture_path(fx, to, entry->d_name, other, sizeof other);
+        fixture_spill(other, data, len);
         free(data);
     }
     closedir(dir);
     list_adopt(fx, to, NULL);
 }
 
-void fx_other_boot(const struct fixture *fx, const char *topic)
+void fixture_other_boot(const struct fixture *fx, const char *topic)
 {
     list_adopt(fx, topic, "00000000-0000-0000-0000-000000000000");
 }
 
-void fx_reboot(const struct fixture *fx, const char *topic, int64_t recovery_point)
+void fixture_reboot(const struct fixture *fx, const char *topic, int64_t recovery_point)
 {
     struct sti_recovery_point point = {.recovery_point = recovery_point,
                                        .boot_id = "00000000-0000-0000-0000-000000000000"};
     char path[300], text[300];
     int len = sti_recovery_point_format(text, sizeof text, &point, NULL);
     assert_true(len > 0);
-    fx_path(fx, topic, STI_FILE_RECOVERY, path, sizeof path);
-    fx_spill(path, text, (size_t)len);
+    fixture_path(fx, topic, STI_FILE_RECOVERY, path, sizeof path);
+    fixture_spill(path, text, (size_t)len);
 }

@@ -47,7 +47,7 @@ static int64_t default_of(const struct sti_option *option)
                          : value;
 }
 
-void fx_option(struct fixture *fx, const char *key, int64_t value)
+void fixture_option(struct fixture *fx, const char *key, int64_t value)
 {
     for (const struct sti_option *const *o = sti_plugin.options; *o != NULL; o++) {
         if (strcmp((*o)->key, key) == 0) {
@@ -58,20 +58,20 @@ void fx_option(struct fixture *fx, const char *key, int64_t value)
     fail_msg("no option %s", key);
 }
 
-void fx_use_journal(struct fixture *fx)
+void fixture_use_journal(struct fixture *fx)
 {
     fx->settings.flush_policy = STI_FLUSH_COMMIT;
     fx->append_flags = STI_APPEND_MAY_JOURNAL;
-    fx_option(fx, "journal_min_partitions", 0);
-    fx_option(fx, "journal_bytes_max", 65536);
+    fixture_option(fx, "journal_min_partitions", 0);
+    fixture_option(fx, "journal_bytes_max", 65536);
 }
 
-void fx_init(struct fixture *fx, uint32_t threads)
+void fixture_init(struct fixture *fx, uint32_t threads)
 {
-    fx_init_at(fx, test_dir_new("storage"), threads);
+    fixture_init_at(fx, test_dir_new("storage"), threads);
 }
 
-void fx_init_at(struct fixture *fx, char *dir, uint32_t threads)
+void fixture_init_at(struct fixture *fx, char *dir, uint32_t threads)
 {
     memset(fx, 0, sizeof *fx);
     fx->dir = dir;
@@ -89,12 +89,12 @@ void fx_init_at(struct fixture *fx, char *dir, uint32_t threads)
     assert_true(sti_plugin.conf_size <= sizeof fx->conf);
     for (const struct sti_option *const *o = sti_plugin.options; *o != NULL; o++) {
         if ((*o)->def != NULL) {
-            fx_option(fx, (*o)->key, default_of(*o));
+            fixture_option(fx, (*o)->key, default_of(*o));
         }
     }
 }
 
-void fx_start(struct fixture *fx)
+void fixture_start(struct fixture *fx)
 {
     struct sti_err err = {0};
     const struct sti_lifecycle *life = sti_plugin.life;
@@ -106,7 +106,7 @@ void fx_start(struct fixture *fx)
     fx->api = (const struct sti_storage *)(const void *)sti_plugin.provides[0];
 }
 
-void fx_stop(struct fixture *fx)
+void fixture_stop(struct fixture *fx)
 {
     struct sti_err err = {0};
     if (sti_plugin.life->stop(fx->self, 5000, &err) != STI_OK) {
@@ -116,22 +116,22 @@ void fx_stop(struct fixture *fx)
     fx->self = NULL;
 }
 
-void fx_leave(struct fixture *fx)
+void fixture_leave(struct fixture *fx)
 {
     if (fx->self != NULL) {
-        fx_stop(fx);
+        fixture_stop(fx);
     }
     test_host_free(fx->th);
     fx->th = NULL;
 }
 
-void fx_fini(struct fixture *fx)
+void fixture_fini(struct fixture *fx)
 {
-    fx_leave(fx);
+    fixture_leave(fx);
     test_dir_remove(fx->dir);
 }
 
-bool fx_durable(const struct fixture *fx)
+bool fixture_durable(const struct fixture *fx)
 {
     return (fx->api->iface.caps & STI_STORAGE_DURABLE) != 0;
 }
@@ -143,8 +143,8 @@ static struct sti_partition_id id_of(const char *topic)
     return id;
 }
 
-int fx_open(struct fixture *fx, const char *topic, uint32_t flags,
-            struct sti_storage_partition **part, struct sti_storage_state *state)
+int fixture_open(struct fixture *fx, const char *topic, uint32_t flags,
+                 struct sti_storage_partition **part, struct sti_storage_state *state)
 {
     struct sti_err err = {0};
     struct sti_partition_id id = id_of(topic);
@@ -159,7 +159,7 @@ int fx_open(struct fixture *fx, const char *topic, uint32_t flags,
     return rc;
 }
 
-int fx_remove(struct fixture *fx, const char *topic)
+int fixture_remove(struct fixture *fx, const char *topic)
 {
     struct sti_partition_id id = id_of(topic);
     return fx->api->remove(fx->self, &id, NULL);
@@ -198,8 +198,8 @@ static void put_records(uint8_t *at, uint32_t count, size_t payload)
     }
 }
 
-size_t fx_batch(uint8_t *out, int64_t base_offset, uint32_t count, size_t payload, int32_t epoch,
-                int64_t timestamp)
+size_t fixture_batch(uint8_t *out, int64_t base_offset, uint32_t count, size_t payload,
+                     int32_t epoch, int64_t timestamp)
 {
     size_t len = STI_BATCH_HEADER_LEN + payload;
     if (out == NULL) {
@@ -240,9 +240,9 @@ static void appended(struct sti_storage_append *op, int status, const struct sti
     call->answered = true;
 }
 
-int fx_append_epoch(struct fixture *fx, struct sti_storage_partition *part, int64_t base_offset,
-                    uint32_t count, size_t payload, int64_t timestamp, uint32_t batches,
-                    int32_t epoch, uint64_t *bytes_needed)
+int fixture_append_epoch(struct fixture *fx, struct sti_storage_partition *part,
+                         int64_t base_offset, uint32_t count, size_t payload, int64_t timestamp,
+                         uint32_t batches, int32_t epoch, uint64_t *bytes_needed)
 {
     size_t len = STI_BATCH_HEADER_LEN + payload;
     uint8_t *bytes = malloc(len * batches);
@@ -261,7 +261,7 @@ int fx_append_epoch(struct fixture *fx, struct sti_storage_partition *part, int6
     for (uint32_t i = 0; i < batches; i++) {
         uint8_t *data = bytes + i * len;
         int64_t base = base_offset + (int64_t)(i * count);
-        (void)fx_batch(data, base, count, payload, epoch, timestamp + i);
+        (void)fixture_batch(data, base, count, payload, epoch, timestamp + i);
         size_t half = STI_BATCH_PATCH_LEN + (len - STI_BATCH_PATCH_LEN) / 2;
         slices[2 * i] = sti_slice_borrow(data + STI_BATCH_PATCH_LEN, half - STI_BATCH_PATCH_LEN);
         slices[2 * i + 1] = sti_slice_borrow(data + half, len - half);
@@ -296,15 +296,15 @@ int fx_append_epoch(struct fixture *fx, struct sti_storage_partition *part, int6
     return rc;
 }
 
-int fx_append(struct fixture *fx, struct sti_storage_partition *part, int64_t base_offset,
-              uint32_t count, size_t payload, int64_t timestamp, uint32_t batches)
+int fixture_append(struct fixture *fx, struct sti_storage_partition *part, int64_t base_offset,
+                   uint32_t count, size_t payload, int64_t timestamp, uint32_t batches)
 {
-    return fx_append_epoch(fx, part, base_offset, count, payload, timestamp, batches, 0, NULL);
+    return fixture_append_epoch(fx, part, base_offset, count, payload, timestamp, batches, 0, NULL);
 }
 
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
-    struct fx_read *read = (struct fx_read *)(void *)op;
+    struct fixture_read *read = (struct fixture_read *)(void *)op;
     assert_false(read->answered);
     read->status = status;
     read->answered = true;
@@ -313,8 +313,8 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     }
 }
 
-int fx_read(struct fixture *fx, struct sti_storage_partition *part, int64_t offset,
-            int64_t end_offset, uint64_t max_bytes, uint32_t flags, struct fx_read *out)
+int fixture_read(struct fixture *fx, struct sti_storage_partition *part, int64_t offset,
+                 int64_t end_offset, uint64_t max_bytes, uint32_t flags, struct fixture_read *out)
 {
     memset(out, 0, sizeof *out);
     out->op = (struct sti_storage_read){.struct_size = sizeof out->op,
@@ -339,7 +339,7 @@ int fx_read(struct fixture *fx, struct sti_storage_partition *part, int64_t offs
     return out->status;
 }
 
-void fx_read_release(struct fx_read *read)
+void fixture_read_release(struct fixture_read *read)
 {
     for (uint32_t i = 0; i < read->op.slice_count; i++) {
         sti_slice_release(&read->slices[i]);
@@ -347,7 +347,7 @@ void fx_read_release(struct fx_read *read)
     read->op.slice_count = 0;
 }
 
-uint8_t *fx_read_bytes(const struct fx_read *read, size_t *len)
+uint8_t *fixture_read_bytes(const struct fixture_read *read, size_t *len)
 {
     uint8_t *out = malloc((size_t)read->op.bytes + 1);
     *len = 0;
@@ -366,10 +366,10 @@ uint8_t *fx_read_bytes(const struct fx_read *read, size_t *len)
     return out;
 }
 
-int64_t fx_read_check(const struct fx_read *read, int64_t offset)
+int64_t fixture_read_check(const struct fixture_read *read, int64_t offset)
 {
     size_t len, pos = 0;
-    uint8_t *data = fx_read_bytes(read, &len);
+    uint8_t *data = fixture_read_bytes(read, &len);
     int64_t next = -1;
     while (pos < len) {
         struct sti_batch_header header;
@@ -407,7 +407,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     pthread_mutex_unlock(&call->mu);
 }
 
-int fx_sync(struct fixture *fx, struct sti_storage_partition *part, int64_t *synced_end)
+int fixture_sync(struct fixture *fx, struct sti_storage_partition *part, int64_t *synced_end)
 {
     struct sync_call call = {.op = {.struct_size = sizeof call.op, .done = sync_done}};
     pthread_mutex_init(&call.mu, NULL);
@@ -429,7 +429,8 @@ int fx_sync(struct fixture *fx, struct sti_storage_partition *part, int64_t *syn
     return rc;
 }
 
-void fx_path(const struct fixture *fx, const char *topic, const char *file, char *out, size_t len)
+void fixture_path(const struct fixture *fx, const char *topic, const char *file, char *out,
+                  size_t len)
 {
     (void)snprintf(out, len, "%s/%s/%s-0/%s", fx->dir, sti_plugin.name, topic, file);
 }

@@ -104,12 +104,12 @@ static int hook(const char *point)
 
 static void begin(char *dir, int32_t flush_policy)
 {
-    fx_init_at(&fx, dir, 2);
+    fixture_init_at(&fx, dir, 2);
     script_configure(&fx, flush_policy);
-    fx_option(&fx, "scrub_delay_ms", 1); /* always at work */
-    fx_option(&fx, "scrub_interval_ms", 1);
-    fx_option(&fx, "scrub_bytes_per_s", 1 << 30);
-    fx_start(&fx);
+    fixture_option(&fx, "scrub_delay_ms", 1); /* always at work */
+    fixture_option(&fx, "scrub_interval_ms", 1);
+    fixture_option(&fx, "scrub_bytes_per_s", 1 << 30);
+    fixture_start(&fx);
 }
 
 static void note_death(void)
@@ -139,7 +139,7 @@ static bool child_dies(char *dir, int32_t flush_policy, void (*life)(struct scri
         sti_fault_set_hook(hook);
         begin(dir, flush_policy);
         life(&s);
-        fx_stop(&fx);
+        fixture_stop(&fx);
         _exit(0);
     }
     assert_int_equal(waitpid(pid, &status, 0), pid);
@@ -159,7 +159,7 @@ static void check(char *dir, int32_t flush_policy, bool disk_full)
     struct script s = {.fx = &fx, .model = model, .disk_full = disk_full};
     begin(dir, flush_policy);
     script_check(&s);
-    fx_leave(&fx);
+    fixture_leave(&fx);
 }
 
 /* Arm: the next child dies at the nth meeting of `point` (NULL: of any point). */
@@ -234,7 +234,7 @@ static void while_something_is_taken_back(void **state)
 static void open_it(struct script *s)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    if (fx_open(s->fx, "t", 0, &s->part, &state) == STI_OK) {
+    if (fixture_open(s->fx, "t", 0, &s->part, &state) == STI_OK) {
         (void)s->fx->api->close(s->part, NULL);
         s->part = NULL;
     }
@@ -243,9 +243,9 @@ static void open_it(struct script *s)
 static void fill(struct script *s)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    assert_int_equal(fx_open(s->fx, "t", STI_STORAGE_CREATE, &s->part, &state), STI_OK);
+    assert_int_equal(fixture_open(s->fx, "t", STI_STORAGE_CREATE, &s->part, &state), STI_OK);
     for (int64_t i = 0; i < 60; i++) {
-        assert_int_equal(fx_append(s->fx, s->part, i * 2, 2, 300, 1000 + i, 1), STI_OK);
+        assert_int_equal(fixture_append(s->fx, s->part, i * 2, 2, 300, 1000 + i, 1), STI_OK);
     }
 }
 
@@ -324,7 +324,7 @@ static void a_cut_after_a_reboot(void **state)
         struct script s = {.fx = &fx, .model = model};
         fill(&s);
         (void)fx.api->close(s.part, NULL);
-        fx_leave(&fx);
+        fixture_leave(&fx);
         make_hole(dir);
         arm(NULL, nth);
         bool died = child_dies(dir, STI_FLUSH_ONROLL, open_it);
@@ -332,12 +332,12 @@ static void a_cut_after_a_reboot(void **state)
         (void)child_dies(dir, STI_FLUSH_ONROLL, open_it);
         struct sti_storage_state found = {.struct_size = sizeof found};
         begin(dir, STI_FLUSH_ONROLL);
-        assert_int_equal(fx_open(&fx, "t", 0, &s.part, &found), STI_OK);
+        assert_int_equal(fixture_open(&fx, "t", 0, &s.part, &found), STI_OK);
         assert_int_equal(found.flags, 0);
         assert_int_equal(found.written_end, 28);
-        assert_int_equal(fx_append(&fx, s.part, 28, 2, 300, 1, 1), STI_OK);
+        assert_int_equal(fixture_append(&fx, s.part, 28, 2, 300, 1, 1), STI_OK);
         assert_int_equal(fx.api->close(s.part, NULL), STI_OK);
-        fx_leave(&fx);
+        fixture_leave(&fx);
         drop_folder();
         if (!died) {
             break;

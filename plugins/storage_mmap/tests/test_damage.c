@@ -42,16 +42,16 @@ static int setup(void **state)
 {
     (void)state;
     (void)setenv("TMPDIR", "/dev/shm", 0); /* nothing here is about the disk's speed */
-    fx_init(&fx, 3);
-    fx_option(&fx, "flush_group_bytes_max", GROUP);
-    fx_start(&fx);
+    fixture_init(&fx, 3);
+    fixture_option(&fx, "flush_group_bytes_max", GROUP);
+    fixture_start(&fx);
     return 0;
 }
 
 static int teardown(void **state)
 {
     (void)state;
-    fx_fini(&fx);
+    fixture_fini(&fx);
     return 0;
 }
 
@@ -69,9 +69,9 @@ static int batches_of(int segment)
 
 static void path_of(int segment, const char *suffix, char *out, size_t len)
 {
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     sti_log_name(name, base_of(segment), suffix);
-    fx_path(&fx, "k", name, out, len);
+    fixture_path(&fx, "k", name, out, len);
 }
 
 /* ---- a partition, and its end -------------------------------------------------------------- */
@@ -81,12 +81,12 @@ static struct sti_storage_partition *made(const char *topic)
 {
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
-    assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     for (int i = 0; i < BATCHES; i++) {
-        assert_int_equal(fx_append(&fx, part, i * RECORDS, RECORDS, PAYLOAD, TIME_0 + i, 1),
+        assert_int_equal(fixture_append(&fx, part, i * RECORDS, RECORDS, PAYLOAD, TIME_0 + i, 1),
                          STI_OK);
     }
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     fx.api->state(part, &state);
     assert_int_equal(state.segment_count, SEGMENTS);
     return part;
@@ -94,9 +94,9 @@ static struct sti_storage_partition *made(const char *topic)
 
 static void prepare(enum ending ending)
 {
-    fx_copy_folder(&fx, ending == CLEAN ? "clean" : "dirty", "k");
+    fixture_copy_folder(&fx, ending == CLEAN ? "clean" : "dirty", "k");
     if (ending == REBOOTED) {
-        fx_other_boot(&fx, "k");
+        fixture_other_boot(&fx, "k");
     }
 }
 
@@ -106,7 +106,7 @@ static void prepare(enum ending ending)
 static bool is_batch(const uint8_t *data, int n)
 {
     static uint8_t expected[LEN];
-    (void)fx_batch(expected, (int64_t)n * RECORDS, RECORDS, PAYLOAD, 0, TIME_0 + n);
+    (void)fixture_batch(expected, (int64_t)n * RECORDS, RECORDS, PAYLOAD, 0, TIME_0 + n);
     return memcmp(expected, data, LEN) == 0;
 }
 
@@ -119,9 +119,10 @@ static int client_read(struct sti_storage_partition *part, int first, int end, u
     int got = 0;
     *refused = false;
     while (first + got < end && !*refused) {
-        struct fx_read read;
+        struct fixture_read read;
         int64_t at = (int64_t)(first + got) * RECORDS;
-        int rc = fx_read(&fx, part, at, (int64_t)end * RECORDS, max_bytes, STI_READ_MEMORY, &read);
+        int rc =
+            fixture_read(&fx, part, at, (int64_t)end * RECORDS, max_bytes, STI_READ_MEMORY, &read);
         if (rc != STI_OK) {
             assert_int_equal(rc, STI_E_DATA_LOSS);
             assert_non_null(strstr(read.msg, "k-0"));
@@ -131,7 +132,7 @@ static int client_read(struct sti_storage_partition *part, int first, int end, u
             break;
         }
         size_t len, pos = 0;
-        uint8_t *data = fx_read_bytes(&read, &len);
+        uint8_t *data = fixture_read_bytes(&read, &len);
         assert_true(len > 0); /* nothing and no error would be waited for for ever */
         while (pos < len && !*refused) {
             struct sti_batch_header header;
@@ -151,7 +152,7 @@ static int client_read(struct sti_storage_partition *part, int first, int end, u
             }
         }
         free(data);
-        fx_read_release(&read);
+        fixture_read_release(&read);
     }
     return got;
 }
@@ -185,7 +186,7 @@ static void check_around(struct sti_storage_partition *part, int from, int to, i
 static int open_k(struct sti_storage_partition **part, struct sti_storage_state *state)
 {
     *part = NULL;
-    int rc = fx_open(&fx, "k", 0, part, state);
+    int rc = fixture_open(&fx, "k", 0, part, state);
     assert_true(rc == STI_OK || rc == STI_E_DATA_LOSS);
     assert_non_null(*part);
     assert_int_equal((state->flags & STI_STORAGE_STATE_DAMAGED) != 0, rc == STI_E_DATA_LOSS);
@@ -221,9 +222,9 @@ static void one_flip(enum ending ending, int segment, enum where where, size_t a
     bool in_group = !commit || (BATCHES - bad) * LEN <= GROUP; /* may not have been synced */
     prepare(ending);
     path_of(segment, ".log", path, sizeof path);
-    uint8_t *log = fx_slurp(path, &len);
+    uint8_t *log = fixture_slurp(path, &len);
     log[(size_t)(bad - segment * PER_SEGMENT) * LEN + at] ^= mask;
-    fx_spill(path, log, len);
+    fixture_spill(path, log, len);
     free(log);
     int rc = open_k(&part, &state);
     bool scanned = ending != CLEAN && active;
@@ -239,7 +240,7 @@ static void one_flip(enum ending ending, int segment, enum where where, size_t a
         assert_int_equal(state.written_end, (int64_t)bad * RECORDS);
         assert_int_equal(state.truncated_bytes, LEN);
         check_around(part, bad, bad, bad);
-        assert_int_equal(fx_append(&fx, part, (int64_t)bad * RECORDS, 1, 10, 1, 1), STI_OK);
+        assert_int_equal(fixture_append(&fx, part, (int64_t)bad * RECORDS, 1, 10, 1, 1), STI_OK);
     } else if (ending == REBOOTED && in_group) { /* what a loss of power leaves: cut at the hole */
         assert_int_equal(rc, STI_OK);
         assert_int_equal(state.written_end, (int64_t)bad * RECORDS);
@@ -249,9 +250,9 @@ static void one_flip(enum ending ending, int segment, enum where where, size_t a
         assert_int_equal(rc, STI_E_DATA_LOSS);
         assert_int_equal(state.written_end, END);
         check_around(part, bad, bad + 1, BATCHES);
-        assert_int_equal(fx_append(&fx, part, END, 1, 10, 1, 1), STI_E_POISONED);
+        assert_int_equal(fixture_append(&fx, part, END, 1, 10, 1, 1), STI_E_POISONED);
         assert_int_equal(fx.api->truncate(part, (int64_t)bad * RECORDS, NULL), STI_OK);
-        assert_int_equal(fx_append(&fx, part, (int64_t)bad * RECORDS, 1, 10, 1, 1), STI_OK);
+        assert_int_equal(fixture_append(&fx, part, (int64_t)bad * RECORDS, 1, 10, 1, 1), STI_OK);
     }
     close_k(part);
 }
@@ -424,18 +425,18 @@ static void test_missing_segments(void **unused)
                 assert_int_equal(state.written_end, END);
                 check_around(part, first, first + PER_SEGMENT, BATCHES);
             }
-            struct fx_read read;
+            struct fixture_read read;
             if (last) { /* reading goes on where the missing segment began, not behind it */
-                assert_int_equal(fx_read(&fx, part, base_of(segment - 1), END, 1 << 20, 0, &read),
-                                 STI_OK);
+                assert_int_equal(
+                    fixture_read(&fx, part, base_of(segment - 1), END, 1 << 20, 0, &read), STI_OK);
                 assert_int_equal(read.op.next_offset, base_of(segment));
-                fx_read_release(&read);
+                fixture_read_release(&read);
             }
             if (!cut && rc != STI_OK) {
                 assert_int_equal(
-                    fx_read(&fx, part, base_of(segment), state.written_end, 1 << 20, 0, &read),
+                    fixture_read(&fx, part, base_of(segment), state.written_end, 1 << 20, 0, &read),
                     STI_E_DATA_LOSS);
-                assert_int_equal(fx_append(&fx, part, state.written_end, 1, 10, 1, 1),
+                assert_int_equal(fixture_append(&fx, part, state.written_end, 1, 10, 1, 1),
                                  STI_E_POISONED);
             }
             close_k(part);
@@ -454,9 +455,10 @@ static void test_foreign_segments(void **unused)
     size_t len;
     (void)unused;
     make_both(&dirty);
-    assert_int_equal(fx_open(&fx, "other", STI_STORAGE_CREATE, &other, &state), STI_OK);
+    assert_int_equal(fixture_open(&fx, "other", STI_STORAGE_CREATE, &other, &state), STI_OK);
     for (int i = 0; i < BATCHES; i++) { /* the same offsets and sizes, other records */
-        assert_int_equal(fx_append(&fx, other, i * RECORDS, RECORDS, PAYLOAD, 5000 + i, 1), STI_OK);
+        assert_int_equal(fixture_append(&fx, other, i * RECORDS, RECORDS, PAYLOAD, 5000 + i, 1),
+                         STI_OK);
     }
     close_k(other);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
@@ -464,9 +466,9 @@ static void test_foreign_segments(void **unused)
             int first = segment * PER_SEGMENT;
             prepare(ending);
             path_of(segment, ".log", path, sizeof path);
-            fx_segment_path(&fx, "other", base_of(segment), ".log", from, sizeof from);
-            uint8_t *data = fx_slurp(from, &len);
-            fx_spill(path, data, len);
+            fixture_segment_path(&fx, "other", base_of(segment), ".log", from, sizeof from);
+            uint8_t *data = fixture_slurp(from, &len);
+            fixture_spill(path, data, len);
             free(data);
             assert_int_equal(open_k(&part, &state), STI_OK); /* the size is right */
             check_around(part, first, first + batches_of(segment), BATCHES);
@@ -496,9 +498,10 @@ static void test_foreign_segments_that_are_shorter(void **unused)
     size_t len;
     (void)unused;
     make_both(&dirty);
-    assert_int_equal(fx_open(&fx, "other", STI_STORAGE_CREATE, &other, &state), STI_OK);
+    assert_int_equal(fixture_open(&fx, "other", STI_STORAGE_CREATE, &other, &state), STI_OK);
     for (int i = 0; i < BATCHES; i++) {
-        assert_int_equal(fx_append(&fx, other, i * RECORDS, RECORDS, PAYLOAD, 5000 + i, 1), STI_OK);
+        assert_int_equal(fixture_append(&fx, other, i * RECORDS, RECORDS, PAYLOAD, 5000 + i, 1),
+                         STI_OK);
     }
     close_k(other);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
@@ -506,9 +509,9 @@ static void test_foreign_segments_that_are_shorter(void **unused)
             int first = segment * PER_SEGMENT;
             prepare(ending);
             path_of(segment, ".log", path, sizeof path);
-            fx_segment_path(&fx, "other", base_of(segment), ".log", from, sizeof from);
-            uint8_t *data = fx_slurp(from, &len);
-            fx_spill(path, data, len - LEN);
+            fixture_segment_path(&fx, "other", base_of(segment), ".log", from, sizeof from);
+            uint8_t *data = fixture_slurp(from, &len);
+            fixture_spill(path, data, len - LEN);
             free(data);
             for (int opened = 0; opened < 2; opened++) {
                 assert_int_equal(open_k(&part, &state), STI_E_DATA_LOSS);
@@ -536,19 +539,20 @@ static void test_the_newest_segment_is_swapped(void **unused)
         prepare(ending);
         path_of(0, ".log", path, sizeof path);
         path_of(SEGMENTS - 1, ".log", newest, sizeof newest);
-        free(fx_slurp(path, &len[0]));
-        free(fx_slurp(newest, &len[1]));
+        free(fixture_slurp(path, &len[0]));
+        free(fixture_slurp(newest, &len[1]));
         assert_int_equal(renameat2(AT_FDCWD, path, AT_FDCWD, newest, RENAME_EXCHANGE), 0);
         for (int opened = 0; opened < 2; opened++) {
             assert_int_equal(open_k(&part, &state), STI_E_DATA_LOSS);
             assert_true(state.written_end > base_of(SEGMENTS - 1));
             check_around(part, first, PER_SEGMENT, last);
-            assert_int_equal(fx_append(&fx, part, state.written_end, 1, 10, 1, 1), STI_E_POISONED);
+            assert_int_equal(fixture_append(&fx, part, state.written_end, 1, 10, 1, 1),
+                             STI_E_POISONED);
             close_k(part);
         }
-        free(fx_slurp(newest, &found));
+        free(fixture_slurp(newest, &found));
         assert_int_equal(found, len[0]);
-        free(fx_slurp(path, &found));
+        free(fixture_slurp(path, &found));
         assert_int_equal(found, len[1]);
     }
     close_k(dirty);
@@ -559,7 +563,7 @@ static void test_copies_under_another_name(void **unused)
 {
     struct sti_storage_partition *dirty, *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
-    char path[300], from[300], name[SMM_NAME_LEN];
+    char path[300], from[300], name[SEGLOG_NAME_LEN];
     size_t len;
     (void)unused;
     make_both(&dirty);
@@ -568,9 +572,9 @@ static void test_copies_under_another_name(void **unused)
             prepare(ending);
             path_of(segment, ".log", from, sizeof from);
             sti_log_name(name, RECORDS, ".log"); /* where the second batch begins */
-            fx_path(&fx, "k", name, path, sizeof path);
-            uint8_t *data = fx_slurp(from, &len);
-            fx_spill(path, data, len);
+            fixture_path(&fx, "k", name, path, sizeof path);
+            uint8_t *data = fixture_slurp(from, &len);
+            fixture_spill(path, data, len);
             free(data);
             assert_int_equal(open_k(&part, &state), STI_OK);
             assert_int_equal(state.written_end, END);
@@ -591,16 +595,16 @@ static void test_foreign_folder(void **unused)
     (void)unused;
     make_both(&dirty);
     prepare(CLEAN);
-    fx_path(&fx, "k", STI_FILE_RECOVERY, path, sizeof path);
+    fixture_path(&fx, "k", STI_FILE_RECOVERY, path, sizeof path);
     size_t len;
     char from[300];
-    fx_path(&fx, "clean", STI_FILE_RECOVERY, from, sizeof from);
-    uint8_t *data = fx_slurp(from, &len);
-    fx_spill(path, data, len);
+    fixture_path(&fx, "clean", STI_FILE_RECOVERY, from, sizeof from);
+    uint8_t *data = fixture_slurp(from, &len);
+    fixture_spill(path, data, len);
     free(data);
-    assert_int_equal(fx_open(&fx, "k", 0, &part, &state), STI_E_NOT_FOUND);
+    assert_int_equal(fixture_open(&fx, "k", 0, &part, &state), STI_E_NOT_FOUND);
     assert_null(part);
-    fx_path(&fx, "k", STI_FILE_META, path, sizeof path);
+    fixture_path(&fx, "k", STI_FILE_META, path, sizeof path);
     assert_int_not_equal(access(path, F_OK), 0); /* nor does the folder become this topic's */
     close_k(dirty);
 }
@@ -635,7 +639,7 @@ enum harm { GONE, EMPTY, HALVED, SHORTER, LONGER, FLIPPED, ZEROED, NOISE, HARMS 
 static void harm_file(const char *path, enum harm harm, size_t entry, size_t at)
 {
     size_t len;
-    uint8_t *data = fx_slurp(path, &len);
+    uint8_t *data = fixture_slurp(path, &len);
     uint8_t *more = realloc(data, len + 3 * entry);
     assert_non_null(more);
     if (harm == GONE) {
@@ -658,7 +662,7 @@ static void harm_file(const char *path, enum harm harm, size_t entry, size_t at)
     if (harm == FLIPPED) {
         more[at % len] ^= (uint8_t)(1u << (at % 8));
     }
-    fx_spill(path, more, keep);
+    fixture_spill(path, more, keep);
     free(more);
 }
 
@@ -683,7 +687,7 @@ static void test_indexes(void **unused)
                         size_t len;
                         prepare(ending);
                         path_of(segment, time == 0 ? ".index" : ".timeindex", path, sizeof path);
-                        free(fx_slurp(path, &len));
+                        free(fixture_slurp(path, &len));
                         if (len < 3 * entry) {
                             continue; /* the active one after a kill: they wait in memory */
                         }
@@ -718,7 +722,7 @@ static void test_small_files(void **unused)
     (void)unused;
     make_both(&dirty);
     assert_int_equal(fx.api->trim(dirty, base_of(1) + RECORDS, NULL), STI_OK);
-    assert_int_equal(fx_open(&fx, "clean", 0, &part, &state), STI_OK);
+    assert_int_equal(fixture_open(&fx, "clean", 0, &part, &state), STI_OK);
     assert_int_equal(fx.api->trim(part, base_of(1) + RECORDS, NULL), STI_OK);
     close_k(part);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
@@ -726,19 +730,19 @@ static void test_small_files(void **unused)
             size_t len = 1;
             for (size_t i = 0; i < 2 * len + 2; i++) {
                 prepare(ending);
-                fx_path(&fx, "k", names[file], path, sizeof path);
-                uint8_t *text = fx_slurp(path, &len);
+                fixture_path(&fx, "k", names[file], path, sizeof path);
+                uint8_t *text = fixture_slurp(path, &len);
                 if (i < len) {
                     text[i] ^= (uint8_t)(1u << (i % 7));
-                    fx_spill(path, text, len);
+                    fixture_spill(path, text, len);
                 } else if (i < 2 * len) {
-                    fx_spill(path, text, i - len);
+                    fixture_spill(path, text, i - len);
                 } else if (i == 2 * len) {
                     assert_int_equal(unlink(path), 0);
                 } else {
                     uint8_t *noise = calloc(1, 10000);
                     assert_non_null(noise);
-                    fx_spill(path, noise, 10000);
+                    fixture_spill(path, noise, 10000);
                     free(noise);
                 }
                 free(text);
@@ -748,8 +752,8 @@ static void test_small_files(void **unused)
                 bool refused;
                 int got = client_read(part, PER_SEGMENT + 1, BATCHES, 1 << 20, &refused);
                 assert_int_equal(got, BATCHES - PER_SEGMENT - 1);
-                struct fx_read read;
-                assert_int_equal(fx_read(&fx, part, base_of(1), END, LEN, 0, &read),
+                struct fixture_read read;
+                assert_int_equal(fixture_read(&fx, part, base_of(1), END, LEN, 0, &read),
                                  STI_E_OFFSET_OUT_OF_RANGE);
                 close_k(part);
             }
@@ -757,7 +761,7 @@ static void test_small_files(void **unused)
         /* Both at once are more than one fault: nothing tells the start, so the segments do. */
         prepare(ending);
         for (int file = 0; file < 2; file++) {
-            fx_path(&fx, "k", names[file], path, sizeof path);
+            fixture_path(&fx, "k", names[file], path, sizeof path);
             assert_int_equal(unlink(path), 0);
         }
         unsigned said = test_host_logged(fx.th, "log_start_unknown");
@@ -781,8 +785,8 @@ static void old_recovery_point(int64_t recovery_point, const char *end)
                      recovery_point, end, SEGMENTS);
     n += snprintf(text + n, sizeof text - (size_t)n, "%08" PRIx32 "\n",
                   sti_crc32c(0, text, (size_t)n));
-    fx_path(&fx, "k", STI_FILE_RECOVERY, path, sizeof path);
-    fx_spill(path, text, (size_t)n);
+    fixture_path(&fx, "k", STI_FILE_RECOVERY, path, sizeof path);
+    fixture_spill(path, text, (size_t)n);
 }
 
 static void spoil(int segment, int batch)
@@ -790,9 +794,9 @@ static void spoil(int segment, int batch)
     char path[300];
     size_t len;
     path_of(segment, ".log", path, sizeof path);
-    uint8_t *log = fx_slurp(path, &len);
+    uint8_t *log = fixture_slurp(path, &len);
     log[(size_t)batch * LEN + 70] ^= 1u;
-    fx_spill(path, log, len);
+    fixture_spill(path, log, len);
     free(log);
 }
 
@@ -831,18 +835,18 @@ static void test_metadata(void **unused)
     prepare(CLEAN);
     assert_int_equal(open_k(&part, &state), STI_OK); /* writes k's own */
     close_k(part);
-    fx_path(&fx, "k", STI_FILE_META, path, sizeof path);
-    uint8_t *good = fx_slurp(path, &len);
+    fixture_path(&fx, "k", STI_FILE_META, path, sizeof path);
+    uint8_t *good = fixture_slurp(path, &len);
     for (size_t i = 0; i < 2 * len; i++) {
-        uint8_t *text = fx_slurp(path, &len);
+        uint8_t *text = fixture_slurp(path, &len);
         memcpy(text, good, len);
         if (i < len) {
             text[i] ^= 1;
         }
-        fx_spill(path, text, i < len ? len : i - len);
+        fixture_spill(path, text, i < len ? len : i - len);
         free(text);
         part = NULL;
-        int rc = fx_open(&fx, "k", 0, &part, &state);
+        int rc = fixture_open(&fx, "k", 0, &part, &state);
         assert_true(rc == STI_OK || rc == STI_E_NOT_FOUND || rc == STI_E_UNSUPPORTED);
         if (rc == STI_OK) {
             assert_int_equal(state.written_end, END);
@@ -852,7 +856,7 @@ static void test_metadata(void **unused)
             assert_null(part);
             refused++;
         }
-        fx_spill(path, good, len); /* the remedy */
+        fixture_spill(path, good, len); /* the remedy */
         assert_int_equal(open_k(&part, &state), STI_OK);
         assert_int_equal(state.written_end, END);
         close_k(part);
@@ -879,12 +883,12 @@ static void test_leftovers(void **unused)
         for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
             for (size_t k = 0; k < sizeof texts / sizeof texts[0]; k++) {
                 prepare(ending);
-                fx_path(&fx, "k", names[i], path, sizeof path);
-                fx_spill(path, texts[k], strlen(texts[k]));
+                fixture_path(&fx, "k", names[i], path, sizeof path);
+                fixture_spill(path, texts[k], strlen(texts[k]));
                 assert_int_equal(open_k(&part, &state), STI_OK);
                 assert_int_equal(state.written_end, END);
                 check_around(part, BATCHES, BATCHES, BATCHES);
-                assert_int_equal(fx_append(&fx, part, END, 1, 10, 1, 1), STI_OK);
+                assert_int_equal(fixture_append(&fx, part, END, 1, 10, 1, 1), STI_OK);
                 close_k(part);
             }
         }
@@ -900,19 +904,19 @@ static void test_folder(void **unused)
     char path[300];
     (void)unused;
     make_both(&dirty);
-    assert_int_equal(fx_open(&fx, "k", 0, &part, &state), STI_E_NOT_FOUND);
+    assert_int_equal(fixture_open(&fx, "k", 0, &part, &state), STI_E_NOT_FOUND);
     assert_null(part);
-    fx_path(&fx, "k", "", path, sizeof path);
+    fixture_path(&fx, "k", "", path, sizeof path);
     path[strlen(path) - 1] = '\0';
-    fx_spill(path, "a file", 6);
-    assert_int_not_equal(fx_open(&fx, "k", 0, &part, &state), STI_OK);
+    fixture_spill(path, "a file", 6);
+    assert_int_not_equal(fixture_open(&fx, "k", 0, &part, &state), STI_OK);
     assert_null(part);
     assert_int_equal(unlink(path), 0);
     prepare(CLEAN); /* brought back */
     assert_int_equal(open_k(&part, &state), STI_OK);
     check_all(part);
     close_k(part);
-    assert_int_equal(fx_append(&fx, dirty, END, 1, 10, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, dirty, END, 1, 10, 1, 1), STI_OK);
     close_k(dirty);
 }
 
@@ -931,28 +935,28 @@ static void test_set_aside(void **unused)
     prepare(CLEAN);
     assert_int_equal(open_k(&part, &state), STI_OK); /* writes k's own mark */
     close_k(part);
-    assert_int_equal(fx_open(&fx, "k", both, &part, &state), STI_E_ALREADY_EXISTS);
+    assert_int_equal(fixture_open(&fx, "k", both, &part, &state), STI_E_ALREADY_EXISTS);
     for (size_t i = 0; i < sizeof marks / sizeof marks[0]; i++) {
         glob_t found;
         size_t len;
         prepare(CLEAN);
-        fx_path(&fx, "k", STI_FILE_META, path, sizeof path);
-        fx_spill(path, marks[i], strlen(marks[i]));
-        assert_int_equal(fx_open(&fx, "k", STI_STORAGE_CREATE, &part, &state),
+        fixture_path(&fx, "k", STI_FILE_META, path, sizeof path);
+        fixture_spill(path, marks[i], strlen(marks[i]));
+        assert_int_equal(fixture_open(&fx, "k", STI_STORAGE_CREATE, &part, &state),
                          STI_E_ALREADY_EXISTS);
-        assert_int_equal(fx_open(&fx, "k", both, &part, &state), STI_OK);
+        assert_int_equal(fixture_open(&fx, "k", both, &part, &state), STI_OK);
         assert_int_equal(state.written_end, 0);
-        assert_int_equal(fx_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
+        assert_int_equal(fixture_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
         close_k(part);
         assert_int_equal(test_host_logged(fx.th, "partition_set_aside"), i + 1);
-        fx_path(&fx, "k", "", path, sizeof path);
+        fixture_path(&fx, "k", "", path, sizeof path);
         path[strlen(path) - 1] = '\0';
         snprintf(pattern, sizeof pattern, "%s.*.aside/" STI_FILE_META, path);
         assert_int_equal(glob(pattern, 0, NULL, &found), 0);
         assert_int_equal(found.gl_pathc, i + 1);
         bool kept = false;
         for (size_t k = 0; k <= i; k++) {
-            char *text = (char *)fx_slurp(found.gl_pathv[k], &len);
+            char *text = (char *)fixture_slurp(found.gl_pathv[k], &len);
             kept = kept || (len == strlen(marks[i]) && memcmp(text, marks[i], len) == 0);
             free(text);
         }

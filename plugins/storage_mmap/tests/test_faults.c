@@ -68,9 +68,9 @@ static bool run(unsigned nth, bool ever_after, int error, int32_t flush_policy)
                        .faults = true,
                        .disk_full = error == ENOSPC,
                        .lasting = ever_after};
-    fx_init(&fx, 2);
+    fixture_init(&fx, 2);
     script_configure(&fx, flush_policy);
-    fx_start(&fx);
+    fixture_start(&fx);
     script_reset(&model);
     armed.nth = nth;
     armed.ever_after = ever_after;
@@ -82,7 +82,7 @@ static bool run(unsigned nth, bool ever_after, int error, int32_t flush_policy)
     sti_fault_set_hook(NULL);
     bool struck = atomic_load(&armed.met) >= nth;
     script_check(&s);
-    fx_fini(&fx);
+    fixture_fini(&fx);
     fx.dir = NULL;
     return struck;
 }

@@ -22,18 +22,18 @@ static int setup(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
-    fx_init(&fx, THREADS);
-    fx_option(&fx, "max_open_files", OPEN_MAX);
-    fx_option(&fx, "max_maps", 12);
-    fx_option(&fx, "tail_cache_bytes", 0);
-    fx_option(&fx, "idle_close_ms", 86400000);
-    fx_option(&fx, "scrub_bytes_per_s", 0);
-    fx_start(&fx);
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+    fixture_init(&fx, THREADS);
+    fixture_option(&fx, "max_open_files", OPEN_MAX);
+    fixture_option(&fx, "max_maps", 12);
+    fixture_option(&fx, "tail_cache_bytes", 0);
+    fixture_option(&fx, "idle_close_ms", 86400000);
+    fixture_option(&fx, "scrub_bytes_per_s", 0);
+    fixture_start(&fx);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
     for (int i = 0; i < SEGMENTS; i++) {
-        assert_int_equal(fx_append(&fx, part, i, 1, PAYLOAD, 1 + i, 1), STI_OK);
+        assert_int_equal(fixture_append(&fx, part, i, 1, PAYLOAD, 1 + i, 1), STI_OK);
     }
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(part->seg_count, SEGMENTS);
     return 0;
 }
@@ -43,7 +43,7 @@ static int teardown(void **state)
     (void)state;
     sti_fault_set_hook(NULL);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    fx_fini(&fx);
+    fixture_fini(&fx);
     return 0;
 }
 
@@ -54,10 +54,10 @@ static uint64_t metric(const char *name)
 
 static void touch(int64_t offset)
 {
-    struct fx_read read;
-    assert_int_equal(fx_read(&fx, part, offset, offset + 1, LEN, 0, &read), STI_OK);
+    struct fixture_read read;
+    assert_int_equal(fixture_read(&fx, part, offset, offset + 1, LEN, 0, &read), STI_OK);
     assert_int_equal(read.op.bytes, LEN);
-    fx_read_release(&read);
+    fixture_read_release(&read);
 }
 
 static bool is_open(int segment)
@@ -138,9 +138,9 @@ static void test_eviction_closes_without_the_executor(void **state)
     (void)pthread_barrier_wait(&executor_barrier);
 
     for (int i = 0; i < 10 * SEGMENTS; i++) {
-        struct smm_file *file;
-        assert_int_equal(smm_file_acquire(part, i % SEGMENTS, 0, &file, NULL), STI_OK);
-        smm_file_unref(file);
+        struct seglog_file *file;
+        assert_int_equal(seglog_file_acquire(part, i % SEGMENTS, 0, &file, NULL), STI_OK);
+        seglog_file_unref(file);
     }
     uint64_t open = metric("streamit_storage_open_segments");
     (void)pthread_barrier_wait(&executor_barrier);
@@ -161,28 +161,28 @@ static void settle_maps(void)
 static void test_maps_held_by_readers(void **state)
 {
     enum { HELD = 12 };
-    struct fx_read held[HELD], read;
+    struct fixture_read held[HELD], read;
     (void)state;
     for (int i = 0; i < HELD; i++) {
-        assert_int_equal(fx_read(&fx, part, i, i + 1, LEN, STI_READ_MEMORY, &held[i]), STI_OK);
+        assert_int_equal(fixture_read(&fx, part, i, i + 1, LEN, STI_READ_MEMORY, &held[i]), STI_OK);
     }
     assert_int_equal(metric("streamit_storage_mapped_segments"), HELD);
     assert_true(open_count() <= OPEN_MAX);
     assert_in_range(metric("streamit_storage_held_segments"), HELD - OPEN_MAX, HELD);
-    assert_int_equal(fx_read(&fx, part, HELD, HELD + 1, LEN, STI_READ_MEMORY, &read), STI_OK);
-    assert_int_equal(fx_read_check(&read, HELD), HELD + 1);
+    assert_int_equal(fixture_read(&fx, part, HELD, HELD + 1, LEN, STI_READ_MEMORY, &read), STI_OK);
+    assert_int_equal(fixture_read_check(&read, HELD), HELD + 1);
     assert_int_equal(read.slices[0].fd, -1);
     assert_int_equal(metric("streamit_storage_mapped_segments"), HELD);
-    fx_read_release(&read);
+    fixture_read_release(&read);
     touch(HELD); /* without a map it goes on */
     for (int i = 0; i < HELD; i++) {
-        assert_int_equal(fx_read_check(&held[i], i), i + 1);
-        fx_read_release(&held[i]);
+        assert_int_equal(fixture_read_check(&held[i], i), i + 1);
+        fixture_read_release(&held[i]);
     }
     assert_int_equal(metric("streamit_storage_held_segments"), 0);
     settle_maps();
-    assert_int_equal(fx_read(&fx, part, HELD, HELD + 1, LEN, STI_READ_MEMORY, &read), STI_OK);
-    fx_read_release(&read);
+    assert_int_equal(fixture_read(&fx, part, HELD, HELD + 1, LEN, STI_READ_MEMORY, &read), STI_OK);
+    fixture_read_release(&read);
 }
 
 /* Segments borrow the descriptors that connections do not use, and return them without a request. */
@@ -192,15 +192,15 @@ static void test_few_descriptors(void **state)
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    fx_stop(&fx);
+    fixture_stop(&fx);
     assert_int_equal(getrlimit(RLIMIT_NOFILE, &before), 0);
     low = before;
     low.rlim_cur = 256;
-    fx_option(&fx, "max_open_files", 1024);
+    fixture_option(&fx, "max_open_files", 1024);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &low), 0);
-    fx_start(&fx);
+    fixture_start(&fx);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &before), 0);
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
     for (int i = 0; i < SEGMENTS; i++) {
         touch(i);
     }
@@ -221,11 +221,11 @@ static void test_few_descriptors(void **state)
  * nothing open. */
 static void test_files_held_by_readers(void **state)
 {
-    struct fx_read held[SEGMENTS];
+    struct fixture_read held[SEGMENTS];
     int files = 0;
     (void)state;
     for (int i = 0; i < SEGMENTS; i++) {
-        assert_int_equal(fx_read(&fx, part, i, i + 1, LEN, 0, &held[i]), STI_OK);
+        assert_int_equal(fixture_read(&fx, part, i, i + 1, LEN, 0, &held[i]), STI_OK);
         assert_int_equal(held[i].op.slice_count, 1);
         assert_true((held[i].slices[0].data == NULL) == (held[i].slices[0].fd >= 0));
         files += held[i].slices[0].fd >= 0;
@@ -233,11 +233,11 @@ static void test_files_held_by_readers(void **state)
     assert_in_range(files, OPEN_MAX + 1, 2 * OPEN_MAX);
     assert_int_equal(metric("streamit_storage_mapped_segments"), 0);
     assert_in_range(metric("streamit_storage_held_segments"), OPEN_MAX, 2 * OPEN_MAX);
-    assert_int_equal(fx_append(&fx, part, SEGMENTS, 1, PAYLOAD, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, SEGMENTS, 1, PAYLOAD, 1, 1), STI_OK);
     touch(SEGMENTS);
     for (int i = 0; i < SEGMENTS; i++) {
-        assert_int_equal(fx_read_check(&held[i], i), i + 1);
-        fx_read_release(&held[i]);
+        assert_int_equal(fixture_read_check(&held[i], i), i + 1);
+        fixture_read_release(&held[i]);
     }
     assert_int_equal(metric("streamit_storage_held_segments"), 0);
 }
@@ -246,17 +246,19 @@ static void test_files_held_by_readers(void **state)
  * own: headers, and entries of the index, are all that it looks at. */
 static void test_slices_are_not_copied(void **state)
 {
-    struct fx_read read;
+    struct fixture_read read;
     (void)state;
     for (int round = 0; round < 2; round++) {
         uint64_t copied = metric("streamit_storage_read_copied_bytes_total");
         uint64_t sliced = metric("streamit_storage_read_slice_bytes_total");
         for (int64_t at = 0; at < SEGMENTS; at++) {
             settle_maps();
-            assert_int_equal(fx_read(&fx, part, at, at + 1, LEN, STI_READ_MEMORY, &read), STI_OK);
-            struct smm_file *file = STI_CONTAINER_OF(read.slices[0].owner, struct smm_file, lender);
+            assert_int_equal(fixture_read(&fx, part, at, at + 1, LEN, STI_READ_MEMORY, &read),
+                             STI_OK);
+            struct seglog_file *file =
+                STI_CONTAINER_OF(read.slices[0].owner, struct seglog_file, lender);
             assert_ptr_equal(read.slices[0].data, file->map + read.slices[0].file_pos);
-            fx_read_release(&read);
+            fixture_read_release(&read);
         }
         copied = metric("streamit_storage_read_copied_bytes_total") - copied;
         sliced = metric("streamit_storage_read_slice_bytes_total") - sliced;
@@ -268,16 +270,16 @@ static void test_slices_are_not_copied(void **state)
 /* Append a small batch, and read it. @return the bytes that the read has copied from the file */
 static uint64_t follow(int64_t offset, uint64_t fresh_until_us)
 {
-    struct fx_read read;
-    assert_int_equal(fx_append(&fx, part, offset, 1, 10, 1, 1), STI_OK);
+    struct fixture_read read;
+    assert_int_equal(fixture_append(&fx, part, offset, 1, 10, 1, 1), STI_OK);
     pthread_mutex_lock(&part->mu);
-    smm_segment_active(part)->fresh_until_us = fresh_until_us;
+    seglog_segment_active(part)->fresh_until_us = fresh_until_us;
     pthread_mutex_unlock(&part->mu);
-    uint64_t before = smm_pread_total();
-    assert_int_equal(fx_read(&fx, part, offset, INT64_MAX, LEN, 0, &read), STI_OK);
-    assert_int_equal(fx_read_check(&read, offset), offset + 1);
-    fx_read_release(&read);
-    return smm_pread_total() - before;
+    uint64_t before = seglog_pread_total();
+    assert_int_equal(fixture_read(&fx, part, offset, INT64_MAX, LEN, 0, &read), STI_OK);
+    assert_int_equal(fixture_read_check(&read, offset), offset + 1);
+    fixture_read_release(&read);
+    return seglog_pread_total() - before;
 }
 
 static void test_fresh_batches_are_not_read_again(void **state)
@@ -301,12 +303,12 @@ static void test_only_reads_that_may_wait_use_the_disk(void **state)
     enum { BATCHES = 200 };
     struct sti_storage_partition *cold;
     struct sti_storage_state st = {.struct_size = sizeof st};
-    struct fx_read read;
+    struct fixture_read read;
     (void)state;
     fx.settings.segment_bytes = 8 << 20;
-    assert_int_equal(fx_open(&fx, "c", STI_STORAGE_CREATE, &cold, &st), STI_OK);
-    assert_int_equal(fx_append(&fx, cold, 0, 1, PAYLOAD, 1, BATCHES), STI_OK);
-    assert_int_equal(fx_sync(&fx, cold, NULL), STI_OK);
+    assert_int_equal(fixture_open(&fx, "c", STI_STORAGE_CREATE, &cold, &st), STI_OK);
+    assert_int_equal(fixture_append(&fx, cold, 0, 1, PAYLOAD, 1, BATCHES), STI_OK);
+    assert_int_equal(fixture_sync(&fx, cold, NULL), STI_OK);
 
     pthread_mutex_lock(&cold->mu);
     cold->segs[0]->fresh_until_us = 0;
@@ -315,9 +317,9 @@ static void test_only_reads_that_may_wait_use_the_disk(void **state)
     assert_int_equal(evicted, 0);
 
     /* The code that checks a read may be on the disk too, so it runs once before. */
-    assert_int_equal(fx_read(&fx, part, 0, 1, LEN, 0, &read), STI_OK);
-    assert_int_equal(fx_read_check(&read, 0), 1);
-    fx_read_release(&read);
+    assert_int_equal(fixture_read(&fx, part, 0, 1, LEN, 0, &read), STI_OK);
+    assert_int_equal(fixture_read_check(&read, 0), 1);
+    fixture_read_release(&read);
 
     long blocks = 0;
     for (int64_t offset = 0; offset < BATCHES;) {
@@ -325,16 +327,16 @@ static void test_only_reads_that_may_wait_use_the_disk(void **state)
         long before = blocks_read();
         int rc = offset == 0
                      ? STI_E_WOULD_BLOCK
-                     : fx_read(&fx, cold, offset, BATCHES, max_bytes, STI_READ_NO_WAIT, &read);
+                     : fixture_read(&fx, cold, offset, BATCHES, max_bytes, STI_READ_NO_WAIT, &read);
         blocks += blocks_read() - before;
         if (rc != STI_OK) {
-            assert_int_equal(fx_read(&fx, cold, offset, BATCHES, max_bytes, 0, &read), STI_OK);
+            assert_int_equal(fixture_read(&fx, cold, offset, BATCHES, max_bytes, 0, &read), STI_OK);
         }
 
         before = blocks_read();
-        offset = fx_read_check(&read, offset);
+        offset = fixture_read_check(&read, offset);
         blocks += blocks_read() - before;
-        fx_read_release(&read);
+        fixture_read_release(&read);
     }
     assert_int_equal(fx.api->close(cold, NULL), STI_OK);
     assert_int_equal(blocks, 0);
@@ -346,24 +348,25 @@ static void test_an_active_partition_has_one_descriptor(void **state)
     struct sti_storage_partition *active;
     struct sti_storage_state st = {.struct_size = sizeof st};
     struct sti_storage_usage usage = {.struct_size = sizeof usage};
-    struct fx_read read;
+    struct fixture_read read;
     (void)state;
     fx.settings.segment_bytes = 1 << 20;
-    assert_int_equal(fx_open(&fx, "a", STI_STORAGE_CREATE, &active, &st), STI_OK);
-    assert_int_equal(fx_append(&fx, active, 0, 1, 600, 1, 400), STI_OK);
+    assert_int_equal(fixture_open(&fx, "a", STI_STORAGE_CREATE, &active, &st), STI_OK);
+    assert_int_equal(fixture_append(&fx, active, 0, 1, 600, 1, 400), STI_OK);
     assert_true(active->index.flushed > 0);
     int64_t offset, found_ms;
     assert_int_equal(fx.api->offset_for_time(active, 100, &offset, &found_ms, NULL), STI_OK);
     assert_int_equal(offset, 99);
     fx.api->usage(active, &usage);
     assert_int_equal(usage.open_files, 1);
-    assert_int_equal(fx_read(&fx, active, 99, 100, 1, STI_READ_NO_WAIT, &read), STI_E_WOULD_BLOCK);
-    assert_int_equal(fx_read(&fx, active, 99, 100, 1, 0, &read), STI_OK);
-    assert_int_equal(fx_read_check(&read, 99), 100);
-    fx_read_release(&read);
+    assert_int_equal(fixture_read(&fx, active, 99, 100, 1, STI_READ_NO_WAIT, &read),
+                     STI_E_WOULD_BLOCK);
+    assert_int_equal(fixture_read(&fx, active, 99, 100, 1, 0, &read), STI_OK);
+    assert_int_equal(fixture_read_check(&read, 99), 100);
+    fixture_read_release(&read);
     fx.api->usage(active, &usage);
     assert_int_equal(usage.open_files, 2);
-    assert_int_equal(fx_sync(&fx, active, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, active, NULL), STI_OK);
     for (int i = 0; i < SEGMENTS; i++) {
         touch(i);
     }
@@ -384,15 +387,15 @@ static void test_eviction_gives_space_back(void **state)
     for (int i = 0; i < OPEN_MAX + 2; i++) {
         char topic[8];
         (void)snprintf(topic, sizeof topic, "p%d", i);
-        assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &parts[i], &st), STI_OK);
-        assert_int_equal(fx_append(&fx, parts[i], 0, 1, 100, 1, 1), STI_OK);
+        assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &parts[i], &st), STI_OK);
+        assert_int_equal(fixture_append(&fx, parts[i], 0, 1, 100, 1, 1), STI_OK);
         assert_true(parts[i]->segs[0]->reserved_end > parts[i]->segs[0]->size);
-        assert_int_equal(fx_sync(&fx, parts[i], NULL), STI_OK);
+        assert_int_equal(fixture_sync(&fx, parts[i], NULL), STI_OK);
     }
     assert_null(parts[0]->segs[0]->file);
     assert_int_equal(parts[0]->segs[0]->reserved_end, parts[0]->segs[0]->size);
     for (int i = 0; i < OPEN_MAX + 2; i++) {
-        assert_int_equal(fx_append(&fx, parts[i], 1, 1, 100, 1, 1), STI_OK);
+        assert_int_equal(fixture_append(&fx, parts[i], 1, 1, 100, 1, 1), STI_OK);
         assert_int_equal(fx.api->close(parts[i], NULL), STI_OK);
     }
 }
@@ -409,7 +412,7 @@ static void *cut_it(void *arg)
 static bool stands_without_file(void)
 {
     pthread_mutex_lock(&part->mu);
-    struct smm_segment *seg = smm_segment_active(part);
+    struct seglog_segment *seg = seglog_segment_active(part);
     bool bare = seg->exists && seg->pinned && seg->file == NULL;
     pthread_mutex_unlock(&part->mu);
     return bare;
@@ -423,7 +426,7 @@ static void test_a_cut_brings_its_file(void **state)
     struct stat by_name, by_file;
     char name[64], path[400];
     struct sti_storage_state st = {.struct_size = sizeof st};
-    struct fx_read read;
+    struct fixture_read read;
     (void)state;
     touch(SEGMENTS - 1); /* its file is open */
     pthread_mutex_lock(&part->store->files_mu);
@@ -436,16 +439,16 @@ static void test_a_cut_brings_its_file(void **state)
     assert_int_equal(pthread_join(thread, &rc), 0);
     assert_int_equal((intptr_t)rc, STI_OK);
     assert_false(bare);
-    assert_int_equal(fx_append(&fx, part, SEGMENTS - 1, 1, PAYLOAD, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, SEGMENTS - 1, 1, PAYLOAD, 1, 1), STI_OK);
     (void)snprintf(name, sizeof name, "%020d.log", SEGMENTS - 1);
-    fx_path(&fx, "t", name, path, sizeof path);
-    assert_int_equal(fx_read(&fx, part, SEGMENTS - 1, SEGMENTS, LEN, 0, &read), STI_OK);
+    fixture_path(&fx, "t", name, path, sizeof path);
+    assert_int_equal(fixture_read(&fx, part, SEGMENTS - 1, SEGMENTS, LEN, 0, &read), STI_OK);
     assert_int_equal(fstat(read.slices[0].fd, &by_file), 0);
     assert_int_equal(stat(path, &by_name), 0);
     assert_int_equal(by_file.st_ino, by_name.st_ino);
-    fx_read_release(&read);
+    fixture_read_release(&read);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
     assert_int_equal(st.written_end, SEGMENTS);
     touch(SEGMENTS - 1);
 }
@@ -462,14 +465,14 @@ static int cut_before_view(const char *point)
 /* The log ends at the very offset by the time the read looks: nothing is there, and no damage. */
 static void test_a_read_that_a_cut_overtakes(void **state)
 {
-    struct fx_read read;
+    struct fixture_read read;
     (void)state;
     sti_fault_set_hook(cut_before_view);
-    assert_int_equal(fx_read(&fx, part, SEGMENTS - 1, SEGMENTS, LEN, 0, &read), STI_OK);
+    assert_int_equal(fixture_read(&fx, part, SEGMENTS - 1, SEGMENTS, LEN, 0, &read), STI_OK);
     assert_null(sti_fault_set_hook(NULL));
     assert_int_equal(read.op.slice_count, 0);
     assert_int_equal(read.op.bytes, 0);
-    fx_read_release(&read);
+    fixture_read_release(&read);
     touch(SEGMENTS - 2);
 }
 
@@ -486,16 +489,16 @@ static int trim_while_it_opens(const char *point)
 static void test_an_open_that_a_trim_overtakes(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
-    struct fx_read read;
+    struct fixture_read read;
     char name[64], path[400];
     (void)state;
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
     sti_fault_set_hook(trim_while_it_opens);
-    assert_int_equal(fx_read(&fx, part, 0, 1, LEN, 0, &read), STI_E_OFFSET_OUT_OF_RANGE);
+    assert_int_equal(fixture_read(&fx, part, 0, 1, LEN, 0, &read), STI_E_OFFSET_OUT_OF_RANGE);
     assert_null(sti_fault_set_hook(NULL));
     (void)snprintf(name, sizeof name, "%020d.index", 0);
-    fx_path(&fx, "t", name, path, sizeof path);
+    fixture_path(&fx, "t", name, path, sizeof path);
     assert_int_not_equal(access(path, F_OK), 0);
     touch(1);
 }
@@ -512,13 +515,14 @@ static void test_a_replacement_without_descriptors(void **state)
     int64_t from = 0, to = 2;
     (void)state;
     assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
-    assert_int_equal(fx_append(&fx, staged, from, (uint32_t)(to - from), PAYLOAD, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, staged, from, (uint32_t)(to - from), PAYLOAD, 1, 1),
+                     STI_OK);
     sti_fault_set_hook(no_descriptor);
     assert_int_equal(fx.api->replace(part, staged, NULL), STI_E_RESOURCE_EXHAUSTED);
     sti_fault_set_hook(NULL);
     touch(0);
     touch(1);
-    assert_int_equal(fx_append(&fx, part, SEGMENTS, 1, PAYLOAD, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, SEGMENTS, 1, PAYLOAD, 1, 1), STI_OK);
 }
 
 /* All new segments of a replacement are open at the same time, so a long one makes them larger. */
@@ -530,7 +534,7 @@ static void test_a_long_replacement_has_few_segments(void **state)
     (void)state;
     assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
     for (int i = 0; i < BATCHES; i += 16) {
-        assert_int_equal(fx_append(&fx, staged, i, 1, PAYLOAD, 1, 16), STI_OK);
+        assert_int_equal(fixture_append(&fx, staged, i, 1, PAYLOAD, 1, 16), STI_OK);
     }
     assert_in_range(staged->seg_count, 128, BATCHES - 16);
     assert_int_equal(fx.api->close(staged, NULL), STI_OK);

@@ -26,9 +26,9 @@ static struct sti_storage_partition *part;
 static int setup_with(uint32_t threads)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    fx_init(&fx, threads);
-    fx_start(&fx);
-    return fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state);
+    fixture_init(&fx, threads);
+    fixture_start(&fx);
+    return fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state);
 }
 
 static int setup(void **state)
@@ -51,13 +51,13 @@ static int teardown(void **state)
         (void)fx.api->close(part, NULL);
     }
     part = NULL;
-    fx_fini(&fx);
+    fixture_fini(&fx);
     return 0;
 }
 
 static void append(int64_t offset, uint32_t batches)
 {
-    assert_int_equal(fx_append(&fx, part, offset, 1, PAYLOAD, 1, batches), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, offset, 1, PAYLOAD, 1, batches), STI_OK);
 }
 
 /* Every byte below the synced end was covered by a sync. @return the synced end */
@@ -67,7 +67,7 @@ static int64_t check_truth(void)
     pthread_mutex_lock(&part->mu);
     int64_t end = part->synced_end;
     for (uint32_t i = 0; i < part->seg_count; i++) {
-        const struct smm_segment *seg = part->segs[i];
+        const struct seglog_segment *seg = part->segs[i];
         int64_t covered = seg->base_offset + seg->synced_size / LEN;
         int64_t next = i + 1 < part->seg_count ? part->segs[i + 1]->base_offset : part->written_end;
         int64_t claimed = end < next ? end : next;
@@ -113,7 +113,7 @@ static void test_append_beside_an_empty_round(void **state)
     memset(&twice, 0, sizeof twice);
     append(0, 3);
     sti_fault_set_hook(append_in_the_window);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     for (int i = 0; i < 1000 && twice.done == 0; i++) {
         test_host_settle(fx.th, NULL);
     }
@@ -121,7 +121,7 @@ static void test_append_beside_an_empty_round(void **state)
     assert_int_equal(twice.done, 1);
     assert_int_equal(twice.appended, 1);
     assert_int_equal(check_truth(), 3);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(check_truth(), 4);
 }
 
@@ -143,10 +143,10 @@ static void test_a_cut_counts_when_it_is_synced(void **state)
     (void)state;
     memset(&twice, 0, sizeof twice);
     append(0, 3);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 1, NULL), STI_OK);
     sti_fault_set_hook(ask_meanwhile);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     for (int i = 0; i < 1000 && twice.done == 0; i++) {
         test_host_settle(fx.th, NULL);
     }
@@ -161,13 +161,13 @@ static void test_a_cut_before_a_roll_is_synced(void **state)
 {
     (void)state;
     append(0, 16);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 15, NULL), STI_OK);
     /* Too large for what is left, and of a higher epoch: it does not wait for a sync. */
-    assert_int_equal(fx_append_epoch(&fx, part, 15, 1, PAYLOAD + 500, 1, 1, 9, NULL), STI_OK);
+    assert_int_equal(fixture_append_epoch(&fx, part, 15, 1, PAYLOAD + 500, 1, 1, 9, NULL), STI_OK);
     assert_int_equal(part->seg_count, 2);
     assert_int_not_equal(part->segs[0]->cut, 0);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(check_truth(), 16);
     assert_int_equal(part->segs[0]->cut, 0);
 }
@@ -177,12 +177,12 @@ static void test_two_cuts_at_one_offset_are_synced(void **state)
 {
     (void)state;
     append(0, 16);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 15, NULL), STI_OK);
-    assert_int_equal(fx_append_epoch(&fx, part, 15, 1, PAYLOAD + 500, 1, 1, 9, NULL), STI_OK);
+    assert_int_equal(fixture_append_epoch(&fx, part, 15, 1, PAYLOAD + 500, 1, 1, 9, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 15, NULL), STI_OK);
     assert_int_equal(part->seg_count, 2);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(part->segs[0]->cut, 0);
     assert_int_equal(part->segs[1]->cut, 0);
 }
@@ -193,11 +193,11 @@ static void test_a_cut_before_a_trim_is_synced(void **state)
 {
     (void)state;
     append(0, 3);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 1, NULL), STI_OK);
     assert_int_equal(fx.api->trim(part, 1, NULL), STI_OK);
     assert_true(part->dir_dirty);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_false(part->dir_dirty);
 }
 
@@ -230,10 +230,10 @@ static void test_older_segment_is_not_missed(void **state)
     assert_int_equal(fx.api->truncate(part, 31, NULL), STI_OK);
     assert_int_equal(part->segs[0]->synced_size, 0);
     /* Too large for what is left of the second. */
-    assert_int_equal(fx_append(&fx, part, 31, 1, PAYLOAD + 500, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 31, 1, PAYLOAD + 500, 1, 1), STI_OK);
     assert_int_equal(part->seg_count, 3);
     pthread_mutex_unlock(&blocker.mu);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(check_truth(), 32);
     test_host_settle(fx.th, NULL);
     pthread_mutex_destroy(&blocker.mu);
@@ -258,7 +258,7 @@ static void test_failed_sync_of_a_replacement_poisons(void **state)
     host->post(host->ctx, &blocker.task); /* the only thread: the sync of the roll must wait */
     append(0, 20);
     assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
-    assert_int_equal(fx_append(&fx, staged, from, (uint32_t)to, PAYLOAD, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, staged, from, (uint32_t)to, PAYLOAD, 1, 1), STI_OK);
     sti_fault_set_hook(fail_second_sync);
     int rc = fx.api->replace(part, staged, NULL);
     pthread_mutex_unlock(&blocker.mu);
@@ -283,13 +283,13 @@ static void test_no_descriptor_is_no_failed_sync(void **state)
     (void)state;
     append(0, 3);
     pthread_mutex_lock(&part->mu);
-    struct smm_file *file = smm_file_detach(part->segs[0]);
+    struct seglog_file *file = seglog_file_detach(part->segs[0]);
     pthread_mutex_unlock(&part->mu);
-    smm_file_release(file);
+    seglog_file_release(file);
     refusals = 2;
     sti_fault_set_hook(no_descriptors);
     int64_t synced;
-    assert_int_equal(fx_sync(&fx, part, &synced), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, &synced), STI_OK);
     sti_fault_set_hook(NULL);
     assert_int_equal(synced, 3);
     assert_int_equal(check_truth(), 3);
@@ -331,7 +331,7 @@ static void test_truth_under_load(void **state)
         append(end, 7);
         end += 7;
         if (round % 3 == 0) {
-            assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+            assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
         }
         if (round % 5 == 0) {
             assert_int_equal(fx.api->trim(part, end - 30 > 0 ? end - 30 : 0, NULL), STI_OK);
@@ -345,7 +345,7 @@ static void test_truth_under_load(void **state)
     stop = true;
     pthread_join(thread, NULL);
     assert_true(found > 0);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(check_truth(), end);
 }
 
@@ -372,7 +372,7 @@ static _Atomic int job_syncs, failed_syncs;
 static void *append_and_fail(void *arg)
 {
     int *rc = arg;
-    *rc = fx_append(&fx, part, 3, 1, PAYLOAD, 1, 1);
+    *rc = fixture_append(&fx, part, 3, 1, PAYLOAD, 1, 1);
     return NULL;
 }
 
@@ -399,7 +399,7 @@ static void test_failed_group_is_not_tried_again(void **state)
     pthread_t thread;
     int rc = STI_OK;
     append(0, 3);
-    ((struct smm_conf *)(uintptr_t)part->store->conf)->flush_group_bytes_max = 4 * LEN - 1;
+    ((struct seglog_conf *)(uintptr_t)part->store->conf)->flush_group_bytes_max = 4 * LEN - 1;
     set_policy(STI_FLUSH_COMMIT);
     failed_syncs = 0;
     sti_fault_set_hook(first_sync_fails);
@@ -418,7 +418,7 @@ static void test_failed_group_is_not_tried_again(void **state)
     assert_int_equal(failed_syncs, 1);
     assert_int_equal(check_truth(), 0);
     assert_int_equal(fx.failed_count, 1);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_E_POISONED);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_E_POISONED);
 }
 
 static void refused_done(struct sti_storage_sync *op, int status, const struct sti_err *err)
@@ -455,7 +455,7 @@ static void test_no_job_beside_the_writers_sync(void **state)
     failed_syncs = job_syncs = 0;
     memset(&twice, 0, sizeof twice);
     sti_fault_set_hook(group_sync_fails);
-    assert_int_equal(fx_append(&fx, part, 12, 1, PAYLOAD, 1, 6), STI_E_IO); /* two segments */
+    assert_int_equal(fixture_append(&fx, part, 12, 1, PAYLOAD, 1, 6), STI_E_IO); /* two segments */
     for (int i = 0; i < 1000 && twice.done == 0; i++) {
         test_host_settle(fx.th, NULL);
     }
@@ -475,8 +475,8 @@ static void test_what_cannot_be_removed_is_not_forgotten(void **state)
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
     append(0, 20);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
-    fx_segment_path(&fx, "t", 16, ".log", path, sizeof path);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
+    fixture_segment_path(&fx, "t", 16, ".log", path, sizeof path);
     (void)snprintf(away, sizeof away, "%s.away", path);
     assert_int_equal(rename(path, away), 0);
     assert_int_equal(mkdir(path, 0700), 0); /* which nobody can unlink */
@@ -485,7 +485,7 @@ static void test_what_cannot_be_removed_is_not_forgotten(void **state)
     assert_int_equal(fx.api->close(part, NULL), STI_E_IO);
     assert_int_equal(rmdir(path), 0);
     assert_int_equal(rename(away, path), 0);
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
     assert_int_equal(st.written_end, 20);
     assert_int_equal(fx.api->truncate(part, 10, NULL), STI_OK);
     assert_int_equal(access(path, F_OK), -1);
@@ -504,14 +504,14 @@ static void test_a_sync_changes_no_age(void **state)
     char path[512];
     (void)state;
     append(0, 20);
-    assert_int_equal(fx_open(&fx, "u", STI_STORAGE_CREATE, &other, &st), STI_OK);
+    assert_int_equal(fixture_open(&fx, "u", STI_STORAGE_CREATE, &other, &st), STI_OK);
     assert_int_equal(fx.api->close(other, NULL), STI_OK);
-    fx_copy_folder(&fx, "t", "u");
-    fx_reboot(&fx, "u", 0); /* nothing is known to be synced */
-    fx_segment_path(&fx, "u", 0, ".log", path, sizeof path);
+    fixture_copy_folder(&fx, "t", "u");
+    fixture_reboot(&fx, "u", 0); /* nothing is known to be synced */
+    fixture_segment_path(&fx, "u", 0, ".log", path, sizeof path);
     assert_int_equal(utimensat(AT_FDCWD, path, old, 0), 0);
-    assert_int_equal(fx_open(&fx, "u", 0, &other, &st), STI_OK);
-    assert_int_equal(fx_sync(&fx, other, NULL), STI_OK);
+    assert_int_equal(fixture_open(&fx, "u", 0, &other, &st), STI_OK);
+    assert_int_equal(fixture_sync(&fx, other, NULL), STI_OK);
     assert_int_equal(fx.api->segment(other, 0, &end, &bytes, &newest), STI_OK);
     assert_int_equal(newest, 1600000000000);
     assert_int_equal(fx.api->close(other, NULL), STI_OK);
@@ -538,18 +538,19 @@ static void test_background_syncs_leave_a_thread_free(void **state)
     struct sti_storage_state opened = {.struct_size = sizeof opened};
     part->store->turns.max = 2;
     for (int i = 0; i < 3; i++) {
-        assert_int_equal(fx_open(&fx, topics[i], STI_STORAGE_CREATE, &parts[i], &opened), STI_OK);
-        assert_int_equal(fx_append(&fx, parts[i], 0, 1, PAYLOAD, 1, 1), STI_OK);
+        assert_int_equal(fixture_open(&fx, topics[i], STI_STORAGE_CREATE, &parts[i], &opened),
+                         STI_OK);
+        assert_int_equal(fixture_append(&fx, parts[i], 0, 1, PAYLOAD, 1, 1), STI_OK);
     }
     pthread_rwlock_wrlock(&slow_disk);
     sti_fault_set_hook(wait_for_disk);
     for (int i = 0; i < 3; i++) {
-        smm_flush_request(parts[i], 1);
+        seglog_flush_request(parts[i], 1);
     }
     test_host_settle(fx.th, NULL);
     pthread_rwlock_unlock(&slow_disk);
     for (int i = 0; i < 3; i++) {
-        assert_int_equal(fx_sync(&fx, parts[i], NULL), STI_OK);
+        assert_int_equal(fixture_sync(&fx, parts[i], NULL), STI_OK);
         assert_int_equal(fx.api->close(parts[i], NULL), STI_OK);
     }
 }
@@ -574,7 +575,7 @@ static void test_only_closed_segments_without_readers_leave_the_cache(void **sta
         cache_drops = 0;
         fx.append_flags = steps[i].flags;
         append(part->written_end, steps[i].batches); /* a segment holds 16 */
-        assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+        assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
         assert_int_equal(cache_drops, steps[i].drops);
     }
 }
@@ -597,7 +598,7 @@ static int64_t append_behind(uint32_t batches, uint64_t not_before_us)
     part->store->behind_us = not_before_us;
     append(part->written_end, batches);
     pthread_mutex_lock(&part->mu);
-    while (atomic_load(&part->sync_job->state) != SMM_JOB_IDLE) {
+    while (atomic_load(&part->sync_job->state) != SEGLOG_JOB_IDLE) {
         pthread_cond_wait(&part->changed, &part->mu);
     }
     pthread_mutex_unlock(&part->mu);
@@ -630,7 +631,7 @@ static void test_write_behind_begins_in_a_small_log(void **state)
     (void)state;
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     fx.settings.segment_bytes = 4 << 20;
-    assert_int_equal(fx_open(&fx, "small", STI_STORAGE_CREATE, &part, &opened), STI_OK);
+    assert_int_equal(fixture_open(&fx, "small", STI_STORAGE_CREATE, &part, &opened), STI_OK);
 
     behind_bytes = 0;
     assert_int_equal(append_behind(HALF, 0), 0);
@@ -674,20 +675,20 @@ static void test_a_commit_does_not_wait_for_background_syncs(void **state)
     background->max = 1;
     pthread_mutex_unlock(&background->mu);
     append(0, 1);
-    smm_flush_request(part, 1);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK); /* as for a transaction */
+    seglog_flush_request(part, 1);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK); /* as for a transaction */
     test_host_settle(fx.th, NULL);
     append(1, 1);
-    smm_flush_request(part, 2);
+    seglog_flush_request(part, 2);
     pthread_mutex_lock(&part->mu);
     part->settings.flush_policy = STI_FLUSH_COMMIT;
     pthread_mutex_unlock(&part->mu);
     append(2, 1);
     pthread_mutex_lock(&part->mu);
-    bool waits = part->sync_job->state == SMM_JOB_POSTED && part->sync_job->queue == background;
+    bool waits = part->sync_job->state == SEGLOG_JOB_POSTED && part->sync_job->queue == background;
     pthread_mutex_unlock(&part->mu);
     assert_false(waits);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(check_truth(), 3);
     fair_queue_leave(background, 0);
 }
@@ -704,7 +705,7 @@ static void test_a_backlog_is_reported_in_steps(void **state)
 {
     enum { SEGMENTS = 34, BATCHES = SEGMENTS * 16 };
     (void)state;
-    smm_flush_pause(part);
+    seglog_flush_pause(part);
     for (int i = 0; i < BATCHES; i += 16) {
         append(i, 16);
     }
@@ -712,7 +713,7 @@ static void test_a_backlog_is_reported_in_steps(void **state)
     sti_fault_set_hook(count_publications);
     twice = (struct sync_twice){.op = {.struct_size = sizeof twice.op, .done = twice_done}};
     assert_int_equal(fx.api->sync(part, &twice.op), STI_OK);
-    smm_flush_resume(part);
+    seglog_flush_resume(part);
     while (twice.done == 0) {
         test_host_settle(fx.th, NULL);
     }

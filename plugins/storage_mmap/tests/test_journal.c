@@ -71,13 +71,13 @@ static struct sti_storage_state state_of(int i)
 static int open_part(int i, uint32_t flags)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    return fx_open(&fx, topics[i], flags, &parts[i], &state);
+    return fixture_open(&fx, topics[i], flags, &parts[i], &state);
 }
 
 static void append(int i, int32_t epoch)
 {
     assert_int_equal(
-        fx_append_epoch(&fx, parts[i], state_of(i).written_end, 1, PAYLOAD, 1, 1, epoch, NULL),
+        fixture_append_epoch(&fx, parts[i], state_of(i).written_end, 1, PAYLOAD, 1, 1, epoch, NULL),
         STI_OK);
 }
 
@@ -97,7 +97,7 @@ static void commit(int i, int count, int32_t epoch)
 /* Give each partition COUNT batches. Only the first one is synced in its segment. */
 static void begin(void)
 {
-    fx_start(&fx);
+    fixture_start(&fx);
     for (int i = 0; i < PARTS; i++) {
         assert_int_equal(open_part(i, STI_STORAGE_CREATE), STI_OK);
         commit(i, COUNT, 0);
@@ -113,7 +113,7 @@ static void stop(void)
         }
     }
     if (fx.self != NULL) {
-        fx_stop(&fx);
+        fixture_stop(&fx);
     }
 }
 
@@ -137,33 +137,33 @@ static void spoil(int i, int byte, size_t end)
 {
     char path[400];
     size_t len;
-    fx_segment_path(&fx, topics[i], 0, ".log", path, sizeof path);
-    uint8_t *data = fx_slurp(path, &len);
+    fixture_segment_path(&fx, topics[i], 0, ".log", path, sizeof path);
+    uint8_t *data = fixture_slurp(path, &len);
     memset(data + BATCH, byte, MIN(end, len) - BATCH);
-    fx_spill(path, data, byte < 0 ? BATCH : len);
+    fixture_spill(path, data, byte < 0 ? BATCH : len);
     free(data);
 }
 
 static void expect(int i, int64_t end, int32_t epoch)
 {
-    struct fx_read read;
+    struct fixture_read read;
     assert_int_equal(open_part(i, 0), STI_OK);
     assert_int_equal(state_of(i).written_end, end);
     assert_int_equal(state_of(i).last_epoch, epoch);
-    assert_int_equal(fx_read(&fx, parts[i], 0, end, 1 << 20, 0, &read), STI_OK);
-    assert_int_equal(fx_read_check(&read, 0), end);
-    fx_read_release(&read);
+    assert_int_equal(fixture_read(&fx, parts[i], 0, end, 1 << 20, 0, &read), STI_OK);
+    assert_int_equal(fixture_read_check(&read, 0), end);
+    fixture_read_release(&read);
 }
 
 static int setup(void **state)
 {
     (void)state;
-    fx_init(&fx, 4);
-    fx_use_journal(&fx);
-    fx_option(&fx, "idle_close_ms", 3600000);
+    fixture_init(&fx, 4);
+    fixture_use_journal(&fx);
+    fixture_option(&fx, "idle_close_ms", 3600000);
     (void)snprintf(folder, sizeof folder, "%s/storage_mmap", fx.dir);
     (void)snprintf(copy, sizeof copy, "%s/copy", fx.dir);
-    (void)snprintf(journal, sizeof journal, "%s/" SMM_JOURNAL_FILE, folder);
+    (void)snprintf(journal, sizeof journal, "%s/" SEGLOG_JOURNAL_FILE, folder);
     error = EIO;
     hits = 0;
     sti_fault_set_hook(hook);
@@ -175,7 +175,7 @@ static int teardown(void **state)
     (void)state;
     failing = blocking = NULL;
     stop();
-    fx_fini(&fx);
+    fixture_fini(&fx);
     return 0;
 }
 
@@ -204,10 +204,10 @@ static void test_partitions_share_a_sync(void **state)
 static void test_only_concurrent_syncs_start_it(void **state)
 {
     (void)state;
-    fx_option(&fx, "journal_min_partitions", 2);
+    fixture_option(&fx, "journal_min_partitions", 2);
     begin();
     assert_int_equal(frames(), 0);
-    smm_journal_count_sync(parts[0]->store->journal, 1); /* a sync of another partition */
+    seglog_journal_count_sync(parts[0]->store->journal, 1); /* a sync of another partition */
     AWAIT((commit(0, 1, 0), frames() > 0));
 }
 
@@ -219,7 +219,8 @@ static void test_not_for_large_appends_or_without_permission(void **state)
     begin();
     fx.append_flags = STI_APPEND_MAY_JOURNAL;
     commit(0, 1, 0);
-    assert_int_equal(fx_append(&fx, parts[0], COUNT + 1, 1, SMM_ENTRY_BYTES_MAX, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, parts[0], COUNT + 1, 1, SEGLOG_ENTRY_BYTES_MAX, 1, 1),
+                     STI_OK);
     await_synced(0);
     assert_false(has_journal());
 }
@@ -232,10 +233,10 @@ static void test_the_start_restores_partitions_that_nobody_opens(void **state)
     spoil(0, -1, SIZE_MAX);
     spoil(1, 0, BATCH + 100);
     spoil(2, 0x5a, SIZE_MAX);
-    fx_start(&fx);
+    fixture_start(&fx);
     assert_false(has_journal());
     crash();
-    fx_start(&fx);
+    fixture_start(&fx);
     for (int i = 0; i < PARTS; i++) {
         expect(i, COUNT, 0);
         assert_int_equal(state_of(i).flags, 0);
@@ -251,21 +252,21 @@ static void test_a_missing_journal_is_a_possible_loss(void **state)
     assert_int_equal(unlink(journal), 0);
 
     /* The finding outlasts a start that does not open the partition. */
-    fx_start(&fx);
+    fixture_start(&fx);
     crash();
-    fx_start(&fx);
+    fixture_start(&fx);
     expect(0, 1, 0);
     assert_int_equal(state_of(0).flags, STORAGE_STATE_MAYBE_SHORT);
 
     /* It also outlasts an open, because the broker may not have reported it yet. */
     crash();
-    fx_start(&fx);
+    fixture_start(&fx);
     expect(0, 1, 0);
     assert_int_equal(state_of(0).flags, STORAGE_STATE_MAYBE_SHORT);
 
     commit(0, 1, 0);
     stop();
-    fx_start(&fx);
+    fixture_start(&fx);
     expect(0, 2, 0);
     assert_int_equal(state_of(0).flags, 0);
 }
@@ -273,18 +274,18 @@ static void test_a_missing_journal_is_a_possible_loss(void **state)
 static void test_entries_from_the_tail_cache(void **state)
 {
     (void)state;
-    struct fx_read read;
+    struct fixture_read read;
     begin();
     for (int64_t end = COUNT; end < 30; end++) {
-        assert_int_equal(fx_read(&fx, parts[0], end - 1, end, BATCH, STI_READ_MEMORY, &read),
+        assert_int_equal(fixture_read(&fx, parts[0], end - 1, end, BATCH, STI_READ_MEMORY, &read),
                          STI_OK);
-        fx_read_release(&read);
+        fixture_read_release(&read);
         commit(0, 1, 0);
     }
-    assert_true(smm_segment_active(parts[0])->file->tail.len >= BATCH);
+    assert_true(seglog_segment_active(parts[0])->file->tail.len >= BATCH);
     crash();
     spoil(0, -1, SIZE_MAX);
-    fx_start(&fx);
+    fixture_start(&fx);
     expect(0, 30, 0);
 }
 
@@ -305,19 +306,19 @@ ssize_t __wrap_copy_file_range(int in, off_t *in_pos, int out, off_t *out_pos, s
 static void test_the_copy_of_a_truncation_ignores_a_stale_errno(void **state)
 {
     (void)state;
-    struct fx_read read;
+    struct fixture_read read;
     fx.settings.segment_bytes = 1 << 20;
     begin();
-    assert_int_equal(fx_append(&fx, parts[0], COUNT, 1, 100000, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, parts[0], COUNT, 1, 100000, 1, 1), STI_OK);
     commit(0, 1, 0);
 
-    assert_int_equal(fx_read(&fx, parts[0], 0, COUNT + 2, 1 << 20, 0, &read), STI_OK);
+    assert_int_equal(fixture_read(&fx, parts[0], 0, COUNT + 2, 1 << 20, 0, &read), STI_OK);
     assert_int_equal(fx.api->truncate(parts[0], COUNT + 1, NULL), STI_OK);
-    fx_read_release(&read);
+    fixture_read_release(&read);
     assert_int_equal(hits, 1);
 
     stop();
-    fx_start(&fx);
+    fixture_start(&fx);
     expect(0, COUNT + 1, 0);
 }
 
@@ -337,7 +338,7 @@ static void test_old_entries_do_not_return(void **state)
     commit(0, 2, 1);
     assert_int_equal(fx.api->reset(parts[1], 0, NULL), STI_OK);
     assert_int_equal(fx.api->discard(parts[2], NULL), STI_OK);
-    assert_int_equal(fx_remove(&fx, topics[2]), STI_OK);
+    assert_int_equal(fixture_remove(&fx, topics[2]), STI_OK);
     AWAIT(is_idle(&parts[0]->store->turns)); /* the removal must not disturb the copy */
     assert_int_equal(open_part(2, STI_STORAGE_CREATE), STI_OK); /* with the same topic ID */
     assert_int_equal(fx.api->discard(parts[3], NULL), STI_OK);
@@ -347,7 +348,7 @@ static void test_old_entries_do_not_return(void **state)
         commit(i, 3, 1);
     }
     crash();
-    fx_start(&fx);
+    fixture_start(&fx);
     for (int i = 0; i < PARTS; i++) {
         expect(i, 3, 1);
     }
@@ -377,7 +378,7 @@ static void test_it_stays_for_a_segment_that_cannot_be_synced(void **state)
     spoil(0, 0, SIZE_MAX);
     error = ENOSPC;
     failing = "journal.replay";
-    fx_start(&fx);
+    fixture_start(&fx);
     assert_int_equal(open_part(0, 0), STI_E_DISK_FULL);
     expect(1, COUNT, 0);
     commit(1, 2, 0);
@@ -389,7 +390,8 @@ static void test_it_stays_for_a_segment_that_cannot_be_synced(void **state)
 static void test_its_size_is_limited(void **state)
 {
     (void)state;
-    fx_option(&fx, "journal_bytes_max", (int64_t)(PARTS * (COUNT - 1) + 1) * SMM_FRAME_ALIGN);
+    fixture_option(&fx, "journal_bytes_max",
+                   (int64_t)(PARTS * (COUNT - 1) + 1) * SEGLOG_FRAME_ALIGN);
     begin();
     AWAIT(!has_journal());
     assert_int_equal(metric("streamit_storage_syncs_total"), 2 * PARTS);
@@ -399,7 +401,7 @@ static void test_its_size_is_limited(void **state)
 static void test_its_age_is_limited(void **state)
 {
     (void)state;
-    fx_option(&fx, "idle_close_ms", 10);
+    fixture_option(&fx, "idle_close_ms", 10);
     begin();
     assert_true(frames() > 0);
     AWAIT(!has_journal() && metric("streamit_storage_open_segments") == 0);
@@ -419,20 +421,20 @@ static void expect_failed_start(int status)
 static void test_corruption_stops_the_start(void **state)
 {
     (void)state;
-    size_t len, last = (size_t)PARTS * (COUNT - 1) * SMM_FRAME_ALIGN;
+    size_t len, last = (size_t)PARTS * (COUNT - 1) * SEGLOG_FRAME_ALIGN;
     begin();
     crash();
-    uint8_t *data = fx_slurp(journal, &len);
-    for (size_t pos = 0; pos < last; pos += pos % SMM_FRAME_ALIGN < 24 ? 6 : 5 * 512 - 24) {
+    uint8_t *data = fixture_slurp(journal, &len);
+    for (size_t pos = 0; pos < last; pos += pos % SEGLOG_FRAME_ALIGN < 24 ? 6 : 5 * 512 - 24) {
         data[pos] ^= 0x10;
-        fx_spill(journal, data, len);
+        fixture_spill(journal, data, len);
         data[pos] ^= 0x10;
         expect_failed_start(STI_E_DATA_LOSS);
     }
-    fx_spill(journal, data, last + 100); /* an unfinished last frame is no corruption */
+    fixture_spill(journal, data, last + 100); /* an unfinished last frame is no corruption */
     free(data);
     spoil(PARTS - 1, -1, SIZE_MAX);
-    fx_start(&fx);
+    fixture_start(&fx);
     expect(PARTS - 1, COUNT - 1, 0);
 }
 
@@ -450,7 +452,7 @@ static void test_frames_after_a_bad_first_block_are_restored(void **state)
     sti_fault_set_hook(first_read_fails);
     expect_failed_start(STI_E_IO);
     assert_int_equal(unlink(journal), 0);
-    fx_start(&fx);
+    fixture_start(&fx);
     expect(PARTS - 1, COUNT, 0);
 }
 
@@ -458,11 +460,11 @@ static void test_a_failed_replay_or_recovery_distrusts_the_page_cache(void **sta
 {
     (void)state;
     char marker[400];
-    fx_path(&fx, topics[0], SMM_FILE_SYNC_FAILED, marker, sizeof marker);
+    fixture_path(&fx, topics[0], SEGLOG_FILE_SYNC_FAILED, marker, sizeof marker);
     begin();
     crash();
     failing = "journal.replay";
-    fx_start(&fx);
+    fixture_start(&fx);
     assert_int_equal(unlink(marker), 0);
     failing = "flush.before_sync";
     assert_int_equal(open_part(0, 0), STI_E_IO);
@@ -479,8 +481,8 @@ static void test_a_repeated_removal_releases_it(void **state)
     assert_int_equal(fx.api->discard(parts[0], NULL), STI_OK);
     parts[0] = NULL;
     failing = "remove.after_rename";
-    assert_int_equal(fx_remove(&fx, topics[0]), STI_E_IO);
-    assert_int_equal(fx_remove(&fx, topics[0]), STI_OK);
+    assert_int_equal(fixture_remove(&fx, topics[0]), STI_E_IO);
+    assert_int_equal(fixture_remove(&fx, topics[0]), STI_OK);
     stop();
     assert_false(has_journal());
 }
@@ -493,7 +495,7 @@ static void test_a_roll_without_descriptors_poisons_nothing(void **state)
     begin();
     assert_int_equal(getrlimit(RLIMIT_NOFILE, &files), 0);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &(struct rlimit){0, files.rlim_max}), 0);
-    int rc = fx_append_epoch(&fx, parts[0], COUNT, 1, PAYLOAD, 1, 2, 0, NULL);
+    int rc = fixture_append_epoch(&fx, parts[0], COUNT, 1, PAYLOAD, 1, 2, 0, NULL);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &files), 0);
     assert_int_equal(rc, STI_E_RESOURCE_EXHAUSTED);
     commit(0, 2, 0);

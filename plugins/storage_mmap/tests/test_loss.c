@@ -37,9 +37,9 @@ static int hook(const char *point)
 static int setup(void **state)
 {
     (void)state;
-    fx_init(&fx, 3);
-    fx_option(&fx, "flush_group_bytes_max", GROUP);
-    fx_start(&fx);
+    fixture_init(&fx, 3);
+    fixture_option(&fx, "flush_group_bytes_max", GROUP);
+    fixture_start(&fx);
     faults.count = faults.fail = NULL;
     faults.counted = 0;
     sti_fault_set_hook(hook);
@@ -50,7 +50,7 @@ static int teardown(void **state)
 {
     (void)state;
     sti_fault_set_hook(NULL);
-    fx_fini(&fx);
+    fixture_fini(&fx);
     return 0;
 }
 
@@ -59,13 +59,14 @@ static struct sti_storage_partition *filled(const char *topic, int count, const 
 {
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
-    assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     for (int i = 0; i < count; i++) {
-        assert_int_equal(fx_append_epoch(&fx, part, i * 2, 2, PAYLOAD, 1000 + i, 1,
-                                         epochs == NULL ? 0 : epochs[i], NULL),
+        assert_int_equal(fixture_append_epoch(&fx, part, i * 2, 2, PAYLOAD, 1000 + i, 1,
+                                              epochs == NULL ? 0 : epochs[i], NULL),
                          STI_OK);
     }
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK); /* from here on no file changes by itself */
+    assert_int_equal(fixture_sync(&fx, part, NULL),
+                     STI_OK); /* from here on no file changes by itself */
     return part;
 }
 
@@ -73,7 +74,7 @@ static struct sti_storage_partition *filled(const char *topic, int count, const 
 static void unnoted(const char *topic)
 {
     char path[300];
-    fx_path(&fx, topic, STI_FILE_RECOVERY, path, sizeof path);
+    fixture_path(&fx, topic, STI_FILE_RECOVERY, path, sizeof path);
     assert_int_equal(unlink(path), 0);
 }
 
@@ -81,11 +82,11 @@ static void patch(const char *topic, int64_t base, size_t pos, const void *bytes
 {
     char path[300];
     size_t size;
-    fx_segment_path(&fx, topic, base, ".log", path, sizeof path);
-    uint8_t *log = fx_slurp(path, &size);
+    fixture_segment_path(&fx, topic, base, ".log", path, sizeof path);
+    uint8_t *log = fixture_slurp(path, &size);
     assert_true(pos + len <= size);
     memcpy(log + pos, bytes, len);
-    fx_spill(path, log, size);
+    fixture_spill(path, log, size);
     free(log);
 }
 
@@ -98,8 +99,8 @@ static void zeros(const char *topic, int batch)
 static void note_epochs(const char *topic, const char *text)
 {
     char path[300];
-    fx_path(&fx, topic, STI_FILE_EPOCHS, path, sizeof path);
-    fx_spill(path, text, strlen(text));
+    fixture_path(&fx, topic, STI_FILE_EPOCHS, path, sizeof path);
+    fixture_spill(path, text, strlen(text));
 }
 
 static void set_epoch(const char *topic, int batch, int32_t epoch)
@@ -120,8 +121,8 @@ static void assert_opens(const char *topic, int status, int64_t end, int64_t dam
 {
     struct sti_storage_partition *copy;
     struct sti_storage_state state = {.struct_size = sizeof state};
-    struct fx_read read;
-    int rc = fx_open(&fx, topic, 0, &copy, &state);
+    struct fixture_read read;
+    int rc = fixture_open(&fx, topic, 0, &copy, &state);
     if (rc != status || state.written_end != end) {
         fail_msg("opens with %d to %d, expected %d to %d (damage from %d)", rc,
                  (int)state.written_end, status, (int)end, (int)damaged_from);
@@ -129,15 +130,15 @@ static void assert_opens(const char *topic, int status, int64_t end, int64_t dam
     if (status == STI_E_DATA_LOSS && damaged_from >= 0) {
         char range[64];
         snprintf(range, sizeof range, "offsets %d to %d", (int)damaged_from, (int)damaged_to - 1);
-        rc = fx_read(&fx, copy, damaged_from, end, 1 << 20, 0, &read);
+        rc = fixture_read(&fx, copy, damaged_from, end, 1 << 20, 0, &read);
         if (rc != status || strstr(read.msg, range) == NULL) {
             fail_msg("read: %d, %s; expected %s", rc, read.msg, range);
         }
-        fx_read_release(&read);
+        fixture_read_release(&read);
     } else if (status == STI_OK && end > 0) {
-        assert_int_equal(fx_read(&fx, copy, 0, end, 1 << 20, STI_READ_MEMORY, &read), STI_OK);
-        assert_int_equal(fx_read_check(&read, 0), end);
-        fx_read_release(&read);
+        assert_int_equal(fixture_read(&fx, copy, 0, end, 1 << 20, STI_READ_MEMORY, &read), STI_OK);
+        assert_int_equal(fixture_read_check(&read, 0), end);
+        fixture_read_release(&read);
     }
     close_part(copy);
 }
@@ -151,13 +152,13 @@ static void test_a_hole_with_weak_policies(void **unused)
     for (int policy = STI_FLUSH_ONROLL; policy <= STI_FLUSH_INTERVAL; policy++) {
         for (int hole = 0; hole < BATCHES; hole += 5) {
             fx.settings.flush_policy = policy;
-            fx_copy_folder(&fx, "t", "k");
+            fixture_copy_folder(&fx, "t", "k");
             zeros("k", hole);
             assert_opens("k", hole == BATCHES - 1 ? STI_OK : STI_E_DATA_LOSS,
                          hole == BATCHES - 1 ? 2 * hole : 2 * BATCHES, 2 * hole, 2 * hole + 2);
-            fx_copy_folder(&fx, "t", "k"); /* the same after a reboot */
+            fixture_copy_folder(&fx, "t", "k"); /* the same after a reboot */
             zeros("k", hole);
-            fx_reboot(&fx, "k", 0);
+            fixture_reboot(&fx, "k", 0);
             assert_opens("k", STI_OK, 2 * hole, 0, 0);
             assert_opens("k", STI_OK, 2 * hole, 0, 0); /* and it stays so */
         }
@@ -173,22 +174,22 @@ static void test_a_hole_with_commit(void **unused)
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
     for (int hole = 0; hole < BATCHES; hole++) {
         bool in_group = (BATCHES - hole) * LEN <= GROUP;
-        fx_copy_folder(&fx, "t", "k");
+        fixture_copy_folder(&fx, "t", "k");
         zeros("k", hole);
-        fx_reboot(&fx, "k", 0);
+        fixture_reboot(&fx, "k", 0);
         assert_opens("k", in_group ? STI_OK : STI_E_DATA_LOSS, in_group ? 2 * hole : 2 * BATCHES,
                      2 * hole, 2 * hole + 2);
-        fx_copy_folder(&fx, "t", "k"); /* two holes: the distance is from the first */
+        fixture_copy_folder(&fx, "t", "k"); /* two holes: the distance is from the first */
         zeros("k", hole);
         zeros("k", BATCHES - 2);
-        fx_reboot(&fx, "k", 0);
+        fixture_reboot(&fx, "k", 0);
         if (in_group) {
             assert_opens("k", STI_OK, 2 * (hole < BATCHES - 2 ? hole : BATCHES - 2), 0, 0);
         } else {
             /* The first is damage; the second lies in the last group. */
             assert_opens("k", STI_E_DATA_LOSS, 2 * (BATCHES - 2), 2 * hole, 2 * hole + 2);
         }
-        fx_copy_folder(&fx, "t", "k"); /* without a reboot nothing explains a hole */
+        fixture_copy_folder(&fx, "t", "k"); /* without a reboot nothing explains a hole */
         zeros("k", hole);
         assert_opens("k", hole == BATCHES - 1 ? STI_OK : STI_E_DATA_LOSS,
                      hole == BATCHES - 1 ? 2 * hole : 2 * BATCHES, 2 * hole, 2 * hole + 2);
@@ -208,15 +209,15 @@ static void test_no_cut_below_the_recovery_point(void **unused)
     assert_int_equal(fx.api->segment(part, 0, &second, &bytes, &newest), STI_OK);
     for (int policy = STI_FLUSH_ONROLL; policy <= STI_FLUSH_COMMIT; policy++) {
         fx.settings.flush_policy = policy;
-        fx_copy_folder(&fx, "t", "k");
-        fx_reboot(&fx, "k", second);
-        fx_segment_path(&fx, "k", second, ".log", path, sizeof path);
+        fixture_copy_folder(&fx, "t", "k");
+        fixture_reboot(&fx, "k", second);
+        fixture_segment_path(&fx, "k", second, ".log", path, sizeof path);
         assert_int_equal(unlink(path), 0);
-        fx_copy_folder(&fx, "k", "l");
-        fx_reboot(&fx, "l", 0);
+        fixture_copy_folder(&fx, "k", "l");
+        fixture_reboot(&fx, "l", 0);
         struct sti_storage_partition *copy;
         /* Known to be synced: damage. Not known: a gap like that is what the policy allows. */
-        assert_int_equal(fx_open(&fx, "l", 0, &copy, &state),
+        assert_int_equal(fixture_open(&fx, "l", 0, &copy, &state),
                          policy == STI_FLUSH_COMMIT ? STI_E_DATA_LOSS : STI_OK);
         assert_int_equal(state.written_end, policy == STI_FLUSH_COMMIT ? 400 : second);
         close_part(copy);
@@ -234,22 +235,22 @@ static void test_a_group_over_two_segments(void **unused)
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
     for (int hole = 0; hole < 10; hole++) {
         bool in_group = (14 - hole) * LEN <= GROUP;
-        fx_copy_folder(&fx, "t", "k");
+        fixture_copy_folder(&fx, "t", "k");
         zeros("k", hole);
-        fx_reboot(&fx, "k", 0);
+        fixture_reboot(&fx, "k", 0);
         assert_opens("k", in_group ? STI_OK : STI_E_DATA_LOSS, in_group ? 2 * hole : 28, 2 * hole,
                      2 * hole + 2);
     }
     /* The end of the first segment is gone, at a batch's end: a gap, not a bad batch. */
     for (int whole = 0; whole < 10; whole++) {
         bool in_group = 4 * LEN <= GROUP;
-        fx_copy_folder(&fx, "t", "k");
-        fx_segment_path(&fx, "k", 0, ".log", path, sizeof path);
+        fixture_copy_folder(&fx, "t", "k");
+        fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
         assert_int_equal(truncate(path, whole * LEN), 0);
-        fx_reboot(&fx, "k", 0);
+        fixture_reboot(&fx, "k", 0);
         assert_true(in_group);
         assert_opens("k", STI_OK, 2 * whole, 0, 0);
-        fx_copy_folder(&fx, "t", "k");
+        fixture_copy_folder(&fx, "t", "k");
         assert_int_equal(truncate(path, whole * LEN), 0);
         unnoted("k");
         assert_opens("k", STI_E_DATA_LOSS, 28, 2 * whole, 20);
@@ -284,7 +285,7 @@ static void test_the_writer_keeps_within_a_group(void **unused)
     const struct sti_host *host = test_host_for(fx.th, sti_plugin.name);
     struct sti_storage_state state = {.struct_size = sizeof state};
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
     int64_t offset = 0;
     go = false;
     for (int i = 0; i < 3; i++) { /* no thread is left for the job that syncs */
@@ -292,7 +293,7 @@ static void test_the_writer_keeps_within_a_group(void **unused)
     }
     for (int i = 0; i < 60; i++) {
         uint32_t batches = 1 + (uint32_t)i % 5;
-        assert_int_equal(fx_append(&fx, part, offset, 2, PAYLOAD, 1000 + i, batches), STI_OK);
+        assert_int_equal(fixture_append(&fx, part, offset, 2, PAYLOAD, 1000 + i, batches), STI_OK);
         offset += 2 * batches;
         assert_true(unsynced(part, LEN) <= GROUP);
     }
@@ -303,27 +304,27 @@ static void test_the_writer_keeps_within_a_group(void **unused)
     }
     /* One append of several groups is synced in between, also over a roll. */
     faults.count = "segment.append.sync_group";
-    assert_int_equal(fx_append(&fx, part, offset, 2, PAYLOAD, 2000, 100), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, offset, 2, PAYLOAD, 2000, 100), STI_OK);
     assert_true(faults.counted >= 100 * LEN / GROUP);
     offset += 200;
     faults.counted = 0; /* a batch larger than a group is not taken apart */
-    assert_int_equal(fx_append(&fx, part, offset, 2, 3 * GROUP, 2000, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, offset, 2, 3 * GROUP, 2000, 1), STI_OK);
     assert_int_equal(faults.counted, 0);
     offset += 2;
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     /* A sync that fails there poisons, as any other. */
     faults.fail = "segment.append.sync_group";
     faults.error = EIO;
-    assert_int_equal(fx_append(&fx, part, offset, 2, PAYLOAD, 2000, 100), STI_E_IO);
-    assert_int_equal(fx_append(&fx, part, offset, 2, PAYLOAD, 2000, 1), STI_E_POISONED);
+    assert_int_equal(fixture_append(&fx, part, offset, 2, PAYLOAD, 2000, 100), STI_E_IO);
+    assert_int_equal(fixture_append(&fx, part, offset, 2, PAYLOAD, 2000, 1), STI_E_POISONED);
     faults.fail = NULL;
     assert_int_equal(fx.failed_count, 1);
     (void)fx.api->close(part, NULL);
     /* The other policies do not wait. */
     fx.settings.flush_policy = STI_FLUSH_ONROLL;
     faults.counted = 0;
-    assert_int_equal(fx_open(&fx, "u", STI_STORAGE_CREATE, &part, &state), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 0, 2, PAYLOAD, 2000, 100), STI_OK);
+    assert_int_equal(fixture_open(&fx, "u", STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 0, 2, PAYLOAD, 2000, 100), STI_OK);
     assert_int_equal(faults.counted, 0);
     close_part(part);
 }
@@ -340,31 +341,31 @@ static void test_a_cut_is_synced_before_an_append(void **unused)
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         struct sti_storage_partition *part = filled("t", BATCHES, NULL);
         struct sti_storage_settings settings = fx.settings;
-        assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+        assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
         settings.flush_policy = rows[i].policy;
         assert_int_equal(fx.api->configure(part, &settings, NULL), STI_OK);
         faults.count = "flush.before_sync";
         faults.counted = 0;
         assert_int_equal(fx.api->truncate(part, 10, NULL), STI_OK);
         assert_int_equal(faults.counted, 0); /* nobody waits for the disk */
-        assert_int_equal(fx_append_epoch(&fx, part, 10, 2, PAYLOAD, 9000, 1, rows[i].epoch, NULL),
-                         STI_OK);
+        assert_int_equal(
+            fixture_append_epoch(&fx, part, 10, 2, PAYLOAD, 9000, 1, rows[i].epoch, NULL), STI_OK);
         int own = rows[i].policy == STI_FLUSH_COMMIT; /* of the append itself */
         assert_int_equal(faults.counted, rows[i].syncs + own);
-        assert_int_equal(fx_append_epoch(&fx, part, 12, 2, PAYLOAD, 9000, 1, rows[i].epoch, NULL),
-                         STI_OK);
+        assert_int_equal(
+            fixture_append_epoch(&fx, part, 12, 2, PAYLOAD, 9000, 1, rows[i].epoch, NULL), STI_OK);
         assert_int_equal(faults.counted, rows[i].syncs + 2 * own); /* once */
         close_part(part);
-        assert_int_equal(fx_remove(&fx, "t"), STI_OK);
+        assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
     }
     /* If the cut cannot be made to last, nothing is written behind it. */
     struct sti_storage_partition *part = filled("t", BATCHES, NULL);
     assert_int_equal(fx.api->truncate(part, 10, NULL), STI_OK);
     faults.fail = "flush.before_sync";
     faults.error = EIO;
-    assert_int_equal(fx_append(&fx, part, 10, 2, PAYLOAD, 9000, 1), STI_E_IO);
+    assert_int_equal(fixture_append(&fx, part, 10, 2, PAYLOAD, 9000, 1), STI_E_IO);
     faults.fail = NULL;
-    assert_int_equal(fx_append(&fx, part, 10, 2, PAYLOAD, 9000, 1), STI_E_POISONED);
+    assert_int_equal(fixture_append(&fx, part, 10, 2, PAYLOAD, 9000, 1), STI_E_POISONED);
     (void)fx.api->close(part, NULL);
 }
 
@@ -376,17 +377,17 @@ static void test_a_sync_covers_a_cut(void **unused)
     for (size_t i = 0; i < 2; i++) {
         struct sti_storage_partition *part = filled("t", BATCHES, NULL);
         int64_t synced;
-        assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+        assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
         assert_int_equal(fx.api->truncate(part, to[i], NULL), STI_OK);
         faults.count = "flush.before_sync";
         faults.counted = 0;
-        assert_int_equal(fx_sync(&fx, part, &synced), STI_OK);
+        assert_int_equal(fixture_sync(&fx, part, &synced), STI_OK);
         assert_int_equal(synced, to[i]);
         assert_int_equal(faults.counted, 1);
-        assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+        assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
         assert_int_equal(faults.counted, 1);
         close_part(part);
-        assert_int_equal(fx_remove(&fx, "t"), STI_OK);
+        assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
     }
 }
 
@@ -413,10 +414,10 @@ static void test_what_a_death_left_is_synced(void **unused)
     fx.settings.segment_bytes = 10 * LEN;
     part = filled("t", 34, NULL);
     for (int policy = STI_FLUSH_ONROLL; policy <= STI_FLUSH_COMMIT; policy++) {
-        fx_copy_folder(&fx, "t", "k");
+        fixture_copy_folder(&fx, "t", "k");
         unnoted("k");
         fx.settings.flush_policy = policy;
-        assert_int_equal(fx_open(&fx, "k", 0, &copy, &state), STI_OK);
+        assert_int_equal(fixture_open(&fx, "k", 0, &copy, &state), STI_OK);
         assert_int_equal(state.written_end, 68);
         assert_int_equal(state.synced_end, policy == STI_FLUSH_COMMIT ? 68 : 0);
         wait_synced(copy, policy == STI_FLUSH_ONROLL ? 60 : 68); /* the closed ones, or all */
@@ -446,7 +447,7 @@ static void test_a_flipped_epoch_is_damage(void **unused)
                 bool plausible = before && (last ? !noted || flipped < rising[batch]
                                                  : !noted && flipped <= rising[batch + 1] &&
                                                        (batch > 0 || flipped >= 0));
-                fx_copy_folder(&fx, "t", "k");
+                fixture_copy_folder(&fx, "t", "k");
                 set_epoch("k", batch, flipped);
                 if (noted) {
                     note_epochs("k", notes);
@@ -479,10 +480,10 @@ static void test_a_damaged_note_costs_nothing(void **unused)
             if (strstr(text, "2 14") != NULL || strstr(text, "5 30") != NULL) {
                 continue; /* just as if the batch before had lost its epoch: nobody can tell */
             }
-            fx_copy_folder(&fx, "t", "k");
+            fixture_copy_folder(&fx, "t", "k");
             char path[300];
-            fx_path(&fx, "k", STI_FILE_EPOCHS, path, sizeof path);
-            fx_spill(path, text, sizeof notes - 1);
+            fixture_path(&fx, "k", STI_FILE_EPOCHS, path, sizeof path);
+            fixture_spill(path, text, sizeof notes - 1);
             assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
         }
     }
@@ -494,7 +495,7 @@ static void test_a_damaged_note_costs_nothing(void **unused)
                                          "1\n1\n0 0\n",
                                          "0\n4\n0 0\n2 16\n5 32\n9 4000\n"};
     for (size_t i = 0; i < sizeof others / sizeof *others; i++) {
-        fx_copy_folder(&fx, "t", "k");
+        fixture_copy_folder(&fx, "t", "k");
         note_epochs("k", others[i]);
         assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
     }
@@ -508,20 +509,20 @@ static void test_epochs_over_segments(void **unused)
     fx.settings.segment_bytes = 8 * LEN; /* each epoch a segment */
     struct sti_storage_partition *part = filled("t", BATCHES, rising);
     for (int i = 0; i < 2; i++) {
-        fx_copy_folder(&fx, "t", "k");
+        fixture_copy_folder(&fx, "t", "k");
         note_epochs("k", i == 0 ? notes : "0\n1\n0 0\n");
         unnoted("k");
         assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
     }
-    fx_copy_folder(&fx, "t", "k");
+    fixture_copy_folder(&fx, "t", "k");
     note_epochs("k", notes);
     const uint8_t seven[4] = {0, 0, 0, 7};
     unnoted("k");
     patch("k", 16, 7 * LEN + 12, seven, 4); /* the last of its segment: its next is in another */
     assert_opens("k", STI_E_DATA_LOSS, 2 * BATCHES, 30, 32);
-    fx_copy_folder(&fx, "t", "k");
+    fixture_copy_folder(&fx, "t", "k");
     note_epochs("k", notes);
-    fx_reboot(&fx, "k", 32); /* begins with the third segment */
+    fixture_reboot(&fx, "k", 32); /* begins with the third segment */
     const uint8_t one[4] = {0, 0, 0, 1};
     patch("k", 32, 12, one, 4);
     assert_opens("k", STI_OK, 32, 0, 0); /* cut: the policy is onroll, and it was not synced */
@@ -533,12 +534,12 @@ static void test_two_cuts_in_a_row(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, rising);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 20, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 10, NULL), STI_OK);
     faults.count = "flush.before_sync";
     faults.counted = 0;
-    assert_int_equal(fx_append_epoch(&fx, part, 10, 2, PAYLOAD, 9000, 1, 3, NULL), STI_OK);
+    assert_int_equal(fixture_append_epoch(&fx, part, 10, 2, PAYLOAD, 9000, 1, 3, NULL), STI_OK);
     assert_int_equal(faults.counted, 1);
     close_part(part);
 }
@@ -552,8 +553,8 @@ static void test_a_batch_in_a_record(void **unused)
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, NULL);
     uint8_t inner[161];
-    fx_copy_folder(&fx, "t", "k");
-    assert_int_equal(fx_batch(inner, 15, 1, 100, 0, 1), sizeof inner);
+    fixture_copy_folder(&fx, "t", "k");
+    assert_int_equal(fixture_batch(inner, 15, 1, 100, 0, 1), sizeof inner);
     patch("k", 0, 7 * LEN + 80, inner,
           sizeof inner); /* in the records of batch 7, whose CRC fails */
     assert_opens("k", STI_E_DATA_LOSS, 2 * BATCHES, 14, 16);
@@ -570,10 +571,10 @@ static void test_a_batch_in_an_unfinished_write(void **unused)
     uint8_t inner[STI_BATCH_HEADER_LEN];
     char path[300];
     sti_batch_gap(inner, 1000, 1000, 0);
-    fx_copy_folder(&fx, "t", "k");
+    fixture_copy_folder(&fx, "t", "k");
     unnoted("k");
     patch("k", 0, TORN + STI_BATCH_HEADER_LEN, inner, sizeof inner);
-    fx_segment_path(&fx, "k", 0, ".log", path, sizeof path);
+    fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
     assert_int_equal(truncate(path, PAGE), 0);
     assert_opens("k", STI_OK, 2 * WHOLE, -1, -1);
     close_part(part);
@@ -589,7 +590,7 @@ static size_t nested(uint8_t out[OUTER_MAX], int64_t offset)
     uint8_t value[VALUE];
     size_t len;
     for (int at = 0; at < VALUE; at += INNER) {
-        assert_int_equal(fx_batch(value + at, offset + 1, 1, INNER - HEAD, 0, 1), INNER);
+        assert_int_equal(fixture_batch(value + at, offset + 1, 1, INNER - HEAD, 0, 1), INNER);
     }
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_append(builder, 1, NULL, 0, value, VALUE, NULL, 0, NULL),
@@ -604,8 +605,8 @@ static size_t nested(uint8_t out[OUTER_MAX], int64_t offset)
 static void copy_with_tail(const uint8_t *tail, size_t len)
 {
     char path[300];
-    fx_copy_folder(&fx, "t", "k");
-    fx_segment_path(&fx, "k", 0, ".log", path, sizeof path);
+    fixture_copy_folder(&fx, "t", "k");
+    fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
     FILE *file = fopen(path, "ab");
     assert_int_equal(fwrite(tail, 1, len, file), len);
     assert_int_equal(fclose(file), 0);
@@ -621,7 +622,7 @@ static void test_batches_in_an_unfinished_write(void **unused)
     copy_with_tail(tail, len - INNER);
     assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
     /* A client can choose its last bytes so that the CRC also fits the part before a batch. */
-    store_be32(tail + 17, sti_crc32c(0, tail + SMM_CRC_FROM, first_inner - SMM_CRC_FROM));
+    store_be32(tail + 17, sti_crc32c(0, tail + SEGLOG_CRC_FROM, first_inner - SEGLOG_CRC_FROM));
     copy_with_tail(tail, len - INNER);
     assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
     close_part(part);
@@ -635,14 +636,14 @@ static void test_a_flipped_length_is_damage(void **unused)
     uint8_t tail[OUTER_MAX + LEN];
     size_t len = nested(tail, 2 * BATCHES);
     memset(tail + len - 1 - VALUE, 'x', VALUE);
-    store_be32(tail + 17, sti_crc32c(0, tail + SMM_CRC_FROM, len - SMM_CRC_FROM));
-    len += fx_batch(tail + len, 2 * BATCHES + 1, 1, PAYLOAD, 0, 1);
+    store_be32(tail + 17, sti_crc32c(0, tail + SEGLOG_CRC_FROM, len - SEGLOG_CRC_FROM));
+    len += fixture_batch(tail + len, 2 * BATCHES + 1, 1, PAYLOAD, 0, 1);
     tail[9] ^= 1;
     copy_with_tail(tail, len);
     assert_opens("k", STI_E_DATA_LOSS, 2 * BATCHES + 2, 2 * BATCHES, 2 * BATCHES + 1);
     /* A batch in its records does not hide its true end. */
     len = nested(tail, 2 * BATCHES);
-    len += fx_batch(tail + len, 2 * BATCHES + 1, 1, PAYLOAD, 0, 1);
+    len += fixture_batch(tail + len, 2 * BATCHES + 1, 1, PAYLOAD, 0, 1);
     tail[9] ^= 1;
     copy_with_tail(tail, len);
     assert_opens("k", STI_E_DATA_LOSS, 2 * BATCHES + 2, 2 * BATCHES, 2 * BATCHES + 1);
@@ -660,16 +661,16 @@ static void test_a_swap_file_with_other_offsets(void **unused)
     assert_true(part->seg_count > 1);
     uint32_t last_pos = part->segs[0]->last_pos;
     close_part(part);
-    fx_copy_folder(&fx, "t", "k");
-    fx_segment_path(&fx, "k", 0, ".log", path, sizeof path);
-    uint8_t *log = fx_slurp(path, &len);
-    fx_segment_path(&fx, "k", 0, ".log.swap", path, sizeof path);
+    fixture_copy_folder(&fx, "t", "k");
+    fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
+    uint8_t *log = fixture_slurp(path, &len);
+    fixture_segment_path(&fx, "k", 0, ".log.swap", path, sizeof path);
     log[last_pos + 7] ^= 2;
-    fx_spill(path, log, len);
+    fixture_spill(path, log, len);
     log[last_pos + 7] ^= 2;
     assert_opens("k", STI_OK, 4 * BATCHES, 0, 0);
-    fx_segment_path(&fx, "k", 0, ".log", path, sizeof path);
-    uint8_t *after = fx_slurp(path, &len_after);
+    fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
+    uint8_t *after = fixture_slurp(path, &len_after);
     assert_int_equal(len_after, len);
     assert_memory_equal(after, log, len);
     free(after);
@@ -696,11 +697,11 @@ static void test_told_and_given_up(void **unused)
     fx.events.recovering = on_recovering;
     told.stop_at = UINT64_MAX;
     for (int round = 0; round < 6; round++) {
-        fx_copy_folder(&fx, "t", "k");
+        fixture_copy_folder(&fx, "t", "k");
         unnoted("k");
         told.bytes = 0;
         told.stop_at = (uint64_t)round * 16000u;
-        int rc = fx_open(&fx, "k", 0, &copy, &state);
+        int rc = fixture_open(&fx, "k", 0, &copy, &state);
         if (rc == STI_OK) {
             assert_true(told.bytes < told.stop_at);
             close_part(copy);
@@ -712,7 +713,7 @@ static void test_told_and_given_up(void **unused)
         told.stop_at = UINT64_MAX;
         fx.recovered_count = 0;
         if (rc != STI_OK) {
-            assert_int_equal(fx_open(&fx, "k", 0, &copy, &state), STI_OK);
+            assert_int_equal(fixture_open(&fx, "k", 0, &copy, &state), STI_OK);
             assert_int_equal(fx.recovered_count, 200);
             assert_true(told.bytes >= 200 * LEN);
             assert_int_equal(state.written_end, 400);

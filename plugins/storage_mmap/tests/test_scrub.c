@@ -107,25 +107,25 @@ static void advance(uint64_t us)
 static int setup_real(void **state)
 {
     (void)state;
-    fx_init(&fx, 3);
-    fx_option(&fx, "scrub_delay_ms", 0);
-    fx_option(&fx, "scrub_interval_ms", 1);
-    fx_option(&fx, "scrub_bytes_per_s", 1 << 30);
-    fx_start(&fx);
+    fixture_init(&fx, 3);
+    fixture_option(&fx, "scrub_delay_ms", 0);
+    fixture_option(&fx, "scrub_interval_ms", 1);
+    fixture_option(&fx, "scrub_bytes_per_s", 1 << 30);
+    fixture_start(&fx);
     return 0;
 }
 
 static int setup(void **state)
 {
     (void)state;
-    fx_init(&fx, 1);
+    fixture_init(&fx, 1);
     struct sti_host *host = (struct sti_host *)(uintptr_t)test_host_for(fx.th, sti_plugin.name);
     memset(sim.armed, 0, sizeof sim.armed);
     sim.now_us = 1000;
     host->clock_us = sim_clock;
     host->timer_arm = sim_arm;
     host->timer_cancel = sim_cancel;
-    fx_start(&fx);
+    fixture_start(&fx);
     return 0;
 }
 
@@ -133,7 +133,7 @@ static int teardown(void **state)
 {
     (void)state;
     sti_fault_set_hook(NULL);
-    fx_fini(&fx);
+    fixture_fini(&fx);
     return 0;
 }
 
@@ -160,12 +160,12 @@ static void one_pass(void)
 static void fill(const char *topic)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     for (int i = 0; i < BATCHES; i++) {
-        assert_int_equal(fx_append_epoch(&fx, part, i * 2, 2, PAYLOAD, 1000 + i, 1, EPOCH, NULL),
-                         STI_OK);
+        assert_int_equal(
+            fixture_append_epoch(&fx, part, i * 2, 2, PAYLOAD, 1000 + i, 1, EPOCH, NULL), STI_OK);
     }
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     fx.api->state(part, &state);
     assert_int_equal(state.segment_count, SEGMENTS + 1);
     assert_int_equal(state.synced_end, END);
@@ -173,9 +173,9 @@ static void fill(const char *topic)
 
 static void file_path(int segment, const char *suffix, char *out, size_t len)
 {
-    char name[SMM_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
     sti_log_name(name, (int64_t)segment * PER_SEGMENT * 2, suffix);
-    fx_path(&fx, "t", name, out, len);
+    fixture_path(&fx, "t", name, out, len);
 }
 
 static void flip(int segment, const char *suffix, off_t pos, uint8_t mask)
@@ -193,11 +193,12 @@ static void flip(int segment, const char *suffix, off_t pos, uint8_t mask)
 
 static void reads(int64_t from, int64_t to)
 {
-    struct fx_read read;
+    struct fixture_read read;
     while (from < to) {
-        assert_int_equal(fx_read(&fx, part, from, to, 1 << 20, STI_READ_MEMORY, &read), STI_OK);
-        from = fx_read_check(&read, from);
-        fx_read_release(&read);
+        assert_int_equal(fixture_read(&fx, part, from, to, 1 << 20, STI_READ_MEMORY, &read),
+                         STI_OK);
+        from = fixture_read_check(&read, from);
+        fixture_read_release(&read);
     }
     assert_int_equal(from, to);
 }
@@ -205,7 +206,7 @@ static void reads(int64_t from, int64_t to)
 /* Offsets from..to - 1 are damaged, everything else is read, and nothing is appended. */
 static void check_damage(int64_t from, int64_t to)
 {
-    struct fx_read read;
+    struct fixture_read read;
     struct sti_storage_state state = {.struct_size = sizeof state};
     char expect[80];
     (void)snprintf(expect, sizeof expect, "offsets %lld to %lld are corrupted", (long long)from,
@@ -217,26 +218,26 @@ static void check_damage(int64_t from, int64_t to)
         reads(0, from);
     }
     for (int64_t offset = from; offset < to; offset += 1 + (to - from) / 4) {
-        assert_int_equal(fx_read(&fx, part, offset, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
+        assert_int_equal(fixture_read(&fx, part, offset, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
         assert_non_null(strstr(read.msg, expect));
     }
     if (to < END) {
         reads(to, END);
     }
-    assert_int_equal(fx_append(&fx, part, END, 1, 10, 1, 1), STI_E_POISONED);
+    assert_int_equal(fixture_append(&fx, part, END, 1, 10, 1, 1), STI_E_POISONED);
 }
 
 static void reopen(int expect)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &state), expect);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &state), expect);
 }
 
 static bool noted(void)
 {
     char path[300];
-    fx_path(&fx, "t", STI_FILE_DAMAGE, path, sizeof path);
+    fixture_path(&fx, "t", STI_FILE_DAMAGE, path, sizeof path);
     return access(path, F_OK) == 0;
 }
 
@@ -273,23 +274,23 @@ static void test_sound_data(void **state)
 static void test_unsynced_and_off(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
-    fx_stop(&fx);
-    fx_option(&fx, "idle_close_ms", 86400000); /* what is idle gets synced */
-    fx_start(&fx);
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 0, 1, PAYLOAD, 1, 3), STI_OK);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 3, 1, PAYLOAD, 1, 2), STI_OK);
+    fixture_stop(&fx);
+    fixture_option(&fx, "idle_close_ms", 86400000); /* what is idle gets synced */
+    fixture_start(&fx);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 0, 1, PAYLOAD, 1, 3), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 3, 1, PAYLOAD, 1, 2), STI_OK);
     flip(0, ".log", 3 * LEN + 100, 1);
     one_pass();
     assert_int_equal(metric("streamit_storage_scrub_bytes_total"), 3 * LEN);
     assert_int_equal(fx.damaged_count, 0);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(teardown(state), 0);
-    fx_init(&fx, 1);
-    fx_option(&fx, "scrub_bytes_per_s", 0);
-    fx_option(&fx, "scrub_delay_ms", 0);
-    fx_start(&fx);
+    fixture_init(&fx, 1);
+    fixture_option(&fx, "scrub_bytes_per_s", 0);
+    fixture_option(&fx, "scrub_delay_ms", 0);
+    fixture_start(&fx);
     fill("t");
     test_host_settle(fx.th, NULL);
     assert_int_equal(passes(), 0);
@@ -302,19 +303,19 @@ static void test_rate_is_bounded(void **state)
     enum { RATE = 1 << 20, PARTS = 3 };
     struct sti_storage_partition *parts[PARTS];
     (void)state;
-    fx_stop(&fx);
-    fx_option(&fx, "scrub_bytes_per_s", RATE);
+    fixture_stop(&fx);
+    fixture_option(&fx, "scrub_bytes_per_s", RATE);
     fx.settings.segment_bytes = 2 << 20;
-    fx_start(&fx);
+    fixture_start(&fx);
     for (int p = 0; p < PARTS; p++) {
         char topic[8];
         struct sti_storage_state st = {.struct_size = sizeof st};
         (void)snprintf(topic, sizeof topic, "r%d", p);
-        assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &parts[p], &st), STI_OK);
+        assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &parts[p], &st), STI_OK);
         for (int i = 0; i < 50; i++) {
-            assert_int_equal(fx_append(&fx, parts[p], i, 1, 100000, 1, 1), STI_OK);
+            assert_int_equal(fixture_append(&fx, parts[p], i, 1, 100000, 1, 1), STI_OK);
         }
-        assert_int_equal(fx_sync(&fx, parts[p], NULL), STI_OK);
+        assert_int_equal(fixture_sync(&fx, parts[p], NULL), STI_OK);
     }
     advance(59999000);
     uint64_t last = 0;
@@ -335,12 +336,12 @@ static void test_rate_is_bounded(void **state)
 static void test_the_default_rate_follows_the_data(void **state)
 {
     const uint64_t large = UINT64_C(10) << 40;
-    const struct smm_conf *defaults = (const void *)fx.conf;
+    const struct seglog_conf *defaults = (const void *)fx.conf;
     (void)state;
 
-    assert_int_equal(smm_scrub_rate(defaults, 1 << 30), 16 << 20);
-    assert_int_equal(large / smm_scrub_rate(defaults, large), 3 * 86400);
-    assert_int_equal(smm_scrub_rate(&(struct smm_conf){.scrub_bytes_per_s = 5}, large), 5);
+    assert_int_equal(seglog_scrub_rate(defaults, 1 << 30), 16 << 20);
+    assert_int_equal(large / seglog_scrub_rate(defaults, large), 3 * 86400);
+    assert_int_equal(seglog_scrub_rate(&(struct seglog_conf){.scrub_bytes_per_s = 5}, large), 5);
 }
 
 /* Each process lives for a third of a pass. Together they still check everything. */
@@ -359,14 +360,14 @@ static void test_a_pass_continues_after_a_restart(void **state)
 
     for (int starts = 0; passes() == 0; starts++) {
         assert_in_range(starts, 0, 8);
-        fx_stop(&fx);
-        fx_option(&fx, "scrub_bytes_per_s", 128 << 10); /* about a segment per second */
-        fx_option(&fx, "scrub_delay_ms", 1);
-        fx_start(&fx);
+        fixture_stop(&fx);
+        fixture_option(&fx, "scrub_bytes_per_s", 128 << 10); /* about a segment per second */
+        fixture_option(&fx, "scrub_delay_ms", 1);
+        fixture_start(&fx);
 
         advance(starts > 0 ? SECOND / 2 : 0); /* the scrub is due before the partitions open */
         for (int p = 0; p < PARTS; p++) {
-            assert_int_equal(fx_open(&fx, topics[p], 0, &parts[p], &st), STI_OK);
+            assert_int_equal(fixture_open(&fx, topics[p], 0, &parts[p], &st), STI_OK);
         }
         advance(4 * SECOND);
 
@@ -406,7 +407,7 @@ static void test_page_cache_is_left_alone(void **state)
     fill("t");
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     struct sti_storage_state st = {.struct_size = sizeof st};
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
     file_path(0, ".log", cold, sizeof cold);
     file_path(1, ".log", warm, sizeof warm);
     int fd = open(cold, O_RDONLY);
@@ -455,7 +456,7 @@ static void test_flip_every_byte_class(void **state)
         assert_int_equal(fx.damaged_count, 1);
     }
     assert_int_equal(metric("streamit_storage_scrub_damaged_total"), sizeof bytes / sizeof *bytes);
-    assert_int_equal(fx_append_epoch(&fx, part, END, 1, 10, 1, 1, EPOCH, NULL), STI_OK);
+    assert_int_equal(fixture_append_epoch(&fx, part, END, 1, 10, 1, 1, EPOCH, NULL), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -474,22 +475,22 @@ static void test_damage_at_the_edges(void **state)
     flip(SEGMENTS, ".log", 4 * LEN + 70, 1); /* the last batch of all */
     one_pass();
     assert_int_equal(fx.damaged_count, 3);
-    struct fx_read read;
+    struct fixture_read read;
     int64_t last = 3 * PER_SEGMENT * 2 - 2;
-    assert_int_equal(fx_read(&fx, part, last, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
-    assert_int_equal(fx_read(&fx, part, END - 1, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
+    assert_int_equal(fixture_read(&fx, part, last, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
+    assert_int_equal(fixture_read(&fx, part, END - 1, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
     reads(2, last);
     reads(last + 2, END - 2);
     int64_t from, to;
     assert_int_equal(fx.api->truncate(part, last, NULL), STI_OK); /* the first range stays */
     assert_int_equal(fx.api->damage(part, &from, &to), STI_OK);
     assert_true(from < to && to <= last);
-    assert_int_equal(fx_append(&fx, part, last, 1, 10, 1, 1), STI_E_POISONED);
+    assert_int_equal(fixture_append(&fx, part, last, 1, 10, 1, 1), STI_E_POISONED);
     reopen(STI_E_DATA_LOSS);
     assert_int_equal(fx.api->truncate(part, 0, NULL), STI_OK);
     assert_int_equal(fx.api->damage(part, &from, &to), STI_E_NOT_FOUND);
     assert_false(noted());
-    assert_int_equal(fx_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
     one_pass();
     assert_int_equal(fx.damaged_count, 3);
     reopen(STI_OK);
@@ -502,20 +503,20 @@ static void test_close_syncs_around_damage(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
-    fx_stop(&fx);
-    fx_option(&fx, "idle_close_ms", 86400000);
-    fx_start(&fx);
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 0, 1, PAYLOAD, 1, 3), STI_OK);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 3, 1, PAYLOAD, 1, 2), STI_OK);
+    fixture_stop(&fx);
+    fixture_option(&fx, "idle_close_ms", 86400000);
+    fixture_start(&fx);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 0, 1, PAYLOAD, 1, 3), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 3, 1, PAYLOAD, 1, 2), STI_OK);
     flip(0, ".log", LEN + 100, 1);
     one_pass();
     assert_int_equal(fx.damaged_count, 1);
     uint64_t syncs = metric("streamit_storage_syncs_total");
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(metric("streamit_storage_syncs_total"), syncs + 1);
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_E_DATA_LOSS);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_E_DATA_LOSS);
     assert_int_equal(st.written_end, 5);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -525,12 +526,12 @@ static void test_epoch_that_sticks_out(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
     for (int i = 0; i < 30; i++) {
-        assert_int_equal(fx_append_epoch(&fx, part, i * 2, 2, PAYLOAD, 1, 1, i < 25 ? 1 : 8, NULL),
-                         STI_OK);
+        assert_int_equal(
+            fixture_append_epoch(&fx, part, i * 2, 2, PAYLOAD, 1, 1, i < 25 ? 1 : 8, NULL), STI_OK);
     }
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     flip(0, ".log", 10 * LEN + 15, 1 ^ 5);
     one_pass();
     assert_int_equal(fx.damaged_count, 1);
@@ -556,13 +557,14 @@ static void test_files_cut_or_gone(void **state)
     assert_int_equal(unlink(path), 0);
     one_pass();
     assert_int_equal(fx.damaged_count, 2);
-    struct fx_read read;
+    struct fixture_read read;
     for (int restart = 0; restart < 2; restart++) {
         reads(0, PER_SEGMENT * 2);
-        assert_int_equal(fx_read(&fx, part, PER_SEGMENT * 2, END, 1 << 20, 0, &read),
+        assert_int_equal(fixture_read(&fx, part, PER_SEGMENT * 2, END, 1 << 20, 0, &read),
                          STI_E_DATA_LOSS);
         reads(2 * PER_SEGMENT * 2, next - 4);
-        assert_int_equal(fx_read(&fx, part, next - 1, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
+        assert_int_equal(fixture_read(&fx, part, next - 1, END, 1 << 20, 0, &read),
+                         STI_E_DATA_LOSS);
         reads(next, END);
         reopen(STI_E_DATA_LOSS);
     }
@@ -577,14 +579,14 @@ static void test_a_foreign_file(void **state)
     uint8_t data[PER_SEGMENT * LEN];
     char path[300];
     (void)state;
-    assert_int_equal(fx_open(&fx, "u", STI_STORAGE_CREATE, &other, &st), STI_OK);
+    assert_int_equal(fixture_open(&fx, "u", STI_STORAGE_CREATE, &other, &st), STI_OK);
     for (int i = 0; i <= PER_SEGMENT; i++) {
-        assert_int_equal(fx_append_epoch(&fx, other, i * 2, 2, PAYLOAD, 5000 + i, 1, EPOCH, NULL),
-                         STI_OK);
+        assert_int_equal(
+            fixture_append_epoch(&fx, other, i * 2, 2, PAYLOAD, 5000 + i, 1, EPOCH, NULL), STI_OK);
     }
     assert_int_equal(fx.api->close(other, NULL), STI_OK);
     fill("t");
-    fx_path(&fx, "u", "00000000000000000000.log", path, sizeof path);
+    fixture_path(&fx, "u", "00000000000000000000.log", path, sizeof path);
     int fd = open(path, O_RDONLY);
     assert_int_equal(read(fd, data, sizeof data), sizeof data);
     close(fd);
@@ -621,8 +623,8 @@ static void test_unreadable(void **state)
     one_pass();
     sti_fault_set_hook(NULL);
     assert_int_equal(fx.damaged_count, SEGMENTS + 1);
-    struct fx_read read;
-    assert_int_equal(fx_read(&fx, part, 0, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
+    struct fixture_read read;
+    assert_int_equal(fixture_read(&fx, part, 0, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
     reopen(STI_OK); /* they can be read now, and hold */
     reads(0, END);
     assert_false(noted());
@@ -636,7 +638,7 @@ static void test_note_is_not_believed_blindly(void **state)
     char path[300];
     (void)state;
     fill("t");
-    fx_path(&fx, "t", STI_FILE_DAMAGE, path, sizeof path);
+    fixture_path(&fx, "t", STI_FILE_DAMAGE, path, sizeof path);
     for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
         int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC, 0640);
         assert_int_equal(write(fd, texts[i], strlen(texts[i])), strlen(texts[i]));
@@ -677,7 +679,7 @@ static void test_indexes_are_built_anew(void **state)
         }
     }
     assert_int_equal(fx.damaged_count, 0);
-    assert_int_equal(fx_append_epoch(&fx, part, END, 1, 10, 1, 1, EPOCH, NULL), STI_OK);
+    assert_int_equal(fixture_append_epoch(&fx, part, END, 1, 10, 1, 1, EPOCH, NULL), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -699,16 +701,16 @@ static void do_what(enum what what)
         assert_int_equal(fx.api->truncate(part, 5, NULL), STI_OK);
     } else if (what == POISON) {
         sti_fault_set_hook(no_sync);
-        assert_int_equal(fx_append(&fx, part, 20, 1, 100, 1, 1), STI_OK);
-        assert_int_equal(fx_sync(&fx, part, NULL), STI_E_IO);
+        assert_int_equal(fixture_append(&fx, part, 20, 1, 100, 1, 1), STI_OK);
+        assert_int_equal(fixture_sync(&fx, part, NULL), STI_E_IO);
         sti_fault_set_hook(NULL);
     } else {
         assert_int_equal(fx.api->close(part, NULL), STI_OK);
         if (what == REMOVE) {
-            assert_int_equal(fx_remove(&fx, "t"), STI_OK);
-            assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+            assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
+            assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
         } else if (what == CLOSE) {
-            assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_OK);
+            assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
         }
     }
 }
@@ -717,35 +719,35 @@ static void do_what(enum what what)
 static void test_partitions_that_change(void **state)
 {
     (void)state;
-    fx_stop(&fx);
-    fx_option(&fx, "scrub_bytes_per_s", 1 << 20);
+    fixture_stop(&fx);
+    fixture_option(&fx, "scrub_bytes_per_s", 1 << 20);
     fx.settings.segment_bytes = 500000;
     for (int what = 0; what < WHAT_COUNT; what++) {
         for (int at = 1; at <= 16; at += 3) {
             struct sti_storage_state st = {.struct_size = sizeof st};
-            fx_start(&fx);
-            assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+            fixture_start(&fx);
+            assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
             for (int i = 0; i < 20; i++) {
-                assert_int_equal(fx_append(&fx, part, i, 1, 99000, 1, 1), STI_OK);
+                assert_int_equal(fixture_append(&fx, part, i, 1, 99000, 1, 1), STI_OK);
             }
-            assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+            assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
             advance(60000000 + (uint64_t)at * 140000);
             uint64_t ended = passes();
             do_what((enum what)what);
             if (what == STOP) {
-                fx_stop(&fx);
-                fx_start(&fx);
-                assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_OK);
+                fixture_stop(&fx);
+                fixture_start(&fx);
+                assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
             }
             one_pass();
             assert_int_equal(passes(), ended + 1);
             assert_int_equal(fx.damaged_count, 0);
             assert_int_equal(fx.api->close(part, NULL), what == POISON ? STI_E_IO : STI_OK);
-            assert_int_equal(fx_remove(&fx, "t"), STI_OK);
-            fx_stop(&fx);
+            assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
+            fixture_stop(&fx);
         }
     }
-    fx_start(&fx);
+    fixture_start(&fx);
     assert_int_equal(metric("streamit_storage_open_segments"), 0);
 }
 
@@ -753,7 +755,7 @@ static void test_partitions_that_change(void **state)
 static void append_rising_epochs(struct sti_storage_partition *log, int end)
 {
     for (int i = 0; i < end; i++) {
-        assert_int_equal(fx_append_epoch(&fx, log, i, 1, 99000, 1, 1, i, NULL), STI_OK);
+        assert_int_equal(fixture_append_epoch(&fx, log, i, 1, 99000, 1, 1, i, NULL), STI_OK);
     }
 }
 
@@ -764,13 +766,13 @@ static void test_segments_that_are_divided(void **state)
     struct sti_storage_state st = {.struct_size = sizeof st};
     int64_t from = 0, to = 10;
     (void)state;
-    fx_stop(&fx);
-    fx_option(&fx, "scrub_bytes_per_s", 1 << 20);
+    fixture_stop(&fx);
+    fixture_option(&fx, "scrub_bytes_per_s", 1 << 20);
     fx.settings.segment_bytes = 1000000;
-    fx_start(&fx);
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+    fixture_start(&fx);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
     append_rising_epochs(part, 11);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     while (metric("streamit_storage_scrub_bytes_total") < 500000) {
         advance(100000);
     }
@@ -790,12 +792,12 @@ static void test_beside_a_writer(void **state)
     struct sti_storage_state st = {.struct_size = sizeof st};
     int64_t end = 0;
     (void)state;
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
     for (int round = 0; round < 400 || (passes() < 3 && round < 20000); round++) {
-        assert_int_equal(fx_append(&fx, part, end, 1, PAYLOAD, round, 9), STI_OK);
+        assert_int_equal(fixture_append(&fx, part, end, 1, PAYLOAD, round, 9), STI_OK);
         end += 9;
         if (round % 4 == 0) {
-            assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+            assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
         }
         if (round % 7 == 0) {
             assert_int_equal(fx.api->trim(part, end > 200 ? end - 200 : 0, NULL), STI_OK);
@@ -806,7 +808,7 @@ static void test_beside_a_writer(void **state)
         }
         if (round % 50 == 0) {
             assert_int_equal(fx.api->close(part, NULL), STI_OK);
-            assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_OK);
+            assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
             assert_int_equal(st.written_end, end);
         }
     }
@@ -837,7 +839,8 @@ static void test_beside_a_replacement(void **state)
     fill("t");
     assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
     for (int64_t at = from; at < to; at += 6) { /* other batches */
-        assert_int_equal(fx_append_epoch(&fx, staged, at, 6, PAYLOAD, 1, 1, EPOCH, NULL), STI_OK);
+        assert_int_equal(fixture_append_epoch(&fx, staged, at, 6, PAYLOAD, 1, 1, EPOCH, NULL),
+                         STI_OK);
     }
     sti_fault_set_hook(let_pass);
     assert_int_equal(fx.api->replace(part, staged, NULL), STI_OK);

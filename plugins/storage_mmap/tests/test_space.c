@@ -49,9 +49,9 @@ static int setup(void **state)
 {
     (void)state;
     memset(&told, 0, sizeof told);
-    fx_init(&fx, 2);
+    fixture_init(&fx, 2);
     fx.settings.segment_bytes = 1 << 24;
-    fx_start(&fx);
+    fixture_start(&fx);
     return 0;
 }
 
@@ -59,7 +59,7 @@ static int teardown(void **state)
 {
     (void)state;
     memset(&told, 0, sizeof told);
-    fx_fini(&fx);
+    fixture_fini(&fx);
     return 0;
 }
 
@@ -77,7 +77,7 @@ static uint64_t reserved(const char *topic)
 {
     char path[512];
     struct stat st;
-    fx_path(&fx, topic, "00000000000000000000.log", path, sizeof path);
+    fixture_path(&fx, topic, "00000000000000000000.log", path, sizeof path);
     assert_int_equal(stat(path, &st), 0);
     uint64_t blocks = (uint64_t)st.st_blocks * 512u, size = (uint64_t)st.st_size;
     return blocks > size ? blocks - size : 0;
@@ -87,8 +87,8 @@ static struct sti_storage_partition *partition_with(const char *topic, uint32_t 
 {
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
-    assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 0, 1, 1000, 1000, batches), STI_OK);
+    assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 0, 1, 1000, 1000, batches), STI_OK);
     return part;
 }
 
@@ -96,7 +96,7 @@ static struct sti_storage_partition *partition_with(const char *topic, uint32_t 
 static void make_idle(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    struct smm_file *file = smm_segment_active(part)->file;
+    struct seglog_file *file = seglog_segment_active(part)->file;
     assert_non_null(file);
     atomic_store(&file->used_us, 0);
     pthread_mutex_unlock(&part->mu);
@@ -156,12 +156,12 @@ static void test_quiet_partitions_give_back(void **state)
     /* What was given back is reserved again by the next append. */
     told.free = told.total;
     (void)space();
-    assert_int_equal(fx_append(&fx, quiet, 200, 1, 1000, 1000, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, quiet, 200, 1, 1000, 1000, 1), STI_OK);
     assert_true(reserved("quiet") >= 65536);
-    struct fx_read read;
-    assert_int_equal(fx_read(&fx, quiet, 0, 201, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
-    assert_int_equal(fx_read_check(&read, 0), 201);
-    fx_read_release(&read);
+    struct fixture_read read;
+    assert_int_equal(fixture_read(&fx, quiet, 0, 201, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
+    assert_int_equal(fixture_read_check(&read, 0), 201);
+    fixture_read_release(&read);
     assert_int_equal(fx.api->close(quiet, NULL), STI_OK);
     assert_int_equal(fx.api->close(busy, NULL), STI_OK);
 }
@@ -172,11 +172,11 @@ static void test_reopened_segment_reserves_only_if_it_stays_open(void **state)
     struct sti_storage_partition *part = partition_with("wide", 1);
     struct sti_storage_state opened = {.struct_size = sizeof opened};
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    assert_int_equal(fx_open(&fx, "wide", 0, &part, &opened), STI_OK);
-    smm_file_drop(part, smm_segment_active(part)); /* as an eviction does */
+    assert_int_equal(fixture_open(&fx, "wide", 0, &part, &opened), STI_OK);
+    seglog_file_drop(part, seglog_segment_active(part)); /* as an eviction does */
     for (int64_t offset = 1; offset <= 4; offset++) {
         assert_true(reserved("wide") < 4096);
-        assert_int_equal(fx_append(&fx, part, offset, 1, 1000, 1000, 1), STI_OK);
+        assert_int_equal(fixture_append(&fx, part, offset, 1, 1000, 1000, 1), STI_OK);
     }
     assert_true(reserved("wide") >= 65536);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
@@ -194,7 +194,7 @@ static void test_reserves_less_when_scarce(void **state)
     assert_true(reserved("little") <= 16384 + 4096);
     told.free = 0;
     (void)space();
-    assert_int_equal(fx_append(&fx, part, 300, 1, 1000, 1000, 100), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 300, 1, 1000, 1000, 100), STI_OK);
     assert_true(reserved("little") < 4096);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -206,20 +206,20 @@ static void test_discard_syncs_nothing(void **state)
     struct sti_storage_partition *part = partition_with("gone", 100);
     const char *labels = "storage=\"storage_mmap\"";
     uint64_t syncs = test_host_metric(fx.th, "streamit_storage_syncs_total", labels);
-    assert_int_equal(fx_remove(&fx, "gone"), STI_E_IN_USE);
-    struct fx_read read; /* a slice outlives it */
-    assert_int_equal(fx_read(&fx, part, 0, 100, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
+    assert_int_equal(fixture_remove(&fx, "gone"), STI_E_IN_USE);
+    struct fixture_read read; /* a slice outlives it */
+    assert_int_equal(fixture_read(&fx, part, 0, 100, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
     assert_int_equal(fx.api->discard(part, NULL), STI_OK);
     assert_int_equal(test_host_metric(fx.th, "streamit_storage_syncs_total", labels), syncs);
-    assert_int_equal(fx_remove(&fx, "gone"), STI_OK);
+    assert_int_equal(fixture_remove(&fx, "gone"), STI_OK);
     test_host_settle(fx.th, NULL);
-    assert_int_equal(fx_read_check(&read, 0), 100);
-    fx_read_release(&read);
+    assert_int_equal(fixture_read_check(&read, 0), 100);
+    fixture_read_release(&read);
     /* Without a removal it is what a death of the process leaves: all of it. */
     struct sti_storage_state opened = {.struct_size = sizeof opened};
     part = partition_with("stays", 100);
     assert_int_equal(fx.api->discard(part, NULL), STI_OK);
-    assert_int_equal(fx_open(&fx, "stays", 0, &part, &opened), STI_OK);
+    assert_int_equal(fixture_open(&fx, "stays", 0, &part, &opened), STI_OK);
     assert_int_equal(opened.written_end, 100);
     assert_true(opened.recovered_bytes > 0);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
@@ -239,10 +239,10 @@ static void test_opens_when_nothing_can_be_written(void **state)
     (void)state;
     char meta[512], index[512];
     struct sti_storage_state opened = {.struct_size = sizeof opened};
-    struct fx_read read;
+    struct fixture_read read;
     struct sti_storage_partition *part = partition_with("t", 200);
-    fx_path(&fx, "t", "partition.metadata", meta, sizeof meta);
-    fx_path(&fx, "t", "00000000000000000000.index", index, sizeof index);
+    fixture_path(&fx, "t", "partition.metadata", meta, sizeof meta);
+    fixture_path(&fx, "t", "00000000000000000000.index", index, sizeof index);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     for (int round = 0; round < 3; round++) { /* after an orderly end, then after none */
         FILE *file = fopen(meta, "w");
@@ -251,18 +251,19 @@ static void test_opens_when_nothing_can_be_written(void **state)
         assert_int_equal(fclose(file), 0);
         (void)remove(index);
         sti_fault_set_hook(nothing_is_written);
-        assert_int_equal(fx_open(&fx, "t", 0, &part, &opened), STI_OK);
+        assert_int_equal(fixture_open(&fx, "t", 0, &part, &opened), STI_OK);
         assert_int_equal(opened.written_end, 200);
         assert_int_equal(opened.flags, 0);
-        assert_int_equal(fx_read(&fx, part, 100, 200, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
-        assert_int_equal(fx_read_check(&read, 100), 200);
-        fx_read_release(&read);
+        assert_int_equal(fixture_read(&fx, part, 100, 200, 1 << 24, STI_READ_MEMORY, &read),
+                         STI_OK);
+        assert_int_equal(fixture_read_check(&read, 100), 200);
+        fixture_read_release(&read);
         assert_int_equal(round == 2 ? STI_OK : fx.api->discard(part, NULL), STI_OK);
         sti_fault_set_hook(NULL);
     }
-    assert_int_equal(fx_append(&fx, part, 200, 1, 1000, 1000, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 200, 1, 1000, 1000, 1), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &opened), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &opened), STI_OK);
     assert_int_equal(opened.written_end, 201);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -282,20 +283,20 @@ static void test_trims_when_nothing_can_be_written(void **state)
         assert_int_equal(opened.log_start, starts[i]);
         assert_int_equal(fx.api->discard(part, NULL), STI_OK); /* as a death would leave it */
         sti_fault_set_hook(NULL);
-        assert_int_equal(fx_open(&fx, "t", 0, &part, &opened), STI_OK);
+        assert_int_equal(fixture_open(&fx, "t", 0, &part, &opened), STI_OK);
         assert_int_equal(opened.log_start, starts[i]);
         assert_int_equal(opened.written_end, 200);
         assert_int_equal(opened.flags, 0);
     }
     assert_int_equal(opened.bytes, 0);
     char marker[512];
-    fx_path(&fx, "t", "00000000000000000200.start", marker, sizeof marker);
+    fixture_path(&fx, "t", "00000000000000000200.start", marker, sizeof marker);
     assert_int_equal(access(marker, F_OK), 0);
-    assert_int_equal(fx_append(&fx, part, 200, 10, 1000, 1000, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 200, 10, 1000, 1000, 1), STI_OK);
     assert_int_equal(fx.api->trim(part, 201, NULL), STI_OK); /* there is room again */
     assert_int_not_equal(access(marker, F_OK), 0);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &opened), STI_OK);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &opened), STI_OK);
     assert_int_equal(opened.log_start, 201);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -307,7 +308,7 @@ enum { BIG = 100000 }; /* the payload of a batch; 20 of them fill a segment of 2
 static bool has_spare(const char *topic)
 {
     char path[512];
-    fx_path(&fx, topic, STI_FILE_SPARE ".log.tmp", path, sizeof path);
+    fixture_path(&fx, topic, STI_FILE_SPARE ".log.tmp", path, sizeof path);
     return access(path, F_OK) == 0;
 }
 
@@ -315,8 +316,8 @@ static bool has_spare(const char *topic)
 static void finish_spare_job(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    struct smm_job *job = part->spare.job;
-    while (job != NULL && atomic_load(&job->state) != SMM_JOB_IDLE && !smm_job_cancel(job)) {
+    struct seglog_job *job = part->spare.job;
+    while (job != NULL && atomic_load(&job->state) != SEGLOG_JOB_IDLE && !seglog_job_cancel(job)) {
         pthread_cond_wait(&part->changed, &part->mu);
     }
     pthread_mutex_unlock(&part->mu);
@@ -328,8 +329,8 @@ static struct sti_storage_partition *fast_partition(const char *topic)
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
     fx.settings.segment_bytes = 2 << 20;
-    assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 0, 1, BIG, 1000, 11), STI_OK);
+    assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 0, 1, BIG, 1000, 11), STI_OK);
     finish_spare_job(part);
     return part;
 }
@@ -342,23 +343,23 @@ static int no_reservation(const char *point)
 static void test_a_roll_takes_the_spare(void **state)
 {
     (void)state;
-    struct fx_read read;
+    struct fixture_read read;
     struct sti_storage_state opened = {.struct_size = sizeof opened};
     struct sti_storage_partition *part = fast_partition("t"), *copy;
     assert_true(has_spare("t"));
-    fx_copy_folder(&fx, "t", "killed");
-    assert_int_equal(fx_open(&fx, "killed", 0, &copy, &opened), STI_OK);
+    fixture_copy_folder(&fx, "t", "killed");
+    assert_int_equal(fixture_open(&fx, "killed", 0, &copy, &opened), STI_OK);
     assert_int_equal(opened.written_end, 11);
     assert_false(has_spare("killed"));
     assert_int_equal(fx.api->close(copy, NULL), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 11, 1, BIG, 1000, 9), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 11, 1, BIG, 1000, 9), STI_OK);
     sti_fault_set_hook(no_reservation);
-    int rc = fx_append(&fx, part, 20, 1, BIG, 1000, 20);
+    int rc = fixture_append(&fx, part, 20, 1, BIG, 1000, 20);
     sti_fault_set_hook(NULL);
     assert_int_equal(rc, STI_OK);
-    assert_int_equal(fx_read(&fx, part, 20, 40, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
-    assert_int_equal(fx_read_check(&read, 20), 40);
-    fx_read_release(&read);
+    assert_int_equal(fixture_read(&fx, part, 20, 40, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
+    assert_int_equal(fixture_read_check(&read, 20), 40);
+    fixture_read_release(&read);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_false(has_spare("t"));
 }
@@ -367,15 +368,15 @@ static void test_a_spare_that_is_not_empty_is_dropped(void **state)
 {
     (void)state;
     char path[512];
-    struct fx_read read;
+    struct fixture_read read;
     struct sti_storage_partition *part = fast_partition("t");
-    fx_path(&fx, "t", STI_FILE_SPARE ".log.tmp", path, sizeof path);
+    fixture_path(&fx, "t", STI_FILE_SPARE ".log.tmp", path, sizeof path);
     assert_int_equal(truncate(path, 100), 0);
-    assert_int_equal(fx_append(&fx, part, 11, 1, BIG, 1000, 9), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 20, 1, BIG, 1000, 20), STI_OK);
-    assert_int_equal(fx_read(&fx, part, 20, 40, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
-    assert_int_equal(fx_read_check(&read, 20), 40);
-    fx_read_release(&read);
+    assert_int_equal(fixture_append(&fx, part, 11, 1, BIG, 1000, 9), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 20, 1, BIG, 1000, 20), STI_OK);
+    assert_int_equal(fixture_read(&fx, part, 20, 40, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
+    assert_int_equal(fixture_read_check(&read, 20), 40);
+    fixture_read_release(&read);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -390,7 +391,7 @@ static void test_few_partitions_have_a_spare_and_only_while_fast(void **state)
     }
     pthread_mutex_lock(&parts[0]->mu);
     parts[0]->spare.until_us = 0; /* its time is over */
-    smm_job_post(parts[0]->spare.job, &parts[0]->store->turns);
+    seglog_job_post(parts[0]->spare.job, &parts[0]->store->turns);
     pthread_mutex_unlock(&parts[0]->mu);
     finish_spare_job(parts[0]);
     assert_false(has_spare("a"));
@@ -418,14 +419,14 @@ static int open_changed(const char *topic, size_t pos, size_t len, int byte,
     char path[512];
     size_t size;
     struct sti_storage_partition *part;
-    fx_copy_folder(&fx, "t", topic);
-    fx_segment_path(&fx, topic, 0, ".log", path, sizeof path);
-    uint8_t *bytes = fx_slurp(path, &size);
+    fixture_copy_folder(&fx, "t", topic);
+    fixture_segment_path(&fx, topic, 0, ".log", path, sizeof path);
+    uint8_t *bytes = fixture_slurp(path, &size);
     assert_true(pos + len <= size);
     memset(bytes + pos, byte, len);
-    fx_spill(path, bytes, size);
+    fixture_spill(path, bytes, size);
     free(bytes);
-    int rc = fx_open(&fx, topic, 0, &part, opened);
+    int rc = fixture_open(&fx, topic, 0, &part, opened);
     assert_int_equal(fx.api->discard(part, NULL), STI_OK);
     return rc;
 }
@@ -439,9 +440,9 @@ static void test_padding_is_no_loss_and_hides_none(void **state)
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
     fx.settings.segment_bytes = 60000;
     struct sti_storage_partition *part = partition_with("t", 10);
-    size_t len = fx_batch(NULL, 0, 1, 1000, 0, 1000), end = 11 * len;
-    assert_int_equal(fx_append(&fx, part, 10, 1, 1000, 1000, 1), STI_OK);
-    assert_int_equal(fx_sync(&fx, part, &opened.synced_end), STI_OK);
+    size_t len = fixture_batch(NULL, 0, 1, 1000, 0, 1000), end = 11 * len;
+    assert_int_equal(fixture_append(&fx, part, 10, 1, 1000, 1000, 1), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, &opened.synced_end), STI_OK);
     assert_int_equal(open_changed("whole", end, len, STI_LOG_PADDING, &opened), STI_OK);
     assert_int_equal(opened.written_end, 11);
     assert_int_equal(opened.truncated_bytes, 0);
@@ -453,8 +454,8 @@ static void test_padding_is_no_loss_and_hides_none(void **state)
     assert_int_equal(opened.truncated_bytes, len);
     assert_int_equal(open_changed("hole", len, len, STI_LOG_PADDING, &opened), STI_E_DATA_LOSS);
     /* A closed segment has no padding. */
-    assert_int_equal(fx_append(&fx, part, 11, 1, 59000, 1000, 1), STI_OK);
-    fx_segment_path(&fx, "t", 0, ".log", path, sizeof path);
+    assert_int_equal(fixture_append(&fx, part, 11, 1, 59000, 1000, 1), STI_OK);
+    fixture_segment_path(&fx, "t", 0, ".log", path, sizeof path);
     assert_int_equal(stat(path, &st), 0);
     assert_int_equal(st.st_size, end);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);

@@ -14,21 +14,22 @@ static int32_t epoch;
 
 static int append(size_t payload, uint32_t batches)
 {
-    return fx_append_epoch(&fx, part, part->written_end, RECORDS, payload, 1, batches, epoch, NULL);
+    return fixture_append_epoch(&fx, part, part->written_end, RECORDS, payload, 1, batches, epoch,
+                                NULL);
 }
 
 /* Read from `offset`, and expect batches of the current epoch up to `next`.
  * @return true if they came from memory */
 static bool read_range(int64_t offset, int64_t end, uint64_t max_bytes, int64_t next)
 {
-    struct fx_read read;
-    uint64_t before = smm_pread_total();
-    assert_int_equal(fx_read(&fx, part, offset, end, max_bytes, 0, &read), STI_OK);
-    bool cached = read.slices[0].fd < 0 && smm_pread_total() == before;
-    assert_int_equal(fx_read_check(&read, offset), next);
+    struct fixture_read read;
+    uint64_t before = seglog_pread_total();
+    assert_int_equal(fixture_read(&fx, part, offset, end, max_bytes, 0, &read), STI_OK);
+    bool cached = read.slices[0].fd < 0 && seglog_pread_total() == before;
+    assert_int_equal(fixture_read_check(&read, offset), next);
     assert_int_equal(read.op.next_offset, next);
     assert_int_equal(read.op.last_epoch, epoch);
-    fx_read_release(&read);
+    fixture_read_release(&read);
     return cached;
 }
 
@@ -42,7 +43,7 @@ static bool follow(size_t payload, uint32_t batches)
 
 static int64_t cache_bytes(void)
 {
-    return gauge_value(((struct smm_store *)fx.self)->metrics.tail_bytes);
+    return gauge_value(((struct seglog_store *)fx.self)->metrics.tail_bytes);
 }
 
 /* A log that ends at offset 2, with an empty cache. */
@@ -51,11 +52,11 @@ static int setup(void **state)
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
     epoch = 0;
-    fx_init(&fx, 2);
-    fx_option(&fx, "tail_cache_bytes", POOL);
+    fixture_init(&fx, 2);
+    fixture_option(&fx, "tail_cache_bytes", POOL);
     fx.settings.segment_bytes = 1 << 20;
-    fx_start(&fx);
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+    fixture_start(&fx);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
     assert_false(follow(PAYLOAD, 1));
     return 0;
 }
@@ -65,7 +66,7 @@ static int teardown(void **state)
     (void)state;
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(cache_bytes(), 0);
-    fx_fini(&fx);
+    fixture_fini(&fx);
     return 0;
 }
 
@@ -82,7 +83,7 @@ static void test_a_reader_uses_the_file_once_in_each_segment(void **state)
 
 static void test_a_read_keeps_its_bounds(void **state)
 {
-    struct fx_read read;
+    struct fixture_read read;
     (void)state;
     assert_true(follow(PAYLOAD, 4));
     assert_true(read_range(5, 10, 1, 6));
@@ -92,7 +93,7 @@ static void test_a_read_keeps_its_bounds(void **state)
     assert_true(read_range(3, 7, 1 << 20, 8));
     assert_false(read_range(1, 10, 1 << 20, 10));
     assert_int_equal(fx.api->trim(part, 6, NULL), STI_OK);
-    assert_int_equal(fx_read(&fx, part, 4, 10, 1, 0, &read), STI_E_OFFSET_OUT_OF_RANGE);
+    assert_int_equal(fixture_read(&fx, part, 4, 10, 1, 0, &read), STI_E_OFFSET_OUT_OF_RANGE);
 }
 
 /* Expect the batch at offset *arg, and stop after the one at offset 6. */
@@ -109,11 +110,11 @@ static void test_headers_come_from_the_cache(void **state)
     int64_t next = 2;
     (void)state;
     assert_true(follow(PAYLOAD, 4));
-    uint64_t before = smm_pread_total();
+    uint64_t before = seglog_pread_total();
     assert_int_equal(fx.api->headers(part, 3, 5, expect_header, &next, NULL), STI_OK);
     assert_int_equal(fx.api->headers(part, 6, 10, expect_header, &next, NULL), STI_E_CANCELLED);
     assert_int_equal(next, 8);
-    assert_int_equal(smm_pread_total(), before);
+    assert_int_equal(seglog_pread_total(), before);
 }
 
 static void test_the_cache_grows_within_the_pool(void **state)

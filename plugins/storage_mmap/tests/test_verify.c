@@ -49,13 +49,13 @@ static int setup(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
-    fx_init(&fx, 1);
-    fx_option(&fx, "scrub_bytes_per_s", 0);
+    fixture_init(&fx, 1);
+    fixture_option(&fx, "scrub_bytes_per_s", 0);
     fx.settings.index_interval_bytes = 1 << 20; /* readers go from batch to batch */
-    fx_start(&fx);
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 0, 1, PAYLOAD, 1, END), STI_OK);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    fixture_start(&fx);
+    assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, 0, 1, PAYLOAD, 1, END), STI_OK);
+    assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     return 0;
 }
 
@@ -67,7 +67,7 @@ static int teardown(void **state)
         assert_int_equal(fx.api->close(part, NULL), STI_OK);
     }
     part = NULL;
-    fx_fini(&fx);
+    fixture_fini(&fx);
     return 0;
 }
 
@@ -78,7 +78,7 @@ static void flip(int64_t offset, unsigned at)
     uint8_t byte;
     int64_t base = offset / PER_SEGMENT * PER_SEGMENT;
     off_t pos = (off_t)((offset - base) * LEN + at);
-    fx_segment_path(&fx, "t", base, ".log", path, sizeof path);
+    fixture_segment_path(&fx, "t", base, ".log", path, sizeof path);
     int fd = open(path, O_RDWR | O_CLOEXEC);
     assert_true(fd >= 0);
     assert_int_equal(pread(fd, &byte, 1, pos), 1);
@@ -89,11 +89,11 @@ static void flip(int64_t offset, unsigned at)
 
 static int read_at(int64_t offset)
 {
-    struct fx_read read;
-    int rc = fx_read(&fx, part, offset, END, LEN, 0, &read);
+    struct fixture_read read;
+    int rc = fixture_read(&fx, part, offset, END, LEN, 0, &read);
     if (rc == STI_OK) {
-        assert_true(fx_read_check(&read, offset) > offset);
-        fx_read_release(&read);
+        assert_true(fixture_read_check(&read, offset) > offset);
+        fixture_read_release(&read);
     }
     return rc;
 }
@@ -112,7 +112,7 @@ static void expect_sound(void)
     assert_int_equal(fx.damaged_count, 0);
     struct sti_storage_state state = {.struct_size = sizeof state};
     fx.api->state(part, &state);
-    assert_int_equal(fx_append(&fx, part, state.written_end, 1, PAYLOAD, 1, 1), STI_OK);
+    assert_int_equal(fixture_append(&fx, part, state.written_end, 1, PAYLOAD, 1, 1), STI_OK);
 }
 
 /* Base offset, length, last offset: of a closed segment and of the active one. */
@@ -133,7 +133,7 @@ static void test_a_reader_finds_damage(void **state)
             assert_true(is_damaged());
             assert_int_equal(fx.damaged_count, 1);
             assert_non_null(strstr(fx.damage_msg, at == 5 ? "offsets 5 to 5" : "offsets 34 to 34"));
-            assert_int_equal(fx_append(&fx, part, END, 1, PAYLOAD, 1, 1), STI_E_POISONED);
+            assert_int_equal(fixture_append(&fx, part, END, 1, PAYLOAD, 1, 1), STI_E_POISONED);
             assert_int_equal(read_at(at), STI_E_DATA_LOSS);
             assert_int_equal(read_at(at - 1), STI_OK);
             assert_int_equal(read_at(at + 1), STI_OK);
@@ -217,16 +217,16 @@ static void test_an_emptied_file(void **state)
     char path[512];
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
-    fx_segment_path(&fx, "t", 0, ".log", path, sizeof path);
+    fixture_segment_path(&fx, "t", 0, ".log", path, sizeof path);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(truncate(path, 0), 0);
-    assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_E_DATA_LOSS);
+    assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_E_DATA_LOSS);
     assert_int_equal(read_at(0), STI_E_DATA_LOSS);
     for (int i = 0; i < 2; i++) {
         assert_true(is_damaged());
-        assert_int_equal(fx_append(&fx, part, END, 1, PAYLOAD, 1, 1), STI_E_POISONED);
+        assert_int_equal(fixture_append(&fx, part, END, 1, PAYLOAD, 1, 1), STI_E_POISONED);
         assert_int_equal(fx.api->close(part, NULL), STI_OK);
-        assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_E_DATA_LOSS);
+        assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_E_DATA_LOSS);
     }
     assert_int_equal(read_at(PER_SEGMENT), STI_OK);
 }

@@ -14,7 +14,7 @@ add_library(grpc_services STATIC handlers/access.c codec/records_decode.c calls.
   codec/status_map.c handlers/topics.c handlers/transactions.c codec/protobuf_reader.c
   handlers/partitioner.c forward/message.c forward/async_call.c forward/local_call.c forward/peer_connections.c forward/internal_call.c forward/route_request.c forward/route.c forward/routed.c forward/multi_leader_fetch.c forward/routed_fetch_stream.c consume/consume_member.c consume/consume.c)
 set_source_files_properties(handlers/descriptors.c PROPERTIES OBJECT_DEPENDS "${descriptor_set}"
-  COMPILE_DEFINITIONS "GSV_DESCRIPTOR_SET=\"${descriptor_set}\"")
+  COMPILE_DEFINITIONS "RPC_DESCRIPTOR_SET=\"${descriptor_set}\"")
 add_dependencies(grpc_services grpc_services_descriptors)
 target_include_directories(grpc_services PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 target_link_libraries(grpc_services PRIVATE streamit_flags streamit_proto_forward

@@ -6,7 +6,7 @@
  * programs at the same address.
  *
  * Memory. The call, its messages, its arena and its responses are charged to the client's account
- * in gsv->memory. Each step whose size the client controls is checked first (lib/net/arena.h). All
+ * in api->memory. Each step whose size the client controls is checked first (lib/net/arena.h). All
  * calls that need no credentials have one account. On a node with authentication, it is outside of
  * memory_bytes_max.
  *
@@ -19,32 +19,32 @@
 
 #include "rpc.h"
 
-uint64_t gsv_memory_bytes(const struct gsv *gsv)
+uint64_t rpc_memory_bytes(const struct rpc_api *api)
 {
-    return atomic_load(&gsv->memory.clients.used) + atomic_load(&gsv->memory.unauthenticated.used);
+    return atomic_load(&api->memory.clients.used) + atomic_load(&api->memory.unauthenticated.used);
 }
 
 /* The limit on the calls without credentials, on a node with authentication. */
-static int64_t public_calls_max(const struct gsv *gsv)
+static int64_t public_calls_max(const struct rpc_api *api)
 {
-    int64_t calls = gsv->conf->calls_in_flight_max / GSV_PUBLIC_CALLS_PART;
-    int64_t fit = (int64_t)gsv->memory.unauthenticated.limits.per_client / GSV_PUBLIC_CALL_BYTES;
+    int64_t calls = api->conf->calls_in_flight_max / RPC_PUBLIC_CALLS_PART;
+    int64_t fit = (int64_t)api->memory.unauthenticated.limits.per_client / RPC_PUBLIC_CALL_BYTES;
     return (fit > 0 ? MIN(calls, fit) : calls) + 1;
 }
 
-void gsv_clients_init(struct gsv *gsv)
+void rpc_clients_init(struct rpc_api *api)
 {
-    const struct sti_host *host = gsv->host;
-    struct net_named_pool *pools = gsv->claims.pools, *calls = &pools[NET_CLAIM_CALLS];
+    const struct sti_host *host = api->host;
+    struct net_named_pool *pools = api->claims.pools, *calls = &pools[NET_CLAIM_CALLS];
     struct net_named_pool *waiting = &pools[NET_CLAIM_WAITING], *public = &pools[NET_CLAIM_PUBLIC];
-    net_claims_init(&gsv->claims);
+    net_claims_init(&api->claims);
     net_unread_init(&pools[NET_CLAIM_UNREAD], host,
-                    (uint64_t)gsv->conf->unread_bytes_per_client_max);
+                    (uint64_t)api->conf->unread_bytes_per_client_max);
     (void)snprintf(calls->option, sizeof calls->option, "plugins.%.100s.calls_in_flight_max",
                    host->instance);
     (void)snprintf(waiting->option, sizeof waiting->option, "half of %.140s", calls->option);
     (void)snprintf(public->option, sizeof public->option, "a part of %.140s", calls->option);
-    uint64_t total = (uint64_t)gsv->conf->calls_in_flight_max;
+    uint64_t total = (uint64_t)api->conf->calls_in_flight_max;
     pool_init_shared(&calls->pool, host,
                      &(struct pool_limits){.resource = "calls",
                                            .what = "calls in flight",
@@ -58,37 +58,37 @@ void gsv_clients_init(struct gsv *gsv)
     pool_init(&public->pool, &(struct pool_limits){.resource = "unauthenticated_calls",
                                                    .what = "calls without credentials",
                                                    .total_option = public->option,
-                                                   .total = (uint64_t)public_calls_max(gsv)});
+                                                   .total = (uint64_t)public_calls_max(api)});
 }
 
-void gsv_clients_publish(struct gsv *gsv)
+void rpc_clients_publish(struct rpc_api *api)
 {
-    net_memory_publish(&gsv->memory, gsv->host);
+    net_memory_publish(&api->memory, api->host);
     for (int i = 0; i < NET_CLAIM_KINDS; i++) {
-        pool_publish(&gsv->claims.pools[i].pool, gsv->host);
+        pool_publish(&api->claims.pools[i].pool, api->host);
     }
 }
 
-void gsv_clients_unpublish(struct gsv *gsv)
+void rpc_clients_unpublish(struct rpc_api *api)
 {
-    net_memory_unpublish(&gsv->memory);
+    net_memory_unpublish(&api->memory);
     for (int i = 0; i < NET_CLAIM_KINDS; i++) {
-        pool_unpublish(&gsv->claims.pools[i].pool);
+        pool_unpublish(&api->claims.pools[i].pool);
     }
 }
 
 /* This is not inlined, so that the other calls need no buffer for the name. */
-__attribute__((noinline)) static struct pool_account *account_by_name(struct gsv_rpc *rpc)
+__attribute__((noinline)) static struct pool_account *account_by_name(struct rpc_call *rpc)
 {
     char owner[CLIENT_NAME_SIZE];
     client_name_of(&rpc->request, owner);
-    const char *common = rpc->gsv->auth ? NULL : "unauthenticated";
-    return net_memory_open(&rpc->gsv->memory, gsv_is_public(rpc) ? common : owner);
+    const char *common = rpc->api->auth ? NULL : "unauthenticated";
+    return net_memory_open(&rpc->api->memory, rpc_is_public(rpc) ? common : owner);
 }
 
 /* Take a reference to the account of a call's client. The calls of a connection rarely differ in
  * their client, so most need no name and no lookup. @return NULL if memory has run out */
-static struct pool_account *account_of(struct gsv_rpc *rpc, uint64_t key)
+static struct pool_account *account_of(struct rpc_call *rpc, uint64_t key)
 {
     struct pool_account *last =
         rpc->wire->last_account != NULL ? rpc->wire->last_account(rpc, key) : NULL;
@@ -96,16 +96,16 @@ static struct pool_account *account_of(struct gsv_rpc *rpc, uint64_t key)
 }
 
 /* Charge a new call to its client. @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
-static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
+static int open_account(struct rpc_call *rpc, struct sti_err *err)
 {
-    struct gsv *gsv = rpc->gsv;
-    uint64_t key = gsv_is_public(rpc) ? ~rpc->client_key : rpc->client_key; /* two accounts */
+    struct rpc_api *api = rpc->api;
+    uint64_t key = rpc_is_public(rpc) ? ~rpc->client_key : rpc->client_key; /* two accounts */
     struct pool_account *account = account_of(rpc, key);
     if (account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call");
     }
     rpc->arena.account = account;
-    rpc->arena.unchecked = gsv->auth && gsv_is_public(rpc);
+    rpc->arena.unchecked = api->auth && rpc_is_public(rpc);
     int rc = net_arena_check(&rpc->arena, rpc->arena.spent + rpc->wire->call_bytes, err);
     if (rc != STI_OK) {
         rpc->arena.account = NULL;
@@ -122,48 +122,48 @@ static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
 
 static void ref_displaced(struct net_claim *claim)
 {
-    gsv_rpc_ref(STI_CONTAINER_OF(claim, struct gsv_rpc, claim));
+    rpc_ref(STI_CONTAINER_OF(claim, struct rpc_call, claim));
 }
 
-int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
+int rpc_client_enter(struct rpc_call *rpc, uint64_t address, struct sti_err *err)
 {
-    struct gsv *gsv = rpc->gsv;
-    rpc->client_key = gsv->auth ? net_client_key(rpc->request.principal, address) : address;
+    struct rpc_api *api = rpc->api;
+    rpc->client_key = api->auth ? net_client_key(rpc->request.principal, address) : address;
     int rc = open_account(rpc, err);
     if (rc != STI_OK) {
         return rc;
     }
     struct net_arrival arrival = {.request = &rpc->request,
                                   .key = rpc->client_key,
-                                  .is_public = gsv->auth && gsv_is_public(rpc),
+                                  .is_public = api->auth && rpc_is_public(rpc),
                                   .ref = ref_displaced};
-    rc = net_claim_enter(&gsv->claims, &rpc->claim, &arrival, err);
+    rc = net_claim_enter(&api->claims, &rpc->claim, &arrival, err);
     if (arrival.displaced != NULL) {
-        struct gsv_rpc *victim = STI_CONTAINER_OF(arrival.displaced, struct gsv_rpc, claim);
-        gsv_rpc_cut(victim, STI_E_THROTTLED, err);
-        gsv_rpc_unref(victim);
+        struct rpc_call *victim = STI_CONTAINER_OF(arrival.displaced, struct rpc_call, claim);
+        rpc_cut(victim, STI_E_THROTTLED, err);
+        rpc_unref(victim);
     }
     return rc;
 }
 
 /* Undo the other charges for `bytes` of a response that have left the share. @locks rpc->mu held */
-static void uncharge(struct gsv_rpc *rpc, uint64_t bytes)
+static void uncharge(struct rpc_call *rpc, uint64_t bytes)
 {
     if (bytes > 0) {
-        sti_metric_sub(rpc->gsv->unread_bytes, bytes);
+        sti_metric_sub(rpc->api->unread_bytes, bytes);
         if (rpc->made) {
             pool_give(rpc->arena.account, bytes);
         }
     }
 }
 
-void gsv_client_close(struct gsv_rpc *rpc)
+void rpc_client_close(struct rpc_call *rpc)
 {
     if (rpc->claim.client == NULL) {
         return;
     }
     uncharge(rpc, rpc->claim.unread.bytes);
-    if (rpc->method->kind == GSV_UNARY && atomic_load(&rpc->refs) == 1) {
+    if (rpc->method->kind == RPC_UNARY && atomic_load(&rpc->refs) == 1) {
         net_claim_leave(&rpc->claim); /* nothing works on the call any more */
     } else {
         net_claim_close(&rpc->claim);
@@ -172,7 +172,7 @@ void gsv_client_close(struct gsv_rpc *rpc)
 
 /* Lock rpc->mu, unless the call is closed: a closed call cannot be charged.
  * @return STI_OK; STI_E_CANCELLED, with nothing locked */
-static int lock_if_open(struct gsv_rpc *rpc, struct sti_err *err)
+static int lock_if_open(struct rpc_call *rpc, struct sti_err *err)
 {
     pthread_mutex_lock(&rpc->mu);
     if (!rpc->closed) {
@@ -183,7 +183,7 @@ static int lock_if_open(struct gsv_rpc *rpc, struct sti_err *err)
     return STI_E_CANCELLED;
 }
 
-int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err)
+int rpc_client_wait(struct rpc_call *rpc, struct sti_err *err)
 {
     if (lock_if_open(rpc, err) != STI_OK) {
         return STI_E_CANCELLED;
@@ -193,7 +193,7 @@ int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err)
     return rc;
 }
 
-int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, uint64_t max_bytes, bool made,
+int rpc_client_charge(struct rpc_call *rpc, uint64_t bytes, uint64_t max_bytes, bool made,
                       struct sti_err *err)
 {
     if (lock_if_open(rpc, err) != STI_OK) {
@@ -211,7 +211,7 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, uint64_t max_bytes, b
         rc = net_unread_charge(&rpc->claim.unread, bytes, max_bytes, err);
     }
     if (rc == STI_OK && bytes > before) {
-        sti_metric_add(rpc->gsv->unread_bytes, bytes - before);
+        sti_metric_add(rpc->api->unread_bytes, bytes - before);
         rpc->made = made;
         if (made) {
             pool_force(rpc->arena.account, bytes - before);
@@ -221,7 +221,7 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, uint64_t max_bytes, b
     return rc;
 }
 
-void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left)
+void rpc_client_reduce_charge(struct rpc_call *rpc, uint64_t left)
 {
     pthread_mutex_lock(&rpc->mu);
     uncharge(rpc, net_unread_release(&rpc->claim.unread, left));

@@ -12,7 +12,7 @@
 #include "lib/base/siphash.h"
 #include "rpc.h"
 
-enum { AUTHORITY_SIZE = GSV_HOST_SIZE + 8 }; /* a host name and a port; a longer one is ignored */
+enum { AUTHORITY_SIZE = RPC_HOST_SIZE + 8 }; /* a host name and a port; a longer one is ignored */
 
 /* True if these are `len` lower-case hex digits, and, unless `zero_allowed`, not all are 0. */
 static bool is_hex(const uint8_t *data, size_t len, bool zero_allowed)
@@ -47,17 +47,17 @@ static void copy_traceparent(char *out, size_t out_max, const uint8_t *data, siz
 
 /* Generate a trace id from a random value of the instance and a counter. The counter is hashed,
  * because any client gets the id, and must not learn how many calls the node serves. */
-static void make_trace_id(struct gsv *gsv, char out[GSV_TRACE_ID_MAX + 1])
+static void make_trace_id(struct rpc_api *api, char out[RPC_TRACE_ID_MAX + 1])
 {
-    uint64_t number = atomic_fetch_add_explicit(&gsv->trace_number, 1, memory_order_relaxed);
+    uint64_t number = atomic_fetch_add_explicit(&api->trace_number, 1, memory_order_relaxed);
     number = siphash_slot(0, &number, sizeof number);
-    memcpy(out, gsv->trace_zero, sizeof gsv->trace_zero);
-    for (char *digit = out + sizeof gsv->trace_zero - 2; number != 0; number >>= 4) {
+    memcpy(out, api->trace_zero, sizeof api->trace_zero);
+    for (char *digit = out + sizeof api->trace_zero - 2; number != 0; number >>= 4) {
         *digit-- = "0123456789abcdef"[number & 15u];
     }
 }
 
-const char *const gsv_header_names[] = {"authorization", "x-client-id", "x-trace-id", "traceparent",
+const char *const rpc_header_names[] = {"authorization", "x-client-id", "x-trace-id", "traceparent",
                                         "x-cluster-id",  "x-routing",   "x-node",     NULL};
 
 /* The last header of that name, or NULL. */
@@ -72,17 +72,17 @@ static const struct h2_header *header_of(const struct h2_request *from, const ch
 }
 
 /* Copy a text to the call's arena. @return "" if memory has run out; *complete is then false */
-static const char *keep(struct gsv_rpc *rpc, const char *text, bool *complete)
+static const char *keep(struct rpc_call *rpc, const char *text, bool *complete)
 {
     const char *copy = net_arena_strndup(&rpc->arena, text, strlen(text));
     *complete = *complete && copy != NULL;
     return copy == NULL ? "" : copy;
 }
 
-static void credentials_fill(struct gsv_rpc *rpc, const struct h2_request *from, bool *complete)
+static void credentials_fill(struct rpc_call *rpc, const struct h2_request *from, bool *complete)
 {
     static const char scheme[] = "Bearer ";
-    const struct h2_header *header = gsv_is_public(rpc) ? NULL : header_of(from, "authorization");
+    const struct h2_header *header = rpc_is_public(rpc) ? NULL : header_of(from, "authorization");
     struct sti_credentials *out = &rpc->credentials;
     size_t scheme_len = sizeof scheme - 1;
     *out = (struct sti_credentials){.struct_size = sizeof *out,
@@ -110,19 +110,19 @@ static void credentials_fill(struct gsv_rpc *rpc, const struct h2_request *from,
 }
 
 /* True if the client names a cluster, and this node belongs to another one. */
-static bool names_other_cluster(const struct gsv *gsv, const struct h2_request *from)
+static bool names_other_cluster(const struct rpc_api *api, const struct h2_request *from)
 {
     const struct h2_header *header = header_of(from, "x-cluster-id");
     char own[STI_CLUSTER_ID_LEN + 1];
     if (header == NULL || header->value_len == 0) {
         return false;
     }
-    gsv->host->cluster_id(gsv->host->ctx, own);
+    api->host->cluster_id(api->host->ctx, own);
     return own[0] != '\0' &&
            (header->value_len != strlen(own) || memcmp(header->value, own, header->value_len) != 0);
 }
 
-int gsv_other_cluster(const struct gsv_rpc *rpc, struct sti_err *err)
+int rpc_other_cluster(const struct rpc_call *rpc, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE,
                        "%.100s belongs to another cluster than the one that this client has used; "
@@ -130,10 +130,10 @@ int gsv_other_cluster(const struct gsv_rpc *rpc, struct sti_err *err)
                        rpc->authority);
 }
 
-bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from)
+bool rpc_context_fill(struct rpc_call *rpc, const struct h2_request *from)
 {
-    struct gsv *gsv = rpc->gsv;
-    char client[GSV_CLIENT_ID_MAX + 1] = "", trace[GSV_TRACE_ID_MAX + 1] = "";
+    struct rpc_api *api = rpc->api;
+    char client[RPC_CLIENT_ID_MAX + 1] = "", trace[RPC_TRACE_ID_MAX + 1] = "";
     const struct h2_header *header = header_of(from, "x-client-id");
     if (header != NULL) {
         net_listener_copy_text(client, sizeof client, header->value, header->value_len);
@@ -144,10 +144,10 @@ bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from)
         copy_traceparent(trace, sizeof trace, header->value, header->value_len);
     }
     if (trace[0] == '\0') {
-        make_trace_id(gsv, trace);
+        make_trace_id(api, trace);
     }
     bool complete = true;
-    rpc->other_cluster = names_other_cluster(gsv, from);
+    rpc->other_cluster = names_other_cluster(api, from);
     header = header_of(from, "x-routing");
     rpc->routes_itself = header != NULL && header->value_len == strlen("client") &&
                          memcmp(header->value, "client", header->value_len) == 0;
@@ -162,17 +162,17 @@ bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from)
                                         .principal = "",
                                         .client_id = keep(rpc, client, &complete),
                                         .peer = keep(rpc, from->peer, &complete),
-                                        .listener = gsv->host->instance,
+                                        .listener = api->host->instance,
                                         .trace_id = keep(rpc, trace, &complete),
                                         .connection = from->connection,
-                                        .received_us = sti_now_us(gsv->host),
+                                        .received_us = sti_now_us(api->host),
                                         .deadline_us = from->deadline_us,
                                         .retry_after_ms = &rpc->retry_after_ms};
     credentials_fill(rpc, from, &complete);
     return complete;
 }
 
-bool gsv_context_copy(struct gsv_rpc *rpc, const struct sti_request *client)
+bool rpc_context_copy(struct rpc_call *rpc, const struct sti_request *client)
 {
     bool complete = true;
     rpc->authority = "";
@@ -180,20 +180,20 @@ bool gsv_context_copy(struct gsv_rpc *rpc, const struct sti_request *client)
                                         .principal = keep(rpc, client->principal, &complete),
                                         .client_id = keep(rpc, client->client_id, &complete),
                                         .peer = keep(rpc, client->peer, &complete),
-                                        .listener = rpc->gsv->host->instance,
+                                        .listener = rpc->api->host->instance,
                                         .trace_id = keep(rpc, client->trace_id, &complete),
                                         .connection = client->connection,
-                                        .received_us = sti_now_us(rpc->gsv->host),
+                                        .received_us = sti_now_us(rpc->api->host),
                                         .deadline_us = client->deadline_us,
                                         .retry_after_ms = &rpc->retry_after_ms};
     return complete;
 }
 
-int gsv_context_authenticate(struct gsv_rpc *rpc, struct sti_err *err)
+int rpc_context_authenticate(struct rpc_call *rpc, struct sti_err *err)
 {
-    struct gsv *gsv = rpc->gsv;
+    struct rpc_api *api = rpc->api;
     char principal[STI_PRINCIPAL_MAX + 1];
-    int rc = gsv_broker(gsv)->authenticate(gsv->broker.self, &rpc->credentials, principal,
+    int rc = rpc_broker(api)->authenticate(api->broker.self, &rpc->credentials, principal,
                                            sizeof principal, err);
     if (rc == STI_OK) {
         bool complete = true;
@@ -203,13 +203,13 @@ int gsv_context_authenticate(struct gsv_rpc *rpc, struct sti_err *err)
     return rc;
 }
 
-int gsv_context_recheck(struct gsv_rpc *rpc, struct sti_err *err)
+int rpc_context_recheck(struct rpc_call *rpc, struct sti_err *err)
 {
-    struct gsv *gsv = rpc->gsv;
+    struct rpc_api *api = rpc->api;
     char principal[STI_PRINCIPAL_MAX + 1];
-    if (!gsv->auth || gsv_is_public(rpc) || rpc->nested ||
+    if (!api->auth || rpc_is_public(rpc) || rpc->nested ||
         (!atomic_load(&rpc->revoked) &&
-         gsv_broker(gsv)->authenticate(gsv->broker.self, &rpc->credentials, principal,
+         rpc_broker(api)->authenticate(api->broker.self, &rpc->credentials, principal,
                                        sizeof principal, NULL) == STI_OK &&
          strcmp(principal, rpc->request.principal) == 0)) {
         return STI_OK;
@@ -220,18 +220,18 @@ int gsv_context_recheck(struct gsv_rpc *rpc, struct sti_err *err)
                        rpc->request.principal);
 }
 
-int gsv_context_continues(struct gsv_rpc *rpc, struct sti_err *err)
+int rpc_context_continues(struct rpc_call *rpc, struct sti_err *err)
 {
-    return atomic_load(&rpc->gsv->draining) ? gsv_shutting_down(rpc->gsv, err)
-                                            : gsv_context_recheck(rpc, err);
+    return atomic_load(&rpc->api->draining) ? rpc_shutting_down(rpc->api, err)
+                                            : rpc_context_recheck(rpc, err);
 }
 
-struct gsv_shard *gsv_shard_at(struct gsv *gsv, uint64_t connection)
+struct rpc_shard *rpc_shard_at(struct rpc_api *api, uint64_t connection)
 {
-    return &gsv->shards[(connection ^ (connection >> 32)) % GSV_SHARDS];
+    return &api->shards[(connection ^ (connection >> 32)) % RPC_SHARDS];
 }
 
-struct gsv_shard *gsv_shard_of(struct gsv_rpc *rpc)
+struct rpc_shard *rpc_shard_of(struct rpc_call *rpc)
 {
-    return gsv_shard_at(rpc->gsv, rpc->request.connection);
+    return rpc_shard_at(rpc->api, rpc->request.connection);
 }

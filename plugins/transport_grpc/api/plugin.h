@@ -11,13 +11,13 @@
 #include "lib/limits/pool_sizes.h"
 #include "services.h"
 
-/* The interface "streamit.transport". The plugin's instance begins with `struct gsv *`. */
-extern const struct sti_iface *const gsv_provides[];
+/* The interface "streamit.transport". The plugin's instance begins with `struct rpc_api *`. */
+extern const struct sti_iface *const rpc_provides[];
 /* The requirements: the broker, and in a cluster the peer plugin. */
-extern const struct sti_requirement *const gsv_needs[];
+extern const struct sti_requirement *const rpc_needs[];
 
-/* The option rows of both transports. `conf` is struct gsv_conf. */
-#define GSV_OPTION_ROWS(conf)                                                                      \
+/* The option rows of both transports. `conf` is struct rpc_conf. */
+#define RPC_OPTION_ROWS(conf)                                                                      \
     OPTION_STRING(conf, "host", host, "0.0.0.0", 0, 250,                                           \
                   "Address to listen on. 0.0.0.0: all addresses, including IPv6."),                \
         OPTION_INT(conf, "port", port, "8080", 0, 65535, NULL,                                     \
@@ -27,7 +27,7 @@ extern const struct sti_requirement *const gsv_needs[];
                       "is 0.0.0.0, the address that the client has connected to."),                \
         OPTION_INT(conf, "advertised_port", advertised_port, "0", 0, 65535, NULL,                  \
                    "Port that clients are told to connect to. 0: the port of the listener."),      \
-        OPTION_INT(conf, "poller_threads", poller_threads, "0", 0, GSV_POLLERS_MAX, NULL,          \
+        OPTION_INT(conf, "poller_threads", poller_threads, "0", 0, RPC_POLLERS_MAX, NULL,          \
                    CORES_POLLER_THREADS_HELP),                                                     \
         OPTION_INT(conf, "max_message_bytes", max_message_bytes, "16777216", 65536, 1 << 30,       \
                    "bytes",                                                                        \

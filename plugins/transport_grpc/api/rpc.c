@@ -21,126 +21,126 @@ enum {
     TEXT_MAX = 320
 };
 
-void gsv_rpc_ref(struct gsv_rpc *rpc)
+void rpc_ref(struct rpc_call *rpc)
 {
     (void)atomic_fetch_add_explicit(&rpc->refs, 1, memory_order_relaxed);
 }
 
 /* Free the request and the rows of an answered unary call, if nobody else has a reference but the
  * transport. The client may take long to read the answer. */
-static void trim(struct gsv_rpc *rpc)
+static void trim(struct rpc_call *rpc)
 {
     pthread_mutex_lock(&rpc->mu);
     if (rpc->finished && !rpc->closed && rpc->handled && atomic_load(&rpc->refs) == 2) {
         rpc->with_broker = false;
         rpc->state = NULL;
         rpc->leader_hint = NULL;
-        gsv_payload_release(&rpc->payload);
+        rpc_payload_release(&rpc->payload);
         net_arena_rewind(&rpc->arena, rpc->admitted);
     }
     pthread_mutex_unlock(&rpc->mu);
 }
 
-void gsv_rpc_unref(struct gsv_rpc *rpc)
+void rpc_unref(struct rpc_call *rpc)
 {
-    if (rpc->method->kind == GSV_UNARY &&
+    if (rpc->method->kind == RPC_UNARY &&
         atomic_load_explicit(&rpc->refs, memory_order_relaxed) == 2) {
         trim(rpc);
     }
     if (atomic_fetch_sub_explicit(&rpc->refs, 1, memory_order_acq_rel) != 1) {
         return;
     }
-    struct gsv *gsv = rpc->gsv;
-    const struct gsv_method *method = rpc->method;
+    struct rpc_api *api = rpc->api;
+    const struct rpc_method *method = rpc->method;
     if (rpc->claim.client != NULL) {
         net_claim_leave(&rpc->claim);
     }
     if (rpc->watch != NULL) {
-        gsv_broker(gsv)->watch_close(gsv->broker.self, rpc->watch);
+        rpc_broker(api)->watch_close(api->broker.self, rpc->watch);
     }
-    gsv_payload_release(&rpc->payload);
-    gsv_answer_release(rpc);
+    rpc_payload_release(&rpc->payload);
+    rpc_answer_release(rpc);
     net_arena_fini(&rpc->arena);
     pool_close(rpc->arena.account);
     pthread_mutex_destroy(&rpc->mu);
     rpc->wire->free(rpc);
-    gsv_active_drop(gsv, method);
+    rpc_active_drop(api, method);
 }
 
-static void turn_run(struct gsv_rpc *rpc, struct fair_queue *turns)
+static void turn_run(struct rpc_call *rpc, struct fair_queue *turns)
 {
     uint64_t owner = rpc->turn.owner;
-    uint64_t began_us = gsv_work_begin(rpc);
+    uint64_t began_us = rpc_work_begin(rpc);
     rpc->posted->run(rpc->posted);
-    gsv_work_end(rpc, began_us);
+    rpc_work_end(rpc, began_us);
     fair_queue_leave(turns, owner);
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 static void on_turn(struct sti_task *turn_task)
 {
-    struct gsv_rpc *rpc = STI_CONTAINER_OF(turn_task, struct gsv_rpc, turn.task);
-    turn_run(rpc, &rpc->gsv->turns);
+    struct rpc_call *rpc = STI_CONTAINER_OF(turn_task, struct rpc_call, turn.task);
+    turn_run(rpc, &rpc->api->turns);
 }
 
 static void on_large_turn(struct sti_task *turn_task)
 {
-    struct gsv_rpc *rpc = STI_CONTAINER_OF(turn_task, struct gsv_rpc, turn.task);
-    turn_run(rpc, rpc->gsv->large);
+    struct rpc_call *rpc = STI_CONTAINER_OF(turn_task, struct rpc_call, turn.task);
+    turn_run(rpc, rpc->api->large);
 }
 
-static void post(struct gsv_rpc *rpc, struct sti_task *task, bool large)
+static void post(struct rpc_call *rpc, struct sti_task *task, bool large)
 {
-    gsv_rpc_ref(rpc);
+    rpc_ref(rpc);
     rpc->posted = task;
     rpc->turn.task.run = large ? on_large_turn : on_turn;
     rpc->turn.owner = client_key_of(&rpc->request);
-    fair_queue_enter(large ? rpc->gsv->large : &rpc->gsv->turns, &rpc->turn);
+    fair_queue_enter(large ? rpc->api->large : &rpc->api->turns, &rpc->turn);
 }
 
-void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task)
+void rpc_post(struct rpc_call *rpc, struct sti_task *task)
 {
     post(rpc, task, false);
 }
 
-void gsv_rpc_post_large(struct gsv_rpc *rpc, struct sti_task *task)
+void rpc_post_large(struct rpc_call *rpc, struct sti_task *task)
 {
     post(rpc, task, true);
 }
 
-uint64_t gsv_work_begin(const struct gsv_rpc *rpc)
+uint64_t rpc_work_begin(const struct rpc_call *rpc)
 {
-    bool measures = sti_broker_limits_time(&rpc->gsv->broker) && !gsv_is_public(rpc);
-    return measures ? sti_now_us(rpc->gsv->host) : 0;
+    bool measures = sti_broker_limits_time(&rpc->api->broker) && !rpc_is_public(rpc);
+    return measures ? sti_now_us(rpc->api->host) : 0;
 }
 
-void gsv_work_end(const struct gsv_rpc *rpc, uint64_t began_us)
+void rpc_work_end(const struct rpc_call *rpc, uint64_t began_us)
 {
-    struct gsv *gsv = rpc->gsv;
+    struct rpc_api *api = rpc->api;
     if (began_us != 0) {
-        (void)gsv_broker(gsv)->charge_time(gsv->broker.self, &rpc->request,
-                                           sti_now_us(gsv->host) - began_us);
+        (void)rpc_broker(api)->charge_time(api->broker.self, &rpc->request,
+                                           sti_now_us(api->host) - began_us);
     }
 }
 
-void gsv_payload_release(struct gsv_payload *payload)
+void rpc_payload_release(struct rpc_payload *payload)
 {
     struct sti_slice *slices = payload->scattered == NULL ? &payload->whole : payload->scattered;
     if (payload->account != NULL) {
-        pool_give(payload->account, gsv_payload_len(payload));
+        pool_give(payload->account, rpc_payload_len(payload));
     }
     for (size_t i = 0; i < payload->count; i++) {
         sti_slice_release(&slices[i]);
     }
     free(payload->scattered);
-    *payload = (struct gsv_payload){.count = 0};
+    *payload = (struct rpc_payload){.count = 0};
 }
 
 /* ---- answers ---- */
 
 /* Charge what the transport will allocate for a message: its list of slices, and a copy of those
  * without an owner. */
-static void answer_charge(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t count)
+static void answer_charge(struct rpc_call *rpc, const struct sti_slice *slices, size_t count)
 {
     uint64_t bytes = count * sizeof *slices;
     for (size_t i = 0; i < count; i++) {
@@ -152,7 +152,7 @@ static void answer_charge(struct gsv_rpc *rpc, const struct sti_slice *slices, s
     }
 }
 
-void gsv_answer_release(struct gsv_rpc *rpc)
+void rpc_answer_release(struct rpc_call *rpc)
 {
     uint64_t bytes = atomic_exchange(&rpc->answer_bytes, 0);
     if (bytes > 0) {
@@ -169,7 +169,7 @@ struct ending {
 };
 
 /* Build the final status. The caller frees `arena` after the transport has copied the status. */
-static void ending_init(struct ending *e, struct gsv_rpc *rpc, int code, const struct sti_err *err)
+static void ending_init(struct ending *e, struct rpc_call *rpc, int code, const struct sti_err *err)
 {
     const char *trace_id = rpc->request.trace_id;
     size_t n = 0;
@@ -178,9 +178,9 @@ static void ending_init(struct ending *e, struct gsv_rpc *rpc, int code, const s
     e->trailers[n++] = (struct h2_header){"x-trace-id", trace_id, strlen(trace_id)};
     if (code != STI_OK) {
         struct sti_slice packed;
-        Streamit__V1__Error *error = gsv_error_new(&e->arena, code, err);
-        gsv_error_text(e->text, sizeof e->text, code, err);
-        gsv_error_retry(error, rpc->retry_after_ms);
+        Streamit__V1__Error *error = rpc_error_new(&e->arena, code, err);
+        rpc_error_text(e->text, sizeof e->text, code, err);
+        rpc_error_retry(error, rpc->retry_after_ms);
         if (error != NULL && rpc->leader_hint != NULL) {
             error->leader_hint = (char *)rpc->leader_hint;
         }
@@ -188,18 +188,18 @@ static void ending_init(struct ending *e, struct gsv_rpc *rpc, int code, const s
             error->other_cluster = rpc->other_cluster && code == STI_E_UNAVAILABLE;
         }
         /* Without memory the status is sent without its trailer. */
-        if (error != NULL && gsv_pack(&e->arena, &error->base, &packed)) {
+        if (error != NULL && rpc_pack(&e->arena, &error->base, &packed)) {
             e->trailers[n++] =
-                (struct h2_header){GSV_ERROR_TRAILER, packed.data, (size_t)packed.len};
+                (struct h2_header){RPC_ERROR_TRAILER, packed.data, (size_t)packed.len};
         }
     }
-    e->status = (struct h2_status){.code = (int)gsv_grpc_status(code),
+    e->status = (struct h2_status){.code = (int)rpc_grpc_status(code),
                                    .message = e->text,
                                    .trailers = e->trailers,
                                    .trailer_count = n};
 }
 
-void gsv_rpc_cut(struct gsv_rpc *rpc, int code, const struct sti_err *err)
+void rpc_cut(struct rpc_call *rpc, int code, const struct sti_err *err)
 {
     struct ending ending;
     pthread_mutex_lock(&rpc->mu); /* for leader_hint; see trim */
@@ -209,44 +209,44 @@ void gsv_rpc_cut(struct gsv_rpc *rpc, int code, const struct sti_err *err)
     net_arena_fini(&ending.arena);
 }
 
-static void finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count, int code,
+static void finish(struct rpc_call *rpc, struct sti_slice *slices, size_t count, int code,
                    const struct sti_err *err)
 {
     struct ending ending;
     pthread_mutex_lock(&rpc->mu);
     rpc->finished = true;
     net_claim_pin(&rpc->claim, false);
-    gsv_metrics_count(rpc, code, sti_slices_len(slices, count));
+    rpc_metrics_count(rpc, code, sti_slices_len(slices, count));
     ending_init(&ending, rpc, code, err);
     answer_charge(rpc, slices, count);
     if (rpc->wire->finish(rpc, slices, count, &ending.status) != STI_OK) {
         for (size_t i = 0; i < count; i++) {
             sti_slice_release(&slices[i]);
         }
-        gsv_rpc_cut(rpc, STI_E_NO_MEMORY, NULL);
+        rpc_cut(rpc, STI_E_NO_MEMORY, NULL);
     }
     net_arena_fini(&ending.arena);
     pthread_mutex_unlock(&rpc->mu);
 }
 
-void gsv_rpc_finish(struct gsv_rpc *rpc, int code, const struct sti_err *err)
+void rpc_finish(struct rpc_call *rpc, int code, const struct sti_err *err)
 {
     finish(rpc, NULL, 0, code, err);
 }
 
-void gsv_rpc_no_memory(struct gsv_rpc *rpc)
+void rpc_no_memory(struct rpc_call *rpc)
 {
     finish(rpc, NULL, 0, STI_E_NO_MEMORY, NULL);
 }
 
-void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
+void rpc_answer(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
 {
     finish(rpc, slices, count, STI_OK, NULL);
 }
 
-int gsv_rpc_check_reply(struct gsv_rpc *rpc, size_t len, struct sti_err *err)
+int rpc_check_reply(struct rpc_call *rpc, size_t len, struct sti_err *err)
 {
-    uint64_t total = rpc->gsv->memory.clients.limits.total;
+    uint64_t total = rpc->api->memory.clients.limits.total;
     if (len > REPLY_BYTES_MIN && total != 0 && len > total / REPLY_PART) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "%s: a response of %zu bytes exceeds a 16th of memory_bytes_max",
@@ -255,55 +255,55 @@ int gsv_rpc_check_reply(struct gsv_rpc *rpc, size_t len, struct sti_err *err)
     return len <= TINY_REPLY_BYTES ? STI_OK : net_arena_check(&rpc->arena, REPLY_COPIES * len, err);
 }
 
-int gsv_rpc_charge(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err)
+int rpc_charge(struct rpc_call *rpc, const ProtobufCMessage *message, struct sti_err *err)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
-    int rc = gsv_rpc_check_reply(rpc, len, err);
+    int rc = rpc_check_reply(rpc, len, err);
     return rc != STI_OK || len <= SMALL_REPLY_BYTES
                ? rc
-               : gsv_client_charge(rpc, REPLY_COPIES * len, 0, false, err);
+               : rpc_client_charge(rpc, REPLY_COPIES * len, 0, false, err);
 }
 
-void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message)
+void rpc_reply(struct rpc_call *rpc, const ProtobufCMessage *message)
 {
     struct sti_slice packed;
     struct sti_err err;
     int rc = rpc->method->changes ? STI_OK /* the outcome of a change is always reported */
-                                  : gsv_rpc_charge(rpc, message, &err);
+                                  : rpc_charge(rpc, message, &err);
     if (rc != STI_OK) {
-        gsv_rpc_finish(rpc, rc, &err);
-    } else if (gsv_pack(&rpc->arena, message, &packed)) {
+        rpc_finish(rpc, rc, &err);
+    } else if (rpc_pack(&rpc->arena, message, &packed)) {
         finish(rpc, &packed, 1, STI_OK, NULL);
     } else {
-        gsv_rpc_no_memory(rpc);
+        rpc_no_memory(rpc);
     }
 }
 
-void gsv_stream_end(struct gsv_rpc *rpc, int code, const struct sti_err *err)
+void rpc_stream_end(struct rpc_call *rpc, int code, const struct sti_err *err)
 {
-    gsv_unpark(rpc);
+    rpc_unpark(rpc);
     pthread_mutex_lock(&rpc->mu);
     bool open = !rpc->finished;
     if (open && rpc->closed) { /* the client is gone */
         rpc->finished = true;
-        gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
+        rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
     } else if (open) {
-        gsv_rpc_finish(rpc, code, err);
+        rpc_finish(rpc, code, err);
     }
     pthread_mutex_unlock(&rpc->mu);
     if (open) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
     }
 }
 
-static void count_sent(struct gsv_rpc *rpc, uint64_t len)
+static void count_sent(struct rpc_call *rpc, uint64_t len)
 {
-    struct gsv_method_metrics *metrics = gsv_metrics_of(rpc);
+    struct rpc_method_metrics *metrics = rpc_metrics_of(rpc);
     sti_metric_add(metrics->sent_bytes, len);
     sti_metric_add(metrics->sent_messages, 1);
 }
 
-int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
+int rpc_send(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
 {
     uint64_t len = sti_slices_len(slices, count);
     answer_charge(rpc, slices, count);
@@ -318,7 +318,7 @@ int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
     return STI_OK;
 }
 
-bool gsv_pack(struct net_arena *arena, const ProtobufCMessage *message, struct sti_slice *out)
+bool rpc_pack(struct net_arena *arena, const ProtobufCMessage *message, struct sti_slice *out)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
     uint8_t *bytes = net_arena_alloc_raw(arena, len);
@@ -329,7 +329,7 @@ bool gsv_pack(struct net_arena *arena, const ProtobufCMessage *message, struct s
     return true;
 }
 
-void *gsv_list_add(struct gsv_list *list, size_t size)
+void *rpc_list_add(struct rpc_list *list, size_t size)
 {
     void **rows = list->rows;
     if (list->count == list->capacity &&
@@ -349,12 +349,12 @@ void *gsv_list_add(struct gsv_list *list, size_t size)
     return row;
 }
 
-char *gsv_list_text(struct gsv_list *list, const char *text)
+char *rpc_list_text(struct rpc_list *list, const char *text)
 {
     size_t len = strlen(text);
     char *copy = net_arena_strndup(list->arena, text, len);
     if (copy != NULL) {
-        gsv_text_repair((uint8_t *)copy, len);
+        rpc_text_repair((uint8_t *)copy, len);
     }
     list->no_memory |= copy == NULL;
     return copy;
@@ -362,23 +362,23 @@ char *gsv_list_text(struct gsv_list *list, const char *text)
 
 /* ---- requests ---- */
 
-static void *unpack(struct net_arena *arena, const struct gsv_payload *payload,
+static void *unpack(struct net_arena *arena, const struct rpc_payload *payload,
                     const ProtobufCMessageDescriptor *type, bool public, struct sti_err *err)
 {
-    const struct sti_slice *spans = gsv_payload_slices(payload);
+    const struct sti_slice *spans = rpc_payload_slices(payload);
     size_t count = payload->count;
     uint64_t len = sti_slices_len(spans, count);
     if (count == 0) {
         (void)sti_err_set(err, STI_E_INVALID_ARGUMENT, "the call carries no request message");
         return NULL;
     }
-    unsigned max = public ? GSV_PUBLIC_BYTES_MAX : SMALL_REQUEST_BYTES_MAX;
+    unsigned max = public ? RPC_PUBLIC_BYTES_MAX : SMALL_REQUEST_BYTES_MAX;
     if (len > max) {
         (void)sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "%s: %llu bytes, at most %u",
                           type->short_name, (unsigned long long)len, max);
         return NULL;
     }
-    size_t fields_max = public ? GSV_PUBLIC_FIELDS_MAX : REQUEST_FIELDS_MAX;
+    size_t fields_max = public ? RPC_PUBLIC_FIELDS_MAX : REQUEST_FIELDS_MAX;
     if (net_arena_check(arena, len + MIN(len / 2, fields_max) * FIELD_BYTES, err) != STI_OK) {
         return NULL;
     }
@@ -392,10 +392,10 @@ static void *unpack(struct net_arena *arena, const struct gsv_payload *payload,
         }
         data = copy;
     }
-    if (gsv_wire_check(type, data, (size_t)len, fields_max, err) != STI_OK) {
+    if (rpc_wire_check(type, data, (size_t)len, fields_max, err) != STI_OK) {
         return NULL;
     }
-    ProtobufCAllocator allocator = gsv_arena_allocator(arena);
+    ProtobufCAllocator allocator = rpc_arena_allocator(arena);
     void *message = protobuf_c_message_unpack(type, &allocator, (size_t)len, data);
     if (message == NULL) {
         (void)sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: it is malformed", type->short_name);
@@ -403,25 +403,25 @@ static void *unpack(struct net_arena *arena, const struct gsv_payload *payload,
     return message;
 }
 
-void *gsv_unpack(struct gsv_rpc *rpc, struct net_arena *arena,
-                 const ProtobufCMessageDescriptor *type, struct sti_err *err)
+void *rpc_unpack_message(struct rpc_call *rpc, struct net_arena *arena,
+                         const ProtobufCMessageDescriptor *type, struct sti_err *err)
 {
-    void *message = unpack(arena, &rpc->payload, type, gsv_is_public(rpc), err);
-    gsv_payload_release(&rpc->payload); /* protobuf-c has copied everything */
+    void *message = unpack(arena, &rpc->payload, type, rpc_is_public(rpc), err);
+    rpc_payload_release(&rpc->payload); /* protobuf-c has copied everything */
     arena->message_bytes = 0;
     if (message == NULL) {
-        gsv_metrics_refused(rpc->gsv, err->code);
+        rpc_metrics_refused(rpc->api, err->code);
     }
     return message;
 }
 
-void *gsv_rpc_unpack(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *type)
+void *rpc_unpack(struct rpc_call *rpc, const ProtobufCMessageDescriptor *type)
 {
     struct sti_err err;
     sti_err_clear(&err);
-    void *message = gsv_unpack(rpc, &rpc->arena, type, &err);
+    void *message = rpc_unpack_message(rpc, &rpc->arena, type, &err);
     if (message == NULL) {
-        gsv_rpc_finish(rpc, err.code, &err);
+        rpc_finish(rpc, err.code, &err);
     }
     return message;
 }

@@ -12,165 +12,165 @@
 
 enum { SWEEP_US = 1000000, WAIT_SLICE_MS = 20 };
 
-int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const struct gsv_wire *wire,
-            struct gsv **out, struct sti_err *err)
+int rpc_new(const struct sti_host *host, const struct rpc_conf *conf, const struct rpc_wire *wire,
+            struct rpc_api **out, struct sti_err *err)
 {
-    struct gsv *gsv = calloc(1, sizeof *gsv);
+    struct rpc_api *api = calloc(1, sizeof *api);
     *out = NULL;
-    if (gsv == NULL || (gsv->sweeping = sti_work_new()) == NULL) {
-        free(gsv);
+    if (api == NULL || (api->sweeping = sti_work_new()) == NULL) {
+        free(api);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a listener");
     }
-    gsv->host = host;
-    gsv->conf = conf;
-    gsv->wire = wire;
-    int rc = gsv_watches_new(gsv, err);
+    api->host = host;
+    api->conf = conf;
+    api->wire = wire;
+    int rc = rpc_watches_new(api, err);
     if (rc != STI_OK) {
-        sti_work_free(gsv->sweeping);
-        free(gsv);
+        sti_work_free(api->sweeping);
+        free(api);
         return rc;
     }
-    net_memory_init(&gsv->memory, host, conf->memory_bytes_max);
-    gsv_clients_init(gsv);
-    pthread_mutex_init(&gsv->wait_mu, NULL);
-    fair_queue_init_cpu(&gsv->turns, host);
-    gsv->large = &gsv->turns;
-    pthread_cond_init(&gsv->wait_cond, NULL);
-    for (unsigned i = 0; i < GSV_SHARDS; i++) {
-        pthread_mutex_init(&gsv->shards[i].mu, NULL);
+    net_memory_init(&api->memory, host, conf->memory_bytes_max);
+    rpc_clients_init(api);
+    pthread_mutex_init(&api->wait_mu, NULL);
+    fair_queue_init_cpu(&api->turns, host);
+    api->large = &api->turns;
+    pthread_cond_init(&api->wait_cond, NULL);
+    for (unsigned i = 0; i < RPC_SHARDS; i++) {
+        pthread_mutex_init(&api->shards[i].mu, NULL);
     }
-    *out = gsv;
+    *out = api;
     return STI_OK;
 }
 
-void gsv_free(struct gsv *gsv)
+void rpc_free(struct rpc_api *api)
 {
-    gsv_clients_unpublish(gsv);
-    for (unsigned i = 0; i < GSV_SHARDS; i++) {
-        pthread_mutex_destroy(&gsv->shards[i].mu);
+    rpc_clients_unpublish(api);
+    for (unsigned i = 0; i < RPC_SHARDS; i++) {
+        pthread_mutex_destroy(&api->shards[i].mu);
     }
-    pthread_cond_destroy(&gsv->wait_cond);
-    fair_queue_fini(&gsv->turns);
-    pthread_mutex_destroy(&gsv->wait_mu);
-    gsv_watches_free(gsv);
-    gsv_members_free(gsv);
-    gsv_links_free(gsv);
-    net_claims_fini(&gsv->claims);
-    net_memory_fini(&gsv->memory);
-    sti_work_free(gsv->sweeping);
-    free(gsv);
+    pthread_cond_destroy(&api->wait_cond);
+    fair_queue_fini(&api->turns);
+    pthread_mutex_destroy(&api->wait_mu);
+    rpc_watches_free(api);
+    rpc_members_free(api);
+    rpc_links_free(api);
+    net_claims_fini(&api->claims);
+    net_memory_fini(&api->memory);
+    sti_work_free(api->sweeping);
+    free(api);
 }
 
 /* End a parked call whose credentials have expired. A member's poll is skipped: it ends soon, and
  * cancelling it would shorten the session. */
-static void end_if_revoked(struct gsv_rpc *rpc)
+static void end_if_revoked(struct rpc_call *rpc)
 {
-    if (rpc->method->handle != gsv_poll_assignment_handle &&
-        gsv_context_recheck(rpc, NULL) != STI_OK) {
+    if (rpc->method->handle != rpc_poll_assignment_handle &&
+        rpc_context_recheck(rpc, NULL) != STI_OK) {
         rpc->server->drain(rpc);
     }
 }
 
-static void sweep_arm(struct gsv *gsv)
+static void sweep_arm(struct rpc_api *api)
 {
-    pthread_mutex_lock(&gsv->wait_mu);
-    if (gsv->auth && !atomic_load(&gsv->ended)) {
-        sti_work_begin(gsv->sweeping);
-        gsv->host->timer_arm(gsv->host->ctx, &gsv->sweep, sti_now_us(gsv->host) + SWEEP_US);
+    pthread_mutex_lock(&api->wait_mu);
+    if (api->auth && !atomic_load(&api->ended)) {
+        sti_work_begin(api->sweeping);
+        api->host->timer_arm(api->host->ctx, &api->sweep, sti_now_us(api->host) + SWEEP_US);
     }
-    pthread_mutex_unlock(&gsv->wait_mu);
+    pthread_mutex_unlock(&api->wait_mu);
 }
 
 /* Streams check their credentials with each message. This ends those that are idle. */
 static void sweep_run(struct sti_task *task)
 {
-    struct gsv *gsv = STI_CONTAINER_OF(task, struct gsv, sweep.task);
-    gsv_parked_each(gsv, end_if_revoked);
-    gsv_sweep_credentials(gsv);
-    sweep_arm(gsv);
-    sti_work_end(gsv->sweeping);
+    struct rpc_api *api = STI_CONTAINER_OF(task, struct rpc_api, sweep.task);
+    rpc_parked_each(api, end_if_revoked);
+    rpc_sweep_credentials(api);
+    sweep_arm(api);
+    sti_work_end(api->sweeping);
 }
 
 static void on_auth(void *arg, const struct sti_binding *binding)
 {
     (void)binding;
-    ((struct gsv *)arg)->auth = true;
+    ((struct rpc_api *)arg)->auth = true;
 }
 
 /* Implements sti_transport.offers. @param self  the instance of the plugin */
 static uint32_t offers(void *self)
 {
-    return net_listener_offers(&(*(struct gsv **)self)->conf->tls);
+    return net_listener_offers(&(*(struct rpc_api **)self)->conf->tls);
 }
 
-const struct sti_binding *gsv_broker_binding(const struct gsv *gsv)
+const struct sti_binding *rpc_broker_binding(const struct rpc_api *api)
 {
-    return &gsv->broker;
+    return &api->broker;
 }
 
-bool gsv_authenticates(const struct gsv *gsv)
+bool rpc_authenticates(const struct rpc_api *api)
 {
-    return gsv->auth;
+    return api->auth;
 }
 
-int gsv_start(struct gsv *gsv, struct sti_err *err)
+int rpc_start(struct rpc_api *api, struct sti_err *err)
 {
-    const struct sti_host *host = gsv->host;
+    const struct sti_host *host = api->host;
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
-                        &gsv->broker, err);
+                        &api->broker, err);
     struct sti_binding provider;
     if (host->bind(host->ctx, LARGE_BATCHES_ID, NULL, LARGE_BATCHES_MAJOR, 0, &provider, NULL) ==
         STI_OK) {
-        gsv->large = ((const struct large_batches *)provider.vtable)->queue(provider.self);
+        api->large = ((const struct large_batches *)provider.vtable)->queue(provider.self);
     }
-    host->each(host->ctx, STI_AUTH_ID, on_auth, gsv);
-    gsv->sweep.task.run = sweep_run;
-    if (rc == STI_OK && gsv->auth) {
-        rc = gsv_broker(gsv)->offer(gsv->broker.self, offers(&gsv), err);
+    host->each(host->ctx, STI_AUTH_ID, on_auth, api);
+    api->sweep.task.run = sweep_run;
+    if (rc == STI_OK && api->auth) {
+        rc = rpc_broker(api)->offer(api->broker.self, offers(&api), err);
     }
     if (rc == STI_OK) {
         unsigned long long random;
         host->random(host->ctx, &random, sizeof random);
-        (void)snprintf(gsv->trace_zero, sizeof gsv->trace_zero, "%016llx%016x", random, 0u);
-        gsv_metrics_init(gsv);
-        gsv_advertised_init(gsv);
+        (void)snprintf(api->trace_zero, sizeof api->trace_zero, "%016llx%016x", random, 0u);
+        rpc_metrics_init(api);
+        rpc_advertised_init(api);
     }
     return rc;
 }
 
-void gsv_listening(struct gsv *gsv, int port)
+void rpc_listening(struct rpc_api *api, int port)
 {
-    const struct gsv_conf *conf = gsv->conf;
-    const struct sti_host *host = gsv->host;
+    const struct rpc_conf *conf = api->conf;
+    const struct sti_host *host = api->host;
     char address[320];
     struct sti_err err;
     address_format(address, sizeof address, conf->host, port);
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
-    atomic_store(&gsv->advertised_port, advertised);
-    sweep_arm(gsv);
-    gsv_clients_publish(gsv);
-    if (host->node->cluster_count > 0 && gsv_links_start(gsv, &err) != STI_OK) {
+    atomic_store(&api->advertised_port, advertised);
+    sweep_arm(api);
+    rpc_clients_publish(api);
+    if (host->node->cluster_count > 0 && rpc_links_start(api, &err) != STI_OK) {
         sti_log(host, STI_LOG_WARN, "forwarding_off",
                 "this listener forwards no calls, so clients must find the leaders by themselves",
                 STI_F_STR("error", err.msg));
     }
-    net_listener_announce(host, &gsv->broker, address, gsv->advertised_host, advertised);
+    net_listener_announce(host, &api->broker, address, api->advertised_host, advertised);
     sti_log(host, STI_LOG_INFO, "listening", "ready for gRPC clients",
-            STI_F_STR("address", address), STI_F_STR("advertised_host", gsv->advertised_host),
+            STI_F_STR("address", address), STI_F_STR("advertised_host", api->advertised_host),
             STI_F_INT("advertised_port", advertised),
-            STI_F_BOOL("advertised_as_dialed", gsv->advertise_dialed));
+            STI_F_BOOL("advertised_as_dialed", api->advertise_dialed));
 }
 
 /* Implements sti_transport.endpoint. @param self  the instance of the plugin */
 static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
 {
-    const struct gsv *gsv = *(struct gsv **)self;
-    int port = atomic_load(&gsv->advertised_port);
+    const struct rpc_api *api = *(struct rpc_api **)self;
+    int port = atomic_load(&api->advertised_port);
     if (port == 0) {
-        return sti_err_set(err, STI_E_PRECONDITION, "%s has not started", gsv->host->instance);
+        return sti_err_set(err, STI_E_PRECONDITION, "%s has not started", api->host->instance);
     }
-    bool dialed = gsv->advertise_dialed && gsv->broker.vtable->minor >= STI_BROKER_MINOR_DIALED;
-    out->host = dialed ? "" : gsv->advertised_host;
+    bool dialed = api->advertise_dialed && api->broker.vtable->minor >= STI_BROKER_MINOR_DIALED;
+    out->host = dialed ? "" : api->advertised_host;
     out->port = port;
     return STI_OK;
 }
@@ -181,7 +181,7 @@ static const struct sti_transport transport = {.iface = {.struct_size = sizeof t
                                                          .id = STI_TRANSPORT_ID},
                                                .endpoint = endpoint,
                                                .offers = offers};
-const struct sti_iface *const gsv_provides[] = {&transport.iface, NULL};
+const struct sti_iface *const rpc_provides[] = {&transport.iface, NULL};
 
 static const struct sti_requirement need_broker = {.struct_size = sizeof need_broker,
                                                    .major = STI_BROKER_MAJOR,
@@ -191,48 +191,48 @@ static const struct sti_requirement need_peer = {.struct_size = sizeof need_peer
                                                  .major = STI_PEER_MAJOR,
                                                  .iface = STI_PEER_ID,
                                                  .flags = STI_NEED_OPTIONAL};
-const struct sti_requirement *const gsv_needs[] = {&need_broker, &need_peer, NULL};
+const struct sti_requirement *const rpc_needs[] = {&need_broker, &need_peer, NULL};
 
 /* ---- the end ---- */
 
-void gsv_active_drop(struct gsv *gsv, const struct gsv_method *method)
+void rpc_active_drop(struct rpc_api *api, const struct rpc_method *method)
 {
-    sti_metric_sub(gsv->calls_in_flight, 1);
-    sti_metric_sub(gsv->metrics[method - gsv_methods].open, 1);
-    if (method->kind == GSV_LONG_STREAM) {
-        (void)atomic_fetch_sub(&gsv->streams, 1);
+    sti_metric_sub(api->calls_in_flight, 1);
+    sti_metric_sub(api->metrics[method - rpc_methods].open, 1);
+    if (method->kind == RPC_LONG_STREAM) {
+        (void)atomic_fetch_sub(&api->streams, 1);
     }
-    if (!atomic_load(&gsv->waiting)) {
-        (void)atomic_fetch_sub(&gsv->active, 1);
+    if (!atomic_load(&api->waiting)) {
+        (void)atomic_fetch_sub(&api->active, 1);
         return;
     }
-    pthread_mutex_lock(&gsv->wait_mu);
-    (void)atomic_fetch_sub(&gsv->active, 1);
-    pthread_cond_broadcast(&gsv->wait_cond);
-    pthread_mutex_unlock(&gsv->wait_mu);
+    pthread_mutex_lock(&api->wait_mu);
+    (void)atomic_fetch_sub(&api->active, 1);
+    pthread_cond_broadcast(&api->wait_cond);
+    pthread_mutex_unlock(&api->wait_mu);
 }
 
 /* Wait until no call is left, at most until `until_us`. Long streams count only with `streams_too`.
  * The wait polls, because a call that ends just as it begins does not signal. */
-static bool wait_for(struct gsv *gsv, bool streams_too, uint64_t until_us)
+static bool wait_for(struct rpc_api *api, bool streams_too, uint64_t until_us)
 {
     bool ok = false;
-    pthread_mutex_lock(&gsv->wait_mu);
-    atomic_store(&gsv->waiting, true);
+    pthread_mutex_lock(&api->wait_mu);
+    atomic_store(&api->waiting, true);
     for (;;) {
-        ok = atomic_load(&gsv->active) <= (streams_too ? 0 : atomic_load(&gsv->streams));
-        if (ok || sti_now_us(gsv->host) >= until_us) {
+        ok = atomic_load(&api->active) <= (streams_too ? 0 : atomic_load(&api->streams));
+        if (ok || sti_now_us(api->host) >= until_us) {
             break;
         }
         struct timespec ts = timespec_in_ms(CLOCK_MONOTONIC, WAIT_SLICE_MS);
-        (void)pthread_cond_clockwait(&gsv->wait_cond, &gsv->wait_mu, CLOCK_MONOTONIC, &ts);
+        (void)pthread_cond_clockwait(&api->wait_cond, &api->wait_mu, CLOCK_MONOTONIC, &ts);
     }
-    atomic_store(&gsv->waiting, false);
-    pthread_mutex_unlock(&gsv->wait_mu);
+    atomic_store(&api->waiting, false);
+    pthread_mutex_unlock(&api->wait_mu);
     return ok;
 }
 
-static void drain(struct gsv_rpc *rpc)
+static void drain(struct rpc_call *rpc)
 {
     if (rpc->server->drain != NULL) {
         rpc->server->drain(rpc);
@@ -240,52 +240,52 @@ static void drain(struct gsv_rpc *rpc)
 }
 
 /* Cut a stream whose client does not read, and which therefore cannot end normally. */
-static void cut(struct gsv_rpc *rpc)
+static void cut(struct rpc_call *rpc)
 {
     struct sti_err err;
-    if (rpc->method->kind == GSV_RECORD_STREAM) {
-        gsv_rpc_cut(rpc, gsv_shutting_down(rpc->gsv, &err), &err);
+    if (rpc->method->kind == RPC_RECORD_STREAM) {
+        rpc_cut(rpc, rpc_shutting_down(rpc->api, &err), &err);
     }
 }
 
-int gsv_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
+int rpc_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct gsv *gsv = *(struct gsv **)self;
-    uint64_t now_us = sti_now_us(gsv->host);
-    atomic_store(&gsv->draining, true);
-    gsv_watches_notify(gsv);
-    gsv_parked_each(gsv, drain);
-    deadline_ms /= GSV_STOP_PART;
-    if (!wait_for(gsv, false, now_us + (uint64_t)deadline_ms * 500u)) {
-        gsv_parked_each(gsv, cut);
+    struct rpc_api *api = *(struct rpc_api **)self;
+    uint64_t now_us = sti_now_us(api->host);
+    atomic_store(&api->draining, true);
+    rpc_watches_notify(api);
+    rpc_parked_each(api, drain);
+    deadline_ms /= RPC_STOP_PART;
+    if (!wait_for(api, false, now_us + (uint64_t)deadline_ms * 500u)) {
+        rpc_parked_each(api, cut);
     }
-    if (!wait_for(gsv, false, now_us + (uint64_t)deadline_ms * 1000u)) {
+    if (!wait_for(api, false, now_us + (uint64_t)deadline_ms * 1000u)) {
         return sti_err_set(err, STI_E_TIMED_OUT, "%u calls were not answered within %u ms",
-                           atomic_load(&gsv->active) - atomic_load(&gsv->streams), deadline_ms);
+                           atomic_load(&api->active) - atomic_load(&api->streams), deadline_ms);
     }
     return STI_OK;
 }
 
-void gsv_end(struct gsv *gsv)
+void rpc_end(struct rpc_api *api)
 {
-    atomic_store(&gsv->draining, true);
-    pthread_mutex_lock(&gsv->wait_mu);
-    atomic_store(&gsv->ended, true);
-    if (gsv->host->timer_cancel(gsv->host->ctx, &gsv->sweep)) {
-        sti_work_end(gsv->sweeping);
+    atomic_store(&api->draining, true);
+    pthread_mutex_lock(&api->wait_mu);
+    atomic_store(&api->ended, true);
+    if (api->host->timer_cancel(api->host->ctx, &api->sweep)) {
+        sti_work_end(api->sweeping);
     }
-    pthread_mutex_unlock(&gsv->wait_mu);
-    gsv_clients_unpublish(gsv);
-    gsv_watches_end(gsv);
-    gsv_links_stop(gsv);
-    gsv_parked_each(gsv, drain);
+    pthread_mutex_unlock(&api->wait_mu);
+    rpc_clients_unpublish(api);
+    rpc_watches_end(api);
+    rpc_links_stop(api);
+    rpc_parked_each(api, drain);
 }
 
-int gsv_wait(struct gsv *gsv, uint32_t deadline_ms, struct sti_err *err)
+int rpc_wait(struct rpc_api *api, uint32_t deadline_ms, struct sti_err *err)
 {
-    if (!wait_for(gsv, true, sti_now_us(gsv->host) + (uint64_t)deadline_ms * 1000u)) {
+    if (!wait_for(api, true, sti_now_us(api->host) + (uint64_t)deadline_ms * 1000u)) {
         return sti_err_set(err, STI_E_TIMED_OUT, "%u calls did not end within %u ms",
-                           atomic_load(&gsv->active), deadline_ms);
+                           atomic_load(&api->active), deadline_ms);
     }
-    return sti_work_wait(gsv->sweeping, deadline_ms, err);
+    return sti_work_wait(api->sweeping, deadline_ms, err);
 }

@@ -1,17 +1,17 @@
 /* services.h -- the gRPC services of a node, and their interface to a transport.
  *
  * A transport (transport_grpc, transport_grpc_core) owns the sockets and the calls. It reports events
- * with gsv_begin, gsv_received, gsv_sent and gsv_closed, and the services act through struct
- * gsv_wire. Both directions mirror lib/http2/http2.h. Its structs for a request, a header and a
+ * with rpc_begin, rpc_received, rpc_sent and rpc_closed, and the services act through struct
+ * rpc_wire. Both directions mirror lib/http2/http2.h. Its structs for a request, a header and a
  * status are used here, but none of its functions.
  *
- * A call. The transport allocates it, with a zeroed struct gsv_rpc as its first member, and calls
- * gsv_begin. The transport holds one reference until gsv_closed has returned. The services hold
+ * A call. The transport allocates it, with a zeroed struct rpc_call as its first member, and calls
+ * rpc_begin. The transport holds one reference until rpc_closed has returned. The services hold
  * others while the broker has the call. Dropping the last one calls wire->free, on any thread.
  *
- * Threads. gsv_begin is the first event of a call. gsv_closed is the last, except for gsv_later. In
- * between, gsv_received, gsv_sent and gsv_later may run on different threads at the same time. The
- * produce calls of one connection are appended in the order of their gsv_received, so those events
+ * Threads. rpc_begin is the first event of a call. rpc_closed is the last, except for rpc_later. In
+ * between, rpc_received, rpc_sent and rpc_later may run on different threads at the same time. The
+ * produce calls of one connection are appended in the order of their rpc_received, so those events
  * must not overlap.
  */
 #ifndef STREAMIT_TRANSPORT_GRPC_API_SERVICES_H
@@ -31,58 +31,58 @@
 #include "streamit/request.h"
 #include "streamit/transport.h"
 
-struct gsv; /* the services of one listener */
-struct gsv_method;
-struct gsv_rpc;
+struct rpc_api; /* the services of one listener */
+struct rpc_method;
+struct rpc_call;
 
 /* The operations of a transport. Any thread may call them. None runs an event of a call before it
- * returns. After gsv_closed, only `free` has an effect. */
-struct gsv_wire {
-    /* Ask for one more message, which arrives through gsv_received. Only one read may be
+ * returns. After rpc_closed, only `free` has an effect. */
+struct rpc_wire {
+    /* Ask for one more message, which arrives through rpc_received. Only one read may be
      * outstanding. */
-    void (*read)(struct gsv_rpc *rpc);
+    void (*read)(struct rpc_call *rpc);
     /* Send the response headers now rather than with the first message. */
-    void (*open)(struct gsv_rpc *rpc);
+    void (*open)(struct rpc_call *rpc);
     /* Send the slices as one message. The transport takes over the references of slices with an
-     * owner, and copies the others before it returns. gsv_sent follows, unless the call ends first.
+     * owner, and copies the others before it returns. rpc_sent follows, unless the call ends first.
      * Only one send may be outstanding.
      * @return STI_OK; STI_E_NO_MEMORY: nothing was taken over */
-    int (*send)(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count);
+    int (*send)(struct rpc_call *rpc, struct sti_slice *slices, size_t count);
     /* End the call after what was sent, with a last message if count > 0. @return as `send` */
-    int (*finish)(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count,
+    int (*finish)(struct rpc_call *rpc, struct sti_slice *slices, size_t count,
                   const struct h2_status *status);
     /* End the call at once, and drop what is queued. */
-    void (*cut)(struct gsv_rpc *rpc, const struct h2_status *status);
-    /* Request one call of gsv_later after this thread has handled its current events, so that
+    void (*cut)(struct rpc_call *rpc, const struct h2_status *status);
+    /* Request one call of rpc_later after this thread has handled its current events, so that
      * several responses can be sent together. It comes even if the call ends meanwhile.
      * @return false if this is not a thread of the transport, or if the call has ended */
-    bool (*later)(struct gsv_rpc *rpc);
+    bool (*later)(struct rpc_call *rpc);
     /* Charge the messages of this call to an account, from their first byte on. NULL if the
      * transport cannot; the services then charge a message when it is complete.
-     * @thread within gsv_begin */
-    void (*charge)(struct gsv_rpc *rpc, struct pool_account *account, uint64_t key);
+     * @thread within rpc_begin */
+    void (*charge)(struct rpc_call *rpc, struct pool_account *account, uint64_t key);
     /* The account that `charge` last got on the connection of this call, borrowed; NULL if it came
      * with another key. It saves a lookup. The function is NULL if the transport keeps none.
-     * @thread within gsv_begin */
-    struct pool_account *(*last_account)(struct gsv_rpc *rpc, uint64_t key);
+     * @thread within rpc_begin */
+    struct pool_account *(*last_account)(struct rpc_call *rpc, uint64_t key);
     /* Free the call. Its last reference is gone. */
-    void (*free)(struct gsv_rpc *rpc);
-    size_t call_bytes;       /* about what the transport allocates for a call, with the gsv_rpc */
+    void (*free)(struct rpc_call *rpc);
+    size_t call_bytes;       /* about what the transport allocates for a call, with the rpc_call */
     bool files;              /* slices may be ranges of a file that are not in memory */
-    bool reports_disconnect; /* the transport calls gsv_connection_closed */
-    bool reports_lingering;  /* the transport calls gsv_lingers */
+    bool reports_disconnect; /* the transport calls rpc_connection_closed */
+    bool reports_lingering;  /* the transport calls rpc_lingers */
     /* Refuse longer messages on this call before they take memory. NULL if the transport cannot.
-     * @thread within gsv_begin */
-    void (*limit)(struct gsv_rpc *rpc, uint64_t bytes);
-    /* As h2_call_dismiss. NULL if the transport cannot. @thread within gsv_begin */
-    void (*dismiss)(struct gsv_rpc *rpc, uint64_t age_us);
+     * @thread within rpc_begin */
+    void (*limit)(struct rpc_call *rpc, uint64_t bytes);
+    /* As h2_call_dismiss. NULL if the transport cannot. @thread within rpc_begin */
+    void (*dismiss)(struct rpc_call *rpc, uint64_t age_us);
 };
 
 /* ---- options --------------------------------------------------------------------------------- */
 
 /* The options of both gRPC transports; plugin.h has their rows. This is the first member of a
  * transport's own options. */
-struct gsv_conf {
+struct rpc_conf {
     const char *host;
     const char *advertised_host;
     int64_t port;
@@ -106,15 +106,15 @@ struct gsv_conf {
     struct tls_conf tls;
 };
 
-#define GSV_POLLERS_MAX 64
+#define RPC_POLLERS_MAX 64
 
 /* Extra bytes that a message may have around batches of max_message_bytes. */
-#define GSV_MESSAGE_SLACK_BYTES (64u << 10)
+#define RPC_MESSAGE_SLACK_BYTES (64u << 10)
 
 /* ---- a call ---------------------------------------------------------------------------------- */
 
 /* A received message. The struct may be moved. Release it once. */
-struct gsv_payload {
+struct rpc_payload {
     struct sti_slice whole;       /* a message in one piece */
     struct sti_slice *scattered;  /* or its pieces, in an allocated array */
     size_t count;                 /* number of pieces; 0: no message */
@@ -123,14 +123,14 @@ struct gsv_payload {
 
 /* The state of one call. The transport may use `request` and `retry_after_ms`; the rest belongs to
  * the services. */
-struct gsv_rpc {
-    struct gsv *gsv;
-    const struct gsv_wire *wire;
-    const struct gsv_method *method;
-    const struct gsv_method *server; /* gets the events: `method`, or its routed form */
+struct rpc_call {
+    struct rpc_api *api;
+    const struct rpc_wire *wire;
+    const struct rpc_method *method;
+    const struct rpc_method *server; /* gets the events: `method`, or its routed form */
     bool nested;                     /* see forward/internal_call.h */
     atomic_uint refs;
-    struct fair_task turn; /* waits to run `posted`: see gsv_rpc_post */
+    struct fair_task turn; /* waits to run `posted`: see rpc_post */
     struct sti_task *posted;
     struct sti_request request;         /* strings are in the arena */
     struct sti_credentials credentials; /* strings are in the arena */
@@ -146,7 +146,7 @@ struct gsv_rpc {
     struct net_arena arena;  /* has the reference to the client's account, once it is admitted */
     struct net_arena_mark admitted; /* what a unary call keeps of its arena once it is answered */
     _Atomic uint64_t answer_bytes;  /* charged for the transport's copy of a message */
-    struct gsv_payload payload;
+    struct rpc_payload payload;
     void *state;             /* the handler's state, in the arena */
     struct sti_watch *watch; /* of a FetchStream, or NULL; closed before the arena is freed */
 
@@ -156,12 +156,12 @@ struct gsv_rpc {
     bool closed;             /* the transport has ended it */
     bool finished;           /* a final status has been sent */
     bool with_broker;        /* the broker has a fetch that may be cancelled */
-    bool flush_listed;       /* gsv_later was requested */
+    bool flush_listed;       /* rpc_later was requested */
     struct list_node parked; /* this and the next fields: @locks the shard's mu */
     struct list_node admitted_node, order_node;
     struct list order_queue; /* of a holder: the calls that wait for it */
     bool order_suspended;    /* @thread the handler's */
-    bool watched;            /* see gsv_watch_credentials; constant after gsv_begin */
+    bool watched;            /* see rpc_watch_credentials; constant after rpc_begin */
     uint8_t revoked_sweeps;  /* @thread the sweep */
 
     uint64_t client_key;    /* net_client_key of an admitted call */
@@ -172,65 +172,65 @@ struct gsv_rpc {
 /* ---- events from the transport */
 
 /* A call has arrived. What `request` points to is valid until this returns. */
-void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *request);
+void rpc_begin(struct rpc_api *api, struct rpc_call *rpc, const struct h2_request *request);
 /* The message that wire->read asked for has arrived, in at least one slice. The services take over
  * the references of the slices; the array is borrowed. If `slices` is NULL, the client has finished
  * sending. */
-void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t count);
+void rpc_received(struct rpc_call *rpc, const struct sti_slice *slices, size_t count);
 /* The message of wire->send has been sent. */
-void gsv_sent(struct gsv_rpc *rpc);
+void rpc_sent(struct rpc_call *rpc);
 /* True for a call of Produce, or of a ProduceStream without transactions: a commit must not wait. */
-bool gsv_may_gather(const struct gsv_rpc *rpc);
+bool rpc_may_gather(const struct rpc_call *rpc);
 /* The transport will end the call, because it has no memory for its messages. */
-void gsv_throttled(struct gsv_rpc *rpc, const struct sti_err *err);
+void rpc_throttled(struct rpc_call *rpc, const struct sti_err *err);
 /* The client takes long to send or read messages. End the call if its credentials were revoked: it
  * could otherwise keep the shares of its user for ever. */
-void gsv_lingers(struct gsv_rpc *rpc);
+void rpc_lingers(struct rpc_call *rpc);
 /* The event that wire->later requested. */
-void gsv_later(struct gsv_rpc *rpc);
+void rpc_later(struct rpc_call *rpc);
 /* The call has ended. This event comes exactly once. */
-void gsv_closed(struct gsv_rpc *rpc);
+void rpc_closed(struct rpc_call *rpc);
 
-/* A connection has closed. This comes after the gsv_closed of its calls. */
-void gsv_connection_closed(struct gsv *gsv, uint64_t connection);
+/* A connection has closed. This comes after the rpc_closed of its calls. */
+void rpc_connection_closed(struct rpc_api *api, uint64_t connection);
 
 /* The headers that the services read, NULL-terminated: a transport may leave out the others. */
-extern const char *const gsv_header_names[];
+extern const char *const rpc_header_names[];
 
 /* ---- the life of a listener ------------------------------------------------------------------ */
 
-/* Create the services. `host`, `conf` and `wire` must stay valid until gsv_free.
+/* Create the services. `host`, `conf` and `wire` must stay valid until rpc_free.
  * @return STI_OK, STI_E_NO_MEMORY */
-int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const struct gsv_wire *wire,
-            struct gsv **out, struct sti_err *err);
-void gsv_free(struct gsv *gsv);
+int rpc_new(const struct sti_host *host, const struct rpc_conf *conf, const struct rpc_wire *wire,
+            struct rpc_api **out, struct sti_err *err);
+void rpc_free(struct rpc_api *api);
 /* Find the broker and register metrics. Call it before the transport listens.
  * @return as host->bind; STI_E_CONFIG: no administrator could log in */
-int gsv_start(struct gsv *gsv, struct sti_err *err);
-/* True if the node has an auth plugin. Valid after gsv_start. */
-bool gsv_authenticates(const struct gsv *gsv);
-/* The broker, from gsv_start until gsv_free. */
-const struct sti_binding *gsv_broker_binding(const struct gsv *gsv);
+int rpc_start(struct rpc_api *api, struct sti_err *err);
+/* True if the node has an auth plugin. Valid after rpc_start. */
+bool rpc_authenticates(const struct rpc_api *api);
+/* The broker, from rpc_start until rpc_free. */
+const struct sti_binding *rpc_broker_binding(const struct rpc_api *api);
 /* Announce the port on which the transport now listens. */
-void gsv_listening(struct gsv *gsv, int port);
+void rpc_listening(struct rpc_api *api, int port);
 /* Any client can leave a response unread. So each step of a shutdown waits for clients for only
- * 1/GSV_STOP_PART of its timeout, and leaves the rest to the broker, which must close all partitions. */
-enum { GSV_STOP_PART = 6 };
+ * 1/RPC_STOP_PART of its timeout, and leaves the rest to the broker, which must close all partitions. */
+enum { RPC_STOP_PART = 6 };
 /* Refuse new broker calls as UNAVAILABLE, report NOT_SERVING to health checks, cancel fetches that
  * wait, end the streams of records, and wait for the calls in progress. The transport keeps
  * running, so that clients get a typed error.
- * @param self  the plugin's instance, which begins with `struct gsv *`
+ * @param self  the plugin's instance, which begins with `struct rpc_api *`
  * @return STI_OK, STI_E_TIMED_OUT */
-int gsv_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
-/* End all streams and waiting calls. The transport then stops, and calls gsv_wait. May be called
+int rpc_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
+/* End all streams and waiting calls. The transport then stops, and calls rpc_wait. May be called
  * more than once. */
-void gsv_end(struct gsv *gsv);
+void rpc_end(struct rpc_api *api);
 /* Wait until no call is left; the broker may still have some after the transport has stopped.
  * @return STI_OK, STI_E_TIMED_OUT */
-int gsv_wait(struct gsv *gsv, uint32_t deadline_ms, struct sti_err *err);
+int rpc_wait(struct rpc_api *api, uint32_t deadline_ms, struct sti_err *err);
 /* The bytes that are charged for calls, with or without credentials. Any thread. */
-uint64_t gsv_memory_bytes(const struct gsv *gsv);
-/* The metric labels of this listener. Valid after gsv_start. */
-const char *gsv_labels(const struct gsv *gsv);
+uint64_t rpc_memory_bytes(const struct rpc_api *api);
+/* The metric labels of this listener. Valid after rpc_start. */
+const char *rpc_labels(const struct rpc_api *api);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_SERVICES_H */

@@ -1,8 +1,8 @@
 /* call.c -- runs the operations of the services as gRPC batches, and reports their completion.
  *
  * gRPC returns the tag of every accepted batch exactly once, and `pending` counts them. When gRPC
- * has reported the end of the call and no batch is left, gsv_closed is called. ThreadSanitizer
- * cannot see into the library, so tgr_thread_release marks the handover to the poller.
+ * has reported the end of the call and no batch is left, rpc_closed is called. ThreadSanitizer
+ * cannot see into the library, so grpccore_thread_release marks the handover to the poller.
  */
 #include <grpc/byte_buffer.h>
 #include <grpc/byte_buffer_reader.h>
@@ -17,9 +17,9 @@
 enum { SLICES_INLINE = 32, TRAILERS_MAX = 4 };
 enum { CORE_CALL_BYTES = 12 << 10 }; /* about what gRPC allocates for a call */
 
-struct tgr_call *tgr_call_new(struct tgr_transport *t, enum tgr_slot slot)
+struct grpccore_call *grpccore_call_new(struct grpccore_transport *t, enum grpccore_slot slot)
 {
-    struct tgr_call *call = calloc(1, sizeof *call);
+    struct grpccore_call *call = calloc(1, sizeof *call);
     if (call != NULL) {
         call->t = t;
         call->slot = slot;
@@ -30,7 +30,7 @@ struct tgr_call *tgr_call_new(struct tgr_transport *t, enum tgr_slot slot)
     return call;
 }
 
-void tgr_call_free(struct tgr_call *call)
+void grpccore_call_free(struct grpccore_call *call)
 {
     grpc_byte_buffer_destroy(call->received); /* each may be NULL */
     grpc_byte_buffer_destroy(call->sending);
@@ -44,7 +44,7 @@ void tgr_call_free(struct tgr_call *call)
     free(call);
 }
 
-void tgr_call_settle(struct tgr_call *call)
+void grpccore_call_settle(struct grpccore_call *call)
 {
     pthread_mutex_lock(&call->mu);
     call->pending--;
@@ -52,17 +52,17 @@ void tgr_call_settle(struct tgr_call *call)
     call->closed = call->closed || closed;
     pthread_mutex_unlock(&call->mu);
     if (closed) {
-        gsv_closed(&call->rpc);
+        rpc_closed(&call->rpc);
     }
 }
 
 /* @locks call->mu held */
-static void start(struct tgr_call *call, const grpc_op *ops, size_t count, struct tgr_tag *tag,
-                  void (*fn)(struct tgr_tag *tag, bool ok))
+static void start(struct grpccore_call *call, const grpc_op *ops, size_t count,
+                  struct grpccore_tag *tag, void (*fn)(struct grpccore_tag *tag, bool ok))
 {
-    *tag = (struct tgr_tag){.fn = fn, .call = call};
+    *tag = (struct grpccore_tag){.fn = fn, .call = call};
     call->pending++;
-    tgr_thread_release(tag);
+    grpccore_thread_release(tag);
     grpc_call_error rc = grpc_call_start_batch(call->call, ops, count, tag, NULL);
     if (rc != GRPC_CALL_OK) { /* a bug: the call ends without this batch */
         call->pending--;
@@ -73,18 +73,18 @@ static void start(struct tgr_call *call, const grpc_op *ops, size_t count, struc
     }
 }
 
-static void on_done(struct tgr_tag *tag, bool ok)
+static void on_done(struct grpccore_tag *tag, bool ok)
 {
-    struct tgr_call *call = tag->call;
+    struct grpccore_call *call = tag->call;
     (void)ok;
     pthread_mutex_lock(&call->mu);
     call->gone = call->gone || tag == call->close_tag;
     pthread_mutex_unlock(&call->mu);
-    tgr_call_settle(call);
+    grpccore_call_settle(call);
 }
 
 /* The operation that reports the end of the call, for the batch of `tag`. @locks call->mu held */
-static grpc_op close_op(struct tgr_call *call, const struct tgr_tag *tag)
+static grpc_op close_op(struct grpccore_call *call, const struct grpccore_tag *tag)
 {
     grpc_op op;
     memset(&op, 0, sizeof op);
@@ -112,13 +112,13 @@ static void message_last(struct sti_shared *shared)
 
 /* Pass a message to the services, and take over its buffer. NULL means that the client has finished
  * sending. */
-static void deliver(struct tgr_call *call, grpc_byte_buffer *buffer)
+static void deliver(struct grpccore_call *call, grpc_byte_buffer *buffer)
 {
     grpc_byte_buffer_reader reader;
     grpc_slice *slice;
     size_t n = 0;
     if (buffer == NULL) {
-        gsv_received(&call->rpc, NULL, 0);
+        rpc_received(&call->rpc, NULL, 0);
         return;
     }
     size_t count = buffer->data.raw.slice_buffer.count;
@@ -144,29 +144,29 @@ static void deliver(struct tgr_call *call, grpc_byte_buffer *buffer)
     if (n == 0) { /* an empty message */
         message->slices[n++] = sti_shared_slice(&message->shared, "", 0);
     }
-    gsv_received(&call->rpc, message->slices, n);
+    rpc_received(&call->rpc, message->slices, n);
     sti_shared_unref(&message->shared);
 }
 
-static void on_read(struct tgr_tag *tag, bool ok)
+static void on_read(struct grpccore_tag *tag, bool ok)
 {
-    struct tgr_call *call = tag->call;
+    struct grpccore_call *call = tag->call;
     grpc_byte_buffer *buffer = call->received;
     (void)ok;
     call->received = NULL;
     deliver(call, buffer);
-    tgr_call_settle(call);
+    grpccore_call_settle(call);
 }
 
-static void wire_read(struct gsv_rpc *rpc)
+static void wire_read(struct rpc_call *rpc)
 {
-    struct tgr_call *call = (struct tgr_call *)(void *)rpc;
+    struct grpccore_call *call = (struct grpccore_call *)(void *)rpc;
     grpc_op op;
     memset(&op, 0, sizeof op);
     op.op = GRPC_OP_RECV_MESSAGE;
     op.data.recv_message.recv_message = &call->received;
     pthread_mutex_lock(&call->mu);
-    if (call->received != NULL) { /* it came with the call: tgr_call_arrived hands it over */
+    if (call->received != NULL) { /* it came with the call: grpccore_call_arrived hands it over */
         call->read_wanted = true;
     } else if (!call->closed) {
         start(call, &op, 1, &call->tag_read, on_read);
@@ -174,7 +174,7 @@ static void wire_read(struct gsv_rpc *rpc)
     pthread_mutex_unlock(&call->mu);
 }
 
-void tgr_call_arrived(struct tgr_call *call)
+void grpccore_call_arrived(struct grpccore_call *call)
 {
     if (call->read_wanted) {
         grpc_byte_buffer *buffer = call->received;
@@ -187,7 +187,7 @@ void tgr_call_arrived(struct tgr_call *call)
         start(call, &op, 1, &call->tag_close, on_done);
     }
     pthread_mutex_unlock(&call->mu);
-    tgr_call_settle(call);
+    grpccore_call_settle(call);
 }
 
 /* ---- sending ---- */
@@ -222,7 +222,7 @@ static grpc_byte_buffer *buffer_of(struct sti_slice *slices, size_t count)
 }
 
 /* @locks call->mu held */
-static size_t metadata_op(struct tgr_call *call, grpc_op *op)
+static size_t metadata_op(struct grpccore_call *call, grpc_op *op)
 {
     if (call->metadata_sent) {
         return 0;
@@ -232,9 +232,9 @@ static size_t metadata_op(struct tgr_call *call, grpc_op *op)
     return 1;
 }
 
-static void wire_open(struct gsv_rpc *rpc)
+static void wire_open(struct rpc_call *rpc)
 {
-    struct tgr_call *call = (struct tgr_call *)(void *)rpc;
+    struct grpccore_call *call = (struct grpccore_call *)(void *)rpc;
     grpc_op op;
     memset(&op, 0, sizeof op);
     pthread_mutex_lock(&call->mu);
@@ -244,20 +244,20 @@ static void wire_open(struct gsv_rpc *rpc)
     pthread_mutex_unlock(&call->mu);
 }
 
-static void on_sent(struct tgr_tag *tag, bool ok)
+static void on_sent(struct grpccore_tag *tag, bool ok)
 {
-    struct tgr_call *call = tag->call;
+    struct grpccore_call *call = tag->call;
     grpc_byte_buffer_destroy(call->sending);
     call->sending = NULL;
     if (ok) {
-        gsv_sent(&call->rpc);
+        rpc_sent(&call->rpc);
     }
-    tgr_call_settle(call);
+    grpccore_call_settle(call);
 }
 
-static int wire_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
+static int wire_send(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
 {
-    struct tgr_call *call = (struct tgr_call *)(void *)rpc;
+    struct grpccore_call *call = (struct grpccore_call *)(void *)rpc;
     grpc_byte_buffer *buffer = buffer_of(slices, count);
     grpc_op ops[2];
     if (buffer == NULL) {
@@ -280,7 +280,8 @@ static int wire_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count
 }
 
 /* Finish the call. @locks call->mu held */
-static void finish(struct tgr_call *call, grpc_byte_buffer *last, const struct h2_status *status)
+static void finish(struct grpccore_call *call, grpc_byte_buffer *last,
+                   const struct h2_status *status)
 {
     grpc_op ops[4];
     grpc_metadata trailers[TRAILERS_MAX];
@@ -314,10 +315,10 @@ static void finish(struct tgr_call *call, grpc_byte_buffer *last, const struct h
     }
 }
 
-static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count,
+static int wire_finish(struct rpc_call *rpc, struct sti_slice *slices, size_t count,
                        const struct h2_status *status)
 {
-    struct tgr_call *call = (struct tgr_call *)(void *)rpc;
+    struct grpccore_call *call = (struct grpccore_call *)(void *)rpc;
     grpc_byte_buffer *last = count == 0 ? NULL : buffer_of(slices, count);
     if (count > 0 && last == NULL) {
         return STI_E_NO_MEMORY;
@@ -335,22 +336,22 @@ static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t cou
     return STI_OK;
 }
 
-static void wire_cut(struct gsv_rpc *rpc, const struct h2_status *status)
+static void wire_cut(struct rpc_call *rpc, const struct h2_status *status)
 {
-    (void)grpc_call_cancel_with_status(((struct tgr_call *)(void *)rpc)->call,
+    (void)grpc_call_cancel_with_status(((struct grpccore_call *)(void *)rpc)->call,
                                        (grpc_status_code)status->code, status->message, NULL);
 }
 
-static void wire_free(struct gsv_rpc *rpc)
+static void wire_free(struct rpc_call *rpc)
 {
-    tgr_call_free((struct tgr_call *)(void *)rpc);
+    grpccore_call_free((struct grpccore_call *)(void *)rpc);
 }
 
-const struct gsv_wire tgr_wire = {.read = wire_read,
-                                  .open = wire_open,
-                                  .send = wire_send,
-                                  .finish = wire_finish,
-                                  .cut = wire_cut,
-                                  .later = tgr_later,
-                                  .call_bytes = sizeof(struct tgr_call) + CORE_CALL_BYTES,
-                                  .free = wire_free};
+const struct rpc_wire grpccore_wire = {.read = wire_read,
+                                       .open = wire_open,
+                                       .send = wire_send,
+                                       .finish = wire_finish,
+                                       .cut = wire_cut,
+                                       .later = grpccore_later,
+                                       .call_bytes = sizeof(struct grpccore_call) + CORE_CALL_BYTES,
+                                       .free = wire_free};

@@ -31,7 +31,7 @@ static void core_log(gpr_log_func_args *args)
     pthread_mutex_unlock(&mu);
 }
 
-void tgr_log_attach(const struct tgr_transport *t)
+void grpccore_log_attach(const struct grpccore_transport *t)
 {
     pthread_mutex_lock(&mu);
     if (log_host == NULL) {
@@ -44,7 +44,7 @@ void tgr_log_attach(const struct tgr_transport *t)
     gpr_set_log_function(core_log);
 }
 
-void tgr_log_detach(const struct tgr_transport *t)
+void grpccore_log_detach(const struct grpccore_transport *t)
 {
     pthread_mutex_lock(&mu);
     if (log_host == t->host) {

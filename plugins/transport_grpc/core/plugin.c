@@ -5,8 +5,8 @@
 #include "lib/tls/options.h"
 #include "transport.h"
 
-static const struct sti_option *const options[] = {GSV_OPTION_ROWS(struct gsv_conf),
-                                                   TLS_CLIENT_OPTION_ROWS(struct gsv_conf), NULL};
+static const struct sti_option *const options[] = {RPC_OPTION_ROWS(struct rpc_conf),
+                                                   TLS_CLIENT_OPTION_ROWS(struct rpc_conf), NULL};
 
 static int refuse_crl(struct sti_err *err)
 {
@@ -17,7 +17,7 @@ static int refuse_crl(struct sti_err *err)
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    const struct tls_conf *tls = &((const struct gsv_conf *)conf)->tls;
+    const struct tls_conf *tls = &((const struct rpc_conf *)conf)->tls;
     *self = NULL;
     if (tls->mode == TLS_ACCEPT) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -27,7 +27,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     if (tls_has_crl(tls)) {
         return refuse_crl(err);
     }
-    struct tgr_transport *t = calloc(1, sizeof *t);
+    struct grpccore_transport *t = calloc(1, sizeof *t);
     if (t == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
     }
@@ -35,7 +35,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     t->conf = conf;
     int rc = tls_new(host, tls, TLS_PORT_GRPC, &t->tls, err);
     if (rc == STI_OK) {
-        rc = gsv_new(host, conf, &tgr_wire, &t->gsv, err);
+        rc = rpc_new(host, conf, &grpccore_wire, &t->api, err);
     }
     if (rc != STI_OK) {
         tls_free(t->tls);
@@ -43,7 +43,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         return rc;
     }
     pthread_mutex_init(&t->poll_mu, NULL);
-    for (unsigned i = 0; i < TGR_ORDERS; i++) {
+    for (unsigned i = 0; i < GRPCCORE_ORDERS; i++) {
         pthread_mutex_init(&t->orders[i], NULL);
     }
     *self = t;
@@ -52,29 +52,29 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
-    struct tgr_transport *t = self;
-    const struct tls_conf *tls = &((const struct gsv_conf *)conf)->tls;
+    struct grpccore_transport *t = self;
+    const struct tls_conf *tls = &((const struct rpc_conf *)conf)->tls;
     return tls_has_crl(tls) ? refuse_crl(err) : tls_reload(t->tls, tls, err);
 }
 
 static void destroy(void *self)
 {
-    struct tgr_transport *t = self;
-    for (unsigned i = 0; i < TGR_ORDERS; i++) {
+    struct grpccore_transport *t = self;
+    for (unsigned i = 0; i < GRPCCORE_ORDERS; i++) {
         pthread_mutex_destroy(&t->orders[i]);
     }
     pthread_mutex_destroy(&t->poll_mu);
     tls_free(t->tls);
-    gsv_free(t->gsv);
+    rpc_free(t->api);
     free(t);
 }
 
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
-                                          .start = tgr_server_start,
+                                          .start = grpccore_server_start,
                                           .reload = reload,
-                                          .drain = gsv_drain,
-                                          .stop = tgr_server_stop,
+                                          .drain = rpc_drain,
+                                          .stop = grpccore_server_stop,
                                           .destroy = destroy};
 
 extern const struct sti_plugin sti_plugin;
@@ -89,7 +89,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .license = "Apache-2.0",
     .summary = "The public API over gRPC, based on gRPC's C core. transport_grpc is the default.",
     .options = options,
-    .conf_size = sizeof(struct gsv_conf),
-    .provides = gsv_provides,
-    .needs = gsv_needs,
+    .conf_size = sizeof(struct rpc_conf),
+    .provides = rpc_provides,
+    .needs = rpc_needs,
     .life = &life};

@@ -11,7 +11,7 @@
 enum { HEADERS_MAX = 16, TEXT_MAX = 256 };
 
 /* "ipv4:127.0.0.1:6083" -> "127.0.0.1:6083"; "ipv6:%5B::1%5D:6083" -> "[::1]:6083" */
-void tgr_peer_of(grpc_call *call, char out[TGR_PEER_MAX + 1])
+void grpccore_peer_of(grpc_call *call, char out[GRPCCORE_PEER_MAX + 1])
 {
     char *peer = grpc_call_get_peer(call);
     const char *from = peer == NULL ? "" : peer;
@@ -19,7 +19,7 @@ void tgr_peer_of(grpc_call *call, char out[TGR_PEER_MAX + 1])
     if (strncmp(from, "ipv4:", 5) == 0 || strncmp(from, "ipv6:", 5) == 0) {
         from += 5;
     }
-    while (*from != '\0' && n < TGR_PEER_MAX) {
+    while (*from != '\0' && n < GRPCCORE_PEER_MAX) {
         if (strncmp(from, "%5B", 3) == 0 || strncmp(from, "%5D", 3) == 0) {
             out[n++] = from[2] == 'B' ? '[' : ']';
             from += 3;
@@ -31,7 +31,7 @@ void tgr_peer_of(grpc_call *call, char out[TGR_PEER_MAX + 1])
     gpr_free(peer);
 }
 
-uint64_t tgr_connection_id(const struct tgr_transport *t, const char *peer)
+uint64_t grpccore_connection_id(const struct grpccore_transport *t, const char *peer)
 {
     return hash64_text(HASH64_INIT, peer) ^ hash64_text(HASH64_INIT, t->host->instance);
 }
@@ -43,10 +43,11 @@ static uint64_t address_id(const char *peer)
     return siphash_slot(0, peer, colon == NULL ? strlen(peer) : (size_t)(colon - peer));
 }
 
-static uint64_t deadline_us(const struct tgr_call *call)
+static uint64_t deadline_us(const struct grpccore_call *call)
 {
     gpr_timespec at = gpr_convert_clock_type(
-        call->slot == TGR_SLOT_ANY ? call->details.deadline : call->deadline, GPR_CLOCK_MONOTONIC);
+        call->slot == GRPCCORE_SLOT_ANY ? call->details.deadline : call->deadline,
+        GPR_CLOCK_MONOTONIC);
     gpr_timespec left = gpr_time_sub(at, gpr_now(GPR_CLOCK_MONOTONIC));
     uint64_t now_us = sti_now_us(call->t->host);
     if (gpr_time_cmp(at, gpr_inf_future(GPR_CLOCK_MONOTONIC)) == 0 || left.tv_sec > 365 * 86400) {
@@ -58,12 +59,12 @@ static uint64_t deadline_us(const struct tgr_call *call)
 }
 
 /* The headers that the services read. */
-static size_t headers_of(const struct tgr_call *call, struct h2_header headers[HEADERS_MAX])
+static size_t headers_of(const struct grpccore_call *call, struct h2_header headers[HEADERS_MAX])
 {
     size_t n = 0;
     for (size_t i = 0; i < call->metadata.count && n < HEADERS_MAX; i++) {
         const grpc_metadata *md = &call->metadata.metadata[i];
-        for (const char *const *name = gsv_header_names; *name != NULL; name++) {
+        for (const char *const *name = rpc_header_names; *name != NULL; name++) {
             if (grpc_slice_str_cmp(md->key, *name) == 0) {
                 headers[n++] = (struct h2_header){*name, GRPC_SLICE_START_PTR(md->value),
                                                   GRPC_SLICE_LENGTH(md->value)};
@@ -81,28 +82,29 @@ static void copy_text(char out[TEXT_MAX], grpc_slice from)
     out[len] = '\0';
 }
 
-bool tgr_call_begin(struct tgr_call *call, const char *peer, uint64_t connection)
+bool grpccore_call_begin(struct grpccore_call *call, const char *peer, uint64_t connection)
 {
     struct h2_header headers[HEADERS_MAX];
     char path[TEXT_MAX], authority[TEXT_MAX];
     struct tls_names names;
-    if (!tgr_certificate_names(call, peer, &names)) {
+    if (!grpccore_certificate_names(call, peer, &names)) {
         return false;
     }
     copy_text(path, call->details.method);
     copy_text(authority, call->details.host);
-    struct h2_request request = {.path = call->slot == TGR_SLOT_ANY ? path : tgr_paths[call->slot],
-                                 .authority = authority,
-                                 .peer = peer,
-                                 .connection = connection,
-                                 .address = address_id(peer),
-                                 .deadline_us = deadline_us(call),
-                                 .headers = headers,
-                                 .header_count = headers_of(call, headers),
-                                 .encrypted = call->t->tls != NULL,
-                                 .certificate_name = names.name[0] != '\0' ? names.name : NULL,
-                                 .certificate_subject = names.subject};
-    call->pending = 1; /* until tgr_call_arrived is done with it */
-    gsv_begin(call->t->gsv, &call->rpc, &request);
+    struct h2_request request = {
+        .path = call->slot == GRPCCORE_SLOT_ANY ? path : grpccore_paths[call->slot],
+        .authority = authority,
+        .peer = peer,
+        .connection = connection,
+        .address = address_id(peer),
+        .deadline_us = deadline_us(call),
+        .headers = headers,
+        .header_count = headers_of(call, headers),
+        .encrypted = call->t->tls != NULL,
+        .certificate_name = names.name[0] != '\0' ? names.name : NULL,
+        .certificate_subject = names.subject};
+    call->pending = 1; /* until grpccore_call_arrived is done with it */
+    rpc_begin(call->t->api, &call->rpc, &request);
     return true;
 }

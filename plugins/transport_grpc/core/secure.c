@@ -15,14 +15,14 @@ static void config_make(void *arg, char *const texts[TLS_FILES])
 static grpc_ssl_certificate_config_reload_status fetch(void *arg,
                                                        grpc_ssl_server_certificate_config **config)
 {
-    struct tgr_transport *t = arg;
+    struct grpccore_transport *t = arg;
     *config = NULL;
     tls_texts(t->tls, &t->tls_version, config_make, config);
     return *config != NULL ? GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_NEW
                            : GRPC_SSL_CERTIFICATE_CONFIG_RELOAD_UNCHANGED;
 }
 
-grpc_server_credentials *tgr_credentials(struct tgr_transport *t)
+grpc_server_credentials *grpccore_credentials(struct grpccore_transport *t)
 {
     static const grpc_ssl_client_certificate_request_type requests[] = {
         [TLS_OFF] = GRPC_SSL_DONT_REQUEST_CLIENT_CERTIFICATE,
@@ -42,7 +42,8 @@ static const grpc_auth_property *property(const grpc_auth_context *context, cons
     return grpc_auth_property_iterator_next(&all);
 }
 
-bool tgr_certificate_names(const struct tgr_call *call, const char *peer, struct tls_names *out)
+bool grpccore_certificate_names(const struct grpccore_call *call, const char *peer,
+                                struct tls_names *out)
 {
     static const char why[] = "the certificate " TLS_BAD_NAME;
     out->name[0] = out->subject[0] = '\0';

@@ -30,8 +30,8 @@ enum {
     POLITE_MS = 50 /* for connections to close by themselves once no call is left */
 };
 
-const char *const tgr_paths[TGR_SLOT_ANY] = {"/streamit.v1.StreamIt/Produce",
-                                             "/streamit.v1.StreamIt/Fetch"};
+const char *const grpccore_paths[GRPCCORE_SLOT_ANY] = {"/streamit.v1.StreamIt/Produce",
+                                                       "/streamit.v1.StreamIt/Fetch"};
 
 struct args {
     grpc_arg rows[ARGS_MAX];
@@ -46,14 +46,14 @@ static void arg_add(struct args *args, const char *key, int64_t value)
     arg->value.integer = value > INT32_MAX ? INT32_MAX : (int)value;
 }
 
-static grpc_server *server_new(const struct tgr_transport *t)
+static grpc_server *server_new(const struct grpccore_transport *t)
 {
-    const struct gsv_conf *conf = t->conf;
+    const struct rpc_conf *conf = t->conf;
     struct args args = {.count = 0};
     grpc_resource_quota *quota = NULL;
     arg_add(&args, "grpc.so_reuseport", 0);
     arg_add(&args, GRPC_ARG_MAX_RECEIVE_MESSAGE_LENGTH,
-            conf->max_message_bytes + GSV_MESSAGE_SLACK_BYTES + REFUSED_BYTES);
+            conf->max_message_bytes + RPC_MESSAGE_SLACK_BYTES + REFUSED_BYTES);
     arg_add(&args, GRPC_ARG_HTTP2_MAX_FRAME_SIZE, FRAME_BYTES);
     arg_add(&args, GRPC_ARG_MAX_CONCURRENT_STREAMS, conf->max_concurrent_streams);
     arg_add(&args, GRPC_ARG_ENABLE_PER_MESSAGE_COMPRESSION, 0);
@@ -87,7 +87,7 @@ static grpc_server *server_new(const struct tgr_transport *t)
 }
 
 /* gRPC does not report why it cannot listen, so bind the port here to get the reason. */
-static int port_refused(const struct gsv_conf *conf, const char *address, struct sti_err *err)
+static int port_refused(const struct rpc_conf *conf, const char *address, struct sti_err *err)
 {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE}, *found = NULL;
     char port[16];
@@ -105,21 +105,21 @@ static int port_refused(const struct gsv_conf *conf, const char *address, struct
                        "cannot listen on %s: %s", address, strerror(reason));
 }
 
-static int port_open(struct tgr_transport *t, struct sti_err *err)
+static int port_open(struct grpccore_transport *t, struct sti_err *err)
 {
-    const struct gsv_conf *conf = t->conf;
+    const struct rpc_conf *conf = t->conf;
     char address[320];
     address_format(address, sizeof address, conf->host, (int)conf->port);
-    grpc_server_credentials *credentials = tgr_credentials(t);
+    grpc_server_credentials *credentials = grpccore_credentials(t);
     t->port = grpc_server_add_http2_port(t->server, address, credentials);
     grpc_server_credentials_release(credentials);
     return t->port > 0 ? STI_OK : port_refused(conf, address, err);
 }
 
-static int pollers_start(struct tgr_transport *t, struct sti_err *err)
+static int pollers_start(struct grpccore_transport *t, struct sti_err *err)
 {
     while (t->poller_count < cores_poller_threads(t->conf->poller_threads)) {
-        int rc = pthread_create(&t->pollers[t->poller_count], NULL, tgr_poller_main, t);
+        int rc = pthread_create(&t->pollers[t->poller_count], NULL, grpccore_poller_main, t);
         if (rc != 0) {
             return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot start poller thread %u: %s",
                                t->poller_count + 1, strerror(rc));
@@ -131,7 +131,7 @@ static int pollers_start(struct tgr_transport *t, struct sti_err *err)
 }
 
 /* Free the queue and the pollers of a server that has shut down or was never started. */
-static void core_close(struct tgr_transport *t)
+static void core_close(struct grpccore_transport *t)
 {
     grpc_completion_queue_shutdown(t->cq);
     while (t->poller_count > 0) {
@@ -143,27 +143,27 @@ static void core_close(struct tgr_transport *t)
     t->server = NULL;
     t->cq = NULL;
     grpc_shutdown();
-    tgr_log_detach(t);
+    grpccore_log_detach(t);
 }
 
-int tgr_server_start(void *self, struct sti_err *err)
+int grpccore_server_start(void *self, struct sti_err *err)
 {
-    struct tgr_transport *t = self;
-    int rc = gsv_start(t->gsv, err);
+    struct grpccore_transport *t = self;
+    int rc = rpc_start(t->api, err);
     if (rc != STI_OK) {
         return rc;
     }
     t->poller_events =
         t->host->metric(t->host->ctx, STI_METRIC_COUNTER, "streamit_grpc_poller_events_total",
-                        gsv_labels(t->gsv), "Events that the poller threads took from gRPC.");
-    tgr_log_attach(t);
+                        rpc_labels(t->api), "Events that the poller threads took from gRPC.");
+    grpccore_log_attach(t);
     grpc_init();
     t->server = server_new(t);
     t->cq = grpc_completion_queue_create_for_next(NULL);
     grpc_server_register_completion_queue(t->server, t->cq, NULL);
-    for (int slot = 0; slot < TGR_SLOT_ANY; slot++) {
+    for (int slot = 0; slot < GRPCCORE_SLOT_ANY; slot++) {
         t->registered[slot] = grpc_server_register_method(
-            t->server, tgr_paths[slot], NULL, GRPC_SRM_PAYLOAD_READ_INITIAL_BYTE_BUFFER, 0);
+            t->server, grpccore_paths[slot], NULL, GRPC_SRM_PAYLOAD_READ_INITIAL_BYTE_BUFFER, 0);
     }
     rc = pollers_start(t, err);
     if (rc == STI_OK) {
@@ -178,18 +178,18 @@ int tgr_server_start(void *self, struct sti_err *err)
     sti_log(t->host, STI_LOG_WARN, "unlimited_listener", warning);
     t->host->health(t->host->ctx, "unlimited_listener", STI_HEALTH_ADVICE, warning);
     grpc_server_start(t->server);
-    rc = tgr_slots_post(t, err);
+    rc = grpccore_slots_post(t, err);
     if (rc != STI_OK) {
-        (void)tgr_server_stop(t, 1000, NULL);
+        (void)grpccore_server_stop(t, 1000, NULL);
         return rc;
     }
     tls_start(t->tls);
-    gsv_listening(t->gsv, t->port);
+    rpc_listening(t->api, t->port);
     return STI_OK;
 }
 
 /* Wait for gRPC to say that no connection is left. */
-static bool shut_down_within(const struct tgr_transport *t, uint64_t ms)
+static bool shut_down_within(const struct grpccore_transport *t, uint64_t ms)
 {
     const struct timespec pause = {.tv_nsec = POLL_NS};
     uint64_t until_us = sti_now_us(t->host) + ms * 1000u;
@@ -199,19 +199,19 @@ static bool shut_down_within(const struct tgr_transport *t, uint64_t ms)
     return atomic_load(&t->shut_down);
 }
 
-int tgr_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
+int grpccore_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct tgr_transport *t = self;
+    struct grpccore_transport *t = self;
     struct sti_err late;
     atomic_store(&t->stopping, true);
     tls_stop(t->tls);
-    gsv_end(t->gsv);
+    rpc_end(t->api);
     if (!t->shutdown_begun) { /* a stop that missed its deadline may be called again */
         t->shutdown_begun = true;
-        tgr_thread_release(&t->shutdown_tag);
+        grpccore_thread_release(&t->shutdown_tag);
         grpc_server_shutdown_and_notify(t->server, t->cq, &t->shutdown_tag);
     }
-    if (gsv_wait(t->gsv, deadline_ms / GSV_STOP_PART, &late) != STI_OK) {
+    if (rpc_wait(t->api, deadline_ms / RPC_STOP_PART, &late) != STI_OK) {
         sti_log(t->host, STI_LOG_WARN, "calls_cancelled",
                 "calls did not end in time and were cancelled", STI_F_STR("reason", late.msg));
     }
@@ -219,7 +219,7 @@ int tgr_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     if (!shut_down_within(t, POLITE_MS)) {
         grpc_server_cancel_all_calls(t->server);
     }
-    int rc = gsv_wait(t->gsv, deadline_ms / 2, err);
+    int rc = rpc_wait(t->api, deadline_ms / 2, err);
     if (rc == STI_OK && !shut_down_within(t, deadline_ms / 2)) {
         rc = sti_err_set(err, STI_E_TIMED_OUT, "connections did not close within %u ms",
                          deadline_ms);

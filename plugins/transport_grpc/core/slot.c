@@ -16,20 +16,20 @@
 
 enum { LATER_EVENTS_MAX = 32 }; /* most events before deferred responses are sent */
 
-static const unsigned slot_counts[TGR_SLOTS] = {128, 16, 64};
+static const unsigned slot_counts[GRPCCORE_SLOTS] = {128, 16, 64};
 
-static void on_new(struct tgr_tag *tag, bool ok);
+static void on_new(struct grpccore_tag *tag, bool ok);
 
-static int post(struct tgr_transport *t, enum tgr_slot slot)
+static int post(struct grpccore_transport *t, enum grpccore_slot slot)
 {
-    struct tgr_call *call = tgr_call_new(t, slot);
+    struct grpccore_call *call = grpccore_call_new(t, slot);
     grpc_call_error rc;
     if (call == NULL) {
         return STI_E_NO_MEMORY;
     }
-    call->tag_new = (struct tgr_tag){.fn = on_new, .call = call};
-    tgr_thread_release(&call->tag_new);
-    if (slot == TGR_SLOT_ANY) {
+    call->tag_new = (struct grpccore_tag){.fn = on_new, .call = call};
+    grpccore_thread_release(&call->tag_new);
+    if (slot == GRPCCORE_SLOT_ANY) {
         rc = grpc_server_request_call(t->server, &call->call, &call->details, &call->metadata,
                                       t->cq, t->cq, &call->tag_new);
     } else {
@@ -38,17 +38,17 @@ static int post(struct tgr_transport *t, enum tgr_slot slot)
                                                  t->cq, t->cq, &call->tag_new);
     }
     if (rc != GRPC_CALL_OK) {
-        tgr_call_free(call);
+        grpccore_call_free(call);
         return STI_E_INTERNAL;
     }
     return STI_OK;
 }
 
-int tgr_slots_post(struct tgr_transport *t, struct sti_err *err)
+int grpccore_slots_post(struct grpccore_transport *t, struct sti_err *err)
 {
-    for (int slot = 0; slot < TGR_SLOTS; slot++) {
+    for (int slot = 0; slot < GRPCCORE_SLOTS; slot++) {
         for (unsigned i = 0; i < slot_counts[slot]; i++) {
-            int rc = post(t, (enum tgr_slot)slot);
+            int rc = post(t, (enum grpccore_slot)slot);
             if (rc != STI_OK) {
                 return sti_err_set(err, rc, "cannot wait for calls");
             }
@@ -57,7 +57,7 @@ int tgr_slots_post(struct tgr_transport *t, struct sti_err *err)
     return STI_OK;
 }
 
-static void repost(struct tgr_transport *t, enum tgr_slot slot)
+static void repost(struct grpccore_transport *t, enum grpccore_slot slot)
 {
     int rc = atomic_load(&t->stopping) ? STI_OK : post(t, slot);
     if (rc != STI_OK) {
@@ -67,24 +67,24 @@ static void repost(struct tgr_transport *t, enum tgr_slot slot)
 }
 
 /* A slot came back without a call. */
-static void on_new(struct tgr_tag *tag, bool ok)
+static void on_new(struct grpccore_tag *tag, bool ok)
 {
     (void)ok;
-    tgr_call_free(tag->call);
+    grpccore_call_free(tag->call);
 }
 
 /* ---- pollers ---- */
 
 /* The calls whose responses this thread has deferred. Only pollers have such a list. */
 struct later_list {
-    struct tgr_call *head;
+    struct grpccore_call *head;
     unsigned events; /* handled since the first was listed */
 };
 static __thread struct later_list *later_list;
 
-bool tgr_later(struct gsv_rpc *rpc)
+bool grpccore_later(struct rpc_call *rpc)
 {
-    struct tgr_call *call = (struct tgr_call *)(void *)rpc;
+    struct grpccore_call *call = (struct grpccore_call *)(void *)rpc;
     struct later_list *list = later_list;
     if (list == NULL) {
         return false;
@@ -102,35 +102,35 @@ bool tgr_later(struct gsv_rpc *rpc)
 
 static void flush(struct later_list *list)
 {
-    struct tgr_call *call = list->head;
+    struct grpccore_call *call = list->head;
     list->head = NULL;
     list->events = 0;
     while (call != NULL) {
-        struct tgr_call *next = call->later_next;
-        gsv_later(&call->rpc);
-        tgr_call_settle(call);
+        struct grpccore_call *next = call->later_next;
+        rpc_later(&call->rpc);
+        grpccore_call_settle(call);
         call = next;
     }
 }
 
 /* Pass a new call to the services. @locks t->poll_mu held, and released here */
-static void arrive(struct tgr_transport *t, struct tgr_call *call)
+static void arrive(struct grpccore_transport *t, struct grpccore_call *call)
 {
-    char peer[TGR_PEER_MAX + 1];
-    enum tgr_slot slot = call->slot;
+    char peer[GRPCCORE_PEER_MAX + 1];
+    enum grpccore_slot slot = call->slot;
     pthread_mutex_t *order = NULL;
-    tgr_peer_of(call->call, peer);
-    uint64_t connection = tgr_connection_id(t, peer);
-    if (slot == TGR_SLOT_PRODUCE) {
-        order = &t->orders[(connection ^ (connection >> 32)) % TGR_ORDERS];
+    grpccore_peer_of(call->call, peer);
+    uint64_t connection = grpccore_connection_id(t, peer);
+    if (slot == GRPCCORE_SLOT_PRODUCE) {
+        order = &t->orders[(connection ^ (connection >> 32)) % GRPCCORE_ORDERS];
         pthread_mutex_lock(order);
     }
     pthread_mutex_unlock(&t->poll_mu);
     repost(t, slot);
-    if (tgr_call_begin(call, peer, connection)) {
-        tgr_call_arrived(call);
+    if (grpccore_call_begin(call, peer, connection)) {
+        grpccore_call_arrived(call);
     } else {
-        tgr_call_free(call);
+        grpccore_call_free(call);
     }
     if (order != NULL) {
         pthread_mutex_unlock(order);
@@ -138,7 +138,7 @@ static void arrive(struct tgr_transport *t, struct tgr_call *call)
 }
 
 /* Take one event and handle it. @return false: the queue is shut down and empty */
-static bool poll_once(struct tgr_transport *t, struct later_list *list)
+static bool poll_once(struct grpccore_transport *t, struct later_list *list)
 {
     gpr_timespec until = list->head == NULL ? gpr_inf_future(GPR_CLOCK_MONOTONIC)
                                             : gpr_inf_past(GPR_CLOCK_MONOTONIC);
@@ -149,13 +149,13 @@ static bool poll_once(struct tgr_transport *t, struct later_list *list)
         return true;
     }
     grpc_event event = grpc_completion_queue_next(t->cq, until, NULL);
-    struct tgr_tag *tag = event.tag;
+    struct grpccore_tag *tag = event.tag;
     if (event.type != GRPC_OP_COMPLETE) { /* no event is ready, or the queue is shut down */
         pthread_mutex_unlock(&t->poll_mu);
         flush(list);
         return event.type != GRPC_QUEUE_SHUTDOWN;
     }
-    tgr_thread_acquire(tag);
+    grpccore_thread_acquire(tag);
     sti_metric_add(t->poller_events, 1);
     if (tag->fn == on_new && event.success != 0) {
         arrive(t, tag->call);
@@ -173,7 +173,7 @@ static bool poll_once(struct tgr_transport *t, struct later_list *list)
     return true;
 }
 
-void *tgr_poller_main(void *transport)
+void *grpccore_poller_main(void *transport)
 {
     struct later_list list = {.head = NULL};
     later_list = &list;

@@ -5,21 +5,21 @@
 
 #if defined(__has_feature)
 #if __has_feature(thread_sanitizer)
-#define TGR_THREAD_CHECK 1
+#define GRPCCORE_THREAD_CHECK 1
 #endif
 #endif
 #if defined(__SANITIZE_THREAD__)
-#define TGR_THREAD_CHECK 1
+#define GRPCCORE_THREAD_CHECK 1
 #endif
 
-#ifdef TGR_THREAD_CHECK
+#ifdef GRPCCORE_THREAD_CHECK
 void __tsan_acquire(void *address);
 void __tsan_release(void *address);
-#define tgr_thread_release(tag) __tsan_release(tag)
-#define tgr_thread_acquire(tag) __tsan_acquire(tag)
+#define grpccore_thread_release(tag) __tsan_release(tag)
+#define grpccore_thread_acquire(tag) __tsan_acquire(tag)
 #else
-#define tgr_thread_release(tag) ((void)(tag))
-#define tgr_thread_acquire(tag) ((void)(tag))
+#define grpccore_thread_release(tag) ((void)(tag))
+#define grpccore_thread_acquire(tag) ((void)(tag))
 #endif
 
 #endif /* STREAMIT_TRANSPORT_GRPC_CORE_THREAD_CHECK_H */

@@ -12,14 +12,14 @@
 #include "streamit/metrics.h"
 
 struct conf {
-    struct gsv_conf gsv; /* must be first */
+    struct rpc_conf api; /* must be first */
     int64_t stall_timeout_ms, gather_us;
 };
 
 enum close_reason { TOO_MANY, TOO_MANY_OF_ADDRESS, EVICTED, ABUSE, STALLED, CLOSE_REASONS };
 
 struct listener {
-    struct gsv *gsv; /* must be first: see gsv_provides */
+    struct rpc_api *api; /* must be first: see rpc_provides */
     const struct sti_host *host;
     const struct conf *conf;
     struct h2_conf h2_conf;
@@ -35,80 +35,80 @@ enum {
 }; /* a call in lib/http2 and nghttp2, its status, and a tiny response */
 
 struct call {
-    struct gsv_rpc rpc; /* must be first */
+    struct rpc_call rpc; /* must be first */
     struct h2_call *h2;
 };
 
 /* ---- requests of the services ---------------------------------------------------------------- */
 
-static struct h2_call *h2_of(struct gsv_rpc *rpc)
+static struct h2_call *h2_of(struct rpc_call *rpc)
 {
     return STI_CONTAINER_OF(rpc, struct call, rpc)->h2;
 }
 
-static void wire_read(struct gsv_rpc *rpc)
+static void wire_read(struct rpc_call *rpc)
 {
     h2_call_read(h2_of(rpc));
 }
 
-static void wire_dismiss(struct gsv_rpc *rpc, uint64_t age_us)
+static void wire_dismiss(struct rpc_call *rpc, uint64_t age_us)
 {
     h2_call_dismiss(h2_of(rpc), age_us);
 }
 
-static void wire_limit(struct gsv_rpc *rpc, uint64_t bytes)
+static void wire_limit(struct rpc_call *rpc, uint64_t bytes)
 {
     h2_call_set_message_max(h2_of(rpc), bytes);
 }
 
-static void wire_open(struct gsv_rpc *rpc)
+static void wire_open(struct rpc_call *rpc)
 {
     h2_call_open(h2_of(rpc));
 }
 
-static int wire_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
+static int wire_send(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
 {
     return h2_call_send(h2_of(rpc), slices, count);
 }
 
-static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count,
+static int wire_finish(struct rpc_call *rpc, struct sti_slice *slices, size_t count,
                        const struct h2_status *status)
 {
     return h2_call_finish(h2_of(rpc), slices, count, status);
 }
 
-static void wire_cut(struct gsv_rpc *rpc, const struct h2_status *status)
+static void wire_cut(struct rpc_call *rpc, const struct h2_status *status)
 {
     h2_call_abort(h2_of(rpc), status);
 }
 
 static void on_deferred(struct h2_call *h2)
 {
-    gsv_later(h2_call_user(h2));
+    rpc_later(h2_call_user(h2));
 }
 
-static bool wire_later(struct gsv_rpc *rpc)
+static bool wire_later(struct rpc_call *rpc)
 {
     return h2_call_defer(h2_of(rpc), on_deferred);
 }
 
-static void wire_charge(struct gsv_rpc *rpc, struct pool_account *account, uint64_t key)
+static void wire_charge(struct rpc_call *rpc, struct pool_account *account, uint64_t key)
 {
     h2_call_set_account(h2_of(rpc), account, key);
 }
 
-static struct pool_account *wire_last_account(struct gsv_rpc *rpc, uint64_t key)
+static struct pool_account *wire_last_account(struct rpc_call *rpc, uint64_t key)
 {
     return h2_call_last_account(h2_of(rpc), key);
 }
 
-static void wire_free(struct gsv_rpc *rpc)
+static void wire_free(struct rpc_call *rpc)
 {
     h2_call_unref(h2_of(rpc));
     free(rpc);
 }
 
-static const struct gsv_wire wire = {.read = wire_read,
+static const struct rpc_wire wire = {.read = wire_read,
                                      .open = wire_open,
                                      .limit = wire_limit,
                                      .dismiss = wire_dismiss,
@@ -138,7 +138,7 @@ static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *req
     }
     h2_call_ref(h2);
     call->h2 = h2;
-    gsv_begin(listener->gsv, &call->rpc, request);
+    rpc_begin(listener->api, &call->rpc, request);
     const char *principal = call->rpc.request.principal;
     if (principal != NULL && principal[0] != '\0') {
         h2_call_set_requester(h2, &call->rpc.request);
@@ -148,32 +148,32 @@ static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *req
 
 static void on_received(struct h2_call *h2, struct sti_slice *message)
 {
-    struct gsv_rpc *rpc = h2_call_user(h2);
+    struct rpc_call *rpc = h2_call_user(h2);
     h2_call_set_requester(h2, &rpc->request);
-    if (message != NULL && gsv_may_gather(rpc)) {
+    if (message != NULL && rpc_may_gather(rpc)) {
         h2_call_count_request(h2);
     }
-    gsv_received(rpc, message, message == NULL ? 0 : 1);
+    rpc_received(rpc, message, message == NULL ? 0 : 1);
 }
 
 static void on_sent(struct h2_call *h2)
 {
-    struct gsv_rpc *rpc = h2_call_user(h2);
+    struct rpc_call *rpc = h2_call_user(h2);
     h2_call_set_requester(h2, &rpc->request);
-    gsv_sent(rpc);
+    rpc_sent(rpc);
 }
 
 static void on_throttled(struct h2_call *h2, const struct sti_err *err)
 {
     if (h2_call_user(h2) != NULL) {
-        gsv_throttled(h2_call_user(h2), err);
+        rpc_throttled(h2_call_user(h2), err);
     }
 }
 
 static void on_lingers(struct h2_call *h2)
 {
     if (h2_call_user(h2) != NULL) {
-        gsv_lingers(h2_call_user(h2));
+        rpc_lingers(h2_call_user(h2));
     }
 }
 
@@ -181,13 +181,13 @@ static void on_closed(struct h2_call *h2, const struct h2_status *status)
 {
     (void)status;
     if (h2_call_user(h2) != NULL) {
-        gsv_closed(h2_call_user(h2));
+        rpc_closed(h2_call_user(h2));
     }
 }
 
 static void on_disconnected(void *ctx, uint64_t connection)
 {
-    gsv_connection_closed(((struct listener *)ctx)->gsv, connection);
+    rpc_connection_closed(((struct listener *)ctx)->api, connection);
 }
 
 static const struct h2_events events = {.begin = on_begin,
@@ -214,7 +214,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                                          [ABUSE] = stats.abuse_total,
                                          [STALLED] = stats.net.stalled_total};
     sti_metric_set(listener->connections, stats.net.connections);
-    sti_metric_set(listener->held_bytes, gsv_memory_bytes(listener->gsv));
+    sti_metric_set(listener->held_bytes, rpc_memory_bytes(listener->api));
     for (int i = 0; i < CLOSE_REASONS; i++) {
         sti_metric_add(listener->closed[i], now[i] - listener->reported[i]);
         listener->reported[i] = now[i];
@@ -237,7 +237,7 @@ static void metrics_init(struct listener *listener)
         [ABUSE] = {"streamit_grpc_ended_total", "reason=\"abuse\"", ENDED_HELP},
         [STALLED] = {"streamit_grpc_ended_total", "reason=\"stalled\"", ENDED_HELP}};
     const struct sti_host *host = listener->host;
-    const char *labels = gsv_labels(listener->gsv);
+    const char *labels = rpc_labels(listener->api);
     listener->connections = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_grpc_connections",
                                          labels, "Open connections when last counted.");
     listener->held_bytes =
@@ -270,23 +270,23 @@ static uint32_t clamp_u32(int64_t value)
 
 static void conf_fill(struct h2_conf *out, const struct sti_host *host, const struct conf *conf)
 {
-    const struct gsv_conf *gsv = &conf->gsv;
-    uint64_t total = pool_total(host, POOL_REQUESTS, gsv->memory_bytes_max);
+    const struct rpc_conf *api = &conf->api;
+    uint64_t total = pool_total(host, POOL_REQUESTS, api->memory_bytes_max);
     *out = (struct h2_conf){
         .net.thread_name = "grpc",
-        .net.loops = cores_poller_threads(gsv->poller_threads),
-        .net.connections_per_address_max = clamp_u32(gsv->connections_per_address_max),
-        .calls_per_connection_max = clamp_u32(gsv->max_concurrent_streams),
-        .message_bytes_max = (uint64_t)gsv->max_message_bytes + GSV_MESSAGE_SLACK_BYTES,
+        .net.loops = cores_poller_threads(api->poller_threads),
+        .net.connections_per_address_max = clamp_u32(api->connections_per_address_max),
+        .calls_per_connection_max = clamp_u32(api->max_concurrent_streams),
+        .message_bytes_max = (uint64_t)api->max_message_bytes + RPC_MESSAGE_SLACK_BYTES,
         .message_slack_bytes = SLACK_BYTES,
         .backlog_bytes_max = total == 0 ? 0 : MAX(total / BACKLOG_PART, BACKLOG_BYTES_MIN),
         .net.memory_bytes_max = total,
-        .net.connection_bytes_max = net_connection_bytes_max(host, gsv->memory_bytes_max),
-        .keepalive_ms = clamp_u32(gsv->keepalive_ms),
-        .keepalive_timeout_ms = clamp_u32(gsv->keepalive_timeout_ms),
-        .keepalive_min_interval_ms = clamp_u32(gsv->keepalive_min_interval_ms),
+        .net.connection_bytes_max = net_connection_bytes_max(host, api->memory_bytes_max),
+        .keepalive_ms = clamp_u32(api->keepalive_ms),
+        .keepalive_timeout_ms = clamp_u32(api->keepalive_timeout_ms),
+        .keepalive_min_interval_ms = clamp_u32(api->keepalive_min_interval_ms),
         .net.gather_us = clamp_u32(conf->gather_us),
-        .net.idle_ms = clamp_u32(gsv->connection_idle_ms),
+        .net.idle_ms = clamp_u32(api->connection_idle_ms),
         .net.stall_ms = clamp_u32(conf->stall_timeout_ms),
         .net.handshake_ms = clamp_u32(conf->stall_timeout_ms)};
 }
@@ -298,7 +298,7 @@ static void destroy(void *self)
         h2_free(listener->h2);
     }
     tls_free(listener->h2_conf.net.tls);
-    gsv_free(listener->gsv);
+    rpc_free(listener->api);
     free(listener);
 }
 
@@ -313,8 +313,8 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     listener->conf = conf;
     conf_fill(&listener->h2_conf, host, listener->conf);
     int rc =
-        tls_new(host, &listener->conf->gsv.tls, TLS_PORT_GRPC, &listener->h2_conf.net.tls, err);
-    rc = rc == STI_OK ? gsv_new(host, &listener->conf->gsv, &wire, &listener->gsv, err) : rc;
+        tls_new(host, &listener->conf->api.tls, TLS_PORT_GRPC, &listener->h2_conf.net.tls, err);
+    rc = rc == STI_OK ? rpc_new(host, &listener->conf->api, &wire, &listener->api, err) : rc;
     if (rc != STI_OK) {
         tls_free(listener->h2_conf.net.tls);
         free(listener);
@@ -327,7 +327,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
     struct listener *listener = self;
-    return tls_reload(listener->h2_conf.net.tls, &((const struct conf *)conf)->gsv.tls, err);
+    return tls_reload(listener->h2_conf.net.tls, &((const struct conf *)conf)->api.tls, err);
 }
 
 /* After a reload, calls are refused only when no client sends them here any more. */
@@ -337,20 +337,20 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     if (listener->host->node_state(listener->host->ctx) == STI_NODE_READY) {
         h2_hand_over(listener->h2, deadline_ms / 2);
     }
-    return gsv_drain(self, deadline_ms, err);
+    return rpc_drain(self, deadline_ms, err);
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct listener *listener = self;
     tls_stop(listener->h2_conf.net.tls);
-    gsv_end(listener->gsv);
-    int rc = h2_stop(listener->h2, deadline_ms / GSV_STOP_PART, NULL);
+    rpc_end(listener->api);
+    int rc = h2_stop(listener->h2, deadline_ms / RPC_STOP_PART, NULL);
     if (rc != STI_OK) { /* the connections are being aborted, and that may take all the time */
         rc = h2_stop(listener->h2, deadline_ms, err);
     }
     if (rc == STI_OK) {
-        rc = gsv_wait(listener->gsv, deadline_ms, err);
+        rc = rpc_wait(listener->api, deadline_ms, err);
     }
     if (rc == STI_OK && listener->listening) {
         listener->listening = false;
@@ -363,35 +363,35 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 static int start(void *self, struct sti_err *err)
 {
     struct listener *listener = self;
-    int port = (int)listener->conf->gsv.port;
-    int rc = gsv_start(listener->gsv, err);
+    int port = (int)listener->conf->api.port;
+    int rc = rpc_start(listener->api, err);
     if (rc == STI_OK) {
-        net_listener_limit(listener->host, listener->conf->gsv.connections_max,
+        net_listener_limit(listener->host, listener->conf->api.connections_max,
                            &listener->h2_conf.net);
-        listener->h2_conf.net.authenticates = gsv_authenticates(listener->gsv);
-        listener->h2_conf.net.broker = gsv_broker_binding(listener->gsv);
+        listener->h2_conf.net.authenticates = rpc_authenticates(listener->api);
+        listener->h2_conf.net.broker = rpc_broker_binding(listener->api);
         rc = h2_new(listener->host, &listener->h2_conf, &events, listener, &listener->h2, err);
     }
     if (rc == STI_OK) {
-        rc = h2_listen(listener->h2, listener->conf->gsv.host, &port, err);
+        rc = h2_listen(listener->h2, listener->conf->api.host, &port, err);
     }
     if (rc == STI_OK) {
         metrics_init(listener);
         tls_start(listener->h2_conf.net.tls);
         listener->listening = true;
-        gsv_listening(listener->gsv, port);
+        rpc_listening(listener->api, port);
     }
     return rc;
 }
 
 static const struct sti_option *const options[] = {
-    GSV_OPTION_ROWS(struct gsv_conf),
+    RPC_OPTION_ROWS(struct rpc_conf),
     OPTION_INT(struct conf, "gather_us", gather_us, "500", 0, 10000, "us", NET_GATHER_HELP),
     OPTION_INT(struct conf, "stall_timeout_ms", stall_timeout_ms, "30000", 0, 86400000, "ms",
                "A call ends if its request is incomplete, or its response is not read by the "
                "client, and nothing moves for this long. A new connection without a call is closed "
                "after the same time. 0: never."),
-    TLS_CLIENT_OPTION_ROWS(struct gsv_conf), NULL};
+    TLS_CLIENT_OPTION_ROWS(struct rpc_conf), NULL};
 
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
@@ -414,6 +414,6 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .summary = "The public API over gRPC, with health checks and reflection.",
     .options = options,
     .conf_size = sizeof(struct conf),
-    .provides = gsv_provides,
-    .needs = gsv_needs,
+    .provides = rpc_provides,
+    .needs = rpc_needs,
     .life = &life};

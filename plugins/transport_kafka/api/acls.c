@@ -57,15 +57,15 @@ static int8_t number_of(const int32_t *table, int count, int32_t value)
 /* Rules are added in batches. The broker refuses a whole batch for one invalid rule; then its rules
  * are added one by one, so that each gets its own result. */
 struct creation {
-    struct kfk_access access;
+    struct kafka_access access;
     struct sti_acl *rules;        /* one for each row of the request */
     const struct sti_acl **valid; /* those that could be translated */
     uint32_t valid_count, next, single_end;
 };
 
 /* @return NULL, or why the rule cannot be translated */
-static const char *rule_read(struct kfk_access *access,
-                             const struct kfk_create_acls_request_creations *from,
+static const char *rule_read(struct kafka_access *access,
+                             const struct kafka_create_acls_request_creations *from,
                              struct sti_acl *out)
 {
     bool prefixed = from->resource_pattern_type == PREFIXED;
@@ -91,65 +91,66 @@ static const char *rule_read(struct kfk_access *access,
                             .resource = resources[from->resource_type],
                             .principal = from->principal,
                             .name = from->resource_type == CLUSTER ? ""
-                                    : prefixed ? kfk_access_text(access, "", name, "*")
+                                    : prefixed ? kafka_access_text(access, "", name, "*")
                                                : name,
                             .operation = operations[from->operation],
                             .deny = from->permission_type == DENY};
     return NULL;
 }
 
-static void create_next(struct kfk_request *request);
+static void create_next(struct kafka_request *request);
 
-static void on_created(struct kfk_request *request)
+static void on_created(struct kafka_request *request)
 {
     struct creation *state = request->state;
-    struct kfk_create_acls_response *response = request->response;
+    struct kafka_create_acls_response *response = request->response;
     uint32_t end = state->next + state->access.command.acl_count;
     int status = state->access.call.status;
     if (end - state->next > 1 && status == STI_E_INVALID_ARGUMENT) {
         state->single_end = end;
     } else {
-        struct kfk_create_acls_response_results result;
-        result.error_code = kfk_access_error(&state->access, &result.error_message);
+        struct kafka_create_acls_response_results result;
+        result.error_code = kafka_access_error(&state->access, &result.error_message);
         for (; state->next < end; state->next++) {
             response->results[state->valid[state->next] - state->rules] = result;
         }
     }
-    kfk_continue(request, 0, create_next);
+    kafka_continue(request, 0, create_next);
 }
 
-static void create_next(struct kfk_request *request)
+static void create_next(struct kafka_request *request)
 {
     struct creation *state = request->state;
     struct sti_access_command *command = &state->access.command;
     if (state->next == state->valid_count || state->access.no_memory) {
-        kfk_access_respond(request);
+        kafka_access_respond(request);
         return;
     }
     command->flags = STI_ACCESS_ANY_USER | STI_ACCESS_FROM_KAFKA;
     command->acls = state->valid + state->next;
     command->acl_count =
         state->next < state->single_end ? 1 : MIN(state->valid_count - state->next, STI_ACLS_MAX);
-    kfk_access_run(&state->access, STI_ACCESS_ADD_ACLS, on_created);
+    kafka_access_run(&state->access, STI_ACCESS_ADD_ACLS, on_created);
 }
 
-void kfk_handle_create_acls(struct kfk_request *request)
+void kafka_handle_create_acls(struct kafka_request *request)
 {
-    const struct kfk_create_acls_request *body = request->body;
-    struct kfk_create_acls_response *response = request->response;
+    const struct kafka_create_acls_request *body = request->body;
+    struct kafka_create_acls_response *response = request->response;
     uint32_t count = body->creations_count;
-    struct creation *state = kfk_access_new(request, sizeof *state, count, kfk_handle_create_acls);
+    struct creation *state =
+        kafka_access_new(request, sizeof *state, count, kafka_handle_create_acls);
     if (state == NULL) {
         return;
     }
-    struct kfk_access *access = &state->access;
-    state->rules = kfk_access_alloc(access, count, sizeof *state->rules);
-    state->valid = (const struct sti_acl **)kfk_access_alloc(access, count, sizeof(void *));
-    response->results = kfk_access_alloc(access, count, sizeof *response->results);
+    struct kafka_access *access = &state->access;
+    state->rules = kafka_access_alloc(access, count, sizeof *state->rules);
+    state->valid = (const struct sti_acl **)kafka_access_alloc(access, count, sizeof(void *));
+    response->results = kafka_access_alloc(access, count, sizeof *response->results);
     response->results_count = count;
     for (uint32_t i = 0; !access->no_memory && i < count; i++) {
         const char *problem = rule_read(access, &body->creations[i], &state->rules[i]);
-        response->results[i].error_code = KFK_INVALID_REQUEST;
+        response->results[i].error_code = KAFKA_INVALID_REQUEST;
         response->results[i].error_message = problem;
         if (problem == NULL) {
             state->valid[state->valid_count++] = &state->rules[i];
@@ -165,11 +166,11 @@ static const char invalid_filter[] = "the filter has an unknown value";
 /* A rule that a filter has selected. */
 struct found {
     uint32_t filter;
-    struct kfk_delete_acls_response_matching_acls acl;
+    struct kafka_delete_acls_response_matching_acls acl;
 };
 
 /* @return false if the filter is not valid; `out` then selects nothing */
-static bool filter_read(const struct kfk_delete_acls_request_filters *from,
+static bool filter_read(const struct kafka_delete_acls_request_filters *from,
                         struct sti_acl_filter *out)
 {
     static const int32_t matches[] = {[ANY] = STI_MATCH_ANY,
@@ -203,8 +204,8 @@ static bool filter_read(const struct kfk_delete_acls_request_filters *from,
 
 static void on_found(void *arg, uint32_t filter, const struct sti_acl *acl)
 {
-    struct kfk_access *access = arg;
-    struct found *row = access->count < FOUND_MAX ? kfk_access_row(access, sizeof *row) : NULL;
+    struct kafka_access *access = arg;
+    struct found *row = access->count < FOUND_MAX ? kafka_access_row(access, sizeof *row) : NULL;
     if (row == NULL) {
         return;
     }
@@ -215,11 +216,11 @@ static void on_found(void *arg, uint32_t filter, const struct sti_acl *acl)
                            : net_arena_strndup(&access->request->arena, acl->name, len - prefixed);
     access->no_memory |= name == NULL;
     row->filter = filter;
-    row->acl = (struct kfk_delete_acls_response_matching_acls){
+    row->acl = (struct kafka_delete_acls_response_matching_acls){
         .resource_type = number_of(resources, COUNT(resources), acl->resource),
         .resource_name = name,
         .pattern_type = prefixed ? PREFIXED : LITERAL,
-        .principal = kfk_access_text(access, "", acl->principal, ""),
+        .principal = kafka_access_text(access, "", acl->principal, ""),
         .host = "*",
         .operation = number_of(operations, COUNT(operations), acl->operation),
         .permission_type = acl->deny ? DENY : ALLOW};
@@ -228,56 +229,57 @@ static void on_found(void *arg, uint32_t filter, const struct sti_acl *acl)
 /* ---- DescribeAcls ---------------------------------------------------------------------------- */
 
 struct search {
-    struct kfk_access access;
+    struct kafka_access access;
     struct sti_acl_filter filter;
     const struct sti_acl_filter *filters[1];
 };
 
 static int by_resource(const void *first, const void *second)
 {
-    const struct kfk_delete_acls_response_matching_acls *a = &((const struct found *)first)->acl;
-    const struct kfk_delete_acls_response_matching_acls *b = &((const struct found *)second)->acl;
+    const struct kafka_delete_acls_response_matching_acls *a = &((const struct found *)first)->acl;
+    const struct kafka_delete_acls_response_matching_acls *b = &((const struct found *)second)->acl;
     return a->resource_type != b->resource_type ? a->resource_type - b->resource_type
            : a->pattern_type != b->pattern_type ? a->pattern_type - b->pattern_type
                                                 : strcmp(a->resource_name, b->resource_name);
 }
 
-static void on_described(struct kfk_request *request)
+static void on_described(struct kafka_request *request)
 {
-    struct kfk_access *access = request->state;
-    struct kfk_describe_acls_response *response = request->response;
-    struct kfk_describe_acls_response_acls *acls =
-        kfk_access_alloc(access, access->count, sizeof *acls);
+    struct kafka_access *access = request->state;
+    struct kafka_describe_acls_response *response = request->response;
+    struct kafka_describe_acls_response_acls *acls =
+        kafka_access_alloc(access, access->count, sizeof *acls);
     struct found *rows = access->rows;
-    response->resources = kfk_access_alloc(access, access->count, sizeof *response->resources);
-    response->error_code = kfk_access_error(access, &response->error_message);
+    response->resources = kafka_access_alloc(access, access->count, sizeof *response->resources);
+    response->error_code = kafka_access_error(access, &response->error_message);
     uint32_t count = access->no_memory ? 0 : access->count;
     if (count > 0) {
         qsort(rows, count, sizeof *rows, by_resource);
     }
     for (uint32_t i = 0; i < count; i++) {
-        const struct kfk_delete_acls_response_matching_acls *acl = &rows[i].acl;
+        const struct kafka_delete_acls_response_matching_acls *acl = &rows[i].acl;
         if (i == 0 || by_resource(&rows[i - 1], &rows[i]) != 0) {
             response->resources[response->resources_count++] =
-                (struct kfk_describe_acls_response_resources){.resource_type = acl->resource_type,
-                                                              .resource_name = acl->resource_name,
-                                                              .pattern_type = acl->pattern_type,
-                                                              .acls = &acls[i]};
+                (struct kafka_describe_acls_response_resources){.resource_type = acl->resource_type,
+                                                                .resource_name = acl->resource_name,
+                                                                .pattern_type = acl->pattern_type,
+                                                                .acls = &acls[i]};
         }
         response->resources[response->resources_count - 1].acls_count++;
-        acls[i] = (struct kfk_describe_acls_response_acls){.principal = acl->principal,
-                                                           .host = acl->host,
-                                                           .operation = acl->operation,
-                                                           .permission_type = acl->permission_type};
+        acls[i] =
+            (struct kafka_describe_acls_response_acls){.principal = acl->principal,
+                                                       .host = acl->host,
+                                                       .operation = acl->operation,
+                                                       .permission_type = acl->permission_type};
     }
-    kfk_access_respond(request);
+    kafka_access_respond(request);
 }
 
-void kfk_handle_describe_acls(struct kfk_request *request)
+void kafka_handle_describe_acls(struct kafka_request *request)
 {
-    const struct kfk_describe_acls_request *body = request->body;
-    struct kfk_describe_acls_response *response = request->response;
-    const struct kfk_delete_acls_request_filters filter = {
+    const struct kafka_describe_acls_request *body = request->body;
+    struct kafka_describe_acls_response *response = request->response;
+    const struct kafka_delete_acls_request_filters filter = {
         .resource_type_filter = body->resource_type_filter,
         .resource_name_filter = body->resource_name_filter,
         .pattern_type_filter = body->pattern_type_filter,
@@ -285,77 +287,77 @@ void kfk_handle_describe_acls(struct kfk_request *request)
         .host_filter = body->host_filter,
         .operation = body->operation,
         .permission_type = body->permission_type};
-    struct search *state = kfk_access_new(request, sizeof *state, 1, kfk_handle_describe_acls);
+    struct search *state = kafka_access_new(request, sizeof *state, 1, kafka_handle_describe_acls);
     if (state == NULL) {
         return;
     }
     if (!filter_read(&filter, &state->filter)) {
-        response->error_code = KFK_INVALID_REQUEST;
+        response->error_code = KAFKA_INVALID_REQUEST;
         response->error_message = invalid_filter;
-        kfk_respond(request);
+        kafka_respond(request);
         return;
     }
     state->filters[0] = &state->filter;
     state->access.command.filters = state->filters;
     state->access.command.filter_count = 1;
     state->access.command.visit_found = on_found;
-    kfk_access_run(&state->access, STI_ACCESS_FIND_ACLS, on_described);
+    kafka_access_run(&state->access, STI_ACCESS_FIND_ACLS, on_described);
 }
 
 /* ---- DeleteAcls ------------------------------------------------------------------------------ */
 
-static void on_deleted(struct kfk_request *request)
+static void on_deleted(struct kafka_request *request)
 {
-    struct kfk_access *access = request->state;
-    struct kfk_delete_acls_response *response = request->response;
-    struct kfk_delete_acls_response_matching_acls *acls =
-        kfk_access_alloc(access, access->count, sizeof *acls);
+    struct kafka_access *access = request->state;
+    struct kafka_delete_acls_response *response = request->response;
+    struct kafka_delete_acls_response_matching_acls *acls =
+        kafka_access_alloc(access, access->count, sizeof *acls);
     const struct found *rows = access->rows;
     const char *message;
-    int16_t code = kfk_access_error(access, &message);
-    for (uint32_t i = 0; code != KFK_NONE && i < response->filter_results_count; i++) {
+    int16_t code = kafka_access_error(access, &message);
+    for (uint32_t i = 0; code != KAFKA_NONE && i < response->filter_results_count; i++) {
         response->filter_results[i].error_code = code;
         response->filter_results[i].error_message = message;
     }
     for (uint32_t i = 0; !access->no_memory && i < access->count; i++) {
-        struct kfk_delete_acls_response_filter_results *result =
+        struct kafka_delete_acls_response_filter_results *result =
             &response->filter_results[rows[i].filter];
         acls[i] = rows[i].acl;
         if (result->matching_acls_count++ == 0) {
             result->matching_acls = &acls[i];
         }
     }
-    kfk_access_respond(request);
+    kafka_access_respond(request);
 }
 
-void kfk_handle_delete_acls(struct kfk_request *request)
+void kafka_handle_delete_acls(struct kafka_request *request)
 {
-    const struct kfk_delete_acls_request *body = request->body;
-    struct kfk_delete_acls_response *response = request->response;
+    const struct kafka_delete_acls_request *body = request->body;
+    struct kafka_delete_acls_response *response = request->response;
     uint32_t count = body->filters_count;
-    struct kfk_access *access =
-        kfk_access_new(request, sizeof *access, count, kfk_handle_delete_acls);
+    struct kafka_access *access =
+        kafka_access_new(request, sizeof *access, count, kafka_handle_delete_acls);
     if (access == NULL) {
         return;
     }
-    struct sti_acl_filter *filters = kfk_access_alloc(access, count, sizeof *filters);
+    struct sti_acl_filter *filters = kafka_access_alloc(access, count, sizeof *filters);
     const struct sti_acl_filter **list =
-        (const struct sti_acl_filter **)kfk_access_alloc(access, count, sizeof(void *));
-    response->filter_results = kfk_access_alloc(access, count, sizeof *response->filter_results);
+        (const struct sti_acl_filter **)kafka_access_alloc(access, count, sizeof(void *));
+    response->filter_results = kafka_access_alloc(access, count, sizeof *response->filter_results);
     response->filter_results_count = count;
     if (access->no_memory || count == 0) {
-        kfk_access_respond(request);
+        kafka_access_respond(request);
         return;
     }
     for (uint32_t i = 0; i < count; i++) {
         list[i] = &filters[i];
         if (!filter_read(&body->filters[i], &filters[i])) {
-            response->filter_results[i].error_code = KFK_INVALID_REQUEST;
+            response->filter_results[i].error_code = KAFKA_INVALID_REQUEST;
             response->filter_results[i].error_message = invalid_filter;
         }
     }
     access->command.filters = list;
     access->command.filter_count = count;
     access->command.visit_found = on_found;
-    kfk_access_run(access, STI_ACCESS_REMOVE_FOUND_ACLS, on_deleted);
+    kafka_access_run(access, STI_ACCESS_REMOVE_FOUND_ACLS, on_deleted);
 }

@@ -15,20 +15,20 @@ enum { OPERATION_SET, OPERATION_DELETE, OPERATION_APPEND, OPERATION_SUBTRACT };
 enum { ROW_BYTES = 512 };
 
 struct alteration {
-    struct kfk_change change;        /* first */
+    struct kafka_change change;      /* first */
     struct sti_group_settings group; /* the call, if the resource is a group */
 };
 
 /* True if a client may change this setting through the resource. */
-static bool is_alterable(struct kfk_change_key resource, const struct kfk_config_name *name)
+static bool is_alterable(struct kafka_change_key resource, const struct kafka_config_name *name)
 {
-    bool is_rate = (name->flags & KFK_CONFIG_RATE) != 0;
-    return resource.type != KFK_CONFIG_OF_BROKER ? !is_rate
-           : resource.name[0] == '\0'            ? name->broker != NULL
-                                                 : is_rate;
+    bool is_rate = (name->flags & KAFKA_CONFIG_RATE) != 0;
+    return resource.type != KAFKA_CONFIG_OF_BROKER ? !is_rate
+           : resource.name[0] == '\0'              ? name->broker != NULL
+                                                   : is_rate;
 }
 
-static bool has_key(const struct kfk_change *change, const char *key)
+static bool has_key(const struct kafka_change *change, const char *key)
 {
     for (uint32_t i = 0; i < change->call.config_count; i++) {
         if (strcmp(change->entries[i].key, key) == 0) {
@@ -39,22 +39,22 @@ static bool has_key(const struct kfk_change *change, const char *key)
 }
 
 /* Direct the call to a resource with `count` settings. @return false if it has been refused */
-static bool resource_begin(struct kfk_change *change, struct kfk_change_key resource,
+static bool resource_begin(struct kafka_change *change, struct kafka_change_key resource,
                            uint32_t count, bool validate_only)
 {
-    bool is_broker = resource.type == KFK_CONFIG_OF_BROKER, is_named = resource.name[0] != '\0';
+    bool is_broker = resource.type == KAFKA_CONFIG_OF_BROKER, is_named = resource.name[0] != '\0';
     const char *refusal = NULL;
-    if (!is_broker && resource.type != KFK_CONFIG_OF_TOPIC &&
-        resource.type != KFK_CONFIG_OF_GROUP) {
+    if (!is_broker && resource.type != KAFKA_CONFIG_OF_TOPIC &&
+        resource.type != KAFKA_CONFIG_OF_GROUP) {
         refusal = "only topics, groups and brokers have settings";
-    } else if (is_broker ? is_named && kfk_config_node_id(resource.name) < 0 : !is_named) {
+    } else if (is_broker ? is_named && kafka_config_node_id(resource.name) < 0 : !is_named) {
         refusal = is_broker ? "the name of a broker must be its id, or empty"
                             : "the name of the topic or group is empty";
-    } else if (count > KFK_CONFIGS_MAX) {
+    } else if (count > KAFKA_CONFIGS_MAX) {
         refusal = "more settings are given than the resource has";
     }
     if (refusal != NULL) {
-        kfk_change_refuse(change, KFK_INVALID_REQUEST, refusal);
+        kafka_change_refuse(change, KAFKA_INVALID_REQUEST, refusal);
         return false;
     }
     change->call.name = is_broker ? "" : resource.name;
@@ -64,12 +64,12 @@ static bool resource_begin(struct kfk_change *change, struct kfk_change_key reso
 }
 
 /* Add an entry of the request to the call. @return false if the resource has been refused */
-static bool entry_add(struct kfk_change *change, struct kfk_change_key resource, const char *name,
-                      int operation, const char *value)
+static bool entry_add(struct kafka_change *change, struct kafka_change_key resource,
+                      const char *name, int operation, const char *value)
 {
     const char *key = name, *refusal = NULL;
-    if (resource.type == KFK_CONFIG_OF_BROKER) {
-        const struct kfk_config_name *row = kfk_config_by_broker_name(name);
+    if (resource.type == KAFKA_CONFIG_OF_BROKER) {
+        const struct kafka_config_name *row = kafka_config_by_broker_name(name);
         key = row != NULL && is_alterable(resource, row) ? row->key : NULL;
     }
     if (operation < OPERATION_SET || operation > OPERATION_SUBTRACT) {
@@ -87,22 +87,22 @@ static bool entry_add(struct kfk_change *change, struct kfk_change_key resource,
     if (refusal != NULL) {
         char message[256];
         snprintf(message, sizeof message, "cannot change %.80s: %s", name, refusal);
-        kfk_change_refuse(change, KFK_INVALID_REQUEST, message);
+        kafka_change_refuse(change, KAFKA_INVALID_REQUEST, message);
         return false;
     }
-    kfk_change_add(change, key, operation == OPERATION_DELETE ? NULL : value,
-                   operation == OPERATION_APPEND     ? STI_CONFIG_APPEND
-                   : operation == OPERATION_SUBTRACT ? STI_CONFIG_SUBTRACT
-                                                     : STI_CONFIG_SET);
+    kafka_change_add(change, key, operation == OPERATION_DELETE ? NULL : value,
+                     operation == OPERATION_APPEND     ? STI_CONFIG_APPEND
+                     : operation == OPERATION_SUBTRACT ? STI_CONFIG_SUBTRACT
+                                                       : STI_CONFIG_SET);
     return true;
 }
 
 static void group_done(struct sti_group_settings *group)
 {
-    struct kfk_change *change = group->user;
+    struct kafka_change *change = group->user;
     if (group->status == STI_E_PERMISSION_DENIED) {
         change->finished = true;
-        change->error_code = KFK_GROUP_AUTHORIZATION_FAILED;
+        change->error_code = KAFKA_GROUP_AUTHORIZATION_FAILED;
     }
 
     change->call.status = group->status;
@@ -115,7 +115,7 @@ static void group_done(struct sti_group_settings *group)
 static int alter_group(void *broker, struct sti_topic_change *call, struct sti_err *err)
 {
     struct alteration *alteration = call->user;
-    const struct kfk_request *request = alteration->change.request;
+    const struct kafka_request *request = alteration->change.request;
     for (uint32_t i = 0; i < call->config_count; i++) {
         if (call->operations[i] != STI_CONFIG_SET) {
             return sti_err_set(err, STI_E_CONFIG, "%.80s is not a list", call->config[i]->key);
@@ -132,38 +132,39 @@ static int alter_group(void *broker, struct sti_topic_change *call, struct sti_e
             (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0 ? STI_GROUP_SETTINGS_VALIDATE_ONLY : 0,
         .done = group_done,
         .user = alteration};
-    int rc = kfk_check_queues(request, err);
-    return rc == STI_OK ? kfk_broker(request)->group_settings(broker, &alteration->group, err) : rc;
+    int rc = kafka_check_queues(request, err);
+    return rc == STI_OK ? kafka_broker(request)->group_settings(broker, &alteration->group, err)
+                        : rc;
 }
 
-static void resource_submit(struct kfk_change *change, struct kfk_change_key resource)
+static void resource_submit(struct kafka_change *change, struct kafka_change_key resource)
 {
-    kfk_change_submit(change, resource.type == KFK_CONFIG_OF_GROUP
-                                  ? alter_group
-                                  : kfk_broker(change->request)->alter_topic);
+    kafka_change_submit(change, resource.type == KAFKA_CONFIG_OF_GROUP
+                                    ? alter_group
+                                    : kafka_broker(change->request)->alter_topic);
 }
 
 /* ---- AlterConfigs ---------------------------------------------------------------------------- */
 
-static struct kfk_change_key replace_key(const struct kfk_request *request, uint32_t i)
+static struct kafka_change_key replace_key(const struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_alter_configs_request *body = request->body;
-    return (struct kfk_change_key){.name = body->resources[i].resource_name,
-                                   .type = body->resources[i].resource_type};
+    const struct kafka_alter_configs_request *body = request->body;
+    return (struct kafka_change_key){.name = body->resources[i].resource_name,
+                                     .type = body->resources[i].resource_type};
 }
 
-static bool replace_allocate(struct kfk_request *request, uint32_t count)
+static bool replace_allocate(struct kafka_request *request, uint32_t count)
 {
-    struct kfk_alter_configs_response *response = request->response;
-    response->responses = KFK_NEW(request, kfk_alter_configs_response_responses, count);
+    struct kafka_alter_configs_response *response = request->response;
+    response->responses = KAFKA_NEW(request, kafka_alter_configs_response_responses, count);
     return response->responses != NULL;
 }
 
-static void replace_begin(struct kfk_change *change)
+static void replace_begin(struct kafka_change *change)
 {
-    const struct kfk_alter_configs_request *body = change->request->body;
-    const struct kfk_alter_configs_request_resources *item = &body->resources[change->at];
-    struct kfk_change_key resource = replace_key(change->request, change->at);
+    const struct kafka_alter_configs_request *body = change->request->body;
+    const struct kafka_alter_configs_request_resources *item = &body->resources[change->at];
+    struct kafka_change_key resource = replace_key(change->request, change->at);
     if (!resource_begin(change, resource, item->configs_count, body->validate_only)) {
         return;
     }
@@ -173,62 +174,63 @@ static void replace_begin(struct kfk_change *change)
             return;
         }
     }
-    const struct kfk_config_name *names =
-        resource.type == KFK_CONFIG_OF_GROUP ? kfk_group_config_names : kfk_config_names;
-    for (const struct kfk_config_name *row = names; row->key != NULL; row++) {
+    const struct kafka_config_name *names =
+        resource.type == KAFKA_CONFIG_OF_GROUP ? kafka_group_config_names : kafka_config_names;
+    for (const struct kafka_config_name *row = names; row->key != NULL; row++) {
         if (is_alterable(resource, row) && !has_key(change, row->key)) {
-            kfk_change_add(change, row->key, NULL, STI_CONFIG_SET);
+            kafka_change_add(change, row->key, NULL, STI_CONFIG_SET);
         }
     }
     resource_submit(change, resource);
 }
 
-static void replace_end(struct kfk_change *change, int16_t error_code, const char *message)
+static void replace_end(struct kafka_change *change, int16_t error_code, const char *message)
 {
-    struct kfk_alter_configs_response *response = change->request->response;
-    struct kfk_change_key resource = replace_key(change->request, change->at);
+    struct kafka_alter_configs_response *response = change->request->response;
+    struct kafka_change_key resource = replace_key(change->request, change->at);
     response->responses[response->responses_count++] =
-        (struct kfk_alter_configs_response_responses){.error_code = error_code,
-                                                      .error_message = message,
-                                                      .resource_type = resource.type,
-                                                      .resource_name = resource.name};
+        (struct kafka_alter_configs_response_responses){.error_code = error_code,
+                                                        .error_message = message,
+                                                        .resource_type = resource.type,
+                                                        .resource_name = resource.name};
 }
 
-void kfk_handle_alter_configs(struct kfk_request *request)
+void kafka_handle_alter_configs(struct kafka_request *request)
 {
-    static const struct kfk_change_kind kind = {.size = sizeof(struct alteration),
-                                                .item_bytes = ROW_BYTES,
-                                                .answers_repeats = true,
-                                                .key = replace_key,
-                                                .allocate = replace_allocate,
-                                                .begin = replace_begin,
-                                                .end = replace_end};
-    const struct kfk_alter_configs_request *body = request->body;
-    kfk_change_start(request, &kind, body->resources_count);
+    static const struct kafka_change_kind kind = {.size = sizeof(struct alteration),
+                                                  .item_bytes = ROW_BYTES,
+                                                  .answers_repeats = true,
+                                                  .key = replace_key,
+                                                  .allocate = replace_allocate,
+                                                  .begin = replace_begin,
+                                                  .end = replace_end};
+    const struct kafka_alter_configs_request *body = request->body;
+    kafka_change_start(request, &kind, body->resources_count);
 }
 
 /* ---- IncrementalAlterConfigs ----------------------------------------------------------------- */
 
-static struct kfk_change_key update_key(const struct kfk_request *request, uint32_t i)
+static struct kafka_change_key update_key(const struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_incremental_alter_configs_request *body = request->body;
-    return (struct kfk_change_key){.name = body->resources[i].resource_name,
-                                   .type = body->resources[i].resource_type};
+    const struct kafka_incremental_alter_configs_request *body = request->body;
+    return (struct kafka_change_key){.name = body->resources[i].resource_name,
+                                     .type = body->resources[i].resource_type};
 }
 
-static bool update_allocate(struct kfk_request *request, uint32_t count)
+static bool update_allocate(struct kafka_request *request, uint32_t count)
 {
-    struct kfk_incremental_alter_configs_response *response = request->response;
-    response->responses = KFK_NEW(request, kfk_incremental_alter_configs_response_responses, count);
+    struct kafka_incremental_alter_configs_response *response = request->response;
+    response->responses =
+        KAFKA_NEW(request, kafka_incremental_alter_configs_response_responses, count);
     return response->responses != NULL;
 }
 
-static void update_begin(struct kfk_change *change)
+static void update_begin(struct kafka_change *change)
 {
-    const struct kfk_incremental_alter_configs_request *body = change->request->body;
-    const struct kfk_incremental_alter_configs_request_resources *item =
+    const struct kafka_incremental_alter_configs_request *body = change->request->body;
+    const struct kafka_incremental_alter_configs_request_resources *item =
         &body->resources[change->at];
-    struct kfk_change_key resource = update_key(change->request, change->at);
+    struct kafka_change_key resource = update_key(change->request, change->at);
     if (!resource_begin(change, resource, item->configs_count, body->validate_only)) {
         return;
     }
@@ -241,26 +243,26 @@ static void update_begin(struct kfk_change *change)
     resource_submit(change, resource);
 }
 
-static void update_end(struct kfk_change *change, int16_t error_code, const char *message)
+static void update_end(struct kafka_change *change, int16_t error_code, const char *message)
 {
-    struct kfk_incremental_alter_configs_response *response = change->request->response;
-    struct kfk_change_key resource = update_key(change->request, change->at);
+    struct kafka_incremental_alter_configs_response *response = change->request->response;
+    struct kafka_change_key resource = update_key(change->request, change->at);
     response->responses[response->responses_count++] =
-        (struct kfk_incremental_alter_configs_response_responses){.error_code = error_code,
-                                                                  .error_message = message,
-                                                                  .resource_type = resource.type,
-                                                                  .resource_name = resource.name};
+        (struct kafka_incremental_alter_configs_response_responses){.error_code = error_code,
+                                                                    .error_message = message,
+                                                                    .resource_type = resource.type,
+                                                                    .resource_name = resource.name};
 }
 
-void kfk_handle_incremental_alter_configs(struct kfk_request *request)
+void kafka_handle_incremental_alter_configs(struct kafka_request *request)
 {
-    static const struct kfk_change_kind kind = {.size = sizeof(struct alteration),
-                                                .item_bytes = ROW_BYTES,
-                                                .answers_repeats = true,
-                                                .key = update_key,
-                                                .allocate = update_allocate,
-                                                .begin = update_begin,
-                                                .end = update_end};
-    const struct kfk_incremental_alter_configs_request *body = request->body;
-    kfk_change_start(request, &kind, body->resources_count);
+    static const struct kafka_change_kind kind = {.size = sizeof(struct alteration),
+                                                  .item_bytes = ROW_BYTES,
+                                                  .answers_repeats = true,
+                                                  .key = update_key,
+                                                  .allocate = update_allocate,
+                                                  .begin = update_begin,
+                                                  .end = update_end};
+    const struct kafka_incremental_alter_configs_request *body = request->body;
+    kafka_change_start(request, &kind, body->resources_count);
 }

@@ -4,30 +4,30 @@
 
 #include "../codec/messages.h"
 
-struct kfk_request;
+struct kafka_request;
 
 enum {
-    KFK_API_PUBLIC = 1,   /* served before the client has authenticated */
-    KFK_API_OVERLAPS = 2, /* may start while earlier requests with this flag are running */
-    KFK_API_QUERY = 4 /* changes nothing, and no producer needs it: it may end with its client */
+    KAFKA_API_PUBLIC = 1,   /* served before the client has authenticated */
+    KAFKA_API_OVERLAPS = 2, /* may start while earlier requests with this flag are running */
+    KAFKA_API_QUERY = 4 /* changes nothing, and no producer needs it: it may end with its client */
 };
 
 /* An API is served in all versions of its schema. */
-struct kfk_served {
-    const struct kfk_schema *schema;
-    void (*handle)(struct kfk_request *request);
+struct kafka_served {
+    const struct kafka_schema *schema;
+    void (*handle)(struct kafka_request *request);
     unsigned flags;
 };
 
-extern const struct kfk_served kfk_served[];
-extern const size_t kfk_served_count;
+extern const struct kafka_served kafka_served[];
+extern const size_t kafka_served_count;
 
 /* @return NULL if the API with this key is not served */
-const struct kfk_served *kfk_served_find(int16_t key);
+const struct kafka_served *kafka_served_find(int16_t key);
 
-/* The handlers: kfk_handle_produce, kfk_handle_list_offsets, and so on. */
-#define KFK_STRUCT(...)
-#define KFK_API(title, api, ...) void kfk_handle_##api(struct kfk_request *request);
+/* The handlers: kafka_handle_produce, kafka_handle_list_offsets, and so on. */
+#define KAFKA_STRUCT(...)
+#define KAFKA_API(title, api, ...) void kafka_handle_##api(struct kafka_request *request);
 #include "../codec/tables/all.def"
 
 #endif /* STREAMIT_KAFKA_API_VERSIONS_H */

@@ -12,20 +12,20 @@ static int16_t error_of(const struct sti_group_classic *call)
 {
     switch (call->refusal) {
     case STI_CLASSIC_BAD_GROUP:
-        return KFK_INVALID_GROUP_ID;
+        return KAFKA_INVALID_GROUP_ID;
     case STI_CLASSIC_BAD_SESSION:
-        return KFK_INVALID_SESSION_TIMEOUT;
+        return KAFKA_INVALID_SESSION_TIMEOUT;
     case STI_CLASSIC_NEEDS_ID:
-        return KFK_MEMBER_ID_REQUIRED;
+        return KAFKA_MEMBER_ID_REQUIRED;
     case STI_CLASSIC_NOT_YET: /* clients retry this code with a backoff */
     case STI_CLASSIC_LOADING:
-        return KFK_COORDINATOR_LOAD_IN_PROGRESS;
+        return KAFKA_COORDINATOR_LOAD_IN_PROGRESS;
     default:
         if (call->status == STI_E_UNAVAILABLE) {
-            return KFK_NOT_COORDINATOR; /* COORDINATOR_NOT_AVAILABLE crashes a KafkaJS consumer */
+            return KAFKA_NOT_COORDINATOR; /* COORDINATOR_NOT_AVAILABLE crashes a KafkaJS consumer */
         }
-        return call->status == STI_E_PRECONDITION ? KFK_INCONSISTENT_GROUP_PROTOCOL
-                                                  : kfk_error(call->status, KFK_IN_GROUP);
+        return call->status == STI_E_PRECONDITION ? KAFKA_INCONSISTENT_GROUP_PROTOCOL
+                                                  : kafka_error(call->status, KAFKA_IN_GROUP);
     }
 }
 
@@ -33,24 +33,24 @@ static int16_t error_of(const struct sti_group_classic *call)
 
 struct member_call {
     struct sti_group_classic call;
-    void (*answer)(struct kfk_request *request, const struct sti_group_classic *call);
+    void (*answer)(struct kafka_request *request, const struct sti_group_classic *call);
     struct sti_classic_entry *entries;
 };
 
-static void cancel(struct kfk_request *request)
+static void cancel(struct kafka_request *request)
 {
     struct member_call *state = request->state;
-    kfk_broker(request)->group_classic_cancel(kfk_broker_self(request), &state->call);
+    kafka_broker(request)->group_classic_cancel(kafka_broker_self(request), &state->call);
 }
 
-static void submit(struct kfk_request *request)
+static void submit(struct kafka_request *request)
 {
     struct member_call *state = request->state;
     struct sti_group_classic *call = &state->call;
     struct sti_err err;
     bool waits = call->operation == STI_CLASSIC_JOIN || call->operation == STI_CLASSIC_SYNC;
     request->cancel = waits ? cancel : NULL;
-    int rc = kfk_broker(request)->group_classic(kfk_broker_self(request), call, &err);
+    int rc = kafka_broker(request)->group_classic(kafka_broker_self(request), call, &err);
     if (rc != STI_OK) {
         call->status = rc;
         state->answer(request, call);
@@ -59,13 +59,13 @@ static void submit(struct kfk_request *request)
 
 static void done(struct sti_group_classic *call)
 {
-    struct kfk_request *request = call->user;
+    struct kafka_request *request = call->user;
     const struct member_call *state = request->state;
     if (call->status == STI_E_RESOURCE_EXHAUSTED) {
-        kfk_warn(request, "group_refused", call->err.msg);
+        kafka_warn(request, "group_refused", call->err.msg);
     }
     if (call->status == STI_E_THROTTLED) {
-        kfk_retry_after(request, call->retry_after_ms, submit);
+        kafka_retry_after(request, call->retry_after_ms, submit);
     } else {
         state->answer(request, call);
     }
@@ -73,18 +73,18 @@ static void done(struct sti_group_classic *call)
 
 /* Prepare request->state with `entry_count` entries, which the caller fills.
  * @return NULL if the step has ended: without memory, or because the handler must run again */
-static struct member_call *call_new(struct kfk_request *request, int operation, const char *group,
+static struct member_call *call_new(struct kafka_request *request, int operation, const char *group,
                                     uint32_t entry_count)
 {
     size_t bytes = entry_count * (sizeof(struct sti_classic_entry) + sizeof(void *));
-    if (bytes > 0 && !kfk_reserve(request, bytes, request->api->handle)) {
+    if (bytes > 0 && !kafka_reserve(request, bytes, request->api->handle)) {
         return NULL;
     }
-    struct member_call *state = kfk_alloc(request, 1, sizeof *state);
-    struct sti_classic_entry *entries = kfk_alloc(request, entry_count, sizeof *entries);
-    const struct sti_classic_entry **pointers = kfk_alloc(request, entry_count, sizeof(void *));
+    struct member_call *state = kafka_alloc(request, 1, sizeof *state);
+    struct sti_classic_entry *entries = kafka_alloc(request, entry_count, sizeof *entries);
+    const struct sti_classic_entry **pointers = kafka_alloc(request, entry_count, sizeof(void *));
     if (state == NULL || entries == NULL || pointers == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return NULL;
     }
     for (uint32_t i = 0; i < entry_count; i++) {
@@ -103,7 +103,7 @@ static struct member_call *call_new(struct kfk_request *request, int operation, 
     return state;
 }
 
-static struct sti_classic_entry entry_of(const char *name, struct kfk_bytes bytes)
+static struct sti_classic_entry entry_of(const char *name, struct kafka_bytes bytes)
 {
     return (struct sti_classic_entry){.struct_size = sizeof(struct sti_classic_entry),
                                       .len = bytes.len,
@@ -113,20 +113,20 @@ static struct sti_classic_entry entry_of(const char *name, struct kfk_bytes byte
 
 /* ---- JoinGroup ------------------------------------------------------------------------------- */
 
-static void join_answer(struct kfk_request *request, const struct sti_group_classic *call)
+static void join_answer(struct kafka_request *request, const struct sti_group_classic *call)
 {
-    struct kfk_join_group_response *response = request->response;
+    struct kafka_join_group_response *response = request->response;
     const struct sti_classic_result *result = &call->result;
     response->error_code = error_of(call);
     response->member_id = call->refusal == STI_CLASSIC_NEEDS_ID ? result->member : call->member_id;
     response->protocol_name = NULL;
     if (call->status != STI_OK) {
-        kfk_respond(request);
+        kafka_respond(request);
         return;
     }
-    response->members = KFK_NEW(request, kfk_join_group_response_members, result->member_count);
+    response->members = KAFKA_NEW(request, kafka_join_group_response_members, result->member_count);
     if (response->members == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
     response->members_count = result->member_count;
@@ -135,7 +135,7 @@ static void join_answer(struct kfk_request *request, const struct sti_group_clas
         response->members[i].member_id = member->name;
         response->members[i].group_instance_id =
             member->instance_id[0] == '\0' ? NULL : member->instance_id;
-        response->members[i].metadata = (struct kfk_bytes){member->data, member->len};
+        response->members[i].metadata = (struct kafka_bytes){member->data, member->len};
     }
     response->generation_id = result->generation;
     response->protocol_type = result->protocol_type;
@@ -143,12 +143,12 @@ static void join_answer(struct kfk_request *request, const struct sti_group_clas
     response->leader = result->leader;
     response->skip_assignment = result->skip_assignment;
     response->member_id = result->member;
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-void kfk_handle_join_group(struct kfk_request *request)
+void kafka_handle_join_group(struct kafka_request *request)
 {
-    const struct kfk_join_group_request *body = request->body;
+    const struct kafka_join_group_request *body = request->body;
     struct member_call *state =
         call_new(request, STI_CLASSIC_JOIN, body->group_id, body->protocols_count);
     if (state == NULL) {
@@ -171,26 +171,26 @@ void kfk_handle_join_group(struct kfk_request *request)
 /* ---- SyncGroup and Heartbeat ----------------------------------------------------------------- */
 
 /* Clients expect neither 14 nor 81 here. These are the codes that Kafka sends instead. */
-static void sync_answer(struct kfk_request *request, const struct sti_group_classic *call)
+static void sync_answer(struct kafka_request *request, const struct sti_group_classic *call)
 {
-    struct kfk_sync_group_response *response = request->response;
+    struct kafka_sync_group_response *response = request->response;
     const struct sti_classic_result *result = &call->result;
     response->error_code = error_of(call);
     if (call->refusal == STI_CLASSIC_LOADING) {
-        response->error_code = KFK_REBALANCE_IN_PROGRESS;
+        response->error_code = KAFKA_REBALANCE_IN_PROGRESS;
     } else if (call->status == STI_E_RESOURCE_EXHAUSTED) {
-        response->error_code = KFK_UNKNOWN_SERVER_ERROR;
+        response->error_code = KAFKA_UNKNOWN_SERVER_ERROR;
     } else if (call->status == STI_OK) {
         response->protocol_type = result->protocol_type;
         response->protocol_name = result->protocol;
-        response->assignment = (struct kfk_bytes){result->assignment, result->assignment_len};
+        response->assignment = (struct kafka_bytes){result->assignment, result->assignment_len};
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-void kfk_handle_sync_group(struct kfk_request *request)
+void kafka_handle_sync_group(struct kafka_request *request)
 {
-    const struct kfk_sync_group_request *body = request->body;
+    const struct kafka_sync_group_request *body = request->body;
     struct member_call *state =
         call_new(request, STI_CLASSIC_SYNC, body->group_id, body->assignments_count);
     if (state == NULL) {
@@ -201,9 +201,9 @@ void kfk_handle_sync_group(struct kfk_request *request)
             entry_of(body->assignments[i].member_id, body->assignments[i].assignment);
     }
     if (request->version >= 5 && (body->protocol_type == NULL || body->protocol_name == NULL)) {
-        struct kfk_sync_group_response *response = request->response;
-        response->error_code = KFK_INCONSISTENT_GROUP_PROTOCOL;
-        kfk_respond(request);
+        struct kafka_sync_group_response *response = request->response;
+        response->error_code = KAFKA_INCONSISTENT_GROUP_PROTOCOL;
+        kafka_respond(request);
         return;
     }
     state->answer = sync_answer;
@@ -216,18 +216,18 @@ void kfk_handle_sync_group(struct kfk_request *request)
 }
 
 /* As in Kafka, a heartbeat succeeds during a load. The member gets a full session afterwards. */
-static void heartbeat_answer(struct kfk_request *request, const struct sti_group_classic *call)
+static void heartbeat_answer(struct kafka_request *request, const struct sti_group_classic *call)
 {
-    struct kfk_heartbeat_response *response = request->response;
+    struct kafka_heartbeat_response *response = request->response;
     if (call->refusal != STI_CLASSIC_LOADING) {
         response->error_code = error_of(call);
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-void kfk_handle_heartbeat(struct kfk_request *request)
+void kafka_handle_heartbeat(struct kafka_request *request)
 {
-    const struct kfk_heartbeat_request *body = request->body;
+    const struct kafka_heartbeat_request *body = request->body;
     struct member_call *state = call_new(request, STI_CLASSIC_HEARTBEAT, body->group_id, 0);
     if (state != NULL) {
         state->answer = heartbeat_answer;
@@ -241,25 +241,25 @@ void kfk_handle_heartbeat(struct kfk_request *request)
 /* ---- LeaveGroup ------------------------------------------------------------------------------ */
 
 /* An error about one member goes into its row, if the version has rows. Any other ends the request. */
-static void leave_answer(struct kfk_request *request, const struct sti_group_classic *call)
+static void leave_answer(struct kafka_request *request, const struct sti_group_classic *call)
 {
-    struct kfk_leave_group_response *response = request->response;
+    struct kafka_leave_group_response *response = request->response;
     bool of_member = call->status == STI_OK || call->status == STI_E_UNKNOWN_MEMBER ||
                      call->status == STI_E_FENCED;
     if (request->version >= 3 && of_member) {
         response->members[response->members_count++].error_code = error_of(call);
-        kfk_each_next(request);
+        kafka_each_next(request);
         return;
     }
     response->error_code = error_of(call);
     response->members_count = 0;
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-static void leave_member(struct kfk_request *request, uint32_t i)
+static void leave_member(struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_leave_group_request *body = request->body;
-    const struct kfk_leave_group_response *response = request->response;
+    const struct kafka_leave_group_request *body = request->body;
+    const struct kafka_leave_group_response *response = request->response;
     struct member_call *state = request->state;
     state->call.member_id = response->members[i].member_id = body->members[i].member_id;
     response->members[i].group_instance_id = body->members[i].group_instance_id;
@@ -267,12 +267,12 @@ static void leave_member(struct kfk_request *request, uint32_t i)
     submit(request);
 }
 
-void kfk_handle_leave_group(struct kfk_request *request)
+void kafka_handle_leave_group(struct kafka_request *request)
 {
-    const struct kfk_leave_group_request *body = request->body;
-    struct kfk_leave_group_response *response = request->response;
-    if (!kfk_reserve(request, body->members_count * sizeof *response->members,
-                     kfk_handle_leave_group)) {
+    const struct kafka_leave_group_request *body = request->body;
+    struct kafka_leave_group_response *response = request->response;
+    if (!kafka_reserve(request, body->members_count * sizeof *response->members,
+                       kafka_handle_leave_group)) {
         return;
     }
     struct member_call *state = call_new(request, STI_CLASSIC_LEAVE, body->group_id, 0);
@@ -280,11 +280,11 @@ void kfk_handle_leave_group(struct kfk_request *request)
         return;
     }
     state->answer = leave_answer;
-    response->members = KFK_NEW(request, kfk_leave_group_response_members, body->members_count);
+    response->members = KAFKA_NEW(request, kafka_leave_group_response_members, body->members_count);
     if (response->members == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     } else if (request->version >= 3) {
-        kfk_each(request, body->members_count, leave_member, kfk_respond);
+        kafka_each(request, body->members_count, leave_member, kafka_respond);
     } else {
         state->call.member_id = body->member_id;
         state->call.instance_id = "";

@@ -20,22 +20,22 @@ static int by_name(const void *a, const void *b)
 
 struct user {
     const char *name; /* first */
-    struct kfk_describe_user_scram_credentials_response_credential_infos infos[2];
+    struct kafka_describe_user_scram_credentials_response_credential_infos infos[2];
     uint32_t count;
 };
 
 static void on_verifier(void *arg, const char *name, const struct sti_verifier *verifier)
 {
-    struct kfk_access *access = arg;
+    struct kafka_access *access = arg;
     if (access->no_memory) {
         return;
     }
     struct user *user = access->count == 0 ? NULL : (struct user *)access->rows + access->count - 1;
     if (user == NULL || strcmp(user->name, name) != 0) {
-        if ((user = kfk_access_row(access, sizeof *user)) == NULL) {
+        if ((user = kafka_access_row(access, sizeof *user)) == NULL) {
             return;
         }
-        user->name = kfk_access_text(access, "", name, "");
+        user->name = kafka_access_text(access, "", name, "");
     }
     if (user->count < sizeof user->infos / sizeof *user->infos) {
         user->infos[user->count].iterations = verifier->iterations;
@@ -45,13 +45,13 @@ static void on_verifier(void *arg, const char *name, const struct sti_verifier *
 }
 
 /* Add the result for a name. @param user  NULL if it does not exist */
-static void result_add(struct kfk_describe_user_scram_credentials_response *response,
+static void result_add(struct kafka_describe_user_scram_credentials_response *response,
                        const char *name, struct user *user)
 {
-    struct kfk_describe_user_scram_credentials_response_results *result =
+    struct kafka_describe_user_scram_credentials_response_results *result =
         &response->results[response->results_count];
     if (response->results_count > 0 && strcmp(result[-1].user, name) == 0) {
-        result[-1].error_code = KFK_DUPLICATE_RESOURCE;
+        result[-1].error_code = KAFKA_DUPLICATE_RESOURCE;
         result[-1].error_message = "the request names this user twice";
         result[-1].credential_infos_count = 0;
         return;
@@ -59,7 +59,7 @@ static void result_add(struct kfk_describe_user_scram_credentials_response *resp
     response->results_count++;
     result->user = name;
     if (user == NULL) {
-        result->error_code = KFK_RESOURCE_NOT_FOUND;
+        result->error_code = KAFKA_RESOURCE_NOT_FOUND;
         result->error_message = "the user does not exist";
     } else {
         result->credential_infos = user->infos;
@@ -67,14 +67,14 @@ static void result_add(struct kfk_describe_user_scram_credentials_response *resp
     }
 }
 
-static void describe(struct kfk_request *request)
+static void describe(struct kafka_request *request)
 {
-    struct kfk_access *access = request->state;
-    struct kfk_describe_user_scram_credentials_request *body = request->body;
-    struct kfk_describe_user_scram_credentials_response *response = request->response;
+    struct kafka_access *access = request->state;
+    struct kafka_describe_user_scram_credentials_request *body = request->body;
+    struct kafka_describe_user_scram_credentials_response *response = request->response;
     struct user *users = access->rows;
     uint32_t count = body->users_count > 0 ? body->users_count : access->count;
-    response->results = kfk_access_alloc(access, count, sizeof *response->results);
+    response->results = kafka_access_alloc(access, count, sizeof *response->results);
     if (body->users_count > 0) {
         qsort(body->users, count, sizeof *body->users, by_name);
     }
@@ -85,77 +85,78 @@ static void describe(struct kfk_request *request)
                                  : bsearch((const void *)&name, users, access->count, sizeof *users,
                                            by_name));
     }
-    kfk_access_respond(request);
+    kafka_access_respond(request);
 }
 
-static void on_listed(struct kfk_request *request)
+static void on_listed(struct kafka_request *request)
 {
-    struct kfk_access *access = request->state;
-    struct kfk_describe_user_scram_credentials_response *response = request->response;
-    int16_t code = kfk_access_error(access, &response->error_message);
-    if (code == KFK_NONE || code == KFK_SECURITY_DISABLED) { /* then there are no users */
+    struct kafka_access *access = request->state;
+    struct kafka_describe_user_scram_credentials_response *response = request->response;
+    int16_t code = kafka_access_error(access, &response->error_message);
+    if (code == KAFKA_NONE || code == KAFKA_SECURITY_DISABLED) { /* then there are no users */
         response->error_message = NULL;
-        kfk_offload(request, describe);
+        kafka_offload(request, describe);
     } else {
         response->error_code = code;
-        kfk_access_respond(request);
+        kafka_access_respond(request);
     }
 }
 
-void kfk_handle_describe_user_scram_credentials(struct kfk_request *request)
+void kafka_handle_describe_user_scram_credentials(struct kafka_request *request)
 {
-    const struct kfk_describe_user_scram_credentials_request *body = request->body;
-    struct kfk_access *access = kfk_access_new(request, sizeof *access, body->users_count,
-                                               kfk_handle_describe_user_scram_credentials);
+    const struct kafka_describe_user_scram_credentials_request *body = request->body;
+    struct kafka_access *access = kafka_access_new(request, sizeof *access, body->users_count,
+                                                   kafka_handle_describe_user_scram_credentials);
     if (access != NULL) {
         access->command.visit_verifier = on_verifier;
-        kfk_access_run(access, STI_ACCESS_LIST_VERIFIERS, on_listed);
+        kafka_access_run(access, STI_ACCESS_LIST_VERIFIERS, on_listed);
     }
 }
 
 /* ---- AlterUserScramCredentials --------------------------------------------------------------- */
 
 struct change {
-    const char *name;                                                            /* first */
-    const struct kfk_alter_user_scram_credentials_request_upsertions *upsertion; /* NULL: delete */
+    const char *name; /* first */
+    const struct kafka_alter_user_scram_credentials_request_upsertions
+        *upsertion; /* NULL: delete */
     int8_t mechanism;
     bool repeated;
 };
 
 struct alteration {
-    struct kfk_access access;
+    struct kafka_access access;
     struct change *changes; /* one for each result */
     uint32_t current;
     struct sti_verifier verifier;
 };
 
-static void on_altered(struct kfk_request *request)
+static void on_altered(struct kafka_request *request)
 {
     struct alteration *state = request->state;
-    struct kfk_alter_user_scram_credentials_response *response = request->response;
-    struct kfk_alter_user_scram_credentials_response_results *result =
+    struct kafka_alter_user_scram_credentials_response *response = request->response;
+    struct kafka_alter_user_scram_credentials_response_results *result =
         &response->results[state->current];
-    result->error_code = kfk_access_error(&state->access, &result->error_message);
+    result->error_code = kafka_access_error(&state->access, &result->error_message);
     if (state->access.call.status == STI_E_INVALID_ARGUMENT) {
-        result->error_code = KFK_UNACCEPTABLE_CREDENTIAL;
+        result->error_code = KAFKA_UNACCEPTABLE_CREDENTIAL;
     }
-    kfk_each_next(request);
+    kafka_each_next(request);
 }
 
-static void alter_one(struct kfk_request *request, uint32_t i)
+static void alter_one(struct kafka_request *request, uint32_t i)
 {
     struct alteration *state = request->state;
-    struct kfk_alter_user_scram_credentials_response *response = request->response;
-    struct kfk_alter_user_scram_credentials_response_results *result = &response->results[i];
+    struct kafka_alter_user_scram_credentials_response *response = request->response;
+    struct kafka_alter_user_scram_credentials_response_results *result = &response->results[i];
     const struct change *change = &state->changes[i];
     struct sti_verifier *verifier = &state->verifier;
     result->user = change->name;
     if (change->repeated || (change->mechanism != SHA_256 && change->mechanism != SHA_512)) {
         result->error_code =
-            change->repeated ? KFK_DUPLICATE_RESOURCE : KFK_UNSUPPORTED_SASL_MECHANISM;
+            change->repeated ? KAFKA_DUPLICATE_RESOURCE : KAFKA_UNSUPPORTED_SASL_MECHANISM;
         result->error_message = change->repeated ? "a request can change a user only once"
                                                  : "the SCRAM mechanism is unknown";
-        kfk_each_next(request);
+        kafka_each_next(request);
         return;
     }
     *verifier = (struct sti_verifier){
@@ -171,21 +172,22 @@ static void alter_one(struct kfk_request *request, uint32_t i)
     state->current = i;
     state->access.command.user = change->name;
     state->access.command.verifier = verifier;
-    kfk_access_run(&state->access,
-                   change->upsertion != NULL ? STI_ACCESS_SET_VERIFIER : STI_ACCESS_DELETE_VERIFIER,
-                   on_altered);
+    kafka_access_run(&state->access,
+                     change->upsertion != NULL ? STI_ACCESS_SET_VERIFIER
+                                               : STI_ACCESS_DELETE_VERIFIER,
+                     on_altered);
 }
 
-static void alter(struct kfk_request *request)
+static void alter(struct kafka_request *request)
 {
     struct alteration *state = request->state;
-    const struct kfk_alter_user_scram_credentials_request *body = request->body;
-    struct kfk_alter_user_scram_credentials_response *response = request->response;
+    const struct kafka_alter_user_scram_credentials_request *body = request->body;
+    struct kafka_alter_user_scram_credentials_response *response = request->response;
     uint32_t count = body->upsertions_count + body->deletions_count, users = 0;
-    struct change *changes = kfk_access_alloc(&state->access, count, sizeof *changes);
-    response->results = kfk_access_alloc(&state->access, count, sizeof *response->results);
+    struct change *changes = kafka_access_alloc(&state->access, count, sizeof *changes);
+    response->results = kafka_access_alloc(&state->access, count, sizeof *response->results);
     if (state->access.no_memory) {
-        kfk_access_respond(request);
+        kafka_access_respond(request);
         return;
     }
     for (uint32_t i = 0; i < body->upsertions_count; i++) {
@@ -207,15 +209,15 @@ static void alter(struct kfk_request *request)
     }
     state->changes = changes;
     response->results_count = users;
-    kfk_each(request, users, alter_one, kfk_access_respond);
+    kafka_each(request, users, alter_one, kafka_access_respond);
 }
 
-void kfk_handle_alter_user_scram_credentials(struct kfk_request *request)
+void kafka_handle_alter_user_scram_credentials(struct kafka_request *request)
 {
-    const struct kfk_alter_user_scram_credentials_request *body = request->body;
-    if (kfk_access_new(request, sizeof(struct alteration),
-                       (uint64_t)body->upsertions_count + body->deletions_count,
-                       kfk_handle_alter_user_scram_credentials) != NULL) {
-        kfk_offload(request, alter);
+    const struct kafka_alter_user_scram_credentials_request *body = request->body;
+    if (kafka_access_new(request, sizeof(struct alteration),
+                         (uint64_t)body->upsertions_count + body->deletions_count,
+                         kafka_handle_alter_user_scram_credentials) != NULL) {
+        kafka_offload(request, alter);
     }
 }

@@ -17,31 +17,31 @@ static const struct {
     int8_t type;
     int64_t divisor; /* converts the unit; 0: the value is no number, or needs no conversion */
 } options[] = {
-    {"auto_create_topics", "auto.create.topics.enable", KFK_CONFIG_BOOLEAN, 0},
-    {"compaction_bytes_per_s", "log.cleaner.io.max.bytes.per.second", KFK_CONFIG_DOUBLE, 0},
-    {"compaction_parallel", "log.cleaner.threads", KFK_CONFIG_INT, 0},
-    {"default_partitions", "num.partitions", KFK_CONFIG_INT, 0},
-    {"default_replication", "default.replication.factor", KFK_CONFIG_INT, 0},
-    {"fetch_bytes_max", "fetch.max.bytes", KFK_CONFIG_INT, 0},
-    {"group_members_max", "group.max.size", KFK_CONFIG_INT, 0},
-    {"group_session_timeout_max_ms", "group.max.session.timeout.ms", KFK_CONFIG_INT, 0},
-    {"group_session_timeout_min_ms", "group.min.session.timeout.ms", KFK_CONFIG_INT, 0},
-    {"leader_rebalance_interval_ms", "leader.imbalance.check.interval.seconds", KFK_CONFIG_LONG,
+    {"auto_create_topics", "auto.create.topics.enable", KAFKA_CONFIG_BOOLEAN, 0},
+    {"compaction_bytes_per_s", "log.cleaner.io.max.bytes.per.second", KAFKA_CONFIG_DOUBLE, 0},
+    {"compaction_parallel", "log.cleaner.threads", KAFKA_CONFIG_INT, 0},
+    {"default_partitions", "num.partitions", KAFKA_CONFIG_INT, 0},
+    {"default_replication", "default.replication.factor", KAFKA_CONFIG_INT, 0},
+    {"fetch_bytes_max", "fetch.max.bytes", KAFKA_CONFIG_INT, 0},
+    {"group_members_max", "group.max.size", KAFKA_CONFIG_INT, 0},
+    {"group_session_timeout_max_ms", "group.max.session.timeout.ms", KAFKA_CONFIG_INT, 0},
+    {"group_session_timeout_min_ms", "group.min.session.timeout.ms", KAFKA_CONFIG_INT, 0},
+    {"leader_rebalance_interval_ms", "leader.imbalance.check.interval.seconds", KAFKA_CONFIG_LONG,
      1000},
-    {"offsets_partitions", "offsets.topic.num.partitions", KFK_CONFIG_INT, 0},
-    {"offsets_retention_ms", "offsets.retention.minutes", KFK_CONFIG_INT, 60000},
-    {"rack", "broker.rack", KFK_CONFIG_STRING, 0},
-    {"retention_check_interval_ms", "log.retention.check.interval.ms", KFK_CONFIG_LONG, 0},
-    {"retention_ms", "log.retention.hours", KFK_CONFIG_INT, 3600000},
-    {"segment_ms", "log.roll.hours", KFK_CONFIG_INT, 3600000},
-    {"session_timeout_ms", "broker.session.timeout.ms", KFK_CONFIG_INT, 0}};
+    {"offsets_partitions", "offsets.topic.num.partitions", KAFKA_CONFIG_INT, 0},
+    {"offsets_retention_ms", "offsets.retention.minutes", KAFKA_CONFIG_INT, 60000},
+    {"rack", "broker.rack", KAFKA_CONFIG_STRING, 0},
+    {"retention_check_interval_ms", "log.retention.check.interval.ms", KAFKA_CONFIG_LONG, 0},
+    {"retention_ms", "log.retention.hours", KAFKA_CONFIG_INT, 3600000},
+    {"segment_ms", "log.roll.hours", KAFKA_CONFIG_INT, 3600000},
+    {"session_timeout_ms", "broker.session.timeout.ms", KAFKA_CONFIG_INT, 0}};
 
 struct description {
-    struct kfk_request *request;
-    const struct kfk_describe_configs_request_resources *resource;
+    struct kafka_request *request;
+    const struct kafka_describe_configs_request_resources *resource;
     bool out_of_memory;
     uint32_t count;
-    struct kfk_describe_configs_response_configs rows[KFK_CONFIGS_MAX];
+    struct kafka_describe_configs_response_configs rows[KAFKA_CONFIGS_MAX];
 };
 
 /* How Kafka presents a setting. */
@@ -55,7 +55,7 @@ struct presentation {
 
 static const char *copy(struct description *d, const char *text)
 {
-    const char *result = kfk_strdup(d->request, text);
+    const char *result = kafka_strdup(d->request, text);
     d->out_of_memory |= result == NULL;
     return result;
 }
@@ -74,20 +74,20 @@ static bool is_wanted(const struct description *d, const char *name)
 static int8_t source_number(const struct description *d, int source)
 {
     enum { DYNAMIC_GROUP_CONFIG = 8 };
-    if (d->resource->resource_type == KFK_CONFIG_OF_GROUP && source == STI_CONFIG_TOPIC) {
+    if (d->resource->resource_type == KAFKA_CONFIG_OF_GROUP && source == STI_CONFIG_TOPIC) {
         return DYNAMIC_GROUP_CONFIG;
     }
-    return kfk_config_source(source);
+    return kafka_config_source(source);
 }
 
 /* List the values of a setting at all its sources, in the order of their precedence. */
 static void synonyms_add(struct description *d, const struct sti_topic_config *config,
                          const struct presentation *as,
-                         struct kfk_describe_configs_response_configs *row)
+                         struct kafka_describe_configs_response_configs *row)
 {
     static const int sources[] = {STI_CONFIG_TOPIC, STI_CONFIG_CLUSTER, STI_CONFIG_NODE,
                                   STI_CONFIG_DEFAULT};
-    struct kfk_describe_configs_response_synonyms found[4];
+    struct kafka_describe_configs_response_synonyms found[4];
     uint32_t count = 0;
     for (size_t i = 0; i < 4; i++) {
         bool own = sources[i] == STI_CONFIG_TOPIC;
@@ -100,7 +100,7 @@ static void synonyms_add(struct description *d, const struct sti_topic_config *c
             found[count++].source = source_number(d, sources[i]);
         }
     }
-    row->synonyms = KFK_NEW(d->request, kfk_describe_configs_response_synonyms, count);
+    row->synonyms = KAFKA_NEW(d->request, kafka_describe_configs_response_synonyms, count);
     d->out_of_memory |= row->synonyms == NULL;
     if (row->synonyms != NULL) {
         memcpy(row->synonyms, found, count * sizeof *found);
@@ -111,12 +111,12 @@ static void synonyms_add(struct description *d, const struct sti_topic_config *c
 static void row_add(struct description *d, const struct sti_topic_config *config,
                     struct presentation as)
 {
-    const struct kfk_describe_configs_request *body = d->request->body;
-    if (as.source < 0 || d->count == KFK_CONFIGS_MAX || !is_wanted(d, as.name)) {
+    const struct kafka_describe_configs_request *body = d->request->body;
+    if (as.source < 0 || d->count == KAFKA_CONFIGS_MAX || !is_wanted(d, as.name)) {
         return;
     }
-    struct kfk_describe_configs_response_configs *row = &d->rows[d->count++];
-    *row = (struct kfk_describe_configs_response_configs){
+    struct kafka_describe_configs_response_configs *row = &d->rows[d->count++];
+    *row = (struct kafka_describe_configs_response_configs){
         .name = as.name,
         .value = copy(d, config->value),
         .read_only = as.read_only,
@@ -130,24 +130,25 @@ static void row_add(struct description *d, const struct sti_topic_config *config
 
 static void visit_topic_setting(void *arg, const struct sti_topic_config *config)
 {
-    const struct kfk_config_name *name = kfk_config_by_key(config->key);
-    struct presentation as = {.name = config->key, .source = kfk_config_shown_source(config, name)};
+    const struct kafka_config_name *name = kafka_config_by_key(config->key);
+    struct presentation as = {.name = config->key,
+                              .source = kafka_config_shown_source(config, name)};
     if (name != NULL) {
         as.inherited_name = name->broker;
         as.type = name->type;
     } else { /* tools that copy settings to a Kafka cluster skip read-only ones */
         as.read_only = true;
-        as.type = config->value[strspn(config->value, "0123456789")] == '\0' ? KFK_CONFIG_LONG
-                                                                             : KFK_CONFIG_STRING;
+        as.type = config->value[strspn(config->value, "0123456789")] == '\0' ? KAFKA_CONFIG_LONG
+                                                                             : KAFKA_CONFIG_STRING;
     }
     row_add(arg, config, as);
 }
 
 static void visit_group_setting(void *arg, const struct sti_topic_config *config)
 {
-    const struct kfk_config_name *name = kfk_group_config_by_key(config->key);
+    const struct kafka_config_name *name = kafka_group_config_by_key(config->key);
     struct presentation as = {
-        .name = config->key, .type = KFK_CONFIG_INT, .source = config->source};
+        .name = config->key, .type = KAFKA_CONFIG_INT, .source = config->source};
     if (name != NULL) {
         as.type = name->type;
     }
@@ -157,13 +158,13 @@ static void visit_group_setting(void *arg, const struct sti_topic_config *config
 static void visit_default(void *arg, const struct sti_topic_config *config)
 {
     struct description *d = arg;
-    const struct kfk_config_name *name = kfk_config_by_key(config->key);
+    const struct kafka_config_name *name = kafka_config_by_key(config->key);
     bool of_node = d->resource->resource_name[0] != '\0';
     if (name != NULL && name->broker != NULL && (of_node || config->source == STI_CONFIG_CLUSTER)) {
         row_add(d, config,
                 (struct presentation){name->broker, name->broker, name->type,
-                                      of_node && (name->flags & KFK_CONFIG_RATE) == 0,
-                                      kfk_config_shown_source(config, name)});
+                                      of_node && (name->flags & KAFKA_CONFIG_RATE) == 0,
+                                      kafka_config_shown_source(config, name)});
     }
 }
 
@@ -192,7 +193,7 @@ static void visit_option(void *arg, const struct sti_topic_config *option)
         option_add(arg, options[i].name, options[i].type, value, option->source, option->help);
     }
     if (strcmp(option->key, "leader_rebalance_interval_ms") == 0) {
-        option_add(arg, "auto.leader.rebalance.enable", KFK_CONFIG_BOOLEAN,
+        option_add(arg, "auto.leader.rebalance.enable", KAFKA_CONFIG_BOOLEAN,
                    strcmp(option->value, "0") != 0 ? "true" : "false", option->source,
                    option->help);
     }
@@ -200,82 +201,84 @@ static void visit_option(void *arg, const struct sti_topic_config *option)
 
 static int broker_describe(struct description *d, struct sti_err *err)
 {
-    struct kfk_request *request = d->request;
+    struct kafka_request *request = d->request;
     const struct sti_node *node = request->listener->host->node;
     const char *name = d->resource->resource_name;
-    if (name[0] != '\0' && kfk_config_node_id(name) != node->node_id) {
+    if (name[0] != '\0' && kafka_config_node_id(name) != node->node_id) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "this is broker %d; it cannot describe broker \"%.40s\"", node->node_id,
                            name);
     }
-    int rc = kfk_broker(request)->describe_settings(kfk_broker_self(request), &request->context, "",
-                                                    visit_default, d, err);
+    int rc = kafka_broker(request)->describe_settings(kafka_broker_self(request), &request->context,
+                                                      "", visit_default, d, err);
     if (rc != STI_OK || name[0] == '\0') {
         return rc;
     }
-    option_add(d, "broker.id", KFK_CONFIG_INT, name, STI_CONFIG_NODE, "The option node.node_id.");
-    option_add(d, "node.id", KFK_CONFIG_INT, name, STI_CONFIG_NODE, "The option node.node_id.");
-    option_add(d, "log.dirs", KFK_CONFIG_LIST, node->data_dir, STI_CONFIG_NODE,
+    option_add(d, "broker.id", KAFKA_CONFIG_INT, name, STI_CONFIG_NODE, "The option node.node_id.");
+    option_add(d, "node.id", KAFKA_CONFIG_INT, name, STI_CONFIG_NODE, "The option node.node_id.");
+    option_add(d, "log.dirs", KAFKA_CONFIG_LIST, node->data_dir, STI_CONFIG_NODE,
                "The option node.data_dir.");
-    option_add(d, "delete.topic.enable", KFK_CONFIG_BOOLEAN, "true", STI_CONFIG_DEFAULT,
+    option_add(d, "delete.topic.enable", KAFKA_CONFIG_BOOLEAN, "true", STI_CONFIG_DEFAULT,
                "Topics can always be deleted. Use ACL rules to forbid it.");
-    return kfk_broker(request)->describe_options(kfk_broker_self(request), &request->context,
-                                                 visit_option, d, err);
+    return kafka_broker(request)->describe_options(kafka_broker_self(request), &request->context,
+                                                   visit_option, d, err);
 }
 
 /* Collect the rows of the current resource. @return a status; `error_code` is Kafka's for it */
 static int resource_describe(struct description *d, int16_t *error_code, struct sti_err *err)
 {
-    struct kfk_request *request = d->request;
+    struct kafka_request *request = d->request;
     const char *name = d->resource->resource_name;
     int rc;
-    if (d->resource->resource_type == KFK_CONFIG_OF_TOPIC) {
+    if (d->resource->resource_type == KAFKA_CONFIG_OF_TOPIC) {
         rc = name[0] == '\0'
                  ? sti_err_set(err, STI_E_INVALID_ARGUMENT, "the name of the topic is empty")
-                 : kfk_broker(request)->describe_settings(kfk_broker_self(request),
-                                                          &request->context, name,
-                                                          visit_topic_setting, d, err);
-        *error_code = kfk_error(rc, rc == STI_E_INVALID_ARGUMENT ? KFK_IN_METADATA : KFK_IN_TOPIC);
-    } else if (d->resource->resource_type == KFK_CONFIG_OF_GROUP) {
+                 : kafka_broker(request)->describe_settings(kafka_broker_self(request),
+                                                            &request->context, name,
+                                                            visit_topic_setting, d, err);
+        *error_code =
+            kafka_error(rc, rc == STI_E_INVALID_ARGUMENT ? KAFKA_IN_METADATA : KAFKA_IN_TOPIC);
+    } else if (d->resource->resource_type == KAFKA_CONFIG_OF_GROUP) {
         struct sti_group_settings call = {.operation = STI_GROUP_SETTINGS_DESCRIBE,
                                           .group = name,
                                           .visit_config = visit_group_setting,
                                           .user = d};
-        rc = kfk_group_settings_read(request, &call);
+        rc = kafka_group_settings_read(request, &call);
         *err = call.err;
-        *error_code = kfk_error(rc, rc == STI_E_PERMISSION_DENIED ? KFK_IN_GROUP : KFK_IN_CLUSTER);
+        *error_code =
+            kafka_error(rc, rc == STI_E_PERMISSION_DENIED ? KAFKA_IN_GROUP : KAFKA_IN_CLUSTER);
     } else {
-        rc = d->resource->resource_type == KFK_CONFIG_OF_BROKER
+        rc = d->resource->resource_type == KAFKA_CONFIG_OF_BROKER
                  ? broker_describe(d, err)
                  : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "only topics, groups and brokers have settings");
-        *error_code = kfk_error(rc, KFK_IN_CLUSTER);
+        *error_code = kafka_error(rc, KAFKA_IN_CLUSTER);
     }
     return rc;
 }
 
-static void describe_next(struct kfk_request *request)
+static void describe_next(struct kafka_request *request)
 {
-    const struct kfk_describe_configs_request *body = request->body;
-    struct kfk_describe_configs_response *response = request->response;
+    const struct kafka_describe_configs_request *body = request->body;
+    struct kafka_describe_configs_response *response = request->response;
     struct sti_err err;
     if (response->results_count == body->resources_count) {
-        kfk_conclude(request, kfk_respond);
+        kafka_conclude(request, kafka_respond);
         return;
     }
     /* The rows point to documentation, which takes memory only when the response is encoded. */
     uint64_t encoded_bytes =
         (uint64_t)response->results_count * (body->include_documentation ? 8192 : 2048);
-    if (!kfk_reserve(request, RESOURCE_BYTES + encoded_bytes, describe_next)) {
+    if (!kafka_reserve(request, RESOURCE_BYTES + encoded_bytes, describe_next)) {
         return;
     }
     struct description d = {.request = request,
                             .resource = &body->resources[response->results_count]};
-    struct kfk_describe_configs_response_results *result =
+    struct kafka_describe_configs_response_results *result =
         &response->results[response->results_count];
     int rc = resource_describe(&d, &result->error_code, &err);
     if (rc == STI_E_THROTTLED) {
-        kfk_retry_after(request, request->retry_after_ms, describe_next);
+        kafka_retry_after(request, request->retry_after_ms, describe_next);
         return;
     }
     result->error_message = rc == STI_OK ? NULL : copy(&d, err.msg);
@@ -283,28 +286,28 @@ static void describe_next(struct kfk_request *request)
     result->resource_name = d.resource->resource_name;
     result->configs_count = rc == STI_OK ? d.count : 0;
     result->configs =
-        KFK_NEW(request, kfk_describe_configs_response_configs, result->configs_count);
+        KAFKA_NEW(request, kafka_describe_configs_response_configs, result->configs_count);
     if (d.out_of_memory || result->configs == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
     memcpy(result->configs, d.rows, result->configs_count * sizeof *d.rows);
     response->results_count++;
-    kfk_continue(request, 0, describe_next);
+    kafka_continue(request, 0, describe_next);
 }
 
-void kfk_handle_describe_configs(struct kfk_request *request)
+void kafka_handle_describe_configs(struct kafka_request *request)
 {
-    const struct kfk_describe_configs_request *body = request->body;
-    struct kfk_describe_configs_response *response = request->response;
-    if (!kfk_reserve(request, (uint64_t)body->resources_count * sizeof *response->results,
-                     kfk_handle_describe_configs)) {
+    const struct kafka_describe_configs_request *body = request->body;
+    struct kafka_describe_configs_response *response = request->response;
+    if (!kafka_reserve(request, (uint64_t)body->resources_count * sizeof *response->results,
+                       kafka_handle_describe_configs)) {
         return;
     }
     response->results =
-        KFK_NEW(request, kfk_describe_configs_response_results, body->resources_count);
+        KAFKA_NEW(request, kafka_describe_configs_response_results, body->resources_count);
     if (response->results == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
     describe_next(request);

@@ -25,7 +25,7 @@ enum {
 
 struct row {
     struct sti_fetch_row base; /* first */
-    struct kfk_fetch_response_partitions *out;
+    struct kafka_fetch_response_partitions *out;
 };
 
 struct fetch {
@@ -37,27 +37,28 @@ struct fetch {
 
 /* The memory for one partition of a response. */
 #define ROW_BYTES                                                                                  \
-    (sizeof(struct row) + sizeof(struct kfk_fetch_response_partitions) + sizeof(void *))
+    (sizeof(struct row) + sizeof(struct kafka_fetch_response_partitions) + sizeof(void *))
 
 /* An array that is empty, but not null. */
-static struct kfk_fetch_response_aborted_transactions no_transactions[1];
+static struct kafka_fetch_response_aborted_transactions no_transactions[1];
 
 /* ---- the response ---------------------------------------------------------------------------- */
 
-static void add_endpoints(struct kfk_request *request, const struct kfk_leaders *leaders)
+static void add_endpoints(struct kafka_request *request, const struct kafka_leaders *leaders)
 {
-    struct kfk_fetch_response *response = request->response;
-    response->node_endpoints = KFK_NEW(request, kfk_fetch_response_node_endpoints, leaders->count);
+    struct kafka_fetch_response *response = request->response;
+    response->node_endpoints =
+        KAFKA_NEW(request, kafka_fetch_response_node_endpoints, leaders->count);
     for (uint32_t i = 0; i < leaders->count && response->node_endpoints != NULL; i++) {
-        const struct kfk_leader *node = &leaders->nodes[i];
+        const struct kafka_leader *node = &leaders->nodes[i];
         response->node_endpoints[response->node_endpoints_count++] =
-            (struct kfk_fetch_response_node_endpoints){
+            (struct kafka_fetch_response_node_endpoints){
                 .node_id = node->node_id, .host = node->host, .port = node->port};
     }
 }
 
-static void row_failed(struct kfk_request *request, const struct row *row,
-                       struct kfk_leaders *leaders)
+static void row_failed(struct kafka_request *request, const struct row *row,
+                       struct kafka_leaders *leaders)
 {
     const struct sti_fetch_row *in = &row->base;
     /* Without an error, a new leader does not know the high watermark yet. */
@@ -66,7 +67,7 @@ static void row_failed(struct kfk_request *request, const struct row *row,
                      : status == STI_E_STALE_EPOCH ? request->listener->host->node->node_id
                                                    : -1;
     row->out->error_code =
-        kfk_partition_error(status, KFK_IN_FETCH, request->version >= KFK_FETCH_ID_VERSION);
+        kafka_partition_error(status, KAFKA_IN_FETCH, request->version >= KAFKA_FETCH_ID_VERSION);
     row->out->high_watermark = -1;
     /* Kafka sends null, unless the request failed before the partition was looked at. */
     bool is_early = status == STI_E_UNKNOWN_TOPIC || status == STI_E_UNKNOWN_PARTITION ||
@@ -77,14 +78,14 @@ static void row_failed(struct kfk_request *request, const struct row *row,
         row->out->current_leader.leader_epoch = in->current_leader_epoch;
     }
     if (leader >= 0 && request->version >= ENDPOINTS_VERSION) {
-        kfk_leaders_add(request, leaders, leader);
+        kafka_leaders_add(request, leaders, leader);
     }
 }
 
 static void row_succeeded(const struct fetch *fetch, const struct row *row)
 {
     const struct sti_fetch_row *in = &row->base;
-    struct kfk_fetch_response_partitions *out = row->out;
+    struct kafka_fetch_response_partitions *out = row->out;
     out->high_watermark = in->high_watermark;
     out->last_stable_offset = in->last_stable;
     out->log_start_offset = in->log_start;
@@ -99,10 +100,10 @@ static void row_succeeded(const struct fetch *fetch, const struct row *row)
     }
 }
 
-static void respond(struct kfk_request *request)
+static void respond(struct kafka_request *request)
 {
     struct fetch *fetch = request->state;
-    struct kfk_leaders leaders;
+    struct kafka_leaders leaders;
     bool first = true;
     leaders.count = 0;
     for (uint32_t i = 0; i < fetch->call.row_count; i++) {
@@ -123,10 +124,10 @@ static void respond(struct kfk_request *request)
     if (leaders.count > 0) {
         add_endpoints(request, &leaders);
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-static void respond_later(struct kfk_request *request)
+static void respond_later(struct kafka_request *request)
 {
     request->cancel = NULL; /* the call has ended */
     respond(request);
@@ -135,11 +136,11 @@ static void respond_later(struct kfk_request *request)
 /* Copy the aborted transactions into the response; the broker's lists have `len` bytes. A partition
  * whose list does not fit gets no records this time, because the client would deliver aborted ones.
  * @return false if the client has no memory for that now */
-static bool copy_aborted(struct kfk_request *request, const struct fetch *fetch, uint64_t len)
+static bool copy_aborted(struct kafka_request *request, const struct fetch *fetch, uint64_t len)
 {
     /* The copy and its encoding need twice the room. */
     uint64_t room =
-        (pool_grant(request->arena.account, MIN(2 * len, kfk_room(request) / 2)) + 1) / 2;
+        (pool_grant(request->arena.account, MIN(2 * len, kafka_room(request) / 2)) + 1) / 2;
     uint64_t used = 0;
     if (net_arena_reserve(&request->arena, 2 * room, NULL) != STI_OK) {
         return false;
@@ -151,11 +152,11 @@ static bool copy_aborted(struct kfk_request *request, const struct fetch *fetch,
         if (count == 0) {
             continue;
         }
-        struct kfk_fetch_response_aborted_transactions *copy =
-            used < room && row->base.slice_count > 0 ? kfk_alloc(request, count, sizeof *copy)
+        struct kafka_fetch_response_aborted_transactions *copy =
+            used < room && row->base.slice_count > 0 ? kafka_alloc(request, count, sizeof *copy)
                                                      : NULL;
         if (copy == NULL) {
-            kfk_drop_records(&row->base);
+            kafka_drop_records(&row->base);
         } else {
             for (size_t k = 0; k < count; k++) {
                 copy[k].producer_id = aborted[k].producer_id;
@@ -172,27 +173,27 @@ static bool copy_aborted(struct kfk_request *request, const struct fetch *fetch,
 
 /* `submit` has made the response small enough, unless the client has used up a limit, or its other
  * fetches have taken the room meanwhile. It then gets one without records, after a pause. */
-static void respond_within_limits(struct kfk_request *request)
+static void respond_within_limits(struct kafka_request *request)
 {
     struct fetch *fetch = request->state;
     struct sti_fetch *call = &fetch->call;
     struct net_fetched size = net_unread_measure(fetch->unread.account, call);
     struct sti_err err;
-    int rc = kfk_unread_admit(request, &fetch->unread, call, size, &err);
+    int rc = kafka_unread_admit(request, &fetch->unread, call, size, &err);
     if (rc == STI_E_UNAUTHENTICATED) {
         sti_fetch_release(call);
-        kfk_disconnect(request, err.msg);
+        kafka_disconnect(request, err.msg);
     } else if (rc == STI_OK &&
                (size.aborted_bytes == 0 || copy_aborted(request, fetch, size.aborted_bytes))) {
         respond(request);
     } else {
         (void)net_unread_release(&fetch->unread, 0);
         sti_fetch_release(call);
-        kfk_continue(request, KFK_UNREAD_PAUSE_MS, respond_later);
+        kafka_continue(request, KAFKA_UNREAD_PAUSE_MS, respond_later);
     }
 }
 
-static bool same_topic(const struct kfk_fetch_response_responses *out,
+static bool same_topic(const struct kafka_fetch_response_responses *out,
                        const struct sti_fetch_row *row)
 {
     return strcmp(out->topic, row->topic) == 0 &&
@@ -201,23 +202,23 @@ static bool same_topic(const struct kfk_fetch_response_responses *out,
 
 /* Move the rows that the session must report into the request, with their slices. Neighbours of one
  * topic share an item of the response. Returns false without memory. */
-static bool take_session_rows(struct kfk_request *request)
+static bool take_session_rows(struct kafka_request *request)
 {
     struct fetch *fetch = request->state;
-    struct kfk_fetch_response *response = request->response;
+    struct kafka_fetch_response *response = request->response;
     uint32_t read = fetch->call.row_count, count = 0;
-    struct sti_fetch_row **pointers = kfk_alloc(request, read, sizeof(struct sti_fetch_row *));
-    struct kfk_fetch_response_partitions *outs =
-        KFK_NEW(request, kfk_fetch_response_partitions, read);
-    struct kfk_fetch_response_responses *topic = NULL;
+    struct sti_fetch_row **pointers = kafka_alloc(request, read, sizeof(struct sti_fetch_row *));
+    struct kafka_fetch_response_partitions *outs =
+        KAFKA_NEW(request, kafka_fetch_response_partitions, read);
+    struct kafka_fetch_response_responses *topic = NULL;
     fetch->rows = net_arena_alloc_raw(&request->arena, read * sizeof *fetch->rows);
-    response->responses = KFK_NEW(request, kfk_fetch_response_responses, read);
+    response->responses = KAFKA_NEW(request, kafka_fetch_response_responses, read);
     if (pointers == NULL || outs == NULL || fetch->rows == NULL || response->responses == NULL) {
         return false;
     }
     for (uint32_t i = 0; i < read; i++) {
         struct sti_fetch_row *in = fetch->call.rows[i];
-        if (!kfk_fetch_session_report(in)) {
+        if (!kafka_fetch_session_report(in)) {
             continue;
         }
         if (topic == NULL || !same_topic(topic, in)) {
@@ -239,40 +240,40 @@ static bool take_session_rows(struct kfk_request *request)
     return true;
 }
 
-static void session_read(struct kfk_request *request);
+static void session_read(struct kafka_request *request);
 
-static void session_read_later(struct kfk_request *request)
+static void session_read_later(struct kafka_request *request)
 {
     request->cancel = NULL; /* the call has ended */
     session_read(request);
 }
 
 /* The broker has read rows of a session. Only now is their number known. */
-static void session_read(struct kfk_request *request)
+static void session_read(struct kafka_request *request)
 {
     struct fetch *fetch = request->state;
     size_t bytes =
-        fetch->call.row_count * (ROW_BYTES + sizeof(struct kfk_fetch_response_responses));
-    if (bytes > kfk_room(request) || net_arena_reserve(&request->arena, bytes, NULL) != STI_OK) {
+        fetch->call.row_count * (ROW_BYTES + sizeof(struct kafka_fetch_response_responses));
+    if (bytes > kafka_room(request) || net_arena_reserve(&request->arena, bytes, NULL) != STI_OK) {
         sti_fetch_release(&fetch->call); /* nothing counts the files that the records keep open */
-        if (!kfk_reserve(request, bytes, session_read_later)) {
+        if (!kafka_reserve(request, bytes, session_read_later)) {
             return;
         }
     }
     if (take_session_rows(request)) {
         respond_within_limits(request);
     } else {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     }
 }
 
 static void fetch_done(struct sti_fetch *call)
 {
-    struct kfk_request *request = call->user;
+    struct kafka_request *request = call->user;
     bool is_closed = __atomic_load_n(&request->context.cancelled, __ATOMIC_RELAXED) != 0;
     if (is_closed) {
         sti_fetch_release(call);
-        kfk_respond_nothing(request);
+        kafka_respond_nothing(request);
     } else if (call->watch != NULL) {
         session_read(request);
     } else {
@@ -282,13 +283,13 @@ static void fetch_done(struct sti_fetch *call)
 
 /* ---- the request ----------------------------------------------------------------------------- */
 
-static void cancel(struct kfk_request *request)
+static void cancel(struct kafka_request *request)
 {
     struct fetch *fetch = request->state;
-    kfk_broker(request)->fetch_cancel(kfk_broker_self(request), &fetch->call);
+    kafka_broker(request)->fetch_cancel(kafka_broker_self(request), &fetch->call);
 }
 
-static void release(struct kfk_request *request)
+static void release(struct kafka_request *request)
 {
     struct fetch *fetch = request->state;
     sti_fetch_release(&fetch->call);
@@ -296,26 +297,26 @@ static void release(struct kfk_request *request)
     pool_close(fetch->unread.account);
 }
 
-static void fetch_without_session(struct kfk_request *request);
+static void fetch_without_session(struct kafka_request *request);
 
-static void submit(struct kfk_request *request)
+static void submit(struct kafka_request *request)
 {
     struct fetch *fetch = request->state;
     fetch->call.max_bytes = (uint32_t)pool_grant(fetch->unread.account, fetch->call.max_bytes);
     request->cancel = cancel;
-    int rc = kfk_broker(request)->fetch(kfk_broker_self(request), &fetch->call, NULL);
+    int rc = kafka_broker(request)->fetch(kafka_broker_self(request), &fetch->call, NULL);
     if (rc == STI_OK) {
         return;
     }
     request->cancel = NULL;
     if (rc == STI_E_THROTTLED) {
-        kfk_retry(request, &fetch->pause_ms, 0, submit);
+        kafka_retry(request, &fetch->pause_ms, 0, submit);
         return;
     }
     if (fetch->call.watch != NULL) { /* only a full response can have the error in every row */
         release(request);
         request->release = NULL;
-        kfk_fetch_session_abandon(request);
+        kafka_fetch_session_abandon(request);
         fetch_without_session(request);
         return;
     }
@@ -327,24 +328,24 @@ static void submit(struct kfk_request *request)
 
 /* Add the partitions of a topic to the response and the call. A repeated partition keeps its first
  * place and gets its last values. Returns false without memory. */
-static bool add_topic(struct kfk_request *request, const struct kfk_fetch_request_topics *in,
-                      struct kfk_seen *seen)
+static bool add_topic(struct kafka_request *request, const struct kafka_fetch_request_topics *in,
+                      struct kafka_seen *seen)
 {
     struct fetch *fetch = request->state;
-    struct kfk_fetch_response *response = request->response;
-    struct kfk_fetch_response_responses *out = &response->responses[response->responses_count];
-    const char *name = kfk_row_topic(request, in->topic);
+    struct kafka_fetch_response *response = request->response;
+    struct kafka_fetch_response_responses *out = &response->responses[response->responses_count];
+    const char *name = kafka_row_topic(request, in->topic);
     out->topic = in->topic;
     memcpy(out->topic_id, in->topic_id, sizeof out->topic_id);
-    out->partitions = KFK_NEW(request, kfk_fetch_response_partitions, in->partitions_count);
+    out->partitions = KAFKA_NEW(request, kafka_fetch_response_partitions, in->partitions_count);
     if (out->partitions == NULL) {
         return false;
     }
-    kfk_seen_topic(seen, name, request->version >= KFK_FETCH_ID_VERSION ? in->topic_id : NULL);
+    kafka_seen_topic(seen, name, request->version >= KAFKA_FETCH_ID_VERSION ? in->topic_id : NULL);
     for (uint32_t i = 0; i < in->partitions_count; i++) {
-        uint32_t at = kfk_seen_add(seen, in->partitions[i].partition, fetch->call.row_count);
+        uint32_t at = kafka_seen_add(seen, in->partitions[i].partition, fetch->call.row_count);
         struct row *row = &fetch->rows[at];
-        kfk_fetch_row_fill(&row->base, in, name, &in->partitions[i]);
+        kafka_fetch_row_fill(&row->base, in, name, &in->partitions[i]);
         if (at == fetch->call.row_count) {
             fetch->call.row_count++;
             row->out = &out->partitions[out->partitions_count++];
@@ -356,10 +357,10 @@ static bool add_topic(struct kfk_request *request, const struct kfk_fetch_reques
 }
 
 /* Build the call, without rows. Returns false without memory. */
-static bool fetch_new(struct kfk_request *request, struct sti_watch *watch)
+static bool fetch_new(struct kafka_request *request, struct sti_watch *watch)
 {
-    const struct kfk_fetch_request *body = request->body;
-    struct fetch *fetch = kfk_alloc(request, 1, sizeof *fetch);
+    const struct kafka_fetch_request *body = request->body;
+    struct fetch *fetch = kafka_alloc(request, 1, sizeof *fetch);
     if (fetch == NULL) {
         return false;
     }
@@ -384,17 +385,17 @@ static bool fetch_new(struct kfk_request *request, struct sti_watch *watch)
 }
 
 /* Give the call the `count` partitions of the request. Returns false without memory. */
-static bool add_topics(struct kfk_request *request, size_t count)
+static bool add_topics(struct kafka_request *request, size_t count)
 {
-    const struct kfk_fetch_request *body = request->body;
-    struct kfk_fetch_response *response = request->response;
+    const struct kafka_fetch_request *body = request->body;
+    struct kafka_fetch_response *response = request->response;
     struct fetch *fetch = request->state;
-    struct kfk_seen seen;
-    struct sti_fetch_row **pointers = kfk_alloc(request, count, sizeof(struct sti_fetch_row *));
+    struct kafka_seen seen;
+    struct sti_fetch_row **pointers = kafka_alloc(request, count, sizeof(struct sti_fetch_row *));
     fetch->rows = net_arena_alloc_raw(&request->arena, count * sizeof *fetch->rows);
-    response->responses = KFK_NEW(request, kfk_fetch_response_responses, body->topics_count);
+    response->responses = KAFKA_NEW(request, kafka_fetch_response_responses, body->topics_count);
     bool ok = pointers != NULL && fetch->rows != NULL && response->responses != NULL &&
-              kfk_seen_init(request, &seen, count);
+              kafka_seen_init(request, &seen, count);
     for (size_t i = 0; ok && i < count; i++) {
         pointers[i] = &fetch->rows[i].base;
     }
@@ -405,7 +406,7 @@ static bool add_topics(struct kfk_request *request, size_t count)
     return ok;
 }
 
-static size_t count_partitions(const struct kfk_fetch_request *body)
+static size_t count_partitions(const struct kafka_fetch_request *body)
 {
     size_t count = 0;
     for (uint32_t i = 0; i < body->topics_count; i++) {
@@ -414,33 +415,33 @@ static size_t count_partitions(const struct kfk_fetch_request *body)
     return count;
 }
 
-static void fetch_without_session(struct kfk_request *request)
+static void fetch_without_session(struct kafka_request *request)
 {
-    const struct kfk_fetch_response *response = request->response;
+    const struct kafka_fetch_response *response = request->response;
     size_t count = count_partitions(request->body);
-    if (count == 0 || response->error_code != KFK_NONE) {
-        kfk_respond(request);
+    if (count == 0 || response->error_code != KAFKA_NONE) {
+        kafka_respond(request);
         return;
     }
-    size_t row_bytes = ROW_BYTES + KFK_SEEN_BYTES + BROKER_ROW_BYTES;
-    if (!kfk_reserve(request, count * row_bytes, fetch_without_session)) {
+    size_t row_bytes = ROW_BYTES + KAFKA_SEEN_BYTES + BROKER_ROW_BYTES;
+    if (!kafka_reserve(request, count * row_bytes, fetch_without_session)) {
         return;
     }
     if (fetch_new(request, NULL) && add_topics(request, count)) {
         submit(request);
     } else {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     }
 }
 
-void kfk_handle_fetch(struct kfk_request *request)
+void kafka_handle_fetch(struct kafka_request *request)
 {
-    struct sti_watch *watch = kfk_fetch_session_apply(request, count_partitions(request->body));
+    struct sti_watch *watch = kafka_fetch_session_apply(request, count_partitions(request->body));
     if (watch == NULL) {
         fetch_without_session(request);
     } else if (fetch_new(request, watch)) {
         submit(request);
     } else {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     }
 }

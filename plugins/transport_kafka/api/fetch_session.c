@@ -39,7 +39,7 @@ struct topic_key {
     uint64_t hash;
 };
 
-static bool is_full(const struct kfk_fetch_request *body)
+static bool is_full(const struct kafka_fetch_request *body)
 {
     return body->session_epoch == EPOCH_NEW || body->session_epoch == EPOCH_NONE;
 }
@@ -69,7 +69,7 @@ static struct topic_key topic_key(const struct fetch_session *session, const cha
                                   const uint8_t *id)
 {
     uint64_t hash =
-        session->by_id ? siphash_slot(0, id, KFK_UUID_LEN) : siphash_slot(0, name, strlen(name));
+        session->by_id ? siphash_slot(0, id, KAFKA_UUID_LEN) : siphash_slot(0, name, strlen(name));
     return (struct topic_key){name, id, hash};
 }
 
@@ -83,7 +83,7 @@ static struct entry *entry_find(const struct fetch_session *session, const struc
 {
     HASH_FOR_BUCKET (entry, &session->entries, hash_of(topic, partition), struct entry, node) {
         if (entry->row.partition == partition && strcmp(entry->topic, topic->name) == 0 &&
-            memcmp(entry->row.topic_id, topic->id, KFK_UUID_LEN) == 0) {
+            memcmp(entry->row.topic_id, topic->id, KAFKA_UUID_LEN) == 0) {
             return entry;
         }
     }
@@ -120,7 +120,7 @@ static void entry_remove(struct fetch_session *session, struct entry *entry)
 }
 
 /* Add or update the partitions of a topic. @return false if the session cannot hold them */
-static bool update_topic(struct fetch_session *session, const struct kfk_fetch_request_topics *in)
+static bool update_topic(struct fetch_session *session, const struct kafka_fetch_request_topics *in)
 {
     struct topic_key topic = topic_key(session, in->topic, in->topic_id);
     for (uint32_t i = 0; i < in->partitions_count; i++) {
@@ -129,7 +129,7 @@ static bool update_topic(struct fetch_session *session, const struct kfk_fetch_r
         if (entry == NULL && (entry = entry_add(session, &topic, partition)) == NULL) {
             return false;
         }
-        kfk_fetch_row_fill(&entry->row, in, entry->topic, &in->partitions[i]);
+        kafka_fetch_row_fill(&entry->row, in, entry->topic, &in->partitions[i]);
         if (sti_broker_of(&session->broker)
                 ->watch_update(session->broker.self, session->watch, &entry->row) != STI_OK) {
             return false;
@@ -139,7 +139,7 @@ static bool update_topic(struct fetch_session *session, const struct kfk_fetch_r
 }
 
 static void forget_topic(struct fetch_session *session,
-                         const struct kfk_fetch_request_forgotten_topics_data *in)
+                         const struct kafka_fetch_request_forgotten_topics_data *in)
 {
     struct topic_key topic = topic_key(session, in->topic, in->topic_id);
     for (uint32_t i = 0; i < in->partitions_count; i++) {
@@ -169,7 +169,7 @@ static void session_free(void *arg)
     free(session);
 }
 
-static void session_end(struct kfk_request *request)
+static void session_end(struct kafka_request *request)
 {
     if (request->session->fetch != NULL) {
         session_free(request->session->fetch);
@@ -178,9 +178,9 @@ static void session_end(struct kfk_request *request)
 }
 
 /* Give the connection an empty session. @return NULL if there is no room for `count` partitions */
-static struct fetch_session *session_begin(struct kfk_request *request, size_t count)
+static struct fetch_session *session_begin(struct kafka_request *request, size_t count)
 {
-    struct kfk_listener *listener = request->listener;
+    struct kafka_listener *listener = request->listener;
     struct fetch_session *session = calloc(1, sizeof *session);
     uint32_t random;
     if (session == NULL) {
@@ -189,10 +189,10 @@ static struct fetch_session *session_begin(struct kfk_request *request, size_t c
     listener->host->random(listener->host->ctx, &random, sizeof random);
     session->id = (int32_t)(random % INT32_MAX) + 1;
     session->broker = listener->broker;
-    session->by_id = request->version >= KFK_FETCH_ID_VERSION;
+    session->by_id = request->version >= KAFKA_FETCH_ID_VERSION;
     session->account = pool_open(&listener->fetch_sessions, request->session->account->owner);
     if (session->account == NULL || !cover(session, count * entry_bytes("")) ||
-        (session->watch = kfk_broker(request)->watch_open(kfk_broker_self(request))) == NULL) {
+        (session->watch = kafka_broker(request)->watch_open(kafka_broker_self(request))) == NULL) {
         session_free(session);
         return NULL;
     }
@@ -202,24 +202,25 @@ static struct fetch_session *session_begin(struct kfk_request *request, size_t c
 }
 
 /* Return the error of an incremental request. A login can have changed the client. */
-static int16_t session_check(const struct kfk_request *request, const struct fetch_session *session)
+static int16_t session_check(const struct kafka_request *request,
+                             const struct fetch_session *session)
 {
-    const struct kfk_fetch_request *body = request->body;
+    const struct kafka_fetch_request *body = request->body;
     if (session == NULL || session->id != body->session_id ||
         strcmp(session->account->owner, request->session->account->owner) != 0) {
-        return KFK_FETCH_SESSION_ID_NOT_FOUND;
+        return KAFKA_FETCH_SESSION_ID_NOT_FOUND;
     }
     if (session->epoch != body->session_epoch) {
-        return KFK_INVALID_FETCH_SESSION_EPOCH;
+        return KAFKA_INVALID_FETCH_SESSION_EPOCH;
     }
-    bool by_id = request->version >= KFK_FETCH_ID_VERSION;
-    return session->by_id == by_id ? KFK_NONE : KFK_FETCH_SESSION_TOPIC_ID_ERROR;
+    bool by_id = request->version >= KAFKA_FETCH_ID_VERSION;
+    return session->by_id == by_id ? KAFKA_NONE : KAFKA_FETCH_SESSION_TOPIC_ID_ERROR;
 }
 
-struct sti_watch *kfk_fetch_session_apply(struct kfk_request *request, size_t count)
+struct sti_watch *kafka_fetch_session_apply(struct kafka_request *request, size_t count)
 {
-    const struct kfk_fetch_request *body = request->body;
-    struct kfk_fetch_response *response = request->response;
+    const struct kafka_fetch_request *body = request->body;
+    struct kafka_fetch_response *response = request->response;
     struct fetch_session *session = request->session->fetch;
     if (is_full(body)) {
         bool begins = body->session_epoch == EPOCH_NEW && count > 0;
@@ -230,12 +231,12 @@ struct sti_watch *kfk_fetch_session_apply(struct kfk_request *request, size_t co
     } else {
         response->error_code = session_check(request, session);
     }
-    if (session == NULL || response->error_code != KFK_NONE) {
+    if (session == NULL || response->error_code != KAFKA_NONE) {
         return NULL;
     }
     for (uint32_t i = 0; i < body->topics_count; i++) {
         if (!update_topic(session, &body->topics[i])) {
-            kfk_fetch_session_abandon(request);
+            kafka_fetch_session_abandon(request);
             return NULL;
         }
     }
@@ -251,15 +252,15 @@ struct sti_watch *kfk_fetch_session_apply(struct kfk_request *request, size_t co
     return session->watch;
 }
 
-void kfk_fetch_session_abandon(struct kfk_request *request)
+void kafka_fetch_session_abandon(struct kafka_request *request)
 {
-    struct kfk_fetch_response *response = request->response;
+    struct kafka_fetch_response *response = request->response;
     session_end(request);
     response->session_id = 0;
-    response->error_code = is_full(request->body) ? KFK_NONE : KFK_FETCH_SESSION_ID_NOT_FOUND;
+    response->error_code = is_full(request->body) ? KAFKA_NONE : KAFKA_FETCH_SESSION_ID_NOT_FOUND;
 }
 
-bool kfk_fetch_session_report(struct sti_fetch_row *row)
+bool kafka_fetch_session_report(struct sti_fetch_row *row)
 {
     struct entry *entry = STI_CONTAINER_OF(row, struct entry, row);
     bool failed = row->status != STI_OK || row->high_watermark < 0;

@@ -13,19 +13,19 @@
 
 #include "partitions.h"
 
-enum { KFK_FETCH_ID_VERSION = 13 }; /* from this version on, Fetch names topics by their IDs */
+enum { KAFKA_FETCH_ID_VERSION = 13 }; /* from this version on, Fetch names topics by their IDs */
 
 /* Create, change or end the session of the connection, as a Fetch request says. Set session_id or
  * error_code of its response.
  * @param count  the number of partitions in the request
  * @return the watch to fetch from; NULL if the request fails, or is served without a session */
-struct sti_watch *kfk_fetch_session_apply(struct kfk_request *request, size_t count);
+struct sti_watch *kafka_fetch_session_apply(struct kafka_request *request, size_t count);
 
 /* End the session that the request has used. An incremental request then fails. */
-void kfk_fetch_session_abandon(struct kfk_request *request);
+void kafka_fetch_session_abandon(struct kafka_request *request);
 
 /* True if the response must have this row of the watch, which the broker has just read. The row
  * then counts as reported. */
-bool kfk_fetch_session_report(struct sti_fetch_row *row);
+bool kafka_fetch_session_report(struct sti_fetch_row *row);
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_API_FETCH_SESSION_H */

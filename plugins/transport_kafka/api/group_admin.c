@@ -124,7 +124,7 @@ static uint64_t description_len(const struct sti_group_info *group)
     uint64_t len = 0;
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct sti_group_member *member = group->members[i];
-        len += sizeof(struct kfk_describe_groups_response_members) + strlen(member->id) +
+        len += sizeof(struct kafka_describe_groups_response_members) + strlen(member->id) +
                strlen(member->instance_id) + strlen(member->client_id) + strlen(member->host) +
                member->metadata_len + member->assignment_len;
         for (uint32_t k = 0; k < member->topic_count; k++) {
@@ -139,9 +139,9 @@ static uint64_t description_len(const struct sti_group_info *group)
 
 /* Copy a member into the arena. @param rows  as for put_owned; NULL for a classic member
  * @return false if memory has run out */
-static bool member_copy(struct kfk_request *request, const struct sti_group_member *member,
+static bool member_copy(struct kafka_request *request, const struct sti_group_member *member,
                         const struct sti_group_row *const *rows, uint32_t row_count,
-                        struct kfk_describe_groups_response_members *out)
+                        struct kafka_describe_groups_response_members *out)
 {
     struct buffer bytes = {.len = 0};
     if (rows != NULL) {
@@ -153,38 +153,38 @@ static bool member_copy(struct kfk_request *request, const struct sti_group_memb
         put_owned(&bytes, rows, row_count, member->id);
     }
     buffer_put(&bytes, member->assignment, member->assignment_len);
-    uint8_t *copy = bytes.failed ? NULL : kfk_alloc(request, bytes.len, 1);
+    uint8_t *copy = bytes.failed ? NULL : kafka_alloc(request, bytes.len, 1);
     if (copy != NULL && bytes.len > 0) {
         memcpy(copy, bytes.data, bytes.len);
-        out->member_metadata = (struct kfk_bytes){copy, first_len};
+        out->member_metadata = (struct kafka_bytes){copy, first_len};
         out->member_assignment =
-            (struct kfk_bytes){copy + first_len, (uint32_t)bytes.len - first_len};
+            (struct kafka_bytes){copy + first_len, (uint32_t)bytes.len - first_len};
     }
     free(bytes.data);
     bool is_static = member->instance_id[0] != '\0';
-    out->member_id = kfk_shown(request, member->id);
-    out->group_instance_id = is_static ? kfk_shown(request, member->instance_id) : NULL;
-    out->client_id = kfk_shown(request, member->client_id);
-    out->client_host = kfk_client_host(request, member->host);
+    out->member_id = kafka_shown(request, member->id);
+    out->group_instance_id = is_static ? kafka_shown(request, member->instance_id) : NULL;
+    out->client_id = kafka_shown(request, member->client_id);
+    out->client_host = kafka_client_host(request, member->host);
     return copy != NULL && out->member_id != NULL && out->client_id != NULL &&
            out->client_host != NULL && is_static == (out->group_instance_id != NULL);
 }
 
 /* Copy a description into the arena. @return false if memory has run out */
-static bool group_copy(struct kfk_request *request, const struct sti_group_info *group,
-                       struct kfk_describe_groups_response_groups *out)
+static bool group_copy(struct kafka_request *request, const struct sti_group_info *group,
+                       struct kafka_describe_groups_response_groups *out)
 {
     const struct sti_group_row **rows = NULL;
     bool classic = group->kind == STI_GROUP_CLASSIC;
     out->group_state = state_name(group, true);
-    out->protocol_type = kfk_shown(request, protocol_type(group));
-    out->protocol_data = kfk_shown(request, strcmp(out->group_state, "Stable") != 0 ? ""
-                                            : classic ? group->protocol
-                                                      : "server");
-    out->members = KFK_NEW(request, kfk_describe_groups_response_members, group->member_count);
+    out->protocol_type = kafka_shown(request, protocol_type(group));
+    out->protocol_data = kafka_shown(request, strcmp(out->group_state, "Stable") != 0 ? ""
+                                              : classic ? group->protocol
+                                                        : "server");
+    out->members = KAFKA_NEW(request, kafka_describe_groups_response_members, group->member_count);
     out->members_count = group->member_count;
     bool ok = out->protocol_type != NULL && out->protocol_data != NULL && out->members != NULL &&
-              (classic || (rows = kfk_alloc(request, group->row_count, sizeof(void *))) != NULL);
+              (classic || (rows = kafka_alloc(request, group->row_count, sizeof(void *))) != NULL);
     if (rows != NULL && group->row_count > 0) {
         memcpy((void *)rows, (const void *)group->rows, group->row_count * sizeof(void *));
         qsort((void *)rows, group->row_count, sizeof(void *), by_owner);
@@ -195,51 +195,51 @@ static bool group_copy(struct kfk_request *request, const struct sti_group_info 
     return ok;
 }
 
-static void describe_answer(struct kfk_request *request)
+static void describe_answer(struct kafka_request *request)
 {
-    const struct kfk_group_call *state = request->state;
+    const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
-    const struct kfk_describe_groups_request *body = request->body;
-    const struct kfk_describe_groups_response *response = request->response;
-    struct kfk_describe_groups_response_groups *out = &response->groups[state->index];
+    const struct kafka_describe_groups_request *body = request->body;
+    const struct kafka_describe_groups_response *response = request->response;
+    struct kafka_describe_groups_response_groups *out = &response->groups[state->index];
     out->group_id = call->group;
     if (is_missing(call) || (call->status == STI_OK && call->groups[0]->kind == STI_GROUP_QUEUE)) {
         out->group_state = "Dead";
     } else if (call->status != STI_OK) {
-        out->error_code = kfk_group_call_error(call);
-    } else if (!kfk_reserve(request, description_len(call->groups[0]), kfk_group_call_run)) {
+        out->error_code = kafka_group_call_error(call);
+    } else if (!kafka_reserve(request, description_len(call->groups[0]), kafka_group_call_run)) {
         return;
     } else if (!group_copy(request, call->groups[0], out)) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
-    if (out->error_code == KFK_NONE && body->include_authorized_operations) {
-        out->authorized_operations = kfk_group_operations(request, call->group);
+    if (out->error_code == KAFKA_NONE && body->include_authorized_operations) {
+        out->authorized_operations = kafka_group_operations(request, call->group);
     }
-    kfk_each_next(request);
+    kafka_each_next(request);
 }
 
-static void describe_group(struct kfk_request *request, uint32_t i)
+static void describe_group(struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_describe_groups_request *body = request->body;
-    kfk_group_call_for(request, STI_GROUP_DESCRIBE, i, body->groups[i], describe_answer);
+    const struct kafka_describe_groups_request *body = request->body;
+    kafka_group_call_for(request, STI_GROUP_DESCRIBE, i, body->groups[i], describe_answer);
 }
 
-void kfk_handle_describe_groups(struct kfk_request *request)
+void kafka_handle_describe_groups(struct kafka_request *request)
 {
-    const struct kfk_describe_groups_request *body = request->body;
-    struct kfk_describe_groups_response *response = request->response;
+    const struct kafka_describe_groups_request *body = request->body;
+    struct kafka_describe_groups_response *response = request->response;
     uint32_t count = body->groups_count;
-    if (!kfk_reserve(request, count * sizeof *response->groups, kfk_handle_describe_groups)) {
+    if (!kafka_reserve(request, count * sizeof *response->groups, kafka_handle_describe_groups)) {
         return;
     }
-    response->groups = KFK_NEW(request, kfk_describe_groups_response_groups, count);
+    response->groups = KAFKA_NEW(request, kafka_describe_groups_response_groups, count);
     response->groups_count = count;
     if (response->groups == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
-    kfk_each(request, count, describe_group, kfk_respond);
+    kafka_each(request, count, describe_group, kafka_respond);
 }
 
 /* ---- ListGroups ------------------------------------------------------------------------------ */
@@ -272,98 +272,98 @@ static bool filter_passes(struct filter *filter, const char *name)
 }
 
 /* A step of its own, so that the coordinator does not search the filters. */
-static void list_filter(struct kfk_request *request)
+static void list_filter(struct kafka_request *request)
 {
-    const struct kfk_list_groups_request *body = request->body;
-    struct kfk_list_groups_response *response = request->response;
+    const struct kafka_list_groups_request *body = request->body;
+    struct kafka_list_groups_response *response = request->response;
     struct filter states = {.names = body->states_filter, .count = body->states_filter_count};
     struct filter types = {.names = body->types_filter, .count = body->types_filter_count};
     uint32_t count = response->groups_count;
     response->groups_count = 0;
     for (uint32_t i = 0; i < count; i++) {
-        const struct kfk_list_groups_response_groups *group = &response->groups[i];
+        const struct kafka_list_groups_response_groups *group = &response->groups[i];
         if (filter_passes(&states, group->group_state) &&
             filter_passes(&types, group->group_type)) {
             response->groups[response->groups_count++] = *group;
         }
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-static void list_answer(struct kfk_request *request)
+static void list_answer(struct kafka_request *request)
 {
-    const struct kfk_group_call *state = request->state;
+    const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
-    struct kfk_list_groups_response *response = request->response;
+    struct kafka_list_groups_response *response = request->response;
     uint32_t count = call->status == STI_OK ? call->group_count : 0;
     uint64_t bytes = count * sizeof *response->groups;
     for (uint32_t i = 0; i < count; i++) {
         bytes += strlen(call->groups[i]->name) + strlen(protocol_type(call->groups[i])) + 2;
     }
-    if (!kfk_reserve(request, bytes, kfk_group_call_run)) {
+    if (!kafka_reserve(request, bytes, kafka_group_call_run)) {
         return;
     }
-    response->error_code = kfk_group_call_error(call);
-    response->groups = KFK_NEW(request, kfk_list_groups_response_groups, count);
+    response->error_code = kafka_group_call_error(call);
+    response->groups = KAFKA_NEW(request, kafka_list_groups_response_groups, count);
     if (response->groups == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
     for (uint32_t i = 0; i < count; i++) {
         const struct sti_group_info *group = call->groups[i];
-        struct kfk_list_groups_response_groups *out = &response->groups[i];
-        out->group_id = kfk_shown(request, group->name);
-        out->protocol_type = kfk_shown(request, protocol_type(group));
+        struct kafka_list_groups_response_groups *out = &response->groups[i];
+        out->group_id = kafka_shown(request, group->name);
+        out->protocol_type = kafka_shown(request, protocol_type(group));
         if (out->group_id == NULL || out->protocol_type == NULL) {
-            kfk_disconnect(request, "out of memory");
+            kafka_disconnect(request, "out of memory");
             return;
         }
         out->group_state = state_name(group, false);
         out->group_type = group_type(group);
     }
     response->groups_count = count;
-    kfk_continue(request, 0, list_filter);
+    kafka_continue(request, 0, list_filter);
 }
 
-void kfk_handle_list_groups(struct kfk_request *request)
+void kafka_handle_list_groups(struct kafka_request *request)
 {
-    kfk_group_call_for(request, STI_GROUP_LIST, 0, NULL, list_answer);
+    kafka_group_call_for(request, STI_GROUP_LIST, 0, NULL, list_answer);
 }
 
 /* ---- DeleteGroups ---------------------------------------------------------------------------- */
 
-static void delete_answer(struct kfk_request *request)
+static void delete_answer(struct kafka_request *request)
 {
-    const struct kfk_group_call *state = request->state;
+    const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
-    const struct kfk_delete_groups_response *response = request->response;
+    const struct kafka_delete_groups_response *response = request->response;
     response->results[state->index].group_id = call->group;
-    response->results[state->index].error_code = kfk_group_call_error(call);
+    response->results[state->index].error_code = kafka_group_call_error(call);
     if (is_missing(call)) {
-        response->results[state->index].error_code = KFK_GROUP_ID_NOT_FOUND;
+        response->results[state->index].error_code = KAFKA_GROUP_ID_NOT_FOUND;
     }
-    kfk_each_next(request);
+    kafka_each_next(request);
 }
 
-static void delete_group(struct kfk_request *request, uint32_t i)
+static void delete_group(struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_delete_groups_request *body = request->body;
-    kfk_group_call_for(request, STI_GROUP_DELETE, i, body->groups_names[i], delete_answer);
+    const struct kafka_delete_groups_request *body = request->body;
+    kafka_group_call_for(request, STI_GROUP_DELETE, i, body->groups_names[i], delete_answer);
 }
 
-void kfk_handle_delete_groups(struct kfk_request *request)
+void kafka_handle_delete_groups(struct kafka_request *request)
 {
-    const struct kfk_delete_groups_request *body = request->body;
-    struct kfk_delete_groups_response *response = request->response;
+    const struct kafka_delete_groups_request *body = request->body;
+    struct kafka_delete_groups_response *response = request->response;
     uint32_t count = body->groups_names_count;
-    if (!kfk_reserve(request, count * sizeof *response->results, kfk_handle_delete_groups)) {
+    if (!kafka_reserve(request, count * sizeof *response->results, kafka_handle_delete_groups)) {
         return;
     }
-    response->results = KFK_NEW(request, kfk_delete_groups_response_results, count);
+    response->results = KAFKA_NEW(request, kafka_delete_groups_response_results, count);
     response->results_count = count;
     if (response->results == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
-    kfk_each(request, count, delete_group, kfk_respond);
+    kafka_each(request, count, delete_group, kafka_respond);
 }

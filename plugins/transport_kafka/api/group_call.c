@@ -18,47 +18,48 @@ static const char *limit_of(const struct sti_group_call *call)
 
 static void on_done(struct sti_group_call *call)
 {
-    struct kfk_request *request = call->user;
-    const struct kfk_group_call *state = request->state;
+    struct kafka_request *request = call->user;
+    const struct kafka_group_call *state = request->state;
     const char *limit = limit_of(call);
     if (limit != NULL) {
-        kfk_warn(request, "group_refused", limit);
+        kafka_warn(request, "group_refused", limit);
     }
     if (call->status == STI_E_THROTTLED) {
-        kfk_retry_after(request, call->retry_after_ms, kfk_group_call_run);
+        kafka_retry_after(request, call->retry_after_ms, kafka_group_call_run);
     } else if (call->operation == STI_GROUP_COMMIT || call->operation == STI_GROUP_DELETE_OFFSETS) {
-        kfk_continue(request, 0, state->answer); /* nothing is borrowed; see kfk_respond */
+        kafka_continue(request, 0, state->answer); /* nothing is borrowed; see kafka_respond */
     } else {
         state->answer(request);
     }
 }
 
-struct kfk_group_call *kfk_group_call_new(struct kfk_request *request, int operation,
-                                          const char *group,
-                                          void (*answer)(struct kfk_request *request))
+struct kafka_group_call *kafka_group_call_new(struct kafka_request *request, int operation,
+                                              const char *group,
+                                              void (*answer)(struct kafka_request *request))
 {
-    struct kfk_group_call *state =
-        request->state != NULL ? request->state : kfk_alloc(request, 1, sizeof *state);
+    struct kafka_group_call *state =
+        request->state != NULL ? request->state : kafka_alloc(request, 1, sizeof *state);
     if (state != NULL) {
-        *state = (struct kfk_group_call){.call = {.struct_size = sizeof state->call,
-                                                  .operation = operation,
-                                                  .request = &request->context,
-                                                  .group = group,
-                                                  .member_id = "",
-                                                  .member_epoch = -1,
-                                                  .flags = STI_GROUP_KAFKA,
-                                                  .done = on_done,
-                                                  .user = request},
-                                         .answer = answer};
+        *state = (struct kafka_group_call){.call = {.struct_size = sizeof state->call,
+                                                    .operation = operation,
+                                                    .request = &request->context,
+                                                    .group = group,
+                                                    .member_id = "",
+                                                    .member_epoch = -1,
+                                                    .flags = STI_GROUP_KAFKA,
+                                                    .done = on_done,
+                                                    .user = request},
+                                           .answer = answer};
     }
     request->state = state;
     return state;
 }
 
-bool kfk_group_rows_new(struct kfk_request *request, struct kfk_group_call *state, size_t count)
+bool kafka_group_rows_new(struct kafka_request *request, struct kafka_group_call *state,
+                          size_t count)
 {
-    struct sti_group_row *rows = kfk_alloc(request, count + 1, sizeof *rows);
-    struct sti_group_row **pointers = kfk_alloc(request, count + 1, sizeof(*pointers));
+    struct sti_group_row *rows = kafka_alloc(request, count + 1, sizeof *rows);
+    struct sti_group_row **pointers = kafka_alloc(request, count + 1, sizeof(*pointers));
     if (state == NULL || rows == NULL || pointers == NULL) {
         return false;
     }
@@ -69,8 +70,8 @@ bool kfk_group_rows_new(struct kfk_request *request, struct kfk_group_call *stat
     return true;
 }
 
-struct sti_group_row *kfk_group_row_add(struct sti_group_call *call, const char *topic,
-                                        int32_t partition)
+struct sti_group_row *kafka_group_row_add(struct sti_group_call *call, const char *topic,
+                                          int32_t partition)
 {
     struct sti_group_row *row = call->rows[call->row_count++];
     *row = (struct sti_group_row){.struct_size = sizeof *row,
@@ -81,16 +82,16 @@ struct sti_group_row *kfk_group_row_add(struct sti_group_call *call, const char 
     return row;
 }
 
-void kfk_group_call_run(struct kfk_request *request)
+void kafka_group_call_run(struct kafka_request *request)
 {
-    struct kfk_group_call *state = request->state;
+    struct kafka_group_call *state = request->state;
     struct sti_err err;
     state->attempts++;
     memset(state->call.state, 0, sizeof state->call.state);
     int rc =
-        (state->call.flags & STI_GROUP_OF_QUEUE) != 0 ? kfk_check_queues(request, &err) : STI_OK;
+        (state->call.flags & STI_GROUP_OF_QUEUE) != 0 ? kafka_check_queues(request, &err) : STI_OK;
     if (rc == STI_OK) {
-        rc = kfk_broker(request)->group_call(kfk_broker_self(request), &state->call, &err);
+        rc = kafka_broker(request)->group_call(kafka_broker_self(request), &state->call, &err);
     }
     if (rc != STI_OK) {
         state->call.status = rc;
@@ -100,27 +101,27 @@ void kfk_group_call_run(struct kfk_request *request)
     }
 }
 
-void kfk_group_call_for(struct kfk_request *request, int operation, uint32_t index,
-                        const char *group, void (*answer)(struct kfk_request *request))
+void kafka_group_call_for(struct kafka_request *request, int operation, uint32_t index,
+                          const char *group, void (*answer)(struct kafka_request *request))
 {
-    struct kfk_group_call *state = kfk_group_call_new(request, operation, group, answer);
+    struct kafka_group_call *state = kafka_group_call_new(request, operation, group, answer);
     if (state == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
     state->index = index;
-    kfk_group_call_run(request);
+    kafka_group_call_run(request);
 }
 
-int16_t kfk_group_call_error(const struct sti_group_call *call)
+int16_t kafka_group_call_error(const struct sti_group_call *call)
 {
     if (call->status == STI_E_UNAVAILABLE && call->leader_hint >= 0) {
-        return KFK_COORDINATOR_LOAD_IN_PROGRESS;
+        return KAFKA_COORDINATOR_LOAD_IN_PROGRESS;
     }
     if (call->status == STI_E_INVALID_ARGUMENT) {
-        return KFK_INVALID_GROUP_ID;
+        return KAFKA_INVALID_GROUP_ID;
     }
-    return kfk_error(call->status, KFK_IN_GROUP);
+    return kafka_error(call->status, KAFKA_IN_GROUP);
 }
 
 static void settings_done(struct sti_group_settings *call)
@@ -128,25 +129,25 @@ static void settings_done(struct sti_group_settings *call)
     (void)call; /* it runs before group_settings returns */
 }
 
-int kfk_group_settings_read(struct kfk_request *request, struct sti_group_settings *call)
+int kafka_group_settings_read(struct kafka_request *request, struct sti_group_settings *call)
 {
     call->struct_size = sizeof *call;
     call->request = &request->context;
     call->done = settings_done;
-    int rc = kfk_check_queues(request, &call->err);
+    int rc = kafka_check_queues(request, &call->err);
     if (rc == STI_OK) {
-        rc = kfk_broker(request)->group_settings(kfk_broker_self(request), call, &call->err);
+        rc = kafka_broker(request)->group_settings(kafka_broker_self(request), call, &call->err);
     }
     request->retry_after_ms = call->retry_after_ms;
     return rc == STI_OK ? call->status : rc;
 }
 
-const char *kfk_client_host(struct kfk_request *request, const char *peer)
+const char *kafka_client_host(struct kafka_request *request, const char *peer)
 {
     const char *colon = strrchr(peer, ':');
     size_t len = colon == NULL ? strlen(peer) : (size_t)(colon - peer);
     size_t bracket = len >= 2 && peer[0] == '[';
-    char *host = kfk_alloc(request, len + 2, 1);
+    char *host = kafka_alloc(request, len + 2, 1);
     if (host != NULL) {
         host[0] = '/';
         memcpy(host + 1, peer + bracket, len - 2 * bracket);
@@ -154,14 +155,14 @@ const char *kfk_client_host(struct kfk_request *request, const char *peer)
     return host;
 }
 
-static bool may(const struct kfk_request *request, int operation, const char *group)
+static bool may(const struct kafka_request *request, int operation, const char *group)
 {
     struct sti_err err;
-    return kfk_broker(request)->authorize(kfk_broker_self(request), &request->context, operation,
-                                          STI_RESOURCE_GROUP, group, &err) == STI_OK;
+    return kafka_broker(request)->authorize(kafka_broker_self(request), &request->context,
+                                            operation, STI_RESOURCE_GROUP, group, &err) == STI_OK;
 }
 
-int32_t kfk_group_operations(const struct kfk_request *request, const char *group)
+int32_t kafka_group_operations(const struct kafka_request *request, const char *group)
 {
     enum { READ = 1 << 3, DELETE = 1 << 6, DESCRIBE = 1 << 8 };
     enum { DESCRIBE_CONFIGS = 1 << 10, ALTER_CONFIGS = 1 << 11 };

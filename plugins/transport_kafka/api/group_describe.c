@@ -17,18 +17,18 @@ static const char no_memory[] = "out of memory";
 enum { MEMBER_TYPE_CONSUMER = 1 };
 
 /* Copy a string of the broker; NULL stays NULL. @param ok  cleared if memory has run out */
-static const char *copy(struct kfk_request *request, const char *text, bool *ok)
+static const char *copy(struct kafka_request *request, const char *text, bool *ok)
 {
-    const char *result = text == NULL ? NULL : kfk_shown(request, text);
+    const char *result = text == NULL ? NULL : kafka_shown(request, text);
     *ok = *ok && (text == NULL || result != NULL);
     return result;
 }
 
 /* @return false if memory has run out */
-static bool member_fill(struct kfk_request *request, const struct sti_group_member *member,
-                        struct kfk_consumer_group_describe_response_members *out)
+static bool member_fill(struct kafka_request *request, const struct sti_group_member *member,
+                        struct kafka_consumer_group_describe_response_members *out)
 {
-    const char **names = kfk_alloc(request, member->topic_count + 1u, sizeof *names);
+    const char **names = kafka_alloc(request, member->topic_count + 1u, sizeof *names);
     bool ok = names != NULL;
     for (uint32_t i = 0; ok && i < member->topic_count; i++) {
         names[i] = copy(request, member->topics[i], &ok);
@@ -39,7 +39,7 @@ static bool member_fill(struct kfk_request *request, const struct sti_group_memb
     out->rack_id = copy(request, member->rack, &ok);
     out->member_epoch = member->epoch;
     out->client_id = copy(request, member->client_id, &ok);
-    out->client_host = kfk_client_host(request, member->host);
+    out->client_host = kafka_client_host(request, member->host);
     out->subscribed_topic_names = names;
     out->subscribed_topic_names_count = member->topic_count;
     out->subscribed_topic_regex = copy(request, member->regex == NULL ? "" : member->regex, &ok);
@@ -49,20 +49,20 @@ static bool member_fill(struct kfk_request *request, const struct sti_group_memb
 
 /* Make room for one more item in an array whose capacity is a power of two.
  * @return the array, or NULL if memory has run out */
-static void *grow(struct kfk_request *request, void *items, uint32_t count, size_t size)
+static void *grow(struct kafka_request *request, void *items, uint32_t count, size_t size)
 {
     if ((count & (count - 1)) != 0) {
         return items;
     }
-    void *more = kfk_alloc(request, count == 0 ? 1 : 2 * (size_t)count, size);
+    void *more = kafka_alloc(request, count == 0 ? 1 : 2 * (size_t)count, size);
     return more == NULL || count == 0 ? more : memcpy(more, items, count * size);
 }
 
 /* Add a partition to an assignment. Rows with the same `name` follow each other.
  * @return false if memory has run out */
-static bool assignment_add(struct kfk_request *request, const struct sti_group_row *row,
+static bool assignment_add(struct kafka_request *request, const struct sti_group_row *row,
                            const char *name,
-                           struct kfk_consumer_group_describe_response_assignment *out)
+                           struct kafka_consumer_group_describe_response_assignment *out)
 {
     uint32_t count = out->topic_partitions_count;
     if (count == 0 || out->topic_partitions[count - 1].topic_name != name) {
@@ -75,7 +75,7 @@ static bool assignment_add(struct kfk_request *request, const struct sti_group_r
         memcpy(out->topic_partitions[count].topic_id, row->topic_id, sizeof row->topic_id);
         out->topic_partitions_count = ++count;
     }
-    struct kfk_consumer_group_describe_response_topic_partitions *topic =
+    struct kafka_consumer_group_describe_response_topic_partitions *topic =
         &out->topic_partitions[count - 1];
     topic->partitions =
         grow(request, topic->partitions, topic->partitions_count, sizeof *topic->partitions);
@@ -101,9 +101,9 @@ static uint32_t topic_begin(const struct sti_group_info *group, const char *topi
 }
 
 /* List the partitions of a worker of a queue group. @return false if memory has run out */
-static bool worker_assign(struct kfk_request *request, const struct sti_group_info *group,
+static bool worker_assign(struct kafka_request *request, const struct sti_group_info *group,
                           const struct sti_group_member *worker,
-                          struct kfk_consumer_group_describe_response_members *out)
+                          struct kafka_consumer_group_describe_response_members *out)
 {
     for (uint32_t t = 0; t < worker->topic_count; t++) {
         const char *name = out->subscribed_topic_names[t];
@@ -137,8 +137,8 @@ static uint32_t equal_worker(const struct sti_group_info *group, uint32_t index)
 }
 
 /* @return false if memory has run out */
-static bool workers_assign(struct kfk_request *request, const struct sti_group_info *group,
-                           struct kfk_consumer_group_describe_response_members *out)
+static bool workers_assign(struct kafka_request *request, const struct sti_group_info *group,
+                           struct kafka_consumer_group_describe_response_members *out)
 {
     for (uint32_t i = 0; i < group->member_count; i++) {
         uint32_t equal = equal_worker(group, i);
@@ -152,12 +152,12 @@ static bool workers_assign(struct kfk_request *request, const struct sti_group_i
 }
 
 /* @return false if memory has run out */
-static bool group_fill(struct kfk_request *request, const struct sti_group_info *group,
-                       struct kfk_consumer_group_describe_response_groups *out)
+static bool group_fill(struct kafka_request *request, const struct sti_group_info *group,
+                       struct kafka_consumer_group_describe_response_groups *out)
 {
     const char *name = NULL;
     out->members =
-        KFK_NEW(request, kfk_consumer_group_describe_response_members, group->member_count);
+        KAFKA_NEW(request, kafka_consumer_group_describe_response_members, group->member_count);
     out->members_count = group->member_count;
     bool ok = out->members != NULL;
     out->group_state = group->state == STI_GROUP_EMPTY         ? "Empty"
@@ -212,59 +212,59 @@ static uint64_t group_cost(const struct sti_group_info *group)
 }
 
 /* The kind of group that the request describes. */
-static int kind_of(const struct kfk_request *request)
+static int kind_of(const struct kafka_request *request)
 {
-    return request->api->schema == &kfk_schema_share_group_describe ? STI_GROUP_QUEUE
-                                                                    : STI_GROUP_SERVER_DRIVEN;
+    return request->api->schema == &kafka_schema_share_group_describe ? STI_GROUP_QUEUE
+                                                                      : STI_GROUP_SERVER_DRIVEN;
 }
 
-static void describe_answer(struct kfk_request *request)
+static void describe_answer(struct kafka_request *request)
 {
-    const struct kfk_consumer_group_describe_request *body = request->body;
-    const struct kfk_group_call *state = request->state;
-    struct kfk_consumer_group_describe_response *response = request->response;
-    struct kfk_consumer_group_describe_response_groups *out = &response->groups[state->index];
+    const struct kafka_consumer_group_describe_request *body = request->body;
+    const struct kafka_group_call *state = request->state;
+    struct kafka_consumer_group_describe_response *response = request->response;
+    struct kafka_consumer_group_describe_response_groups *out = &response->groups[state->index];
     const struct sti_group_info *group =
         state->call.status == STI_OK ? state->call.groups[0] : NULL;
     bool ok = true;
     if (group == NULL) {
-        out->error_code = kfk_group_call_error(&state->call);
+        out->error_code = kafka_group_call_error(&state->call);
         out->error_message = copy(request, state->call.err.msg, &ok);
     } else if (group->kind != kind_of(request)) { /* tools then send DescribeGroups */
-        out->error_code = KFK_GROUP_ID_NOT_FOUND;
+        out->error_code = KAFKA_GROUP_ID_NOT_FOUND;
         out->error_message = group->kind == STI_GROUP_CLASSIC
                                  ? "the group uses the classic protocol"
                              : group->kind == STI_GROUP_QUEUE ? "the group is a queue group"
                                                               : "the group is a consumer group";
-    } else if (kfk_reserve(request, group_cost(group), kfk_group_call_run)) {
+    } else if (kafka_reserve(request, group_cost(group), kafka_group_call_run)) {
         ok = group_fill(request, group, out);
         if (body->include_authorized_operations) {
-            out->authorized_operations = kfk_group_operations(request, out->group_id);
+            out->authorized_operations = kafka_group_operations(request, out->group_id);
         }
     } else {
         return;
     }
     if (ok) {
-        kfk_each_next(request);
+        kafka_each_next(request);
     } else {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     }
 }
 
-static void describe_begin(struct kfk_request *request, uint32_t i)
+static void describe_begin(struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_consumer_group_describe_request *body = request->body;
-    struct kfk_consumer_group_describe_response *response = request->response;
+    const struct kafka_consumer_group_describe_request *body = request->body;
+    struct kafka_consumer_group_describe_response *response = request->response;
     response->groups[i].group_id = body->group_ids[i];
-    kfk_group_call_for(request, STI_GROUP_DESCRIBE, i, body->group_ids[i], describe_answer);
+    kafka_group_call_for(request, STI_GROUP_DESCRIBE, i, body->group_ids[i], describe_answer);
 }
 
 /* @return false if memory has run out */
-static bool share_convert(struct kfk_request *request,
-                          const struct kfk_consumer_group_describe_response_groups *from,
-                          struct kfk_share_group_describe_response_groups *out)
+static bool share_convert(struct kafka_request *request,
+                          const struct kafka_consumer_group_describe_response_groups *from,
+                          struct kafka_share_group_describe_response_groups *out)
 {
-    *out = (struct kfk_share_group_describe_response_groups){
+    *out = (struct kafka_share_group_describe_response_groups){
         .error_code = from->error_code,
         .error_message = from->error_message,
         .group_id = from->group_id,
@@ -274,10 +274,10 @@ static bool share_convert(struct kfk_request *request,
         .assignor_name = from->assignor_name,
         .authorized_operations = from->authorized_operations,
         .members_count = from->members_count,
-        .members = kfk_alloc(request, from->members_count, sizeof *out->members)};
+        .members = kafka_alloc(request, from->members_count, sizeof *out->members)};
     for (uint32_t i = 0; out->members != NULL && i < from->members_count; i++) {
-        const struct kfk_consumer_group_describe_response_members *member = &from->members[i];
-        out->members[i] = (struct kfk_share_group_describe_response_members){
+        const struct kafka_consumer_group_describe_response_members *member = &from->members[i];
+        out->members[i] = (struct kafka_share_group_describe_response_members){
             .member_id = member->member_id,
             .rack_id = member->rack_id,
             .member_epoch = member->member_epoch,
@@ -290,58 +290,58 @@ static bool share_convert(struct kfk_request *request,
     return out->members != NULL;
 }
 
-static void share_respond(struct kfk_request *request)
+static void share_respond(struct kafka_request *request)
 {
-    const struct kfk_consumer_group_describe_response *from = request->response;
-    struct kfk_share_group_describe_response *response =
-        KFK_NEW(request, kfk_share_group_describe_response, 1);
-    struct kfk_share_group_describe_response_groups *groups =
-        kfk_alloc(request, from->groups_count, sizeof *groups);
+    const struct kafka_consumer_group_describe_response *from = request->response;
+    struct kafka_share_group_describe_response *response =
+        KAFKA_NEW(request, kafka_share_group_describe_response, 1);
+    struct kafka_share_group_describe_response_groups *groups =
+        kafka_alloc(request, from->groups_count, sizeof *groups);
     bool ok = response != NULL && groups != NULL;
     for (uint32_t i = 0; ok && i < from->groups_count; i++) {
         ok = share_convert(request, &from->groups[i], &groups[i]);
     }
     if (!ok) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return;
     }
     response->groups = groups;
     response->groups_count = from->groups_count;
     request->response = response;
-    kfk_offload(request, kfk_respond); /* the encoding repeats each partition for each worker */
+    kafka_offload(request, kafka_respond); /* the encoding repeats each partition for each worker */
 }
 
-void kfk_handle_consumer_group_describe(struct kfk_request *request)
+void kafka_handle_consumer_group_describe(struct kafka_request *request)
 {
-    const struct kfk_consumer_group_describe_request *body = request->body;
-    struct kfk_consumer_group_describe_response *response = request->response;
-    if (!kfk_reserve(request, (uint64_t)body->group_ids_count * ITEM_BYTES,
-                     kfk_handle_consumer_group_describe)) {
+    const struct kafka_consumer_group_describe_request *body = request->body;
+    struct kafka_consumer_group_describe_response *response = request->response;
+    if (!kafka_reserve(request, (uint64_t)body->group_ids_count * ITEM_BYTES,
+                       kafka_handle_consumer_group_describe)) {
         return;
     }
     response->groups =
-        KFK_NEW(request, kfk_consumer_group_describe_response_groups, body->group_ids_count);
+        KAFKA_NEW(request, kafka_consumer_group_describe_response_groups, body->group_ids_count);
     response->groups_count = body->group_ids_count;
     if (response->groups == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     } else {
-        kfk_each(request, body->group_ids_count, describe_begin,
-                 kind_of(request) == STI_GROUP_QUEUE ? share_respond : kfk_respond);
+        kafka_each(request, body->group_ids_count, describe_begin,
+                   kind_of(request) == STI_GROUP_QUEUE ? share_respond : kafka_respond);
     }
 }
 
-void kfk_handle_share_group_describe(struct kfk_request *request)
+void kafka_handle_share_group_describe(struct kafka_request *request)
 {
-    const struct kfk_share_group_describe_request *from = request->body;
-    struct kfk_consumer_group_describe_request *body = request->body =
-        KFK_NEW(request, kfk_consumer_group_describe_request, 1);
-    request->response = KFK_NEW(request, kfk_consumer_group_describe_response, 1);
+    const struct kafka_share_group_describe_request *from = request->body;
+    struct kafka_consumer_group_describe_request *body = request->body =
+        KAFKA_NEW(request, kafka_consumer_group_describe_request, 1);
+    request->response = KAFKA_NEW(request, kafka_consumer_group_describe_response, 1);
     if (body == NULL || request->response == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return;
     }
     body->group_ids = from->group_ids;
     body->group_ids_count = from->group_ids_count;
     body->include_authorized_operations = from->include_authorized_operations;
-    kfk_handle_consumer_group_describe(request);
+    kafka_handle_consumer_group_describe(request);
 }

@@ -11,7 +11,7 @@ struct heartbeat {
     struct sti_group_heartbeat more;
 };
 
-static void heartbeat_run(struct kfk_request *request);
+static void heartbeat_run(struct kafka_request *request);
 
 static bool is_blank(const char *text)
 {
@@ -19,11 +19,11 @@ static bool is_blank(const char *text)
 }
 
 /* Respond with `from`. The responses of both requests have the same fields. */
-static void respond(struct kfk_request *request,
-                    const struct kfk_consumer_group_heartbeat_response *from)
+static void respond(struct kafka_request *request,
+                    const struct kafka_consumer_group_heartbeat_response *from)
 {
-    if (request->api->schema == &kfk_schema_share_group_heartbeat) {
-        struct kfk_share_group_heartbeat_response *response = request->response;
+    if (request->api->schema == &kafka_schema_share_group_heartbeat) {
+        struct kafka_share_group_heartbeat_response *response = request->response;
         response->error_code = from->error_code;
         response->error_message = from->error_message;
         response->member_id = from->member_id;
@@ -33,44 +33,45 @@ static void respond(struct kfk_request *request,
     } else {
         memcpy(request->response, from, sizeof *from);
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-static void refuse(struct kfk_request *request, int16_t code, const char *message)
+static void refuse(struct kafka_request *request, int16_t code, const char *message)
 {
-    struct kfk_consumer_group_heartbeat_response response = {.error_code = code,
-                                                             .error_message = message};
+    struct kafka_consumer_group_heartbeat_response response = {.error_code = code,
+                                                               .error_message = message};
     respond(request, &response);
 }
 
 static int16_t heartbeat_error(const struct sti_group_poll *poll)
 {
     if (poll->status == STI_E_UNAVAILABLE && poll->leader_hint >= 0) {
-        return KFK_COORDINATOR_LOAD_IN_PROGRESS;
+        return KAFKA_COORDINATOR_LOAD_IN_PROGRESS;
     }
     switch (poll->status) {
     case STI_E_NOT_FOUND:
-        return KFK_UNSUPPORTED_ASSIGNOR;
+        return KAFKA_UNSUPPORTED_ASSIGNOR;
     case STI_E_PRECONDITION:
-        return KFK_GROUP_ID_NOT_FOUND;
+        return KAFKA_GROUP_ID_NOT_FOUND;
     default:
-        return kfk_error(poll->status,
-                         poll->heartbeat->topic_denied ? KFK_IN_GROUP_ROW : KFK_IN_GROUP);
+        return kafka_error(poll->status,
+                           poll->heartbeat->topic_denied ? KAFKA_IN_GROUP_ROW : KAFKA_IN_GROUP);
     }
 }
 
 /* The rows of a topic follow each other. @return false if memory has run out */
-static bool assignment_fill(struct kfk_request *request, const struct sti_group_poll *poll,
-                            struct kfk_consumer_group_heartbeat_response *response)
+static bool assignment_fill(struct kafka_request *request, const struct sti_group_poll *poll,
+                            struct kafka_consumer_group_heartbeat_response *response)
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < poll->assigned_count; i++) {
         count += i == 0 || poll->assigned[i]->topic != poll->assigned[i - 1]->topic;
     }
-    struct kfk_consumer_group_heartbeat_response_topic_partitions *topics =
-        KFK_NEW(request, kfk_consumer_group_heartbeat_response_topic_partitions, count);
-    int32_t *numbers = kfk_alloc(request, poll->assigned_count + 1u, sizeof *numbers);
-    response->assignment = KFK_NEW(request, kfk_consumer_group_heartbeat_response_assignment, 1);
+    struct kafka_consumer_group_heartbeat_response_topic_partitions *topics =
+        KAFKA_NEW(request, kafka_consumer_group_heartbeat_response_topic_partitions, count);
+    int32_t *numbers = kafka_alloc(request, poll->assigned_count + 1u, sizeof *numbers);
+    response->assignment =
+        KAFKA_NEW(request, kafka_consumer_group_heartbeat_response_assignment, 1);
     if (topics == NULL || numbers == NULL || response->assignment == NULL) {
         return false;
     }
@@ -89,16 +90,16 @@ static bool assignment_fill(struct kfk_request *request, const struct sti_group_
 
 static void heartbeat_done(struct sti_group_poll *poll)
 {
-    struct kfk_request *request = poll->user;
+    struct kafka_request *request = poll->user;
     if (poll->status == STI_E_THROTTLED) {
-        kfk_retry_after(request, poll->retry_after_ms, heartbeat_run);
+        kafka_retry_after(request, poll->retry_after_ms, heartbeat_run);
         return;
     }
     if (poll->status != STI_OK) {
         refuse(request, heartbeat_error(poll), poll->err.msg);
         return;
     }
-    struct kfk_consumer_group_heartbeat_response response = {
+    struct kafka_consumer_group_heartbeat_response response = {
         .member_id = poll->member,
         .member_epoch = poll->epoch,
         .heartbeat_interval_ms = poll->epoch < 0 ? 0 : (int32_t)poll->heartbeat->interval_ms};
@@ -106,16 +107,16 @@ static void heartbeat_done(struct sti_group_poll *poll)
     if (poll->unchanged || assignment_fill(request, poll, &response)) {
         respond(request, &response);
     } else {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     }
 }
 
-static void heartbeat_run(struct kfk_request *request)
+static void heartbeat_run(struct kafka_request *request)
 {
     struct heartbeat *state = request->state;
     struct sti_err err;
     memset(state->poll.state, 0, sizeof state->poll.state);
-    int rc = kfk_broker(request)->group_poll(kfk_broker_self(request), &state->poll, &err);
+    int rc = kafka_broker(request)->group_poll(kafka_broker_self(request), &state->poll, &err);
     if (rc != STI_OK) {
         state->poll.status = rc;
         state->poll.err = err;
@@ -125,12 +126,12 @@ static void heartbeat_run(struct kfk_request *request)
 }
 
 /* Allocate request->state. @return NULL if memory has run out; the handler has then ended */
-static struct heartbeat *heartbeat_new(struct kfk_request *request, const char *group,
+static struct heartbeat *heartbeat_new(struct kafka_request *request, const char *group,
                                        const char *member_id, int32_t member_epoch)
 {
-    struct heartbeat *state = request->state = kfk_alloc(request, 1, sizeof *state);
+    struct heartbeat *state = request->state = kafka_alloc(request, 1, sizeof *state);
     if (state == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return NULL;
     }
     state->more.struct_size = sizeof state->more;
@@ -149,9 +150,9 @@ static struct heartbeat *heartbeat_new(struct kfk_request *request, const char *
 /* ---- ConsumerGroupHeartbeat ------------------------------------------------------------------ */
 
 /* @return why the request is not valid, or NULL */
-static const char *consumer_problem(const struct kfk_request *request)
+static const char *consumer_problem(const struct kafka_request *request)
 {
-    const struct kfk_consumer_group_heartbeat_request *body = request->body;
+    const struct kafka_consumer_group_heartbeat_request *body = request->body;
     if (is_blank(body->member_id) && (request->version >= 1 || body->member_epoch != 0)) {
         return "the member id must not be empty";
     }
@@ -173,11 +174,11 @@ static const char *consumer_problem(const struct kfk_request *request)
 }
 
 /* @return false if memory has run out */
-static bool owned_fill(struct kfk_request *request, struct sti_group_poll *poll, size_t count)
+static bool owned_fill(struct kafka_request *request, struct sti_group_poll *poll, size_t count)
 {
-    const struct kfk_consumer_group_heartbeat_request *body = request->body;
-    struct sti_group_row *rows = kfk_alloc(request, count + 1, sizeof *rows);
-    const struct sti_group_row **pointers = kfk_alloc(request, count + 1, sizeof(*pointers));
+    const struct kafka_consumer_group_heartbeat_request *body = request->body;
+    struct sti_group_row *rows = kafka_alloc(request, count + 1, sizeof *rows);
+    const struct sti_group_row **pointers = kafka_alloc(request, count + 1, sizeof(*pointers));
     if (rows == NULL || pointers == NULL) {
         return false;
     }
@@ -194,19 +195,19 @@ static bool owned_fill(struct kfk_request *request, struct sti_group_poll *poll,
     return true;
 }
 
-void kfk_handle_consumer_group_heartbeat(struct kfk_request *request)
+void kafka_handle_consumer_group_heartbeat(struct kafka_request *request)
 {
-    const struct kfk_consumer_group_heartbeat_request *body = request->body;
+    const struct kafka_consumer_group_heartbeat_request *body = request->body;
     const char *problem = consumer_problem(request);
     size_t count = 0;
     if (problem != NULL) {
-        refuse(request, KFK_INVALID_REQUEST, problem);
+        refuse(request, KAFKA_INVALID_REQUEST, problem);
         return;
     }
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
         count += body->topic_partitions[t].partitions_count;
     }
-    if (!kfk_reserve(request, count * ROW_BYTES, kfk_handle_consumer_group_heartbeat)) {
+    if (!kafka_reserve(request, count * ROW_BYTES, kafka_handle_consumer_group_heartbeat)) {
         return;
     }
     struct heartbeat *state =
@@ -225,14 +226,14 @@ void kfk_handle_consumer_group_heartbeat(struct kfk_request *request)
     if (body->topic_partitions == NULL || owned_fill(request, &state->poll, count)) {
         heartbeat_run(request);
     } else {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     }
 }
 
 /* ---- ShareGroupHeartbeat --------------------------------------------------------------------- */
 
 /* @return why the request is not valid, or NULL */
-static const char *worker_problem(const struct kfk_share_group_heartbeat_request *body)
+static const char *worker_problem(const struct kafka_share_group_heartbeat_request *body)
 {
     if (is_blank(body->group_id) || is_blank(body->member_id) || is_blank(body->rack_id)) {
         return "the group id, the member id and the rack must not be empty";
@@ -243,20 +244,20 @@ static const char *worker_problem(const struct kfk_share_group_heartbeat_request
     if (body->member_epoch == 0 && body->subscribed_topic_names_count == 0) {
         return "a joining member must send topic names";
     }
-    return kfk_share_member_problem(body->member_id);
+    return kafka_share_member_problem(body->member_id);
 }
 
-void kfk_handle_share_group_heartbeat(struct kfk_request *request)
+void kafka_handle_share_group_heartbeat(struct kafka_request *request)
 {
-    const struct kfk_share_group_heartbeat_request *body = request->body;
+    const struct kafka_share_group_heartbeat_request *body = request->body;
     const char *problem = worker_problem(body);
     struct sti_err err;
     if (problem != NULL) {
-        refuse(request, KFK_INVALID_REQUEST, problem);
+        refuse(request, KAFKA_INVALID_REQUEST, problem);
         return;
     }
-    if (kfk_check_queues(request, &err) != STI_OK) {
-        refuse(request, KFK_UNSUPPORTED_VERSION, err.msg);
+    if (kafka_check_queues(request, &err) != STI_OK) {
+        refuse(request, KAFKA_UNSUPPORTED_VERSION, err.msg);
         return;
     }
     struct heartbeat *state =

@@ -22,7 +22,7 @@ struct row {
 struct lookup {
     struct sti_list_offsets call;
     struct sti_list_offsets_row **pointers;
-    void (*answer)(const struct kfk_request *request, const struct row *row);
+    void (*answer)(const struct kafka_request *request, const struct row *row);
     int (*submit)(void *self, struct sti_list_offsets *call, struct sti_err *err);
     struct row rows[];
 };
@@ -31,27 +31,28 @@ struct lookup {
 
 static void lookup_done(struct sti_list_offsets *call)
 {
-    struct kfk_request *request = call->user;
+    struct kafka_request *request = call->user;
     const struct lookup *lookup = request->state;
     for (uint32_t i = 0; i < call->row_count; i++) {
         lookup->answer(request, &lookup->rows[i]);
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-static bool reserve(struct kfk_request *request, size_t count, void (*again)(struct kfk_request *))
+static bool reserve(struct kafka_request *request, size_t count,
+                    void (*again)(struct kafka_request *))
 {
-    return kfk_reserve(request, count * (sizeof(struct row) + KFK_SEEN_BYTES + RESPONSE_ROW_BYTES),
-                       again);
+    return kafka_reserve(
+        request, count * (sizeof(struct row) + KAFKA_SEEN_BYTES + RESPONSE_ROW_BYTES), again);
 }
 
 /* Make room for `count` rows. Returns false without memory. */
-static bool lookup_new(struct kfk_request *request, size_t count,
-                       void (*answer)(const struct kfk_request *request, const struct row *row))
+static bool lookup_new(struct kafka_request *request, size_t count,
+                       void (*answer)(const struct kafka_request *request, const struct row *row))
 {
-    struct lookup *lookup = kfk_alloc(request, 1, sizeof *lookup + count * sizeof(struct row));
+    struct lookup *lookup = kafka_alloc(request, 1, sizeof *lookup + count * sizeof(struct row));
     struct sti_list_offsets_row **pointers =
-        kfk_alloc(request, count + 1, sizeof(struct sti_list_offsets_row *));
+        kafka_alloc(request, count + 1, sizeof(struct sti_list_offsets_row *));
     if (lookup == NULL || pointers == NULL) {
         return false;
     }
@@ -66,7 +67,7 @@ static bool lookup_new(struct kfk_request *request, size_t count,
     return true;
 }
 
-static struct sti_list_offsets_row *row_add(struct kfk_request *request, const char *topic,
+static struct sti_list_offsets_row *row_add(struct kafka_request *request, const char *topic,
                                             int32_t partition, int32_t known_epoch, void *out)
 {
     struct lookup *lookup = request->state;
@@ -81,12 +82,12 @@ static struct sti_list_offsets_row *row_add(struct kfk_request *request, const c
     return &row->base;
 }
 
-static void lookup_submit(struct kfk_request *request)
+static void lookup_submit(struct kafka_request *request)
 {
     struct lookup *lookup = request->state;
-    int rc = lookup->submit(kfk_broker_self(request), &lookup->call, NULL);
+    int rc = lookup->submit(kafka_broker_self(request), &lookup->call, NULL);
     if (rc == STI_E_THROTTLED) {
-        kfk_retry_after(request, request->retry_after_ms, lookup_submit);
+        kafka_retry_after(request, request->retry_after_ms, lookup_submit);
     } else if (rc != STI_OK) {
         for (uint32_t i = 0; i < lookup->call.row_count; i++) {
             lookup->rows[i].base.status = rc;
@@ -96,12 +97,12 @@ static void lookup_submit(struct kfk_request *request)
 }
 
 /* End the handler. @param built  false if memory has run out */
-static void lookup_start(struct kfk_request *request, bool built,
+static void lookup_start(struct kafka_request *request, bool built,
                          int (*call)(void *, struct sti_list_offsets *, struct sti_err *))
 {
     struct lookup *lookup = request->state;
     if (!built) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
     lookup->submit = call;
@@ -110,37 +111,39 @@ static void lookup_start(struct kfk_request *request, bool built,
 
 /* ---- ListOffsets ----------------------------------------------------------------------------- */
 
-static void answer_offset(const struct kfk_request *request, const struct row *row)
+static void answer_offset(const struct kafka_request *request, const struct row *row)
 {
-    struct kfk_list_offsets_response_partitions *out = row->out;
+    struct kafka_list_offsets_response_partitions *out = row->out;
     int64_t oldest =
         request->version >= MAX_TIMESTAMP_VERSION ? STI_OFFSET_MAX_TIMESTAMP : STI_OFFSET_EARLIEST;
-    out->error_code = kfk_error_in_version(kfk_error(row->base.status, KFK_IN_LIST_OFFSETS),
-                                           &kfk_schema_list_offsets, request->version);
+    out->error_code = kafka_error_in_version(kafka_error(row->base.status, KAFKA_IN_LIST_OFFSETS),
+                                             &kafka_schema_list_offsets, request->version);
     if (row->repeated) {
-        out->error_code = KFK_INVALID_REQUEST;
+        out->error_code = KAFKA_INVALID_REQUEST;
     } else if (row->base.timestamp_ms < oldest) {
-        out->error_code = KFK_UNSUPPORTED_VERSION;
-    } else if (out->error_code == KFK_NONE) {
+        out->error_code = KAFKA_UNSUPPORTED_VERSION;
+    } else if (out->error_code == KAFKA_NONE) {
         out->offset = row->base.offset;
         out->timestamp = row->base.found_ms;
         out->leader_epoch = row->base.leader_epoch;
     }
 }
 
-static bool add_offsets(struct kfk_request *request,
-                        const struct kfk_list_offsets_request_topics *in,
-                        struct kfk_list_offsets_response_topics *out, struct kfk_seen *seen)
+static bool add_offsets(struct kafka_request *request,
+                        const struct kafka_list_offsets_request_topics *in,
+                        struct kafka_list_offsets_response_topics *out, struct kafka_seen *seen)
 {
-    const struct kfk_list_offsets_request *body = request->body;
+    const struct kafka_list_offsets_request *body = request->body;
     struct lookup *lookup = request->state;
-    const char *name = kfk_row_topic(request, in->name);
+    const char *name = kafka_row_topic(request, in->name);
     out->name = in->name;
-    out->partitions = KFK_NEW(request, kfk_list_offsets_response_partitions, in->partitions_count);
-    kfk_seen_topic(seen, name, NULL);
+    out->partitions =
+        KAFKA_NEW(request, kafka_list_offsets_response_partitions, in->partitions_count);
+    kafka_seen_topic(seen, name, NULL);
     for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
-        const struct kfk_list_offsets_request_partitions *part = &in->partitions[i];
-        uint32_t at = lookup->call.row_count, first = kfk_seen_add(seen, part->partition_index, at);
+        const struct kafka_list_offsets_request_partitions *part = &in->partitions[i];
+        uint32_t at = lookup->call.row_count,
+                 first = kafka_seen_add(seen, part->partition_index, at);
         out->partitions[out->partitions_count++].partition_index = part->partition_index;
         struct sti_list_offsets_row *row = row_add(request, name, part->partition_index,
                                                    part->current_leader_epoch, &out->partitions[i]);
@@ -153,51 +156,51 @@ static bool add_offsets(struct kfk_request *request,
     return out->partitions != NULL;
 }
 
-void kfk_handle_list_offsets(struct kfk_request *request)
+void kafka_handle_list_offsets(struct kafka_request *request)
 {
-    const struct kfk_list_offsets_request *body = request->body;
-    struct kfk_list_offsets_response *response = request->response;
-    struct kfk_seen seen;
+    const struct kafka_list_offsets_request *body = request->body;
+    struct kafka_list_offsets_response *response = request->response;
+    struct kafka_seen seen;
     size_t count = 0;
     for (uint32_t i = 0; i < body->topics_count; i++) {
         count += body->topics[i].partitions_count;
     }
-    if (!reserve(request, count, kfk_handle_list_offsets)) {
+    if (!reserve(request, count, kafka_handle_list_offsets)) {
         return;
     }
-    response->topics = KFK_NEW(request, kfk_list_offsets_response_topics, body->topics_count);
+    response->topics = KAFKA_NEW(request, kafka_list_offsets_response_topics, body->topics_count);
     bool ok = response->topics != NULL && lookup_new(request, count, answer_offset) &&
-              kfk_seen_init(request, &seen, count);
+              kafka_seen_init(request, &seen, count);
     for (uint32_t i = 0; ok && i < body->topics_count; i++) {
         ok = add_offsets(request, &body->topics[i], &response->topics[response->topics_count++],
                          &seen);
     }
-    lookup_start(request, ok, kfk_broker(request)->list_offsets);
+    lookup_start(request, ok, kafka_broker(request)->list_offsets);
 }
 
 /* ---- OffsetForLeaderEpoch -------------------------------------------------------------------- */
 
-static void answer_epoch(const struct kfk_request *request, const struct row *row)
+static void answer_epoch(const struct kafka_request *request, const struct row *row)
 {
-    struct kfk_offset_for_leader_epoch_response_partitions *out = row->out;
+    struct kafka_offset_for_leader_epoch_response_partitions *out = row->out;
     (void)request;
-    out->error_code = kfk_error(row->base.status, KFK_IN_FETCH);
-    if (out->error_code == KFK_NONE) {
+    out->error_code = kafka_error(row->base.status, KAFKA_IN_FETCH);
+    if (out->error_code == KAFKA_NONE) {
         out->leader_epoch = row->base.leader_epoch;
         out->end_offset = row->base.offset;
     }
 }
 
-static bool add_epochs(struct kfk_request *request,
-                       const struct kfk_offset_for_leader_epoch_request_topics *in,
-                       struct kfk_offset_for_leader_epoch_response_topics *out)
+static bool add_epochs(struct kafka_request *request,
+                       const struct kafka_offset_for_leader_epoch_request_topics *in,
+                       struct kafka_offset_for_leader_epoch_response_topics *out)
 {
-    const char *name = kfk_row_topic(request, in->topic);
+    const char *name = kafka_row_topic(request, in->topic);
     out->topic = in->topic;
     out->partitions =
-        KFK_NEW(request, kfk_offset_for_leader_epoch_response_partitions, in->partitions_count);
+        KAFKA_NEW(request, kafka_offset_for_leader_epoch_response_partitions, in->partitions_count);
     for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
-        const struct kfk_offset_for_leader_epoch_request_partitions *part = &in->partitions[i];
+        const struct kafka_offset_for_leader_epoch_request_partitions *part = &in->partitions[i];
         struct sti_list_offsets_row *row = row_add(request, name, part->partition,
                                                    part->current_leader_epoch, &out->partitions[i]);
         row->timestamp_ms = STI_OFFSET_EPOCH_END;
@@ -207,49 +210,49 @@ static bool add_epochs(struct kfk_request *request,
     return out->partitions != NULL;
 }
 
-void kfk_handle_offset_for_leader_epoch(struct kfk_request *request)
+void kafka_handle_offset_for_leader_epoch(struct kafka_request *request)
 {
-    const struct kfk_offset_for_leader_epoch_request *body = request->body;
-    struct kfk_offset_for_leader_epoch_response *response = request->response;
+    const struct kafka_offset_for_leader_epoch_request *body = request->body;
+    struct kafka_offset_for_leader_epoch_response *response = request->response;
     size_t count = 0;
     for (uint32_t i = 0; i < body->topics_count; i++) {
         count += body->topics[i].partitions_count;
     }
-    if (!reserve(request, count, kfk_handle_offset_for_leader_epoch)) {
+    if (!reserve(request, count, kafka_handle_offset_for_leader_epoch)) {
         return;
     }
     response->topics =
-        KFK_NEW(request, kfk_offset_for_leader_epoch_response_topics, body->topics_count);
+        KAFKA_NEW(request, kafka_offset_for_leader_epoch_response_topics, body->topics_count);
     bool ok = response->topics != NULL && lookup_new(request, count, answer_epoch);
     for (uint32_t i = 0; ok && i < body->topics_count; i++) {
         ok = add_epochs(request, &body->topics[i], &response->topics[response->topics_count++]);
     }
-    lookup_start(request, ok, kfk_broker(request)->list_offsets);
+    lookup_start(request, ok, kafka_broker(request)->list_offsets);
 }
 
 /* ---- DeleteRecords --------------------------------------------------------------------------- */
 
-static void answer_deletion(const struct kfk_request *request, const struct row *row)
+static void answer_deletion(const struct kafka_request *request, const struct row *row)
 {
-    struct kfk_delete_records_response_partitions *out = row->out;
+    struct kafka_delete_records_response_partitions *out = row->out;
     (void)request;
-    out->error_code = kfk_error(row->base.status, KFK_IN_FETCH);
+    out->error_code = kafka_error(row->base.status, KAFKA_IN_FETCH);
     if (row->base.status == STI_E_INVALID_ARGUMENT && sti_topic_is_internal(row->base.topic)) {
-        out->error_code = KFK_INVALID_TOPIC_EXCEPTION;
+        out->error_code = KAFKA_INVALID_TOPIC_EXCEPTION;
     }
     out->low_watermark = row->base.status == STI_OK ? row->base.offset : -1;
 }
 
-static bool add_deletions(struct kfk_request *request,
-                          const struct kfk_delete_records_request_topics *in,
-                          struct kfk_delete_records_response_topics *out)
+static bool add_deletions(struct kafka_request *request,
+                          const struct kafka_delete_records_request_topics *in,
+                          struct kafka_delete_records_response_topics *out)
 {
-    const char *name = kfk_row_topic(request, in->name);
+    const char *name = kafka_row_topic(request, in->name);
     out->name = in->name;
     out->partitions =
-        KFK_NEW(request, kfk_delete_records_response_partitions, in->partitions_count);
+        KAFKA_NEW(request, kafka_delete_records_response_partitions, in->partitions_count);
     for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
-        const struct kfk_delete_records_request_partitions *part = &in->partitions[i];
+        const struct kafka_delete_records_request_partitions *part = &in->partitions[i];
         row_add(request, name, part->partition_index, -1, &out->partitions[i])->offset =
             part->offset;
         out->partitions[out->partitions_count++].partition_index = part->partition_index;
@@ -257,23 +260,23 @@ static bool add_deletions(struct kfk_request *request,
     return out->partitions != NULL;
 }
 
-void kfk_handle_delete_records(struct kfk_request *request)
+void kafka_handle_delete_records(struct kafka_request *request)
 {
-    const struct kfk_delete_records_request *body = request->body;
-    struct kfk_delete_records_response *response = request->response;
+    const struct kafka_delete_records_request *body = request->body;
+    struct kafka_delete_records_response *response = request->response;
     size_t count = 0;
     for (uint32_t i = 0; i < body->topics_count; i++) {
         count += body->topics[i].partitions_count;
     }
-    if (!reserve(request, count, kfk_handle_delete_records)) {
+    if (!reserve(request, count, kafka_handle_delete_records)) {
         return;
     }
     request->context.deadline_us = sti_now_us(request->listener->host) +
                                    (uint64_t)MAX(body->timeout_ms, DELETE_TIMEOUT_MIN_MS) * 1000u;
-    response->topics = KFK_NEW(request, kfk_delete_records_response_topics, body->topics_count);
+    response->topics = KAFKA_NEW(request, kafka_delete_records_response_topics, body->topics_count);
     bool ok = response->topics != NULL && lookup_new(request, count, answer_deletion);
     for (uint32_t i = 0; ok && i < body->topics_count; i++) {
         ok = add_deletions(request, &body->topics[i], &response->topics[response->topics_count++]);
     }
-    lookup_start(request, ok, kfk_broker(request)->delete_records);
+    lookup_start(request, ok, kafka_broker(request)->delete_records);
 }

@@ -15,12 +15,12 @@ enum {
     REFUSED_TOPIC_BYTES = 128
 };
 
-static void respond_if(struct kfk_request *request, bool has_memory)
+static void respond_if(struct kafka_request *request, bool has_memory)
 {
     if (has_memory) {
-        kfk_respond(request);
+        kafka_respond(request);
     } else {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     }
 }
 
@@ -52,8 +52,8 @@ static int32_t operations_of(uint32_t set)
 
 /* ---- Metadata -------------------------------------------------------------------------------- */
 
-static bool fill_partition(struct kfk_request *request, const struct sti_topology_partition *from,
-                           struct kfk_metadata_response_partitions *out)
+static bool fill_partition(struct kafka_request *request, const struct sti_topology_partition *from,
+                           struct kafka_metadata_response_partitions *out)
 {
     /* Clients of version 0 expect each replica among the brokers. */
     uint32_t hidden = request->version == 0 ? from->offline : 0;
@@ -61,26 +61,26 @@ static bool fill_partition(struct kfk_request *request, const struct sti_topolog
     out->leader_id = from->leader;
     out->leader_epoch = from->leader_epoch;
     if (from->leader < 0) {
-        out->error_code = KFK_LEADER_NOT_AVAILABLE;
+        out->error_code = KAFKA_LEADER_NOT_AVAILABLE;
     } else if (hidden != 0) {
-        out->error_code = KFK_REPLICA_NOT_AVAILABLE;
+        out->error_code = KAFKA_REPLICA_NOT_AVAILABLE;
     }
-    return kfk_snapshot_nodes(request, from, ~hidden, &out->replica_nodes,
-                              &out->replica_nodes_count) &&
-           kfk_snapshot_nodes(request, from, from->in_sync & ~hidden, &out->isr_nodes,
-                              &out->isr_nodes_count) &&
-           kfk_snapshot_nodes(request, from, from->offline, &out->offline_replicas,
-                              &out->offline_replicas_count);
+    return kafka_snapshot_nodes(request, from, ~hidden, &out->replica_nodes,
+                                &out->replica_nodes_count) &&
+           kafka_snapshot_nodes(request, from, from->in_sync & ~hidden, &out->isr_nodes,
+                                &out->isr_nodes_count) &&
+           kafka_snapshot_nodes(request, from, from->offline, &out->offline_replicas,
+                                &out->offline_replicas_count);
 }
 
-static bool fill_topic(const struct kfk_snapshot *s, const struct kfk_snapshot_topic *from,
-                       struct kfk_metadata_response_topics *out)
+static bool fill_topic(const struct kafka_snapshot *s, const struct kafka_snapshot_topic *from,
+                       struct kafka_metadata_response_topics *out)
 {
     const struct sti_topology_topic *info = &from->info;
     bool visible = info->name != NULL && info->status != STI_E_PERMISSION_DENIED;
-    out->error_code = kfk_error(info->status, KFK_IN_METADATA);
+    out->error_code = kafka_error(info->status, KAFKA_IN_METADATA);
     if (info->name == NULL && info->status == STI_E_UNKNOWN_TOPIC) {
-        out->error_code = KFK_UNKNOWN_TOPIC_ID;
+        out->error_code = KAFKA_UNKNOWN_TOPIC_ID;
     }
     out->name = info->name;
     memcpy(out->topic_id, info->topic_id, sizeof out->topic_id);
@@ -88,7 +88,8 @@ static bool fill_topic(const struct kfk_snapshot *s, const struct kfk_snapshot_t
     if (visible && s->call.topic_operations != 0) {
         out->topic_authorized_operations = operations_of(info->operations);
     }
-    out->partitions = KFK_NEW(s->request, kfk_metadata_response_partitions, info->partition_count);
+    out->partitions =
+        KAFKA_NEW(s->request, kafka_metadata_response_partitions, info->partition_count);
     out->partitions_count = info->partition_count;
     bool ok = out->partitions != NULL;
     for (uint32_t i = 0; ok && i < info->partition_count; i++) {
@@ -97,22 +98,22 @@ static bool fill_topic(const struct kfk_snapshot *s, const struct kfk_snapshot_t
     return ok;
 }
 
-static void answer_metadata(struct kfk_snapshot *s)
+static void answer_metadata(struct kafka_snapshot *s)
 {
-    struct kfk_metadata_response *response = s->request->response;
+    struct kafka_metadata_response *response = s->request->response;
     response->cluster_id = s->cluster_id;
     response->controller_id = s->controller;
     if (s->call.cluster_operations != 0) {
         response->cluster_authorized_operations = operations_of(s->cluster_operations);
     }
-    response->brokers = KFK_NEW(s->request, kfk_metadata_response_brokers, s->node_count);
+    response->brokers = KAFKA_NEW(s->request, kafka_metadata_response_brokers, s->node_count);
     response->brokers_count = s->node_count;
-    response->topics = KFK_NEW(s->request, kfk_metadata_response_topics, s->topic_count);
+    response->topics = KAFKA_NEW(s->request, kafka_metadata_response_topics, s->topic_count);
     response->topics_count = s->topic_count;
     bool ok = response->brokers != NULL && response->topics != NULL;
     for (uint32_t i = 0; ok && i < s->node_count; i++) {
         const struct sti_topology_node *node = &s->nodes[i];
-        response->brokers[i] = (struct kfk_metadata_response_brokers){
+        response->brokers[i] = (struct kafka_metadata_response_brokers){
             .node_id = node->node_id, .host = node->host, .port = node->port, .rack = node->rack};
     }
     for (uint32_t i = 0; ok && i < s->topic_count; i++) {
@@ -122,23 +123,23 @@ static void answer_metadata(struct kfk_snapshot *s)
 }
 
 /* Answer a request that names a topic in a way that its version does not allow. */
-static void refuse_metadata(struct kfk_request *request)
+static void refuse_metadata(struct kafka_request *request)
 {
-    const struct kfk_metadata_request *body = request->body;
-    struct kfk_metadata_response *response = request->response;
-    response->error_code = KFK_INVALID_REQUEST;
-    response->topics = KFK_NEW(request, kfk_metadata_response_topics, body->topics_count);
+    const struct kafka_metadata_request *body = request->body;
+    struct kafka_metadata_response *response = request->response;
+    response->error_code = KAFKA_INVALID_REQUEST;
+    response->topics = KAFKA_NEW(request, kafka_metadata_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
     for (uint32_t i = 0; response->topics != NULL && i < body->topics_count; i++) {
-        struct kfk_metadata_response_topics *out = &response->topics[i];
-        out->error_code = KFK_INVALID_REQUEST;
+        struct kafka_metadata_response_topics *out = &response->topics[i];
+        out->error_code = KAFKA_INVALID_REQUEST;
         out->name = body->topics[i].name == NULL ? "" : body->topics[i].name;
         memcpy(out->topic_id, body->topics[i].topic_id, sizeof out->topic_id);
     }
     respond_if(request, response->topics != NULL);
 }
 
-static bool has_id(const struct kfk_metadata_request_topics *topic)
+static bool has_id(const struct kafka_metadata_request_topics *topic)
 {
     static const uint8_t none[sizeof topic->topic_id];
     return memcmp(topic->topic_id, none, sizeof none) != 0;
@@ -146,11 +147,11 @@ static bool has_id(const struct kfk_metadata_request_topics *topic)
 
 /* Put the topics of the request into the call. If any has an id, Kafka ignores the names.
  * @return false if memory has run out */
-static bool name_topics(struct kfk_request *request, bool by_id, struct sti_topology *call)
+static bool name_topics(struct kafka_request *request, bool by_id, struct sti_topology *call)
 {
-    const struct kfk_metadata_request *body = request->body;
-    const char **names = by_id ? NULL : kfk_alloc(request, body->topics_count, sizeof *names);
-    const uint8_t **ids = by_id ? kfk_alloc(request, body->topics_count, sizeof *ids) : NULL;
+    const struct kafka_metadata_request *body = request->body;
+    const char **names = by_id ? NULL : kafka_alloc(request, body->topics_count, sizeof *names);
+    const uint8_t **ids = by_id ? kafka_alloc(request, body->topics_count, sizeof *ids) : NULL;
     for (uint32_t i = 0; i < body->topics_count; i++) {
         if (names != NULL) {
             names[call->count++] = body->topics[i].name;
@@ -163,22 +164,22 @@ static bool name_topics(struct kfk_request *request, bool by_id, struct sti_topo
     return names != NULL || ids != NULL;
 }
 
-void kfk_handle_metadata(struct kfk_request *request)
+void kafka_handle_metadata(struct kafka_request *request)
 {
-    const struct kfk_metadata_request *body = request->body;
+    const struct kafka_metadata_request *body = request->body;
     bool by_id = false, nameless = false;
     for (uint32_t i = 0; i < body->topics_count; i++) {
         by_id |= has_id(&body->topics[i]);
         nameless |= body->topics[i].name == NULL;
     }
     if (by_id ? request->version < FIRST_VERSION_WITH_IDS : nameless) {
-        if (kfk_reserve(request, (uint64_t)body->topics_count * REFUSED_TOPIC_BYTES,
-                        kfk_handle_metadata)) {
-            kfk_offload(request, refuse_metadata);
+        if (kafka_reserve(request, (uint64_t)body->topics_count * REFUSED_TOPIC_BYTES,
+                          kafka_handle_metadata)) {
+            kafka_offload(request, refuse_metadata);
         }
         return;
     }
-    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s == NULL) {
         return;
     }
@@ -189,47 +190,48 @@ void kfk_handle_metadata(struct kfk_request *request)
         body->include_cluster_authorized_operations ? CLUSTER_OPERATIONS : 0;
     s->call.topic_operations = body->include_topic_authorized_operations ? TOPIC_OPERATIONS : 0;
     if (name_topics(request, by_id, &s->call)) {
-        kfk_snapshot_take(s, answer_metadata);
+        kafka_snapshot_take(s, answer_metadata);
     } else {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     }
 }
 
 /* ---- DescribeTopicPartitions ----------------------------------------------------------------- */
 
-static bool page_partition(struct kfk_request *request, const struct sti_topology_partition *from,
-                           struct kfk_describe_topic_partitions_response_partitions *out)
+static bool page_partition(struct kafka_request *request, const struct sti_topology_partition *from,
+                           struct kafka_describe_topic_partitions_response_partitions *out)
 {
     out->partition_index = from->partition;
     out->leader_id = from->leader;
     out->leader_epoch = from->leader_epoch;
-    return kfk_snapshot_nodes(request, from, UINT32_MAX, &out->replica_nodes,
-                              &out->replica_nodes_count) &&
-           kfk_snapshot_nodes(request, from, from->in_sync, &out->isr_nodes,
-                              &out->isr_nodes_count) &&
-           kfk_snapshot_nodes(request, from, from->eligible, &out->eligible_leader_replicas,
-                              &out->eligible_leader_replicas_count) &&
-           kfk_snapshot_nodes(request, from, from->doubtful, &out->last_known_elr,
-                              &out->last_known_elr_count) &&
-           kfk_snapshot_nodes(request, from, from->offline, &out->offline_replicas,
-                              &out->offline_replicas_count);
+    return kafka_snapshot_nodes(request, from, UINT32_MAX, &out->replica_nodes,
+                                &out->replica_nodes_count) &&
+           kafka_snapshot_nodes(request, from, from->in_sync, &out->isr_nodes,
+                                &out->isr_nodes_count) &&
+           kafka_snapshot_nodes(request, from, from->eligible, &out->eligible_leader_replicas,
+                                &out->eligible_leader_replicas_count) &&
+           kafka_snapshot_nodes(request, from, from->doubtful, &out->last_known_elr,
+                                &out->last_known_elr_count) &&
+           kafka_snapshot_nodes(request, from, from->offline, &out->offline_replicas,
+                                &out->offline_replicas_count);
 }
 
 /* Add a topic to the response, with `count` partitions from the index `first` on. */
-static bool page_topic(struct kfk_request *request, const struct kfk_snapshot_topic *from,
+static bool page_topic(struct kafka_request *request, const struct kafka_snapshot_topic *from,
                        uint32_t first, uint32_t count)
 {
-    struct kfk_describe_topic_partitions_response *response = request->response;
-    struct kfk_describe_topic_partitions_response_topics *out =
+    struct kafka_describe_topic_partitions_response *response = request->response;
+    struct kafka_describe_topic_partitions_response_topics *out =
         &response->topics[response->topics_count++];
-    out->error_code = kfk_error(from->info.status, KFK_IN_METADATA);
+    out->error_code = kafka_error(from->info.status, KAFKA_IN_METADATA);
     out->name = from->info.name;
     memcpy(out->topic_id, from->info.topic_id, sizeof out->topic_id);
     if (from->info.status != STI_E_PERMISSION_DENIED) {
         out->is_internal = sti_topic_is_internal(out->name);
         out->topic_authorized_operations = operations_of(from->info.operations);
     }
-    out->partitions = KFK_NEW(request, kfk_describe_topic_partitions_response_partitions, count);
+    out->partitions =
+        KAFKA_NEW(request, kafka_describe_topic_partitions_response_partitions, count);
     out->partitions_count = count;
     bool ok = out->partitions != NULL;
     for (uint32_t i = 0; ok && i < count; i++) {
@@ -238,15 +240,15 @@ static bool page_topic(struct kfk_request *request, const struct kfk_snapshot_to
     return ok;
 }
 
-static void answer_page(struct kfk_snapshot *s)
+static void answer_page(struct kafka_snapshot *s)
 {
-    const struct kfk_describe_topic_partitions_request *body = s->request->body;
-    struct kfk_describe_topic_partitions_response *response = s->request->response;
-    struct kfk_describe_topic_partitions_response_next_cursor *next =
-        KFK_NEW(s->request, kfk_describe_topic_partitions_response_next_cursor, 1);
+    const struct kafka_describe_topic_partitions_request *body = s->request->body;
+    struct kafka_describe_topic_partitions_response *response = s->request->response;
+    struct kafka_describe_topic_partitions_response_next_cursor *next =
+        KAFKA_NEW(s->request, kafka_describe_topic_partitions_response_next_cursor, 1);
     uint32_t room = (uint32_t)MAX(body->response_partition_limit, 1);
     response->topics =
-        KFK_NEW(s->request, kfk_describe_topic_partitions_response_topics, s->topic_count);
+        KAFKA_NEW(s->request, kafka_describe_topic_partitions_response_topics, s->topic_count);
     bool ok = response->topics != NULL && next != NULL;
     for (uint32_t i = 0; ok && i < s->topic_count && response->next_cursor == NULL; i++) {
         const struct sti_topology_topic *info = &s->topics[i].info;
@@ -269,7 +271,7 @@ static void answer_page(struct kfk_snapshot *s)
 }
 
 /* A cursor must name a partition, and one of the topics if the request lists any. */
-static bool is_valid_cursor(const struct kfk_describe_topic_partitions_request *body)
+static bool is_valid_cursor(const struct kafka_describe_topic_partitions_request *body)
 {
     bool listed = body->topics_count == 0;
     for (uint32_t i = 0; !listed && i < body->topics_count; i++) {
@@ -278,141 +280,144 @@ static bool is_valid_cursor(const struct kfk_describe_topic_partitions_request *
     return listed && body->cursor->partition_index >= 0;
 }
 
-static void refuse_page(struct kfk_request *request)
+static void refuse_page(struct kafka_request *request)
 {
-    const struct kfk_describe_topic_partitions_request *body = request->body;
-    struct kfk_describe_topic_partitions_response *response = request->response;
+    const struct kafka_describe_topic_partitions_request *body = request->body;
+    struct kafka_describe_topic_partitions_response *response = request->response;
     response->topics =
-        KFK_NEW(request, kfk_describe_topic_partitions_response_topics, body->topics_count);
+        KAFKA_NEW(request, kafka_describe_topic_partitions_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
     for (uint32_t i = 0; response->topics != NULL && i < body->topics_count; i++) {
-        response->topics[i].error_code = KFK_INVALID_REQUEST;
+        response->topics[i].error_code = KAFKA_INVALID_REQUEST;
         response->topics[i].name = body->topics[i].name;
     }
     respond_if(request, response->topics != NULL);
 }
 
-void kfk_handle_describe_topic_partitions(struct kfk_request *request)
+void kafka_handle_describe_topic_partitions(struct kafka_request *request)
 {
-    const struct kfk_describe_topic_partitions_request *body = request->body;
+    const struct kafka_describe_topic_partitions_request *body = request->body;
     if (body->cursor != NULL && !is_valid_cursor(body)) {
-        if (kfk_reserve(request, (uint64_t)body->topics_count * REFUSED_TOPIC_BYTES,
-                        kfk_handle_describe_topic_partitions)) {
-            kfk_offload(request, refuse_page);
+        if (kafka_reserve(request, (uint64_t)body->topics_count * REFUSED_TOPIC_BYTES,
+                          kafka_handle_describe_topic_partitions)) {
+            kafka_offload(request, refuse_page);
         }
         return;
     }
-    const char **names = kfk_alloc(request, body->topics_count, sizeof *names);
+    const char **names = kafka_alloc(request, body->topics_count, sizeof *names);
     if (names == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
     for (uint32_t i = 0; i < body->topics_count; i++) {
         names[i] = body->topics[i].name;
     }
-    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s != NULL) {
         s->call.flags = body->topics_count == 0 ? STI_TOPOLOGY_ALL : 0;
         s->call.names = names;
         s->call.count = body->topics_count;
         s->call.topic_operations = TOPIC_OPERATIONS;
         s->sorted = true;
-        kfk_snapshot_take(s, answer_page);
+        kafka_snapshot_take(s, answer_page);
     }
 }
 
 /* ---- DescribeCluster ------------------------------------------------------------------------- */
 
-static void answer_cluster(struct kfk_snapshot *s)
+static void answer_cluster(struct kafka_snapshot *s)
 {
-    struct kfk_describe_cluster_response *response = s->request->response;
+    struct kafka_describe_cluster_response *response = s->request->response;
     response->cluster_id = s->cluster_id;
     response->controller_id = s->controller;
     if (s->call.cluster_operations != 0) {
         response->cluster_authorized_operations = operations_of(s->cluster_operations);
     }
-    response->brokers = KFK_NEW(s->request, kfk_describe_cluster_response_brokers, s->node_count);
+    response->brokers =
+        KAFKA_NEW(s->request, kafka_describe_cluster_response_brokers, s->node_count);
     response->brokers_count = s->node_count;
     for (uint32_t i = 0; response->brokers != NULL && i < s->node_count; i++) {
         const struct sti_topology_node *node = &s->nodes[i];
         response->brokers[i] =
-            (struct kfk_describe_cluster_response_brokers){.broker_id = node->node_id,
-                                                           .host = node->host,
-                                                           .port = node->port,
-                                                           .rack = node->rack,
-                                                           .is_fenced = node->fenced != 0};
+            (struct kafka_describe_cluster_response_brokers){.broker_id = node->node_id,
+                                                             .host = node->host,
+                                                             .port = node->port,
+                                                             .rack = node->rack,
+                                                             .is_fenced = node->fenced != 0};
     }
     respond_if(s->request, response->brokers != NULL);
 }
 
-void kfk_handle_describe_cluster(struct kfk_request *request)
+void kafka_handle_describe_cluster(struct kafka_request *request)
 {
-    const struct kfk_describe_cluster_request *body = request->body;
-    struct kfk_describe_cluster_response *response = request->response;
+    const struct kafka_describe_cluster_request *body = request->body;
+    struct kafka_describe_cluster_response *response = request->response;
     if (body->endpoint_type != ENDPOINT_BROKERS) {
         response->error_code = body->endpoint_type == ENDPOINT_CONTROLLERS
-                                   ? KFK_MISMATCHED_ENDPOINT_TYPE
-                                   : KFK_UNSUPPORTED_ENDPOINT_TYPE;
+                                   ? KAFKA_MISMATCHED_ENDPOINT_TYPE
+                                   : KAFKA_UNSUPPORTED_ENDPOINT_TYPE;
         response->error_message = "this listener describes only brokers (endpoint type 1)";
-        kfk_respond(request);
+        kafka_respond(request);
         return;
     }
-    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s != NULL) {
         s->call.cluster_operations =
             body->include_cluster_authorized_operations ? CLUSTER_OPERATIONS : 0;
         s->call.flags = body->include_fenced_brokers ? STI_TOPOLOGY_FENCED : 0;
-        kfk_snapshot_take(s, answer_cluster);
+        kafka_snapshot_take(s, answer_cluster);
     }
 }
 
 /* ---- DescribeLogDirs ------------------------------------------------------------------------- */
 
 /* Add the requested replicas of a topic that are on one disk, if there are any. */
-static bool add_replicas(struct kfk_request *request, const struct kfk_snapshot_topic *topic,
-                         int32_t disk, struct kfk_describe_log_dirs_response_results *dir)
+static bool add_replicas(struct kafka_request *request, const struct kafka_snapshot_topic *topic,
+                         int32_t disk, struct kafka_describe_log_dirs_response_results *dir)
 {
-    const struct kfk_describe_log_dirs_request *body = request->body;
-    struct kfk_describe_log_dirs_response_topics *out = NULL;
+    const struct kafka_describe_log_dirs_request *body = request->body;
+    struct kafka_describe_log_dirs_response_topics *out = NULL;
     for (uint32_t i = 0; i < topic->info.partition_count; i++) {
-        const struct kfk_snapshot_partition *p = &topic->partitions[i];
+        const struct kafka_snapshot_partition *p = &topic->partitions[i];
         if (p->info.disk != disk || (body->topics != NULL && !p->selected)) {
             continue;
         }
         if (out == NULL) {
             out = &dir->topics[dir->topics_count++];
             out->name = topic->info.name;
-            out->partitions = KFK_NEW(request, kfk_describe_log_dirs_response_partitions,
-                                      topic->info.partition_count - i);
+            out->partitions = KAFKA_NEW(request, kafka_describe_log_dirs_response_partitions,
+                                        topic->info.partition_count - i);
         }
         if (out->partitions == NULL) {
             return false;
         }
         out->partitions[out->partitions_count++] =
-            (struct kfk_describe_log_dirs_response_partitions){
+            (struct kafka_describe_log_dirs_response_partitions){
                 .partition_index = p->info.partition, .partition_size = (int64_t)p->info.bytes};
     }
     return true;
 }
 
-static void answer_log_dirs(struct kfk_snapshot *s)
+static void answer_log_dirs(struct kafka_snapshot *s)
 {
-    const struct kfk_describe_log_dirs_request *body = s->request->body;
-    struct kfk_describe_log_dirs_response *response = s->request->response;
+    const struct kafka_describe_log_dirs_request *body = s->request->body;
+    struct kafka_describe_log_dirs_response *response = s->request->response;
     for (uint32_t i = 0; i < body->topics_count; i++) {
-        const struct kfk_describe_log_dirs_request_topics *topic = &body->topics[i];
-        kfk_snapshot_select(s, topic->topic, topic->partitions, topic->partitions_count);
+        const struct kafka_describe_log_dirs_request_topics *topic = &body->topics[i];
+        kafka_snapshot_select(s, topic->topic, topic->partitions, topic->partitions_count);
     }
-    response->error_code = kfk_error(s->call.status, KFK_IN_CLUSTER);
-    response->results = KFK_NEW(s->request, kfk_describe_log_dirs_response_results, s->disk_count);
+    response->error_code = kafka_error(s->call.status, KAFKA_IN_CLUSTER);
+    response->results =
+        KAFKA_NEW(s->request, kafka_describe_log_dirs_response_results, s->disk_count);
     response->results_count = s->disk_count;
     bool ok = response->results != NULL;
     for (uint32_t disk = 0; ok && disk < s->disk_count; disk++) {
-        struct kfk_describe_log_dirs_response_results *dir = &response->results[disk];
+        struct kafka_describe_log_dirs_response_results *dir = &response->results[disk];
         dir->log_dir = s->disks[disk].name;
         dir->total_bytes = s->disks[disk].total_bytes;
         dir->usable_bytes = s->disks[disk].free_bytes;
-        dir->topics = KFK_NEW(s->request, kfk_describe_log_dirs_response_topics, s->topic_count);
+        dir->topics =
+            KAFKA_NEW(s->request, kafka_describe_log_dirs_response_topics, s->topic_count);
         ok = dir->topics != NULL;
         for (uint32_t i = 0; ok && i < s->topic_count; i++) {
             ok = add_replicas(s->request, &s->topics[i], (int32_t)disk, dir);
@@ -421,12 +426,12 @@ static void answer_log_dirs(struct kfk_snapshot *s)
     respond_if(s->request, ok);
 }
 
-void kfk_handle_describe_log_dirs(struct kfk_request *request)
+void kafka_handle_describe_log_dirs(struct kafka_request *request)
 {
-    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s != NULL) {
         s->call.flags = STI_TOPOLOGY_ALL | STI_TOPOLOGY_OPERATOR | STI_TOPOLOGY_STORAGE;
-        kfk_snapshot_take(s, answer_log_dirs);
+        kafka_snapshot_take(s, answer_log_dirs);
     }
 }
 
@@ -436,34 +441,34 @@ void kfk_handle_describe_log_dirs(struct kfk_request *request)
 enum { OF_BROKER_LOGGER = 8, OF_CLIENT_METRICS = 16 };
 
 /* Version 0 lists only client metrics. Later, a request without types asks for all of them. */
-static bool asks_for(const struct kfk_request *request, int type)
+static bool asks_for(const struct kafka_request *request, int type)
 {
-    const struct kfk_list_config_resources_request *body = request->body;
+    const struct kafka_list_config_resources_request *body = request->body;
     return body->resource_types_count == 0
                ? request->version > 0
                : memchr(body->resource_types, type, body->resource_types_count) != NULL;
 }
 
-static void answer_resources(struct kfk_snapshot *s)
+static void answer_resources(struct kafka_snapshot *s)
 {
-    struct kfk_list_config_resources_response *response = s->request->response;
-    uint32_t node_count = asks_for(s->request, KFK_CONFIG_OF_BROKER) ? s->node_count : 0;
-    const struct kfk_list_config_resources_response groups = *response;
+    struct kafka_list_config_resources_response *response = s->request->response;
+    uint32_t node_count = asks_for(s->request, KAFKA_CONFIG_OF_BROKER) ? s->node_count : 0;
+    const struct kafka_list_config_resources_response groups = *response;
     response->config_resources_count += node_count + s->topic_count;
     response->config_resources =
-        KFK_NEW(s->request, kfk_list_config_resources_response_config_resources,
-                response->config_resources_count);
-    struct kfk_list_config_resources_response_config_resources *out = response->config_resources;
+        KAFKA_NEW(s->request, kafka_list_config_resources_response_config_resources,
+                  response->config_resources_count);
+    struct kafka_list_config_resources_response_config_resources *out = response->config_resources;
     bool ok = out != NULL;
     for (uint32_t i = 0; ok && i < node_count; i++, out++) {
         char id[sizeof "-2147483648"];
         (void)snprintf(id, sizeof id, "%d", s->nodes[i].node_id);
-        out->resource_type = KFK_CONFIG_OF_BROKER;
-        out->resource_name = kfk_strdup(s->request, id);
+        out->resource_type = KAFKA_CONFIG_OF_BROKER;
+        out->resource_name = kafka_strdup(s->request, id);
         ok = out->resource_name != NULL;
     }
     for (uint32_t i = 0; ok && i < s->topic_count; i++, out++) {
-        out->resource_type = KFK_CONFIG_OF_TOPIC;
+        out->resource_type = KAFKA_CONFIG_OF_TOPIC;
         out->resource_name = s->topics[i].info.name;
     }
     if (ok) {
@@ -472,13 +477,13 @@ static void answer_resources(struct kfk_snapshot *s)
     respond_if(s->request, ok);
 }
 
-static void list_topics_and_nodes(struct kfk_request *request)
+static void list_topics_and_nodes(struct kafka_request *request)
 {
-    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s != NULL) {
         s->call.flags =
-            STI_TOPOLOGY_FENCED | (asks_for(request, KFK_CONFIG_OF_TOPIC) ? STI_TOPOLOGY_ALL : 0);
-        kfk_snapshot_take(s, answer_resources);
+            STI_TOPOLOGY_FENCED | (asks_for(request, KAFKA_CONFIG_OF_TOPIC) ? STI_TOPOLOGY_ALL : 0);
+        kafka_snapshot_take(s, answer_resources);
     }
 }
 
@@ -495,68 +500,68 @@ static void visit_group(void *arg, const char *group)
 }
 
 /* @return false if memory has run out */
-static bool add_groups(struct kfk_request *request, const struct group_names *names)
+static bool add_groups(struct kafka_request *request, const struct group_names *names)
 {
-    struct kfk_list_config_resources_response *response = request->response;
+    struct kafka_list_config_resources_response *response = request->response;
     const char *name = (const char *)names->texts.data;
     response->config_resources =
-        KFK_NEW(request, kfk_list_config_resources_response_config_resources, names->count);
+        KAFKA_NEW(request, kafka_list_config_resources_response_config_resources, names->count);
     response->config_resources_count = names->count;
     bool ok = !names->texts.failed && response->config_resources != NULL;
     for (uint32_t i = 0; ok && i < names->count; i++, name += strlen(name) + 1) {
-        response->config_resources[i].resource_type = KFK_CONFIG_OF_GROUP;
-        response->config_resources[i].resource_name = kfk_shown(request, name);
+        response->config_resources[i].resource_type = KAFKA_CONFIG_OF_GROUP;
+        response->config_resources[i].resource_name = kafka_shown(request, name);
         ok = response->config_resources[i].resource_name != NULL;
     }
     return ok;
 }
 
 /* A step that begins the response with the groups that have settings. */
-static void list_groups(struct kfk_request *request)
+static void list_groups(struct kafka_request *request)
 {
     enum { GROUP_BYTES = 64 }; /* in the response and its encoding, without the name */
-    struct kfk_list_config_resources_response *response = request->response;
+    struct kafka_list_config_resources_response *response = request->response;
     struct group_names names = {.count = 0};
     struct sti_group_settings call = {
         .operation = STI_GROUP_SETTINGS_LIST, .visit_group = visit_group, .user = &names};
-    int rc = kfk_group_settings_read(request, &call);
+    int rc = kafka_group_settings_read(request, &call);
     if (rc == STI_E_THROTTLED) {
-        kfk_retry_after(request, call.retry_after_ms, kfk_handle_list_config_resources);
+        kafka_retry_after(request, call.retry_after_ms, kafka_handle_list_config_resources);
     } else if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
-        response->error_code = kfk_error(rc, KFK_IN_CLUSTER);
-        kfk_respond(request);
-    } else if (kfk_reserve(request, 2 * names.texts.len + (uint64_t)names.count * GROUP_BYTES,
-                           kfk_handle_list_config_resources)) {
+        response->error_code = kafka_error(rc, KAFKA_IN_CLUSTER);
+        kafka_respond(request);
+    } else if (kafka_reserve(request, 2 * names.texts.len + (uint64_t)names.count * GROUP_BYTES,
+                             kafka_handle_list_config_resources)) {
         if (add_groups(request, &names)) {
-            kfk_continue(request, 0, list_topics_and_nodes);
+            kafka_continue(request, 0, list_topics_and_nodes);
         } else {
-            kfk_disconnect(request, "out of memory");
+            kafka_disconnect(request, "out of memory");
         }
     }
     free(names.texts.data);
 }
 
-void kfk_handle_list_config_resources(struct kfk_request *request)
+void kafka_handle_list_config_resources(struct kafka_request *request)
 {
-    static const int8_t types[] = {KFK_CONFIG_OF_TOPIC, KFK_CONFIG_OF_BROKER, OF_BROKER_LOGGER,
-                                   OF_CLIENT_METRICS, KFK_CONFIG_OF_GROUP};
-    const struct kfk_list_config_resources_request *body = request->body;
-    struct kfk_list_config_resources_response *response = request->response;
+    static const int8_t types[] = {KAFKA_CONFIG_OF_TOPIC, KAFKA_CONFIG_OF_BROKER, OF_BROKER_LOGGER,
+                                   OF_CLIENT_METRICS, KAFKA_CONFIG_OF_GROUP};
+    const struct kafka_list_config_resources_request *body = request->body;
+    struct kafka_list_config_resources_response *response = request->response;
     struct sti_err err;
     int rc =
-        kfk_broker(request)->authorize(kfk_broker_self(request), &request->context,
-                                       STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_CLUSTER, "", &err);
+        kafka_broker(request)->authorize(kafka_broker_self(request), &request->context,
+                                         STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_CLUSTER, "", &err);
     for (uint32_t i = 0; rc == STI_OK && i < body->resource_types_count; i++) {
         rc = memchr(types, body->resource_types[i], sizeof types) != NULL ? STI_OK
                                                                           : STI_E_UNSUPPORTED;
     }
     if (rc != STI_OK) {
-        response->error_code = kfk_error(rc, KFK_IN_CLUSTER);
-        kfk_respond(request);
+        response->error_code = kafka_error(rc, KAFKA_IN_CLUSTER);
+        kafka_respond(request);
         return;
     }
-    if (asks_for(request, KFK_CONFIG_OF_GROUP)) {
-        kfk_offload(request, list_groups);
+    if (asks_for(request, KAFKA_CONFIG_OF_GROUP)) {
+        kafka_offload(request, list_groups);
     } else {
         list_topics_and_nodes(request);
     }

@@ -11,25 +11,25 @@ enum {
     PARTITION_BYTES = 256,
 };
 
-static void attempt(struct kfk_request *request);
+static void attempt(struct kafka_request *request);
 
-static void *allocate(struct kfk_snapshot *s, size_t count, size_t size)
+static void *allocate(struct kafka_snapshot *s, size_t count, size_t size)
 {
-    void *items = kfk_alloc(s->request, count, size);
+    void *items = kafka_alloc(s->request, count, size);
     s->failed |= items == NULL;
     return items;
 }
 
-static const char *copy_text(struct kfk_snapshot *s, const char *text)
+static const char *copy_text(struct kafka_snapshot *s, const char *text)
 {
-    const char *copy = kfk_strdup(s->request, text);
+    const char *copy = kafka_strdup(s->request, text);
     s->failed |= copy == NULL;
     return copy;
 }
 
 static bool on_begin(struct sti_topology *call, const struct sti_topology_cluster *cluster)
 {
-    struct kfk_snapshot *s = call->user;
+    struct kafka_snapshot *s = call->user;
     struct sti_err err;
     s->needed = cluster->topic_count * TOPIC_BYTES + cluster->partition_count * PARTITION_BYTES;
     if (s->needed > s->reserved &&
@@ -50,7 +50,7 @@ static bool on_begin(struct sti_topology *call, const struct sti_topology_cluste
         *node = *cluster->nodes[i];
         node->host = copy_text(s, node->host);
         node->rack = node->rack[0] == '\0' ? NULL : copy_text(s, node->rack);
-        kfk_node_address(s->request, &node->host, &node->port);
+        kafka_node_address(s->request, &node->host, &node->port);
     }
     for (uint32_t i = 0; !s->failed && i < s->disk_count; i++) {
         s->disks[i] = *cluster->disks[i];
@@ -61,8 +61,8 @@ static bool on_begin(struct sti_topology *call, const struct sti_topology_cluste
 
 static void on_topic(struct sti_topology *call, const struct sti_topology_topic *info)
 {
-    struct kfk_snapshot *s = call->user;
-    struct kfk_snapshot_topic *topic = &s->topics[s->topic_count++];
+    struct kafka_snapshot *s = call->user;
+    struct kafka_snapshot_topic *topic = &s->topics[s->topic_count++];
     topic->info = *info;
     if (info->status == STI_OK) { /* otherwise the name is that of the request */
         topic->info.name = copy_text(s, info->name);
@@ -72,7 +72,7 @@ static void on_topic(struct sti_topology *call, const struct sti_topology_topic 
 
 static void on_partition(struct sti_topology *call, const struct sti_topology_partition *info)
 {
-    struct kfk_snapshot *s = call->user;
+    struct kafka_snapshot *s = call->user;
     int32_t *replicas = allocate(s, info->replica_count, sizeof *replicas);
     if (!s->failed) {
         struct sti_topology_partition *copy =
@@ -84,22 +84,22 @@ static void on_partition(struct sti_topology *call, const struct sti_topology_pa
 
 static int by_name(const void *a, const void *b)
 {
-    const struct kfk_snapshot_topic *left = a, *right = b;
+    const struct kafka_snapshot_topic *left = a, *right = b;
     return strcmp(left->info.name, right->info.name);
 }
 
 static void on_done(struct sti_topology *call)
 {
-    struct kfk_snapshot *s = call->user;
-    struct kfk_request *request = s->request;
+    struct kafka_snapshot *s = call->user;
+    struct kafka_request *request = s->request;
     if (s->failed) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     } else if (call->status == STI_E_RESOURCE_EXHAUSTED) {
-        kfk_continue(request, 0, attempt);
+        kafka_continue(request, 0, attempt);
     } else if (call->status == STI_E_THROTTLED) {
-        kfk_retry_after(request, request->retry_after_ms, attempt);
+        kafka_retry_after(request, request->retry_after_ms, attempt);
     } else if (call->status != STI_OK && call->status != STI_E_PERMISSION_DENIED) {
-        kfk_disconnect(request, call->err.msg);
+        kafka_disconnect(request, call->err.msg);
     } else {
         if ((s->sorted || (call->flags & STI_TOPOLOGY_ALL) != 0) && s->topic_count > 1) {
             qsort(s->topics, s->topic_count, sizeof *s->topics, by_name);
@@ -109,27 +109,27 @@ static void on_done(struct sti_topology *call)
 }
 
 /* A step. If an earlier attempt has found the size, it first waits for that much memory. */
-static void attempt(struct kfk_request *request)
+static void attempt(struct kafka_request *request)
 {
-    struct kfk_snapshot *s = request->state;
+    struct kafka_snapshot *s = request->state;
     net_arena_rewind(&request->arena, s->mark);
-    if (s->needed > 0 && !kfk_reserve(request, s->needed, attempt)) {
+    if (s->needed > 0 && !kafka_reserve(request, s->needed, attempt)) {
         return;
     }
     s->reserved = s->needed;
     s->node_count = s->disk_count = s->topic_count = 0;
-    int rc = kfk_broker(request)->metadata(kfk_broker_self(request), &s->call, &s->call.err);
+    int rc = kafka_broker(request)->metadata(kafka_broker_self(request), &s->call, &s->call.err);
     if (rc != STI_OK) {
         s->call.status = rc;
         on_done(&s->call);
     }
 }
 
-struct kfk_snapshot *kfk_snapshot_new(struct kfk_request *request)
+struct kafka_snapshot *kafka_snapshot_new(struct kafka_request *request)
 {
-    struct kfk_snapshot *s = kfk_alloc(request, 1, sizeof *s);
+    struct kafka_snapshot *s = kafka_alloc(request, 1, sizeof *s);
     if (s == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return NULL;
     }
     s->call = (struct sti_topology){.struct_size = sizeof s->call,
@@ -144,7 +144,8 @@ struct kfk_snapshot *kfk_snapshot_new(struct kfk_request *request)
     return s;
 }
 
-void kfk_snapshot_take(struct kfk_snapshot *snapshot, void (*answer)(struct kfk_snapshot *snapshot))
+void kafka_snapshot_take(struct kafka_snapshot *snapshot,
+                         void (*answer)(struct kafka_snapshot *snapshot))
 {
     snapshot->answer = answer;
     snapshot->mark = net_arena_mark(&snapshot->request->arena);
@@ -153,11 +154,11 @@ void kfk_snapshot_take(struct kfk_snapshot *snapshot, void (*answer)(struct kfk_
     attempt(snapshot->request);
 }
 
-void kfk_snapshot_select(struct kfk_snapshot *snapshot, const char *topic,
-                         const int32_t *partitions, uint32_t count)
+void kafka_snapshot_select(struct kafka_snapshot *snapshot, const char *topic,
+                           const int32_t *partitions, uint32_t count)
 {
-    const struct kfk_snapshot_topic key = {.info.name = topic};
-    const struct kfk_snapshot_topic *found =
+    const struct kafka_snapshot_topic key = {.info.name = topic};
+    const struct kafka_snapshot_topic *found =
         snapshot->topic_count == 0
             ? NULL
             : bsearch(&key, snapshot->topics, snapshot->topic_count, sizeof key, by_name);
@@ -168,11 +169,12 @@ void kfk_snapshot_select(struct kfk_snapshot *snapshot, const char *topic,
     }
 }
 
-bool kfk_snapshot_nodes(struct kfk_request *request, const struct sti_topology_partition *partition,
-                        uint32_t set, int32_t **ids, uint32_t *count)
+bool kafka_snapshot_nodes(struct kafka_request *request,
+                          const struct sti_topology_partition *partition, uint32_t set,
+                          int32_t **ids, uint32_t *count)
 {
     size_t room = MIN((uint32_t)__builtin_popcount(set), partition->replica_count);
-    *ids = kfk_alloc(request, room, sizeof **ids);
+    *ids = kafka_alloc(request, room, sizeof **ids);
     *count = 0;
     for (uint32_t i = 0; *ids != NULL && i < partition->replica_count; i++) {
         if ((set >> i & 1u) != 0) {

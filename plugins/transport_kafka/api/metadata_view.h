@@ -9,20 +9,20 @@
 
 #include "../request.h"
 
-struct kfk_snapshot_partition {
+struct kafka_snapshot_partition {
     struct sti_topology_partition info;
     bool selected; /* for the handler */
 };
 
-struct kfk_snapshot_topic {
+struct kafka_snapshot_topic {
     struct sti_topology_topic info;
-    struct kfk_snapshot_partition *partitions; /* info.partition_count, by their index */
+    struct kafka_snapshot_partition *partitions; /* info.partition_count, by their index */
 };
 
-struct kfk_snapshot {
+struct kafka_snapshot {
     struct sti_topology call; /* the handler sets the flags, the topics and the operations */
     bool sorted;              /* set it to get named topics in the order of their names */
-    struct kfk_request *request;
+    struct kafka_request *request;
 
     /* Results. The nodes have their final addresses, and a rack that is not set is NULL. */
     const char *cluster_id;
@@ -30,32 +30,33 @@ struct kfk_snapshot {
     uint32_t cluster_operations;
     struct sti_topology_node *nodes;
     struct sti_topology_disk *disks;
-    struct kfk_snapshot_topic *topics;
+    struct kafka_snapshot_topic *topics;
     uint32_t node_count, disk_count, topic_count;
 
     /* The rest is private. */
-    void (*answer)(struct kfk_snapshot *snapshot);
+    void (*answer)(struct kafka_snapshot *snapshot);
     struct net_arena_mark mark;
     uint64_t needed, reserved;
     bool failed; /* memory has run out */
 };
 
 /* Allocate a snapshot as request->state. @return NULL if memory has run out; the handler has ended */
-struct kfk_snapshot *kfk_snapshot_new(struct kfk_request *request);
+struct kafka_snapshot *kafka_snapshot_new(struct kafka_request *request);
 
 /* Fill the snapshot in. `answer` runs on any thread, and must end the step. call.status is then
  * STI_OK, or STI_E_PERMISSION_DENIED with STI_TOPOLOGY_OPERATOR. After other errors the connection
  * closes instead, so that the client asks another node. */
-void kfk_snapshot_take(struct kfk_snapshot *snapshot,
-                       void (*answer)(struct kfk_snapshot *snapshot));
+void kafka_snapshot_take(struct kafka_snapshot *snapshot,
+                         void (*answer)(struct kafka_snapshot *snapshot));
 
 /* Set `selected` of some partitions; unknown ones are ignored. Only with STI_TOPOLOGY_ALL, where
  * the topics are sorted by name. */
-void kfk_snapshot_select(struct kfk_snapshot *snapshot, const char *topic,
-                         const int32_t *partitions, uint32_t count);
+void kafka_snapshot_select(struct kafka_snapshot *snapshot, const char *topic,
+                           const int32_t *partitions, uint32_t count);
 
 /* List the node ids of a set of replicas. @return false if memory has run out */
-bool kfk_snapshot_nodes(struct kfk_request *request, const struct sti_topology_partition *partition,
-                        uint32_t set, int32_t **ids, uint32_t *count);
+bool kafka_snapshot_nodes(struct kafka_request *request,
+                          const struct sti_topology_partition *partition, uint32_t set,
+                          int32_t **ids, uint32_t *count);
 
 #endif /* STREAMIT_KAFKA_METADATA_VIEW_H */

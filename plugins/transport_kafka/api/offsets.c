@@ -21,31 +21,31 @@ static const char no_memory[] = "out of memory";
 
 /* ---- FindCoordinator ------------------------------------------------------------------------- */
 
-static void find_fail(struct kfk_request *request, uint32_t i, int16_t code, const char *message)
+static void find_fail(struct kafka_request *request, uint32_t i, int16_t code, const char *message)
 {
-    struct kfk_find_coordinator_response *response = request->response;
-    struct kfk_find_coordinator_response_coordinators *out = &response->coordinators[i];
+    struct kafka_find_coordinator_response *response = request->response;
+    struct kafka_find_coordinator_response_coordinators *out = &response->coordinators[i];
     out->error_code = code;
-    out->error_message = kfk_strdup(request, message);
+    out->error_message = kafka_strdup(request, message);
     out->node_id = out->port = -1;
     out->host = "";
-    kfk_each_next(request);
+    kafka_each_next(request);
 }
 
 /* Report the coordinator of key `i`, or else the error `code`. */
-static void find_report(struct kfk_request *request, uint32_t i, int16_t code, int32_t node_id,
+static void find_report(struct kafka_request *request, uint32_t i, int16_t code, int32_t node_id,
                         const char *message)
 {
-    struct kfk_find_coordinator_response *response = request->response;
-    struct kfk_find_coordinator_response_coordinators *out = &response->coordinators[i];
-    if (code != KFK_NONE) {
+    struct kafka_find_coordinator_response *response = request->response;
+    struct kafka_find_coordinator_response_coordinators *out = &response->coordinators[i];
+    if (code != KAFKA_NONE) {
         find_fail(request, i, code, message);
-    } else if (kfk_node_find(request, node_id, &out->host, &out->port) != STI_OK) {
-        find_fail(request, i, KFK_COORDINATOR_NOT_AVAILABLE,
+    } else if (kafka_node_find(request, node_id, &out->host, &out->port) != STI_OK) {
+        find_fail(request, i, KAFKA_COORDINATOR_NOT_AVAILABLE,
                   "the coordinator does not have this listener");
     } else {
         out->node_id = node_id;
-        kfk_each_next(request);
+        kafka_each_next(request);
     }
 }
 
@@ -54,62 +54,62 @@ static bool find_waits(int status, uint32_t index, uint32_t attempts)
     return status == STI_E_UNAVAILABLE && index == 0 && attempts < FIND_ATTEMPTS;
 }
 
-static void find_group_answer(struct kfk_request *request)
+static void find_group_answer(struct kafka_request *request)
 {
-    const struct kfk_group_call *state = request->state;
+    const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
     if (find_waits(call->status, state->index, state->attempts)) {
-        kfk_continue(request, FIND_RETRY_MS, kfk_group_call_run);
+        kafka_continue(request, FIND_RETRY_MS, kafka_group_call_run);
     } else {
-        find_report(request, state->index, kfk_group_call_error(call), call->leader_hint,
+        find_report(request, state->index, kafka_group_call_error(call), call->leader_hint,
                     call->err.msg);
     }
 }
 
-static void find_transaction_answer(struct kfk_request *request)
+static void find_transaction_answer(struct kafka_request *request)
 {
-    const struct kfk_transaction_call *state = request->state;
+    const struct kafka_transaction_call *state = request->state;
     const struct sti_transaction_call *call = &state->call;
     if (find_waits(call->status, state->index, state->attempts)) {
-        kfk_continue(request, FIND_RETRY_MS, kfk_transaction_call_run);
+        kafka_continue(request, FIND_RETRY_MS, kafka_transaction_call_run);
     } else {
-        find_report(request, state->index, kfk_transaction_call_error(request), call->leader_hint,
+        find_report(request, state->index, kafka_transaction_call_error(request), call->leader_hint,
                     call->err.msg);
     }
 }
 
-static void find_begin(struct kfk_request *request, uint32_t i)
+static void find_begin(struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_find_coordinator_request *body = request->body;
-    struct kfk_find_coordinator_response *response = request->response;
+    const struct kafka_find_coordinator_request *body = request->body;
+    struct kafka_find_coordinator_response *response = request->response;
     const char *key = request->version >= 4 ? body->coordinator_keys[i] : body->key;
     response->coordinators[i].key = key;
     if (body->key_type == KEY_TRANSACTION) {
-        struct kfk_transaction_call *state = kfk_transaction_call_new(
-            request, STI_TRANSACTION_FIND, kfk_transaction_of(request, key, -1, -1, false),
+        struct kafka_transaction_call *state = kafka_transaction_call_new(
+            request, STI_TRANSACTION_FIND, kafka_transaction_of(request, key, -1, -1, false),
             find_transaction_answer);
         if (state != NULL) {
             state->index = i;
-            kfk_transaction_call_run(request);
+            kafka_transaction_call_run(request);
         }
         return;
     }
-    struct kfk_group_call *state =
-        kfk_group_call_new(request, STI_GROUP_FIND, key, find_group_answer);
+    struct kafka_group_call *state =
+        kafka_group_call_new(request, STI_GROUP_FIND, key, find_group_answer);
     if (state == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     } else if (body->key_type != KEY_GROUP) {
-        find_fail(request, i, KFK_INVALID_REQUEST,
+        find_fail(request, i, KAFKA_INVALID_REQUEST,
                   "only groups and transactions have coordinators");
     } else {
         state->index = i;
-        kfk_group_call_run(request);
+        kafka_group_call_run(request);
     }
 }
 
-static void find_finish(struct kfk_request *request)
+static void find_finish(struct kafka_request *request)
 {
-    struct kfk_find_coordinator_response *response = request->response;
+    struct kafka_find_coordinator_response *response = request->response;
     if (request->version < 4) {
         response->error_code = response->coordinators->error_code;
         response->error_message = response->coordinators->error_message;
@@ -117,23 +117,24 @@ static void find_finish(struct kfk_request *request)
         response->host = response->coordinators->host;
         response->port = response->coordinators->port;
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-void kfk_handle_find_coordinator(struct kfk_request *request)
+void kafka_handle_find_coordinator(struct kafka_request *request)
 {
-    const struct kfk_find_coordinator_request *body = request->body;
-    struct kfk_find_coordinator_response *response = request->response;
+    const struct kafka_find_coordinator_request *body = request->body;
+    struct kafka_find_coordinator_response *response = request->response;
     uint32_t count = request->version >= 4 ? body->coordinator_keys_count : 1;
-    if (!kfk_reserve(request, (uint64_t)count * ITEM_BYTES, kfk_handle_find_coordinator)) {
+    if (!kafka_reserve(request, (uint64_t)count * ITEM_BYTES, kafka_handle_find_coordinator)) {
         return;
     }
-    response->coordinators = KFK_NEW(request, kfk_find_coordinator_response_coordinators, count);
+    response->coordinators =
+        KAFKA_NEW(request, kafka_find_coordinator_response_coordinators, count);
     response->coordinators_count = count;
     if (response->coordinators == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     } else {
-        kfk_each(request, count, find_begin, find_finish);
+        kafka_each(request, count, find_begin, find_finish);
     }
 }
 
@@ -143,24 +144,24 @@ static int16_t commit_error(const struct sti_group_call *call)
 {
     switch (call->status) {
     case STI_E_FENCED:
-        return call->transaction_refused ? KFK_INVALID_PRODUCER_EPOCH : KFK_FENCED_INSTANCE_ID;
+        return call->transaction_refused ? KAFKA_INVALID_PRODUCER_EPOCH : KAFKA_FENCED_INSTANCE_ID;
     case STI_E_PERMISSION_DENIED:
-        return kfk_error(call->status,
-                         call->transaction_refused ? KFK_IN_TRANSACTION : KFK_IN_GROUP);
+        return kafka_error(call->status,
+                           call->transaction_refused ? KAFKA_IN_TRANSACTION : KAFKA_IN_GROUP);
     case STI_E_UNKNOWN_EPOCH:
     case STI_E_RESOURCE_EXHAUSTED:
-        return kfk_error(call->status, KFK_IN_GROUP_ROW);
+        return kafka_error(call->status, KAFKA_IN_GROUP_ROW);
     default:
-        return kfk_group_call_error(call);
+        return kafka_group_call_error(call);
     }
 }
 
 /* Respond with the results of the rows, which `topics` has in the same order. In a transaction, one
  * refused row cancels the others. They get its code, because clients know no code for that here. */
-static void commit_respond(struct kfk_request *request,
-                           const struct kfk_offset_commit_response_topics *topics, uint32_t count)
+static void commit_respond(struct kafka_request *request,
+                           const struct kafka_offset_commit_response_topics *topics, uint32_t count)
 {
-    const struct kfk_group_call *state = request->state;
+    const struct kafka_group_call *state = request->state;
     struct sti_group_row *const *rows = state->call.rows;
     int16_t whole = commit_error(&state->call);
     int cause = STI_E_CANCELLED;
@@ -172,35 +173,35 @@ static void commit_respond(struct kfk_request *request,
             const struct sti_group_row *row = *rows++;
             int status = row->status == STI_E_CANCELLED ? cause : row->status;
             int16_t code = whole;
-            if (status != STI_OK && (status != STI_E_CANCELLED || whole == KFK_NONE)) {
-                code = kfk_error(status, KFK_IN_GROUP_ROW);
+            if (status != STI_OK && (status != STI_E_CANCELLED || whole == KAFKA_NONE)) {
+                code = kafka_error(status, KAFKA_IN_GROUP_ROW);
             }
             topics[t].partitions[i].partition_index = row->partition;
             topics[t].partitions[i].error_code =
-                kfk_error_in_version(code, request->api->schema, request->version);
+                kafka_error_in_version(code, request->api->schema, request->version);
         }
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-static void commit_answer(struct kfk_request *request)
+static void commit_answer(struct kafka_request *request)
 {
-    const struct kfk_offset_commit_response *response = request->response;
+    const struct kafka_offset_commit_response *response = request->response;
     commit_respond(request, response->topics, response->topics_count);
 }
 
 /* Add a topic to the response. @return its name for the rows; NULL if memory has run out */
-static const char *commit_topic(struct kfk_request *request, const char *name, uint32_t count,
-                                struct kfk_offset_commit_response_topics *out)
+static const char *commit_topic(struct kafka_request *request, const char *name, uint32_t count,
+                                struct kafka_offset_commit_response_topics *out)
 {
     out->name = name;
-    out->partitions = KFK_NEW(request, kfk_offset_commit_response_partitions, count);
+    out->partitions = KAFKA_NEW(request, kafka_offset_commit_response_partitions, count);
     out->partitions_count = count;
-    return out->partitions == NULL ? NULL : kfk_row_topic(request, name);
+    return out->partitions == NULL ? NULL : kafka_row_topic(request, name);
 }
 
 static void commit_row(struct sti_group_row *row, int64_t offset, int32_t leader_epoch,
-                       struct kfk_bytes metadata)
+                       struct kafka_bytes metadata)
 {
     row->offset = offset;
     row->last_epoch = leader_epoch < 0 ? -1 : leader_epoch;
@@ -208,85 +209,86 @@ static void commit_row(struct sti_group_row *row, int64_t offset, int32_t leader
     row->metadata = metadata.len == 0 ? NULL : (const char *)metadata.data;
 }
 
-void kfk_handle_offset_commit(struct kfk_request *request)
+void kafka_handle_offset_commit(struct kafka_request *request)
 {
-    const struct kfk_offset_commit_request *body = request->body;
-    struct kfk_offset_commit_response *response = request->response;
+    const struct kafka_offset_commit_request *body = request->body;
+    struct kafka_offset_commit_response *response = request->response;
     size_t count = 0;
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partitions_count;
     }
-    if (!kfk_reserve(request, (count + body->topics_count) * ROW_BYTES, kfk_handle_offset_commit)) {
+    if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES,
+                       kafka_handle_offset_commit)) {
         return;
     }
-    struct kfk_group_call *state =
-        kfk_group_call_new(request, STI_GROUP_COMMIT, body->group_id, commit_answer);
-    response->topics = KFK_NEW(request, kfk_offset_commit_response_topics, body->topics_count);
+    struct kafka_group_call *state =
+        kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, commit_answer);
+    response->topics = KAFKA_NEW(request, kafka_offset_commit_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
-    bool ok = response->topics != NULL && kfk_group_rows_new(request, state, count);
+    bool ok = response->topics != NULL && kafka_group_rows_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
-        const struct kfk_offset_commit_request_topics *topic = &body->topics[t];
+        const struct kafka_offset_commit_request_topics *topic = &body->topics[t];
         const char *name =
             commit_topic(request, topic->name, topic->partitions_count, &response->topics[t]);
         ok = name != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
-            const struct kfk_offset_commit_request_partitions *in = &topic->partitions[i];
-            commit_row(kfk_group_row_add(&state->call, name, in->partition_index),
+            const struct kafka_offset_commit_request_partitions *in = &topic->partitions[i];
+            commit_row(kafka_group_row_add(&state->call, name, in->partition_index),
                        in->committed_offset, in->committed_leader_epoch, in->committed_metadata);
         }
     }
     if (!ok) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return;
     }
     state->call.member_id = body->member_id;
     state->call.instance_id = body->group_instance_id;
     state->call.member_epoch = body->generation_id_or_member_epoch;
-    kfk_group_call_run(request);
+    kafka_group_call_run(request);
 }
 
-static void txn_commit_answer(struct kfk_request *request)
+static void txn_commit_answer(struct kafka_request *request)
 {
-    const struct kfk_txn_offset_commit_response *response = request->response;
+    const struct kafka_txn_offset_commit_response *response = request->response;
     commit_respond(request, response->topics, response->topics_count);
 }
 
-void kfk_handle_txn_offset_commit(struct kfk_request *request)
+void kafka_handle_txn_offset_commit(struct kafka_request *request)
 {
-    const struct kfk_txn_offset_commit_request *body = request->body;
-    struct kfk_txn_offset_commit_response *response = request->response;
+    const struct kafka_txn_offset_commit_request *body = request->body;
+    struct kafka_txn_offset_commit_response *response = request->response;
     size_t count = 0;
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partitions_count;
     }
-    if (!kfk_reserve(request, (count + body->topics_count) * ROW_BYTES,
-                     kfk_handle_txn_offset_commit)) {
+    if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES,
+                       kafka_handle_txn_offset_commit)) {
         return;
     }
-    struct kfk_group_call *state =
-        kfk_group_call_new(request, STI_GROUP_COMMIT, body->group_id, txn_commit_answer);
-    struct sti_transaction *transaction = kfk_alloc(request, 1, sizeof *transaction);
-    response->topics = KFK_NEW(request, kfk_offset_commit_response_topics, body->topics_count);
+    struct kafka_group_call *state =
+        kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, txn_commit_answer);
+    struct sti_transaction *transaction = kafka_alloc(request, 1, sizeof *transaction);
+    response->topics = KAFKA_NEW(request, kafka_offset_commit_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
     bool ok = transaction != NULL && response->topics != NULL &&
-              kfk_group_rows_new(request, state, count);
+              kafka_group_rows_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
-        const struct kfk_txn_offset_commit_request_topics *topic = &body->topics[t];
+        const struct kafka_txn_offset_commit_request_topics *topic = &body->topics[t];
         const char *name =
             commit_topic(request, topic->name, topic->partitions_count, &response->topics[t]);
         ok = name != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
-            const struct kfk_txn_offset_commit_request_partitions *in = &topic->partitions[i];
-            commit_row(kfk_group_row_add(&state->call, name, in->partition_index),
+            const struct kafka_txn_offset_commit_request_partitions *in = &topic->partitions[i];
+            commit_row(kafka_group_row_add(&state->call, name, in->partition_index),
                        in->committed_offset, in->committed_leader_epoch, in->committed_metadata);
         }
     }
     if (!ok) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return;
     }
-    *transaction = kfk_transaction_of(request, body->transactional_id, body->producer_id,
-                                      body->producer_epoch, request->version < TXN_NEW_VERSION);
+    *transaction = kafka_transaction_of(request, body->transactional_id, body->producer_id,
+                                        body->producer_epoch, request->version < TXN_NEW_VERSION);
     if (request->version >= TXN_RETRY_VERSION && request->version < TXN_NEW_VERSION) {
         transaction->flags |= STI_TRANSACTION_SAME_CONNECTION;
     }
@@ -294,7 +296,7 @@ void kfk_handle_txn_offset_commit(struct kfk_request *request)
     state->call.member_id = body->member_id;
     state->call.instance_id = body->group_instance_id;
     state->call.member_epoch = body->generation_id_or_member_epoch;
-    kfk_group_call_run(request);
+    kafka_group_call_run(request);
 }
 
 /* ---- OffsetFetch ----------------------------------------------------------------------------- */
@@ -313,20 +315,21 @@ static uint32_t topic_end(const struct sti_group_row *const *rows, uint32_t coun
 
 /* Copy the rows of one topic into the response. `code` is the error of the whole group.
  * @return false if memory has run out */
-static bool fetch_copy(struct kfk_request *request, const struct sti_group_row *const *rows,
+static bool fetch_copy(struct kafka_request *request, const struct sti_group_row *const *rows,
                        uint32_t count, int16_t code,
-                       struct kfk_offset_fetch_response_groups_topics *out)
+                       struct kafka_offset_fetch_response_groups_topics *out)
 {
-    const struct kfk_group_call *state = request->state;
+    const struct kafka_group_call *state = request->state;
     bool is_borrowed = state->call.rows == NULL; /* a name from the request may be long */
-    out->name = is_borrowed ? kfk_strdup(request, rows[0]->topic) : rows[0]->topic;
-    out->partitions = KFK_NEW(request, kfk_offset_fetch_response_groups_topics_partitions, count);
+    out->name = is_borrowed ? kafka_strdup(request, rows[0]->topic) : rows[0]->topic;
+    out->partitions =
+        KAFKA_NEW(request, kafka_offset_fetch_response_groups_topics_partitions, count);
     out->partitions_count = count;
     bool ok = out->name != NULL && out->partitions != NULL;
     for (uint32_t i = 0; ok && i < count; i++) {
         const struct sti_group_row *row = rows[i];
-        struct kfk_offset_fetch_response_groups_topics_partitions *to = &out->partitions[i];
-        uint8_t *copy = row->metadata_len == 0 ? NULL : kfk_alloc(request, row->metadata_len, 1);
+        struct kafka_offset_fetch_response_groups_topics_partitions *to = &out->partitions[i];
+        uint8_t *copy = row->metadata_len == 0 ? NULL : kafka_alloc(request, row->metadata_len, 1);
         ok = row->metadata_len == 0 || copy != NULL;
         to->partition_index = row->partition;
         to->committed_offset = row->offset;
@@ -335,19 +338,19 @@ static bool fetch_copy(struct kfk_request *request, const struct sti_group_row *
             copy == NULL ? (const uint8_t *)"" : memcpy(copy, row->metadata, row->metadata_len);
         to->metadata.len = row->metadata_len;
         to->error_code = code;
-        if (code == KFK_NONE) {
-            to->error_code = kfk_error(row->status, KFK_IN_GROUP_ROW);
+        if (code == KAFKA_NONE) {
+            to->error_code = kafka_error(row->status, KAFKA_IN_GROUP_ROW);
         }
     }
     return ok;
 }
 
-/* Give the rows of a finished call the whole names of their topics again; see kfk_row_topic. */
-static void fetch_restore_names(struct kfk_request *request)
+/* Give the rows of a finished call the whole names of their topics again; see kafka_row_topic. */
+static void fetch_restore_names(struct kafka_request *request)
 {
-    const struct kfk_group_call *state = request->state;
-    const struct kfk_offset_fetch_request *body = request->body;
-    const struct kfk_offset_fetch_request_groups *group = &body->groups[state->index];
+    const struct kafka_group_call *state = request->state;
+    const struct kafka_offset_fetch_request *body = request->body;
+    const struct kafka_offset_fetch_request_groups *group = &body->groups[state->index];
     uint32_t at = 0;
     for (uint32_t t = 0; group->topics != NULL && t < group->topics_count; t++) {
         for (uint32_t k = 0; k < group->topics[t].partition_indexes_count; k++) {
@@ -356,12 +359,12 @@ static void fetch_restore_names(struct kfk_request *request)
     }
 }
 
-static void fetch_answer(struct kfk_request *request)
+static void fetch_answer(struct kafka_request *request)
 {
-    const struct kfk_group_call *state = request->state;
+    const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
-    struct kfk_offset_fetch_response *response = request->response;
-    struct kfk_offset_fetch_response_groups *out = &response->groups[state->index];
+    struct kafka_offset_fetch_response *response = request->response;
+    struct kafka_offset_fetch_response_groups *out = &response->groups[state->index];
     const struct sti_group_row *const *rows = (const struct sti_group_row *const *)call->rows;
     /* As in Kafka, a queue group has no offsets here. Monitoring tools ask for every listed group. */
     bool succeeds = call->status == STI_OK || call->status == STI_E_NOT_FOUND;
@@ -369,9 +372,9 @@ static void fetch_answer(struct kfk_request *request)
     uint32_t topics = 0;
     uint64_t bytes = 0;
     if (call->status == STI_E_STALE_EPOCH || call->status == STI_E_UNKNOWN_EPOCH) {
-        out->error_code = KFK_STALE_MEMBER_EPOCH;
+        out->error_code = KAFKA_STALE_MEMBER_EPOCH;
     } else {
-        out->error_code = (int16_t)(succeeds ? KFK_NONE : kfk_group_call_error(call));
+        out->error_code = (int16_t)(succeeds ? KAFKA_NONE : kafka_group_call_error(call));
     }
     if (call->status == STI_OK && rows == NULL) {
         rows = call->groups[0]->rows;
@@ -389,11 +392,11 @@ static void fetch_answer(struct kfk_request *request)
         topics += i == 0 || rows[i]->topic != rows[i - 1]->topic;
         bytes += 2 * (uint64_t)rows[i]->metadata_len;
     }
-    if (!kfk_reserve(request, bytes + (uint64_t)topics * ITEM_BYTES, kfk_group_call_run)) {
+    if (!kafka_reserve(request, bytes + (uint64_t)topics * ITEM_BYTES, kafka_group_call_run)) {
         return;
     }
     fetch_restore_names(request);
-    out->topics = KFK_NEW(request, kfk_offset_fetch_response_groups_topics, topics);
+    out->topics = KAFKA_NEW(request, kafka_offset_fetch_response_groups_topics, topics);
     bool ok = out->topics != NULL;
     for (uint32_t first = 0, end = 0; ok && first < count; first = end) {
         end = topic_end(rows, count, first);
@@ -401,13 +404,13 @@ static void fetch_answer(struct kfk_request *request)
                         &out->topics[out->topics_count++]);
     }
     if (ok) {
-        kfk_each_next(request);
+        kafka_each_next(request);
     } else {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     }
 }
 
-static size_t fetch_row_count(const struct kfk_offset_fetch_request_groups *group)
+static size_t fetch_row_count(const struct kafka_offset_fetch_request_groups *group)
 {
     size_t count = 0;
     for (uint32_t t = 0; t < group->topics_count; t++) {
@@ -416,22 +419,22 @@ static size_t fetch_row_count(const struct kfk_offset_fetch_request_groups *grou
     return count;
 }
 
-static void fetch_begin(struct kfk_request *request, uint32_t i)
+static void fetch_begin(struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_offset_fetch_request *body = request->body;
-    const struct kfk_offset_fetch_request_groups *group = &body->groups[i];
-    struct kfk_offset_fetch_response *response = request->response;
-    struct kfk_group_call *state =
-        kfk_group_call_new(request, STI_GROUP_OFFSETS, group->group_id, fetch_answer);
+    const struct kafka_offset_fetch_request *body = request->body;
+    const struct kafka_offset_fetch_request_groups *group = &body->groups[i];
+    struct kafka_offset_fetch_response *response = request->response;
+    struct kafka_group_call *state =
+        kafka_group_call_new(request, STI_GROUP_OFFSETS, group->group_id, fetch_answer);
     if (state == NULL ||
-        (group->topics != NULL && !kfk_group_rows_new(request, state, fetch_row_count(group)))) {
-        kfk_disconnect(request, no_memory);
+        (group->topics != NULL && !kafka_group_rows_new(request, state, fetch_row_count(group)))) {
+        kafka_disconnect(request, no_memory);
         return;
     }
     for (uint32_t t = 0; group->topics != NULL && t < group->topics_count; t++) {
-        const char *name = kfk_row_topic(request, group->topics[t].name);
+        const char *name = kafka_row_topic(request, group->topics[t].name);
         for (uint32_t k = 0; k < group->topics[t].partition_indexes_count; k++) {
-            (void)kfk_group_row_add(&state->call, name, group->topics[t].partition_indexes[k]);
+            (void)kafka_group_row_add(&state->call, name, group->topics[t].partition_indexes[k]);
         }
     }
     response->groups[i].group_id = group->group_id;
@@ -439,16 +442,16 @@ static void fetch_begin(struct kfk_request *request, uint32_t i)
     state->call.member_id = group->member_id == NULL ? "" : group->member_id;
     state->call.member_epoch = group->member_epoch;
     state->call.flags |= body->require_stable ? STI_GROUP_REQUIRE_STABLE : 0;
-    kfk_group_call_run(request);
+    kafka_group_call_run(request);
 }
 
 /* @return false if memory has run out */
-static bool fetch_convert_request(struct kfk_request *request)
+static bool fetch_convert_request(struct kafka_request *request)
 {
-    struct kfk_offset_fetch_request *body = request->body;
-    struct kfk_offset_fetch_request_groups_topics *topics =
-        KFK_NEW(request, kfk_offset_fetch_request_groups_topics, body->topics_count);
-    body->groups = KFK_NEW(request, kfk_offset_fetch_request_groups, 1);
+    struct kafka_offset_fetch_request *body = request->body;
+    struct kafka_offset_fetch_request_groups_topics *topics =
+        KAFKA_NEW(request, kafka_offset_fetch_request_groups_topics, body->topics_count);
+    body->groups = KAFKA_NEW(request, kafka_offset_fetch_request_groups, 1);
     if (topics == NULL || body->groups == NULL) {
         return false;
     }
@@ -465,25 +468,25 @@ static bool fetch_convert_request(struct kfk_request *request)
 }
 
 /* @return false if memory has run out */
-static bool fetch_convert_response(struct kfk_request *request)
+static bool fetch_convert_response(struct kafka_request *request)
 {
-    struct kfk_offset_fetch_response *response = request->response;
-    const struct kfk_offset_fetch_response_groups *group = response->groups;
+    struct kafka_offset_fetch_response *response = request->response;
+    const struct kafka_offset_fetch_response_groups *group = response->groups;
     response->error_code = group->error_code;
-    response->topics = KFK_NEW(request, kfk_offset_fetch_response_topics, group->topics_count);
+    response->topics = KAFKA_NEW(request, kafka_offset_fetch_response_topics, group->topics_count);
     response->topics_count = group->topics_count;
     bool ok = response->topics != NULL;
     for (uint32_t t = 0; ok && t < group->topics_count; t++) {
-        struct kfk_offset_fetch_response_topics *out = &response->topics[t];
+        struct kafka_offset_fetch_response_topics *out = &response->topics[t];
         out->name = group->topics[t].name;
         out->partitions_count = group->topics[t].partitions_count;
         out->partitions =
-            KFK_NEW(request, kfk_offset_fetch_response_partitions, out->partitions_count);
+            KAFKA_NEW(request, kafka_offset_fetch_response_partitions, out->partitions_count);
         ok = out->partitions != NULL;
         for (uint32_t i = 0; ok && i < out->partitions_count; i++) {
-            const struct kfk_offset_fetch_response_groups_topics_partitions *from =
+            const struct kafka_offset_fetch_response_groups_topics_partitions *from =
                 &group->topics[t].partitions[i];
-            out->partitions[i] = (struct kfk_offset_fetch_response_partitions){
+            out->partitions[i] = (struct kafka_offset_fetch_response_partitions){
                 .partition_index = from->partition_index,
                 .committed_offset = from->committed_offset,
                 .committed_leader_epoch = from->committed_leader_epoch,
@@ -494,93 +497,94 @@ static bool fetch_convert_response(struct kfk_request *request)
     return ok;
 }
 
-static void fetch_finish(struct kfk_request *request)
+static void fetch_finish(struct kafka_request *request)
 {
     if (request->version >= 8 || fetch_convert_response(request)) {
-        kfk_respond(request);
+        kafka_respond(request);
     } else {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     }
 }
 
-void kfk_handle_offset_fetch(struct kfk_request *request)
+void kafka_handle_offset_fetch(struct kafka_request *request)
 {
-    const struct kfk_offset_fetch_request *body = request->body;
-    struct kfk_offset_fetch_response *response = request->response;
+    const struct kafka_offset_fetch_request *body = request->body;
+    struct kafka_offset_fetch_response *response = request->response;
     if (request->version < 8 && body->groups_count == 0 && !fetch_convert_request(request)) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return;
     }
     uint64_t count = 0;
     for (uint32_t i = 0; i < body->groups_count; i++) {
         count += fetch_row_count(&body->groups[i]) + 1;
     }
-    if (!kfk_reserve(request, count * ROW_BYTES, kfk_handle_offset_fetch)) {
+    if (!kafka_reserve(request, count * ROW_BYTES, kafka_handle_offset_fetch)) {
         return;
     }
-    response->groups = KFK_NEW(request, kfk_offset_fetch_response_groups, body->groups_count);
+    response->groups = KAFKA_NEW(request, kafka_offset_fetch_response_groups, body->groups_count);
     response->groups_count = body->groups_count;
     if (response->groups == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     } else {
-        kfk_each(request, body->groups_count, fetch_begin, fetch_finish);
+        kafka_each(request, body->groups_count, fetch_begin, fetch_finish);
     }
 }
 
 /* ---- OffsetDelete ---------------------------------------------------------------------------- */
 
-static void delete_answer(struct kfk_request *request)
+static void delete_answer(struct kafka_request *request)
 {
-    const struct kfk_group_call *state = request->state;
-    struct kfk_offset_delete_response *response = request->response;
+    const struct kafka_group_call *state = request->state;
+    struct kafka_offset_delete_response *response = request->response;
     struct sti_group_row *const *rows = state->call.rows;
-    response->error_code = kfk_group_call_error(&state->call);
-    if (response->error_code != KFK_NONE) {
+    response->error_code = kafka_group_call_error(&state->call);
+    if (response->error_code != KAFKA_NONE) {
         response->topics_count = 0;
     }
     for (uint32_t t = 0; t < response->topics_count; t++) {
         for (uint32_t i = 0; i < response->topics[t].partitions_count; i++) {
             const struct sti_group_row *row = *rows++;
             response->topics[t].partitions[i].partition_index = row->partition;
-            response->topics[t].partitions[i].error_code =
-                kfk_error(row->status == STI_E_NOT_FOUND ? STI_OK : row->status, KFK_IN_GROUP_ROW);
+            response->topics[t].partitions[i].error_code = kafka_error(
+                row->status == STI_E_NOT_FOUND ? STI_OK : row->status, KAFKA_IN_GROUP_ROW);
         }
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-void kfk_handle_offset_delete(struct kfk_request *request)
+void kafka_handle_offset_delete(struct kafka_request *request)
 {
-    const struct kfk_offset_delete_request *body = request->body;
-    struct kfk_offset_delete_response *response = request->response;
+    const struct kafka_offset_delete_request *body = request->body;
+    struct kafka_offset_delete_response *response = request->response;
     size_t count = 0;
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partitions_count;
     }
-    if (!kfk_reserve(request, (count + body->topics_count) * ROW_BYTES, kfk_handle_offset_delete)) {
+    if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES,
+                       kafka_handle_offset_delete)) {
         return;
     }
-    struct kfk_group_call *state =
-        kfk_group_call_new(request, STI_GROUP_DELETE_OFFSETS, body->group_id, delete_answer);
-    response->topics = KFK_NEW(request, kfk_offset_delete_response_topics, body->topics_count);
+    struct kafka_group_call *state =
+        kafka_group_call_new(request, STI_GROUP_DELETE_OFFSETS, body->group_id, delete_answer);
+    response->topics = KAFKA_NEW(request, kafka_offset_delete_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
-    bool ok = response->topics != NULL && kfk_group_rows_new(request, state, count);
+    bool ok = response->topics != NULL && kafka_group_rows_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
-        const struct kfk_offset_delete_request_topics *topic = &body->topics[t];
-        struct kfk_offset_delete_response_topics *out = &response->topics[t];
-        const char *name = kfk_row_topic(request, topic->name);
+        const struct kafka_offset_delete_request_topics *topic = &body->topics[t];
+        struct kafka_offset_delete_response_topics *out = &response->topics[t];
+        const char *name = kafka_row_topic(request, topic->name);
         out->name = topic->name;
         out->partitions =
-            KFK_NEW(request, kfk_offset_delete_response_partitions, topic->partitions_count);
+            KAFKA_NEW(request, kafka_offset_delete_response_partitions, topic->partitions_count);
         out->partitions_count = topic->partitions_count;
         ok = out->partitions != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
-            (void)kfk_group_row_add(&state->call, name, topic->partitions[i].partition_index);
+            (void)kafka_group_row_add(&state->call, name, topic->partitions[i].partition_index);
         }
     }
     if (ok) {
-        kfk_group_call_run(request);
+        kafka_group_call_run(request);
     } else {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     }
 }

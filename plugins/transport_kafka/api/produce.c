@@ -33,8 +33,8 @@ enum {
 
 struct row {
     struct sti_produce_row base; /* first */
-    struct kfk_produce_response_partition_responses *out;
-    struct kfk_produce_response_record_errors record_error;
+    struct kafka_produce_response_partition_responses *out;
+    struct kafka_produce_response_record_errors record_error;
 };
 
 struct produce {
@@ -48,45 +48,46 @@ struct produce {
 
 /* ---- the response ---------------------------------------------------------------------------- */
 
-static void respond(struct kfk_request *request)
+static void respond(struct kafka_request *request)
 {
-    const struct kfk_produce_request *body = request->body;
+    const struct kafka_produce_request *body = request->body;
     const struct produce *produce = request->state;
     if (body->acks != 0 && (produce->failed || request->arena.spent > INLINE_BYTES_MAX)) {
-        kfk_continue(request, 0, kfk_respond);
+        kafka_continue(request, 0, kafka_respond);
     } else if (body->acks != 0) {
-        kfk_respond(request);
+        kafka_respond(request);
     } else if (produce->failed) {
-        kfk_disconnect(request, "a Produce request with acks=0 has failed");
+        kafka_disconnect(request, "a Produce request with acks=0 has failed");
     } else {
-        kfk_respond_nothing(request);
+        kafka_respond_nothing(request);
     }
 }
 
-static void add_endpoints(struct kfk_request *request, const struct kfk_leaders *leaders)
+static void add_endpoints(struct kafka_request *request, const struct kafka_leaders *leaders)
 {
-    struct kfk_produce_response *response = request->response;
+    struct kafka_produce_response *response = request->response;
     response->node_endpoints =
-        KFK_NEW(request, kfk_produce_response_node_endpoints, leaders->count);
+        KAFKA_NEW(request, kafka_produce_response_node_endpoints, leaders->count);
     for (uint32_t i = 0; i < leaders->count && response->node_endpoints != NULL; i++) {
-        const struct kfk_leader *node = &leaders->nodes[i];
+        const struct kafka_leader *node = &leaders->nodes[i];
         response->node_endpoints[response->node_endpoints_count++] =
-            (struct kfk_produce_response_node_endpoints){
+            (struct kafka_produce_response_node_endpoints){
                 .node_id = node->node_id, .host = node->host, .port = node->port};
     }
 }
 
-static void row_failed(struct kfk_request *request, struct row *row, struct kfk_leaders *leaders)
+static void row_failed(struct kafka_request *request, struct row *row,
+                       struct kafka_leaders *leaders)
 {
     const struct produce *produce = request->state;
     const struct sti_produce_row *in = &row->base;
-    row->out->error_code = kfk_error_in_version(
-        kfk_partition_error(in->status, KFK_IN_PRODUCE, request->version >= ID_VERSION),
-        &kfk_schema_produce, request->version);
+    row->out->error_code = kafka_error_in_version(
+        kafka_partition_error(in->status, KAFKA_IN_PRODUCE, request->version >= ID_VERSION),
+        &kafka_schema_produce, request->version);
     if (produce->call.transaction != NULL &&
         (in->status == STI_E_UNKNOWN_PRODUCER ||
          (in->status == STI_E_PERMISSION_DENIED && produce->refused))) { /* about the id */
-        row->out->error_code = kfk_error(in->status, KFK_IN_TRANSACTION);
+        row->out->error_code = kafka_error(in->status, KAFKA_IN_TRANSACTION);
     }
     row->out->error_message = in->err.msg;
     if (in->refused_record >= 0) {
@@ -96,21 +97,21 @@ static void row_failed(struct kfk_request *request, struct row *row, struct kfk_
         row->out->record_errors_count = 1;
     }
     if (in->status == STI_E_INVALID_ARGUMENT && sti_topic_is_internal(in->topic)) {
-        row->out->error_code = KFK_INVALID_TOPIC_EXCEPTION;
+        row->out->error_code = KAFKA_INVALID_TOPIC_EXCEPTION;
     }
     if (in->status == STI_E_NOT_LEADER && in->leader_hint >= 0 &&
         request->version >= HINT_VERSION) {
         row->out->current_leader.leader_id = in->leader_hint;
         row->out->current_leader.leader_epoch = in->leader_epoch;
-        kfk_leaders_add(request, leaders, in->leader_hint);
+        kafka_leaders_add(request, leaders, in->leader_hint);
     }
 }
 
 static void produce_done(struct sti_produce *call)
 {
-    struct kfk_request *request = call->user;
+    struct kafka_request *request = call->user;
     struct produce *produce = request->state;
-    struct kfk_leaders leaders;
+    struct kafka_leaders leaders;
     leaders.count = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct row *row = &produce->rows[i];
@@ -132,89 +133,90 @@ static void produce_done(struct sti_produce *call)
 /* ---- the request ----------------------------------------------------------------------------- */
 
 /* As in Kafka, the transactional id of a request counts only if a batch is transactional. */
-static int16_t check_transaction(struct kfk_request *request, const char **message)
+static int16_t check_transaction(struct kafka_request *request, const char **message)
 {
-    const struct kfk_produce_request *body = request->body;
+    const struct kafka_produce_request *body = request->body;
     struct produce *produce = request->state;
     if (body->transactional_id == NULL) {
         *message = "a transactional batch needs a transactional id";
-        return KFK_TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+        return KAFKA_TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
     }
     if (body->acks != -1) {
         *message = "a transaction needs acks=all";
-        return KFK_INVALID_REQUIRED_ACKS;
+        return KAFKA_INVALID_REQUIRED_ACKS;
     }
     if (produce->call.transaction == NULL) {
-        produce->transaction = kfk_transaction_of(request, body->transactional_id, -1, -1,
-                                                  request->version < JOIN_VERSION);
+        produce->transaction = kafka_transaction_of(request, body->transactional_id, -1, -1,
+                                                    request->version < JOIN_VERSION);
         produce->call.transaction = &produce->transaction;
     }
-    return KFK_NONE;
+    return KAFKA_NONE;
 }
 
 /* Check the rules that only this protocol has, or for which it has a code of its own.
  * @param message  out: the reason, if the code does not say it */
-static int16_t check_batch(struct kfk_request *request, const struct kfk_records *records,
+static int16_t check_batch(struct kafka_request *request, const struct kafka_records *records,
                            const char **message)
 {
-    const struct kfk_produce_request *body = request->body;
+    const struct kafka_produce_request *body = request->body;
     const uint8_t *batch = records->count == 0 ? NULL : records->slices[0].data;
     uint64_t len = batch == NULL ? 0 : records->slices[0].len;
     if (request->version < FIRST_VERSION) {
-        return KFK_UNSUPPORTED_VERSION;
+        return KAFKA_UNSUPPORTED_VERSION;
     }
     if (body->acks < -1 || body->acks > 1) {
-        return KFK_INVALID_REQUIRED_ACKS;
+        return KAFKA_INVALID_REQUIRED_ACKS;
     }
     if (len > MAGIC_POS && batch[MAGIC_POS] != STI_BATCH_MAGIC) {
         *message = "only message format 2 is supported";
-        return KFK_UNSUPPORTED_FOR_MESSAGE_FORMAT;
+        return KAFKA_UNSUPPORTED_FOR_MESSAGE_FORMAT;
     }
     uint64_t first_len =
         len < LENGTH_END ? 0 : LENGTH_END + (uint64_t)load_be32(batch + LENGTH_POS);
     if (first_len == 0 || (first_len >= STI_BATCH_HEADER_LEN && first_len != len)) {
         *message = "expected exactly one record batch for each partition";
-        return KFK_INVALID_RECORD;
+        return KAFKA_INVALID_RECORD;
     }
     if (len < STI_BATCH_HEADER_LEN) {
-        return KFK_CORRUPT_MESSAGE;
+        return KAFKA_CORRUPT_MESSAGE;
     }
     if ((int32_t)load_be32(batch + RECORD_COUNT_POS) <= 0) {
         *message = "the batch has no records";
-        return KFK_INVALID_RECORD;
+        return KAFKA_INVALID_RECORD;
     }
     uint32_t attributes = load_be16(batch + ATTRIBUTES_POS);
     uint32_t codec = attributes & STI_BATCH_CODEC_MASK;
     if (codec > STI_CODEC_ZSTD || (codec == STI_CODEC_ZSTD && request->version < ZSTD_VERSION)) {
-        return KFK_UNSUPPORTED_COMPRESSION_TYPE;
+        return KAFKA_UNSUPPORTED_COMPRESSION_TYPE;
     }
     if ((attributes & STI_BATCH_TRANSACTIONAL) != 0) {
         return check_transaction(request, message);
     }
-    return KFK_NONE;
+    return KAFKA_NONE;
 }
 
 /* Add the partitions of a topic to the response and the call. Returns false without memory. */
-static bool add_topic(struct kfk_request *request, const struct kfk_produce_request_topic_data *in,
-                      struct kfk_produce_response_responses *out)
+static bool add_topic(struct kafka_request *request,
+                      const struct kafka_produce_request_topic_data *in,
+                      struct kafka_produce_response_responses *out)
 {
     struct produce *produce = request->state;
-    const char *name = kfk_row_topic(request, in->name);
+    const char *name = kafka_row_topic(request, in->name);
     out->name = in->name;
     memcpy(out->topic_id, in->topic_id, sizeof out->topic_id);
     out->partition_responses =
-        KFK_NEW(request, kfk_produce_response_partition_responses, in->partition_data_count);
+        KAFKA_NEW(request, kafka_produce_response_partition_responses, in->partition_data_count);
     if (out->partition_responses == NULL) {
         return false;
     }
     out->partition_responses_count = in->partition_data_count;
     for (uint32_t i = 0; i < in->partition_data_count; i++) {
-        const struct kfk_produce_request_partition_data *data = &in->partition_data[i];
-        struct kfk_produce_response_partition_responses *answer = &out->partition_responses[i];
+        const struct kafka_produce_request_partition_data *data = &in->partition_data[i];
+        struct kafka_produce_response_partition_responses *answer = &out->partition_responses[i];
         answer->index = data->index;
         answer->base_offset = -1;
         answer->error_code = check_batch(request, &data->records, &answer->error_message);
-        if (answer->error_code != KFK_NONE) {
+        if (answer->error_code != KAFKA_NONE) {
             produce->failed = true;
             continue;
         }
@@ -234,17 +236,17 @@ static bool add_topic(struct kfk_request *request, const struct kfk_produce_requ
     return true;
 }
 
-static void submit(struct kfk_request *request)
+static void submit(struct kafka_request *request)
 {
     struct produce *produce = request->state;
     struct sti_err err;
     if (request->orphaned && produce->call.acks != STI_ACKS_NONE) { /* the client repeats it */
-        kfk_respond_nothing(request);
+        kafka_respond_nothing(request);
         return;
     }
-    int rc = kfk_broker(request)->produce(kfk_broker_self(request), &produce->call, &err);
+    int rc = kafka_broker(request)->produce(kafka_broker_self(request), &produce->call, &err);
     if (rc == STI_E_THROTTLED) {
-        kfk_retry(request, &produce->pause_ms, produce->call.row_count, submit);
+        kafka_retry(request, &produce->pause_ms, produce->call.row_count, submit);
     } else if (rc != STI_OK) {
         produce->refused = true;
         for (uint32_t i = 0; i < produce->call.row_count; i++) {
@@ -255,28 +257,30 @@ static void submit(struct kfk_request *request)
     }
 }
 
-void kfk_handle_produce(struct kfk_request *request)
+void kafka_handle_produce(struct kafka_request *request)
 {
-    const struct kfk_produce_request *body = request->body;
-    struct kfk_produce_response *response = request->response;
+    const struct kafka_produce_request *body = request->body;
+    struct kafka_produce_response *response = request->response;
     size_t count = 0;
     for (uint32_t i = 0; i < body->topic_data_count; i++) {
         count += body->topic_data[i].partition_data_count;
     }
-    if (!kfk_reserve(request, count * STI_PRODUCE_ROW_COST, kfk_handle_produce)) {
+    if (!kafka_reserve(request, count * STI_PRODUCE_ROW_COST, kafka_handle_produce)) {
         return;
     }
-    struct produce *produce = kfk_alloc(request, 1, sizeof *produce + count * sizeof(struct row));
-    struct sti_produce_row **rows = kfk_alloc(request, count + 1, sizeof(struct sti_produce_row *));
+    struct produce *produce = kafka_alloc(request, 1, sizeof *produce + count * sizeof(struct row));
+    struct sti_produce_row **rows =
+        kafka_alloc(request, count + 1, sizeof(struct sti_produce_row *));
     request->state = produce;
-    response->responses = KFK_NEW(request, kfk_produce_response_responses, body->topic_data_count);
+    response->responses =
+        KAFKA_NEW(request, kafka_produce_response_responses, body->topic_data_count);
     bool ok = produce != NULL && rows != NULL && response->responses != NULL;
     for (uint32_t i = 0; ok && i < body->topic_data_count; i++) {
         ok = add_topic(request, &body->topic_data[i],
                        &response->responses[response->responses_count++]);
     }
     if (!ok) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
     struct sti_produce *call = &produce->call;

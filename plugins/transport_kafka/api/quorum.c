@@ -11,22 +11,22 @@
 static const char metadata_topic[] = "__cluster_metadata";
 
 struct quorum {
-    struct kfk_request *request;
-    struct kfk_describe_quorum_response_partitions *partition;
+    struct kafka_request *request;
+    struct kafka_describe_quorum_response_partitions *partition;
     bool filled; /* false: memory has run out */
 };
 
 /* List a voter with its peer address, "HOST:PORT" or "[HOST]:PORT". A standalone node has none. */
-static bool add_node(struct kfk_request *request, const struct sti_cluster_node *node)
+static bool add_node(struct kafka_request *request, const struct sti_cluster_node *node)
 {
-    struct kfk_describe_quorum_response *response = request->response;
-    struct kfk_describe_quorum_response_nodes *out = &response->nodes[response->nodes_count++];
+    struct kafka_describe_quorum_response *response = request->response;
+    struct kafka_describe_quorum_response_nodes *out = &response->nodes[response->nodes_count++];
     const char *colon = strrchr(node->peer, ':');
     out->node_id = node->node_id;
     if (colon == NULL) {
         return true;
     }
-    out->listeners = KFK_NEW(request, kfk_describe_quorum_response_listeners, 1);
+    out->listeners = KAFKA_NEW(request, kafka_describe_quorum_response_listeners, 1);
     if (out->listeners == NULL) {
         return false;
     }
@@ -42,20 +42,21 @@ static bool add_node(struct kfk_request *request, const struct sti_cluster_node 
 static void visit_cluster(void *arg, const struct sti_cluster_info *info)
 {
     struct quorum *quorum = arg;
-    struct kfk_request *request = quorum->request;
-    struct kfk_describe_quorum_response *response = request->response;
-    struct kfk_describe_quorum_response_partitions *out = quorum->partition;
+    struct kafka_request *request = quorum->request;
+    struct kafka_describe_quorum_response *response = request->response;
+    struct kafka_describe_quorum_response_partitions *out = quorum->partition;
     out->leader_id = info->controller;
     out->leader_epoch = (int32_t)(info->term & INT32_MAX);
     out->high_watermark = (int64_t)info->applied_index;
     out->current_voters =
-        KFK_NEW(request, kfk_describe_quorum_response_replica_state, info->node_count);
-    out->observers = KFK_NEW(request, kfk_describe_quorum_response_replica_state, info->node_count);
-    response->nodes = KFK_NEW(request, kfk_describe_quorum_response_nodes, info->node_count);
+        KAFKA_NEW(request, kafka_describe_quorum_response_replica_state, info->node_count);
+    out->observers =
+        KAFKA_NEW(request, kafka_describe_quorum_response_replica_state, info->node_count);
+    response->nodes = KAFKA_NEW(request, kafka_describe_quorum_response_nodes, info->node_count);
     bool ok = out->current_voters != NULL && out->observers != NULL && response->nodes != NULL;
     for (uint32_t i = 0; ok && i < info->node_count; i++) {
         const struct sti_cluster_node *node = info->nodes[i];
-        struct kfk_describe_quorum_response_replica_state *state =
+        struct kafka_describe_quorum_response_replica_state *state =
             node->voter ? &out->current_voters[out->current_voters_count++]
                         : &out->observers[out->observers_count++];
         state->replica_id = node->node_id;
@@ -65,48 +66,48 @@ static void visit_cluster(void *arg, const struct sti_cluster_info *info)
     quorum->filled = ok;
 }
 
-static bool names_the_quorum(const struct kfk_describe_quorum_request *body)
+static bool names_the_quorum(const struct kafka_describe_quorum_request *body)
 {
     return body->topics_count == 1 && strcmp(body->topics->topic_name, metadata_topic) == 0 &&
            body->topics->partitions_count == 1 && body->topics->partitions->partition_index == 0;
 }
 
-static void describe(struct kfk_request *request)
+static void describe(struct kafka_request *request)
 {
-    const struct kfk_describe_quorum_request *body = request->body;
-    struct kfk_describe_quorum_response *response = request->response;
-    struct kfk_describe_quorum_response_partitions partition = {.error_message = ""};
-    struct kfk_describe_quorum_response_topics topic = {
+    const struct kafka_describe_quorum_request *body = request->body;
+    struct kafka_describe_quorum_response *response = request->response;
+    struct kafka_describe_quorum_response_partitions partition = {.error_message = ""};
+    struct kafka_describe_quorum_response_topics topic = {
         .topic_name = metadata_topic, .partitions = &partition, .partitions_count = 1};
     struct quorum quorum = {.request = request, .partition = &partition};
     struct sti_err err;
-    int rc = kfk_broker(request)->describe_cluster(kfk_broker_self(request), &request->context,
-                                                   visit_cluster, &quorum, &err);
+    int rc = kafka_broker(request)->describe_cluster(kafka_broker_self(request), &request->context,
+                                                     visit_cluster, &quorum, &err);
     if (rc == STI_E_THROTTLED) {
-        kfk_retry_after(request, request->retry_after_ms, kfk_handle_describe_quorum);
+        kafka_retry_after(request, request->retry_after_ms, kafka_handle_describe_quorum);
         return;
     }
     if (rc == STI_E_PERMISSION_DENIED) {
-        response->error_code = KFK_CLUSTER_AUTHORIZATION_FAILED;
+        response->error_code = KAFKA_CLUSTER_AUTHORIZATION_FAILED;
         response->error_message = err.msg;
     } else if (!quorum.filled) {
-        const char *reason = rc == STI_OK ? NULL : kfk_strdup(request, err.msg);
-        kfk_disconnect(request, reason != NULL ? reason : "out of memory");
+        const char *reason = rc == STI_OK ? NULL : kafka_strdup(request, err.msg);
+        kafka_disconnect(request, reason != NULL ? reason : "out of memory");
         return;
     } else if (names_the_quorum(body)) {
         response->topics = &topic;
         response->topics_count = 1;
     } else if (body->topics_count > 0) {
-        response->error_code = KFK_UNKNOWN_TOPIC_OR_PARTITION;
+        response->error_code = KAFKA_UNKNOWN_TOPIC_OR_PARTITION;
         response->error_message = "the only quorum is partition 0 of __cluster_metadata";
     }
     if (response->topics_count == 0) {
         response->nodes_count = 0;
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-void kfk_handle_describe_quorum(struct kfk_request *request)
+void kafka_handle_describe_quorum(struct kafka_request *request)
 {
-    kfk_offload(request, describe); /* the broker counts all partitions for a description */
+    kafka_offload(request, describe); /* the broker counts all partitions for a description */
 }

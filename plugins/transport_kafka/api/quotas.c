@@ -24,50 +24,50 @@ static bool starts_with(const char *text, const char *prefix)
 
 /* ---- DescribeClientQuotas -------------------------------------------------------------------- */
 
-static int16_t filter_check(const struct kfk_describe_client_quotas_request *body,
+static int16_t filter_check(const struct kafka_describe_client_quotas_request *body,
                             const char **message)
 {
     enum { OF_USER = 1, OF_CLIENT_ID = 2, OF_IP = 4 };
     unsigned seen = 0;
     for (uint32_t i = 0; i < body->components_count; i++) {
-        const struct kfk_describe_client_quotas_request_components *part = &body->components[i];
+        const struct kafka_describe_client_quotas_request_components *part = &body->components[i];
         unsigned type = strcmp(part->entity_type, USER) == 0        ? OF_USER
                         : strcmp(part->entity_type, CLIENT_ID) == 0 ? OF_CLIENT_ID
                         : strcmp(part->entity_type, "ip") == 0      ? OF_IP
                                                                     : 0;
         if (type == 0) {
             *message = "the entity type must be " USER ", " CLIENT_ID " or ip";
-            return part->entity_type[0] == '\0' ? KFK_INVALID_REQUEST : KFK_UNSUPPORTED_VERSION;
+            return part->entity_type[0] == '\0' ? KAFKA_INVALID_REQUEST : KAFKA_UNSUPPORTED_VERSION;
         }
         if ((seen & type) != 0 || (seen | type) > OF_IP) {
             *message = "an entity type is repeated, or ip is combined with another one";
-            return KFK_INVALID_REQUEST;
+            return KAFKA_INVALID_REQUEST;
         }
         if (part->match_type < MATCH_NAME || part->match_type > MATCH_ANY ||
             (part->match_type == MATCH_NAME) != (part->match != NULL)) {
             *message = "the match type is unknown, or does not fit the name";
-            return KFK_INVALID_REQUEST;
+            return KAFKA_INVALID_REQUEST;
         }
         seen |= type;
     }
-    return KFK_NONE;
+    return KAFKA_NONE;
 }
 
 /* @param name  NULL: the default */
-static bool filter_matches(const struct kfk_describe_client_quotas_request *body, const char *type,
-                           const char *name)
+static bool filter_matches(const struct kafka_describe_client_quotas_request *body,
+                           const char *type, const char *name)
 {
     if (body->components_count != 1) {
         return body->components_count == 0 && !body->strict;
     }
-    const struct kfk_describe_client_quotas_request_components *part = body->components;
+    const struct kafka_describe_client_quotas_request_components *part = body->components;
     return strcmp(part->entity_type, type) == 0 &&
            (part->match_type == MATCH_ANY ||
             (name == NULL ? part->match == NULL
                           : part->match != NULL && strcmp(part->match, name) == 0));
 }
 
-static void value_add(struct kfk_describe_client_quotas_response_entries *entry, const char *key,
+static void value_add(struct kafka_describe_client_quotas_response_entries *entry, const char *key,
                       double rate)
 {
     if (rate > 0) {
@@ -78,25 +78,25 @@ static void value_add(struct kfk_describe_client_quotas_response_entries *entry,
 
 static void on_quota(void *arg, const struct sti_quota *quota)
 {
-    struct kfk_access *access = arg;
+    struct kafka_access *access = arg;
     const char *type = quota->of_client_id ? CLIENT_ID : USER, *name = quota->name;
     if (strcmp(name, "*") == 0) {
         name = NULL;
     } else if (!quota->of_client_id && starts_with(name, USER_PREFIX)) {
         name += strlen(USER_PREFIX);
     }
-    struct kfk_describe_client_quotas_response_entries *entry =
-        filter_matches(access->request->body, type, name) ? kfk_access_row(access, sizeof *entry)
+    struct kafka_describe_client_quotas_response_entries *entry =
+        filter_matches(access->request->body, type, name) ? kafka_access_row(access, sizeof *entry)
                                                           : NULL;
     if (entry == NULL) {
         return;
     }
-    entry->entity = kfk_access_alloc(access, 1, sizeof *entry->entity);
-    entry->values = kfk_access_alloc(access, RATES, sizeof *entry->values);
+    entry->entity = kafka_access_alloc(access, 1, sizeof *entry->entity);
+    entry->values = kafka_access_alloc(access, RATES, sizeof *entry->values);
     if (!access->no_memory) {
         entry->entity_count = 1;
         entry->entity->entity_type = type;
-        entry->entity->entity_name = name == NULL ? NULL : kfk_access_text(access, "", name, "");
+        entry->entity->entity_name = name == NULL ? NULL : kafka_access_text(access, "", name, "");
         value_add(entry, keys[PRODUCE_RATE], (double)quota->produce_bytes_per_s);
         value_add(entry, keys[FETCH_RATE], (double)quota->fetch_bytes_per_s);
         if (quota->struct_size >= sizeof *quota) {
@@ -106,48 +106,48 @@ static void on_quota(void *arg, const struct sti_quota *quota)
     }
 }
 
-static void on_listed(struct kfk_request *request)
+static void on_listed(struct kafka_request *request)
 {
-    struct kfk_access *access = request->state;
-    struct kfk_describe_client_quotas_response *response = request->response;
-    response->error_code = kfk_access_error(access, &response->error_message);
-    if (response->error_code == KFK_NONE) {
+    struct kafka_access *access = request->state;
+    struct kafka_describe_client_quotas_response *response = request->response;
+    response->error_code = kafka_access_error(access, &response->error_message);
+    if (response->error_code == KAFKA_NONE) {
         response->entries = access->count > 0
                                 ? access->rows
-                                : kfk_access_alloc(access, 0, sizeof *response->entries);
+                                : kafka_access_alloc(access, 0, sizeof *response->entries);
         response->entries_count = access->count;
     }
-    kfk_access_respond(request);
+    kafka_access_respond(request);
 }
 
-void kfk_handle_describe_client_quotas(struct kfk_request *request)
+void kafka_handle_describe_client_quotas(struct kafka_request *request)
 {
-    struct kfk_describe_client_quotas_response *response = request->response;
+    struct kafka_describe_client_quotas_response *response = request->response;
     response->entries = NULL;
     response->error_code = filter_check(request->body, &response->error_message);
-    if (response->error_code != KFK_NONE) {
-        kfk_respond(request);
+    if (response->error_code != KAFKA_NONE) {
+        kafka_respond(request);
         return;
     }
-    struct kfk_access *access =
-        kfk_access_new(request, sizeof *access, 1, kfk_handle_describe_client_quotas);
+    struct kafka_access *access =
+        kafka_access_new(request, sizeof *access, 1, kafka_handle_describe_client_quotas);
     if (access != NULL) {
         access->command.visit_quota = on_quota;
-        kfk_access_run(access, STI_ACCESS_LIST_QUOTAS, on_listed);
+        kafka_access_run(access, STI_ACCESS_LIST_QUOTAS, on_listed);
     }
 }
 
 /* ---- AlterClientQuotas ----------------------------------------------------------------------- */
 
 struct alteration {
-    struct kfk_access access;
-    struct kfk_alter_client_quotas_response_entries *result;
+    struct kafka_access access;
+    struct kafka_alter_client_quotas_response_entries *result;
     struct sti_quota quota;
 };
 
 /* @return NULL, or why the entity cannot be translated */
-static const char *entity_read(struct kfk_access *access,
-                               const struct kfk_alter_client_quotas_request_entries *entry,
+static const char *entity_read(struct kafka_access *access,
+                               const struct kafka_alter_client_quotas_request_entries *entry,
                                struct sti_quota *out)
 {
     const char *type = entry->entity_count == 1 ? entry->entity->entity_type : "";
@@ -162,7 +162,7 @@ static const char *entity_read(struct kfk_access *access,
     out->name = name == NULL ? "*"
                 : out->of_client_id || starts_with(name, "Cert:") || starts_with(name, "Oidc:")
                     ? name
-                    : kfk_access_text(access, USER_PREFIX, name, "");
+                    : kafka_access_text(access, USER_PREFIX, name, "");
     return NULL;
 }
 
@@ -173,12 +173,12 @@ static int64_t whole_part(double rate)
 }
 
 /* @return NULL, or why the rates cannot be translated */
-static const char *rates_read(const struct kfk_alter_client_quotas_request_entries *entry,
+static const char *rates_read(const struct kafka_alter_client_quotas_request_entries *entry,
                               struct sti_quota *out)
 {
     double rates[RATES] = {STI_QUOTA_KEEP, STI_QUOTA_KEEP, STI_QUOTA_KEEP, STI_QUOTA_KEEP};
     for (uint32_t i = 0; i < entry->ops_count; i++) {
-        const struct kfk_alter_client_quotas_request_ops *op = &entry->ops[i];
+        const struct kafka_alter_client_quotas_request_ops *op = &entry->ops[i];
         int k = 0;
         while (k < RATES && strcmp(op->key, keys[k]) != 0) {
             k++;
@@ -202,22 +202,22 @@ static const char *rates_read(const struct kfk_alter_client_quotas_request_entri
     return NULL;
 }
 
-static void on_altered(struct kfk_request *request)
+static void on_altered(struct kafka_request *request)
 {
     struct alteration *state = request->state;
-    state->result->error_code = kfk_access_error(&state->access, &state->result->error_message);
-    kfk_each_next(request);
+    state->result->error_code = kafka_access_error(&state->access, &state->result->error_message);
+    kafka_each_next(request);
 }
 
-static void alter_one(struct kfk_request *request, uint32_t i)
+static void alter_one(struct kafka_request *request, uint32_t i)
 {
     struct alteration *state = request->state;
-    struct kfk_access *access = &state->access;
-    const struct kfk_alter_client_quotas_request *body = request->body;
-    struct kfk_alter_client_quotas_response *response = request->response;
-    const struct kfk_alter_client_quotas_request_entries *entry = &body->entries[i];
-    struct kfk_alter_client_quotas_response_entries *result = &response->entries[i];
-    result->entity = kfk_access_alloc(access, entry->entity_count, sizeof *result->entity);
+    struct kafka_access *access = &state->access;
+    const struct kafka_alter_client_quotas_request *body = request->body;
+    struct kafka_alter_client_quotas_response *response = request->response;
+    const struct kafka_alter_client_quotas_request_entries *entry = &body->entries[i];
+    struct kafka_alter_client_quotas_response_entries *result = &response->entries[i];
+    result->entity = kafka_access_alloc(access, entry->entity_count, sizeof *result->entity);
     for (uint32_t part = 0; !access->no_memory && part < entry->entity_count; part++) {
         result->entity[part].entity_type = entry->entity[part].entity_type;
         result->entity[result->entity_count++].entity_name = entry->entity[part].entity_name;
@@ -228,26 +228,26 @@ static void alter_one(struct kfk_request *request, uint32_t i)
         result->error_message = rates_read(entry, &state->quota);
     }
     if (result->error_message != NULL || access->no_memory) {
-        result->error_code = KFK_INVALID_REQUEST;
-        kfk_each_next(request);
+        result->error_code = KAFKA_INVALID_REQUEST;
+        kafka_each_next(request);
         return;
     }
     state->result = result;
     access->command.quota = &state->quota;
     access->command.flags = body->validate_only ? STI_ACCESS_VALIDATE_ONLY : 0;
-    kfk_access_run(access, STI_ACCESS_SET_QUOTA, on_altered);
+    kafka_access_run(access, STI_ACCESS_SET_QUOTA, on_altered);
 }
 
-void kfk_handle_alter_client_quotas(struct kfk_request *request)
+void kafka_handle_alter_client_quotas(struct kafka_request *request)
 {
-    const struct kfk_alter_client_quotas_request *body = request->body;
-    struct kfk_alter_client_quotas_response *response = request->response;
+    const struct kafka_alter_client_quotas_request *body = request->body;
+    struct kafka_alter_client_quotas_response *response = request->response;
     uint32_t count = body->entries_count;
-    struct kfk_access *access =
-        kfk_access_new(request, sizeof(struct alteration), count, kfk_handle_alter_client_quotas);
+    struct kafka_access *access = kafka_access_new(request, sizeof(struct alteration), count,
+                                                   kafka_handle_alter_client_quotas);
     if (access != NULL) {
-        response->entries = kfk_access_alloc(access, count, sizeof *response->entries);
+        response->entries = kafka_access_alloc(access, count, sizeof *response->entries);
         response->entries_count = count;
-        kfk_each(request, access->no_memory ? 0 : count, alter_one, kfk_access_respond);
+        kafka_each(request, access->no_memory ? 0 : count, alter_one, kafka_access_respond);
     }
 }

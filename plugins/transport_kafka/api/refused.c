@@ -6,16 +6,16 @@ enum { ROW_BYTES = 64 }; /* of the response and its encoding */
 
 /* ---- AlterReplicaLogDirs --------------------------------------------------------------------- */
 
-static bool refuse_topic(struct kfk_request *request,
-                         const struct kfk_alter_replica_log_dirs_request_topics *topic,
+static bool refuse_topic(struct kafka_request *request,
+                         const struct kafka_alter_replica_log_dirs_request_topics *topic,
                          int16_t code)
 {
-    struct kfk_alter_replica_log_dirs_response *response = request->response;
-    struct kfk_alter_replica_log_dirs_response_results *out =
+    struct kafka_alter_replica_log_dirs_response *response = request->response;
+    struct kafka_alter_replica_log_dirs_response_results *out =
         &response->results[response->results_count++];
     out->topic_name = topic->name;
-    out->partitions =
-        KFK_NEW(request, kfk_alter_replica_log_dirs_response_partitions, topic->partitions_count);
+    out->partitions = KAFKA_NEW(request, kafka_alter_replica_log_dirs_response_partitions,
+                                topic->partitions_count);
     out->partitions_count = topic->partitions_count;
     for (uint32_t i = 0; out->partitions != NULL && i < topic->partitions_count; i++) {
         out->partitions[i].partition_index = topic->partitions[i];
@@ -24,10 +24,10 @@ static bool refuse_topic(struct kfk_request *request,
     return out->partitions != NULL;
 }
 
-static void refuse_moves(struct kfk_request *request)
+static void refuse_moves(struct kafka_request *request)
 {
-    const struct kfk_alter_replica_log_dirs_request *body = request->body;
-    struct kfk_alter_replica_log_dirs_response *response = request->response;
+    const struct kafka_alter_replica_log_dirs_request *body = request->body;
+    struct kafka_alter_replica_log_dirs_response *response = request->response;
     uint32_t topic_count = 0;
     uint64_t partition_count = 0;
     struct sti_err err;
@@ -37,19 +37,20 @@ static void refuse_moves(struct kfk_request *request)
             partition_count += body->dirs[d].topics[t].partitions_count;
         }
     }
-    if (!kfk_reserve(request, (topic_count + partition_count) * ROW_BYTES,
-                     kfk_handle_alter_replica_log_dirs)) {
+    if (!kafka_reserve(request, (topic_count + partition_count) * ROW_BYTES,
+                       kafka_handle_alter_replica_log_dirs)) {
         return;
     }
-    int rc = kfk_broker(request)->authorize(kfk_broker_self(request), &request->context,
-                                            STI_OP_ALTER, STI_RESOURCE_CLUSTER, "", &err);
+    int rc = kafka_broker(request)->authorize(kafka_broker_self(request), &request->context,
+                                              STI_OP_ALTER, STI_RESOURCE_CLUSTER, "", &err);
     if (rc == STI_OK && partition_count > 0) {
-        kfk_warn(request, "replica_move_refused",
-                 "a single replica cannot move to another disk: move its topic with `streamit "
-                 "alter-topic --config storage=INSTANCE`");
+        kafka_warn(request, "replica_move_refused",
+                   "a single replica cannot move to another disk: move its topic with `streamit "
+                   "alter-topic --config storage=INSTANCE`");
     }
-    int16_t code = kfk_error(rc == STI_OK ? STI_E_INVALID_ARGUMENT : rc, KFK_IN_CLUSTER);
-    response->results = KFK_NEW(request, kfk_alter_replica_log_dirs_response_results, topic_count);
+    int16_t code = kafka_error(rc == STI_OK ? STI_E_INVALID_ARGUMENT : rc, KAFKA_IN_CLUSTER);
+    response->results =
+        KAFKA_NEW(request, kafka_alter_replica_log_dirs_response_results, topic_count);
     bool ok = response->results != NULL;
     for (uint32_t d = 0; ok && d < body->dirs_count; d++) {
         for (uint32_t t = 0; ok && t < body->dirs[d].topics_count; t++) {
@@ -57,43 +58,43 @@ static void refuse_moves(struct kfk_request *request)
         }
     }
     if (ok) {
-        kfk_respond(request);
+        kafka_respond(request);
     } else {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     }
 }
 
-void kfk_handle_alter_replica_log_dirs(struct kfk_request *request)
+void kafka_handle_alter_replica_log_dirs(struct kafka_request *request)
 {
-    kfk_offload(request, refuse_moves);
+    kafka_offload(request, refuse_moves);
 }
 
 /* ---- delegation tokens ----------------------------------------------------------------------- */
 
-void kfk_handle_create_delegation_token(struct kfk_request *request)
+void kafka_handle_create_delegation_token(struct kafka_request *request)
 {
-    struct kfk_create_delegation_token_response *response = request->response;
-    response->error_code = KFK_DELEGATION_TOKEN_AUTH_DISABLED;
-    kfk_respond(request);
+    struct kafka_create_delegation_token_response *response = request->response;
+    response->error_code = KAFKA_DELEGATION_TOKEN_AUTH_DISABLED;
+    kafka_respond(request);
 }
 
-void kfk_handle_renew_delegation_token(struct kfk_request *request)
+void kafka_handle_renew_delegation_token(struct kafka_request *request)
 {
-    struct kfk_renew_delegation_token_response *response = request->response;
-    response->error_code = KFK_DELEGATION_TOKEN_AUTH_DISABLED;
-    kfk_respond(request);
+    struct kafka_renew_delegation_token_response *response = request->response;
+    response->error_code = KAFKA_DELEGATION_TOKEN_AUTH_DISABLED;
+    kafka_respond(request);
 }
 
-void kfk_handle_expire_delegation_token(struct kfk_request *request)
+void kafka_handle_expire_delegation_token(struct kafka_request *request)
 {
-    struct kfk_expire_delegation_token_response *response = request->response;
-    response->error_code = KFK_DELEGATION_TOKEN_AUTH_DISABLED;
-    kfk_respond(request);
+    struct kafka_expire_delegation_token_response *response = request->response;
+    response->error_code = KAFKA_DELEGATION_TOKEN_AUTH_DISABLED;
+    kafka_respond(request);
 }
 
-void kfk_handle_describe_delegation_token(struct kfk_request *request)
+void kafka_handle_describe_delegation_token(struct kafka_request *request)
 {
-    struct kfk_describe_delegation_token_response *response = request->response;
-    response->error_code = KFK_DELEGATION_TOKEN_AUTH_DISABLED;
-    kfk_respond(request);
+    struct kafka_describe_delegation_token_response *response = request->response;
+    response->error_code = KAFKA_DELEGATION_TOKEN_AUTH_DISABLED;
+    kafka_respond(request);
 }

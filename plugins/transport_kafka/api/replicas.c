@@ -20,24 +20,24 @@ static const char no_memory[] = "out of memory";
 
 struct change {
     struct sti_cluster_change call;
-    struct kfk_request *request;
+    struct kafka_request *request;
     struct sti_cluster_row *rows;
     bool of_all; /* the request has asked for an election of all partitions */
 };
 
 /* Allocate a call with `count` rows, for a request with `topic_count` topics.
  * @return NULL if the step has ended; `again` may then be the next one */
-static struct change *change_new(struct kfk_request *request, uint64_t topic_count, uint64_t count,
-                                 void (*again)(struct kfk_request *request))
+static struct change *change_new(struct kafka_request *request, uint64_t topic_count,
+                                 uint64_t count, void (*again)(struct kafka_request *request))
 {
-    if (!kfk_reserve(request, MAX(count, topic_count) * ROW_BYTES, again)) {
+    if (!kafka_reserve(request, MAX(count, topic_count) * ROW_BYTES, again)) {
         return NULL;
     }
-    struct change *change = kfk_alloc(request, 1, sizeof *change);
-    struct sti_cluster_row *rows = kfk_alloc(request, count, sizeof *rows);
-    struct sti_cluster_row **pointers = kfk_alloc(request, count, sizeof(void *));
+    struct change *change = kafka_alloc(request, 1, sizeof *change);
+    struct sti_cluster_row *rows = kafka_alloc(request, count, sizeof *rows);
+    struct sti_cluster_row **pointers = kafka_alloc(request, count, sizeof(void *));
     if (change == NULL || rows == NULL || pointers == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return NULL;
     }
     for (uint64_t i = 0; i < count; i++) {
@@ -65,19 +65,19 @@ static struct sti_cluster_row *change_add(struct change *change, const char *top
     return row;
 }
 
-static void change_start(struct kfk_request *request);
+static void change_start(struct kafka_request *request);
 
-static void offload_change(struct kfk_request *request)
+static void offload_change(struct kafka_request *request)
 {
-    kfk_offload(request, change_start);
+    kafka_offload(request, change_start);
 }
 
-static void change_start(struct kfk_request *request)
+static void change_start(struct kafka_request *request)
 {
     struct sti_cluster_change *call = &((struct change *)request->state)->call;
-    int rc = kfk_broker(request)->change_cluster(kfk_broker_self(request), call, &call->err);
+    int rc = kafka_broker(request)->change_cluster(kafka_broker_self(request), call, &call->err);
     if (rc == STI_E_THROTTLED) {
-        kfk_retry_after(request, request->retry_after_ms, offload_change);
+        kafka_retry_after(request, request->retry_after_ms, offload_change);
     } else if (rc != STI_OK) {
         call->status = rc;
         call->done(call);
@@ -91,23 +91,23 @@ static int16_t row_error(const struct sti_cluster_change *call, const struct sti
     bool elects = call->operation == STI_CLUSTER_ELECT;
     if (call->status != STI_OK) {
         *message = call->err.msg;
-        return kfk_error(call->status, KFK_IN_CLUSTER);
+        return kafka_error(call->status, KAFKA_IN_CLUSTER);
     }
     *message = row->status == STI_OK ? NULL : row->err.msg;
     if (row->status == STI_E_NOT_FOUND) {
-        return elects ? KFK_ELECTION_NOT_NEEDED : KFK_NO_REASSIGNMENT_IN_PROGRESS;
+        return elects ? KAFKA_ELECTION_NOT_NEEDED : KAFKA_NO_REASSIGNMENT_IN_PROGRESS;
     }
     if (row->status == STI_E_PRECONDITION && elects) {
-        return (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0 ? KFK_ELIGIBLE_LEADERS_NOT_AVAILABLE
-                                                            : KFK_PREFERRED_LEADER_NOT_AVAILABLE;
+        return (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0 ? KAFKA_ELIGIBLE_LEADERS_NOT_AVAILABLE
+                                                            : KAFKA_PREFERRED_LEADER_NOT_AVAILABLE;
     }
     if (row->status == STI_E_PRECONDITION && (call->flags & STI_CLUSTER_KEEP_REPLICATION) != 0) {
-        return KFK_INVALID_REPLICATION_FACTOR;
+        return KAFKA_INVALID_REPLICATION_FACTOR;
     }
     if (row->status == STI_E_INVALID_ARGUMENT && !elects) {
-        return KFK_INVALID_REPLICA_ASSIGNMENT;
+        return KAFKA_INVALID_REPLICA_ASSIGNMENT;
     }
-    return kfk_error(row->status, KFK_IN_CLUSTER);
+    return kafka_error(row->status, KAFKA_IN_CLUSTER);
 }
 
 /* ---- ElectLeaders ---------------------------------------------------------------------------- */
@@ -115,19 +115,20 @@ static int16_t row_error(const struct sti_cluster_change *call, const struct sti
 static void on_elected(struct sti_cluster_change *call)
 {
     struct change *change = call->user;
-    struct kfk_request *request = change->request;
-    const struct kfk_elect_leaders_request *body = request->body;
-    struct kfk_elect_leaders_response *response = request->response;
+    struct kafka_request *request = change->request;
+    const struct kafka_elect_leaders_request *body = request->body;
+    struct kafka_elect_leaders_response *response = request->response;
     const struct sti_cluster_row *row = change->rows;
-    struct kfk_elect_leaders_response_replica_election_results *topics = KFK_NEW(
-        request, kfk_elect_leaders_response_replica_election_results, body->topic_partitions_count);
-    struct kfk_elect_leaders_response_partition_result *next =
-        KFK_NEW(request, kfk_elect_leaders_response_partition_result, call->row_count);
+    struct kafka_elect_leaders_response_replica_election_results *topics =
+        KAFKA_NEW(request, kafka_elect_leaders_response_replica_election_results,
+                  body->topic_partitions_count);
+    struct kafka_elect_leaders_response_partition_result *next =
+        KAFKA_NEW(request, kafka_elect_leaders_response_partition_result, call->row_count);
     if (topics == NULL || next == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return;
     }
-    response->error_code = kfk_error(call->status, KFK_IN_CLUSTER);
+    response->error_code = kafka_error(call->status, KAFKA_IN_CLUSTER);
     response->replica_election_results = topics;
     response->replica_election_results_count = body->topic_partitions_count;
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
@@ -136,25 +137,25 @@ static void on_elected(struct sti_cluster_change *call)
         for (uint32_t i = 0; i < body->topic_partitions[t].partitions_count; i++, row++) {
             next->partition_id = row->partition;
             next->error_code = row_error(call, row, &next->error_message);
-            if (!change->of_all || next->error_code != KFK_ELECTION_NOT_NEEDED) {
+            if (!change->of_all || next->error_code != KAFKA_ELECTION_NOT_NEEDED) {
                 topics[t].partition_result_count++;
                 next++;
             }
         }
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-static void elect(struct kfk_request *request);
+static void elect(struct kafka_request *request);
 
-static void offload_elect(struct kfk_request *request)
+static void offload_elect(struct kafka_request *request)
 {
-    kfk_offload(request, elect);
+    kafka_offload(request, elect);
 }
 
-static void elect(struct kfk_request *request)
+static void elect(struct kafka_request *request)
 {
-    const struct kfk_elect_leaders_request *body = request->body;
+    const struct kafka_elect_leaders_request *body = request->body;
     uint64_t count = 0;
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
         count += body->topic_partitions[t].partitions_count;
@@ -164,8 +165,9 @@ static void elect(struct kfk_request *request)
         return;
     }
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
-        const struct kfk_elect_leaders_request_topic_partitions *topic = &body->topic_partitions[t];
-        const char *name = kfk_row_topic(request, topic->topic);
+        const struct kafka_elect_leaders_request_topic_partitions *topic =
+            &body->topic_partitions[t];
+        const char *name = kafka_row_topic(request, topic->topic);
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             (void)change_add(change, name, topic->partitions[i]);
         }
@@ -183,25 +185,25 @@ static void elect(struct kfk_request *request)
 }
 
 /* Turn a request for all partitions into a list of those that lack their preferred leader. */
-static void list_candidates(struct kfk_snapshot *s)
+static void list_candidates(struct kafka_snapshot *s)
 {
-    struct kfk_request *request = s->request;
-    struct kfk_elect_leaders_request *body = request->body;
-    struct kfk_elect_leaders_response *response = request->response;
+    struct kafka_request *request = s->request;
+    struct kafka_elect_leaders_request *body = request->body;
+    struct kafka_elect_leaders_response *response = request->response;
     if (s->call.status != STI_OK) {
-        response->error_code = kfk_error(s->call.status, KFK_IN_CLUSTER);
-        kfk_respond(request);
+        response->error_code = kafka_error(s->call.status, KAFKA_IN_CLUSTER);
+        kafka_respond(request);
         return;
     }
     body->topic_partitions =
-        KFK_NEW(request, kfk_elect_leaders_request_topic_partitions, s->topic_count);
+        KAFKA_NEW(request, kafka_elect_leaders_request_topic_partitions, s->topic_count);
     body->topic_partitions_count = s->topic_count;
     bool ok = body->topic_partitions != NULL;
     for (uint32_t t = 0; ok && t < s->topic_count; t++) {
-        const struct kfk_snapshot_topic *from = &s->topics[t];
-        struct kfk_elect_leaders_request_topic_partitions *topic = &body->topic_partitions[t];
+        const struct kafka_snapshot_topic *from = &s->topics[t];
+        struct kafka_elect_leaders_request_topic_partitions *topic = &body->topic_partitions[t];
         topic->topic = from->info.name;
-        topic->partitions = kfk_alloc(request, from->info.partition_count, sizeof(int32_t));
+        topic->partitions = kafka_alloc(request, from->info.partition_count, sizeof(int32_t));
         ok = topic->partitions != NULL;
         for (uint32_t i = 0; ok && i < from->info.partition_count; i++) {
             const struct sti_topology_partition *p = &from->partitions[i].info;
@@ -211,23 +213,23 @@ static void list_candidates(struct kfk_snapshot *s)
         }
     }
     if (ok) {
-        kfk_offload(request, elect);
+        kafka_offload(request, elect);
     } else {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     }
 }
 
-void kfk_handle_elect_leaders(struct kfk_request *request)
+void kafka_handle_elect_leaders(struct kafka_request *request)
 {
-    const struct kfk_elect_leaders_request *body = request->body;
+    const struct kafka_elect_leaders_request *body = request->body;
     if (body->topic_partitions != NULL) {
-        kfk_offload(request, elect);
+        kafka_offload(request, elect);
         return;
     }
-    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s != NULL) {
         s->call.flags = STI_TOPOLOGY_ALL | STI_TOPOLOGY_OPERATOR;
-        kfk_snapshot_take(s, list_candidates);
+        kafka_snapshot_take(s, list_candidates);
     }
 }
 
@@ -236,19 +238,19 @@ void kfk_handle_elect_leaders(struct kfk_request *request)
 static void on_reassigned(struct sti_cluster_change *call)
 {
     struct change *change = call->user;
-    struct kfk_request *request = change->request;
-    const struct kfk_alter_partition_reassignments_request *body = request->body;
-    struct kfk_alter_partition_reassignments_response *response = request->response;
+    struct kafka_request *request = change->request;
+    const struct kafka_alter_partition_reassignments_request *body = request->body;
+    struct kafka_alter_partition_reassignments_response *response = request->response;
     const struct sti_cluster_row *row = change->rows;
-    struct kfk_alter_partition_reassignments_response_responses *topics =
-        KFK_NEW(request, kfk_alter_partition_reassignments_response_responses, body->topics_count);
-    struct kfk_alter_partition_reassignments_response_partitions *next =
-        KFK_NEW(request, kfk_alter_partition_reassignments_response_partitions, call->row_count);
+    struct kafka_alter_partition_reassignments_response_responses *topics = KAFKA_NEW(
+        request, kafka_alter_partition_reassignments_response_responses, body->topics_count);
+    struct kafka_alter_partition_reassignments_response_partitions *next = KAFKA_NEW(
+        request, kafka_alter_partition_reassignments_response_partitions, call->row_count);
     if (topics == NULL || next == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return;
     }
-    response->error_code = kfk_error(call->status, KFK_IN_CLUSTER);
+    response->error_code = kafka_error(call->status, KAFKA_IN_CLUSTER);
     response->error_message = call->status == STI_OK ? NULL : call->err.msg;
     response->allow_replication_factor_change = body->allow_replication_factor_change;
     response->responses = topics;
@@ -262,25 +264,25 @@ static void on_reassigned(struct sti_cluster_change *call)
             next->error_code = row_error(call, row, &next->error_message);
         }
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-static void reassign(struct kfk_request *request)
+static void reassign(struct kafka_request *request)
 {
-    const struct kfk_alter_partition_reassignments_request *body = request->body;
+    const struct kafka_alter_partition_reassignments_request *body = request->body;
     uint64_t count = 0;
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partitions_count;
     }
     struct change *change =
-        change_new(request, body->topics_count, count, kfk_handle_alter_partition_reassignments);
+        change_new(request, body->topics_count, count, kafka_handle_alter_partition_reassignments);
     if (change == NULL) {
         return;
     }
     for (uint32_t t = 0; t < body->topics_count; t++) {
-        const char *name = kfk_row_topic(request, body->topics[t].name);
+        const char *name = kafka_row_topic(request, body->topics[t].name);
         for (uint32_t i = 0; i < body->topics[t].partitions_count; i++) {
-            const struct kfk_alter_partition_reassignments_request_partitions *from =
+            const struct kafka_alter_partition_reassignments_request_partitions *from =
                 &body->topics[t].partitions[i];
             struct sti_cluster_row *row = change_add(change, name, from->partition_index);
             row->replicas = from->replicas;
@@ -293,19 +295,19 @@ static void reassign(struct kfk_request *request)
     change_start(request);
 }
 
-void kfk_handle_alter_partition_reassignments(struct kfk_request *request)
+void kafka_handle_alter_partition_reassignments(struct kafka_request *request)
 {
-    kfk_offload(request, reassign);
+    kafka_offload(request, reassign);
 }
 
 /* ---- ListPartitionReassignments -------------------------------------------------------------- */
 
 /* Add the requested partitions of a topic that are moving, if there are any. */
-static bool add_moving(struct kfk_request *request, const struct kfk_snapshot_topic *topic)
+static bool add_moving(struct kafka_request *request, const struct kafka_snapshot_topic *topic)
 {
-    const struct kfk_list_partition_reassignments_request *body = request->body;
-    struct kfk_list_partition_reassignments_response *response = request->response;
-    struct kfk_list_partition_reassignments_response_topics *out = NULL;
+    const struct kafka_list_partition_reassignments_request *body = request->body;
+    struct kafka_list_partition_reassignments_response *response = request->response;
+    struct kafka_list_partition_reassignments_response_topics *out = NULL;
     for (uint32_t i = 0; i < topic->info.partition_count; i++) {
         const struct sti_topology_partition *p = &topic->partitions[i].info;
         if (!p->moving || (body->topics != NULL && !topic->partitions[i].selected)) {
@@ -314,55 +316,56 @@ static bool add_moving(struct kfk_request *request, const struct kfk_snapshot_to
         if (out == NULL) {
             out = &response->topics[response->topics_count++];
             out->name = topic->info.name;
-            out->partitions = KFK_NEW(request, kfk_list_partition_reassignments_response_partitions,
-                                      topic->info.partition_count - i);
+            out->partitions =
+                KAFKA_NEW(request, kafka_list_partition_reassignments_response_partitions,
+                          topic->info.partition_count - i);
         }
         if (out->partitions == NULL) {
             return false;
         }
-        struct kfk_list_partition_reassignments_response_partitions *row =
+        struct kafka_list_partition_reassignments_response_partitions *row =
             &out->partitions[out->partitions_count++];
         row->partition_index = p->partition;
-        if (!kfk_snapshot_nodes(request, p, UINT32_MAX, &row->replicas, &row->replicas_count) ||
-            !kfk_snapshot_nodes(request, p, p->adding, &row->adding_replicas,
-                                &row->adding_replicas_count) ||
-            !kfk_snapshot_nodes(request, p, p->removing, &row->removing_replicas,
-                                &row->removing_replicas_count)) {
+        if (!kafka_snapshot_nodes(request, p, UINT32_MAX, &row->replicas, &row->replicas_count) ||
+            !kafka_snapshot_nodes(request, p, p->adding, &row->adding_replicas,
+                                  &row->adding_replicas_count) ||
+            !kafka_snapshot_nodes(request, p, p->removing, &row->removing_replicas,
+                                  &row->removing_replicas_count)) {
             return false;
         }
     }
     return true;
 }
 
-static void answer_reassignments(struct kfk_snapshot *s)
+static void answer_reassignments(struct kafka_snapshot *s)
 {
-    const struct kfk_list_partition_reassignments_request *body = s->request->body;
-    struct kfk_list_partition_reassignments_response *response = s->request->response;
+    const struct kafka_list_partition_reassignments_request *body = s->request->body;
+    struct kafka_list_partition_reassignments_response *response = s->request->response;
     for (uint32_t i = 0; i < body->topics_count; i++) {
-        const struct kfk_list_partition_reassignments_request_topics *topic = &body->topics[i];
-        kfk_snapshot_select(s, topic->name, topic->partition_indexes,
-                            topic->partition_indexes_count);
+        const struct kafka_list_partition_reassignments_request_topics *topic = &body->topics[i];
+        kafka_snapshot_select(s, topic->name, topic->partition_indexes,
+                              topic->partition_indexes_count);
     }
-    response->error_code = kfk_error(s->call.status, KFK_IN_CLUSTER);
+    response->error_code = kafka_error(s->call.status, KAFKA_IN_CLUSTER);
     response->error_message = s->call.status == STI_OK ? NULL : s->call.err.msg;
     response->topics =
-        KFK_NEW(s->request, kfk_list_partition_reassignments_response_topics, s->topic_count);
+        KAFKA_NEW(s->request, kafka_list_partition_reassignments_response_topics, s->topic_count);
     bool ok = response->topics != NULL;
     for (uint32_t i = 0; ok && i < s->topic_count; i++) {
         ok = add_moving(s->request, &s->topics[i]);
     }
     if (ok) {
-        kfk_respond(s->request);
+        kafka_respond(s->request);
     } else {
-        kfk_disconnect(s->request, no_memory);
+        kafka_disconnect(s->request, no_memory);
     }
 }
 
-void kfk_handle_list_partition_reassignments(struct kfk_request *request)
+void kafka_handle_list_partition_reassignments(struct kafka_request *request)
 {
-    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s != NULL) {
         s->call.flags = STI_TOPOLOGY_ALL | STI_TOPOLOGY_OPERATOR;
-        kfk_snapshot_take(s, answer_reassignments);
+        kafka_snapshot_take(s, answer_reassignments);
     }
 }

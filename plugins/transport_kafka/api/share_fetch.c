@@ -39,8 +39,8 @@ struct item {
 };
 
 struct share {
-    struct kfk_share_fetch_request body;
-    struct kfk_share_fetch_response response;
+    struct kafka_share_fetch_request body;
+    struct kafka_share_fetch_response response;
     struct sti_queue_call call;
     struct row *rows;
     uint32_t listed_count; /* the later rows are only forgotten, and get no answer */
@@ -54,39 +54,39 @@ struct share {
 
 static const char no_memory[] = "out of memory";
 
-static void submit(struct kfk_request *request);
+static void submit(struct kafka_request *request);
 
-static bool is_fetch(const struct kfk_request *request)
+static bool is_fetch(const struct kafka_request *request)
 {
-    return request->api->schema == &kfk_schema_share_fetch;
+    return request->api->schema == &kafka_schema_share_fetch;
 }
 
 /* ---- the response ---------------------------------------------------------------------------- */
 
 /* Fill in the response of ShareAcknowledge. @return false if memory has run out */
-static bool convert_response(struct kfk_request *request,
-                             const struct kfk_share_fetch_response *from)
+static bool convert_response(struct kafka_request *request,
+                             const struct kafka_share_fetch_response *from)
 {
-    struct kfk_share_acknowledge_response *response = request->response;
-    *response = (struct kfk_share_acknowledge_response){
+    struct kafka_share_acknowledge_response *response = request->response;
+    *response = (struct kafka_share_acknowledge_response){
         .error_code = from->error_code,
         .error_message = from->error_message,
         .acquisition_lock_timeout_ms = from->acquisition_lock_timeout_ms,
         .node_endpoints = from->node_endpoints,
         .node_endpoints_count = from->node_endpoints_count,
         .responses_count = from->responses_count,
-        .responses = kfk_alloc(request, from->responses_count, sizeof *response->responses)};
+        .responses = kafka_alloc(request, from->responses_count, sizeof *response->responses)};
     bool ok = response->responses != NULL;
     for (uint32_t t = 0; ok && t < from->responses_count; t++) {
-        struct kfk_share_acknowledge_response_responses *out = &response->responses[t];
-        memcpy(out->topic_id, from->responses[t].topic_id, KFK_UUID_LEN);
+        struct kafka_share_acknowledge_response_responses *out = &response->responses[t];
+        memcpy(out->topic_id, from->responses[t].topic_id, KAFKA_UUID_LEN);
         out->partitions_count = from->responses[t].partitions_count;
-        out->partitions = kfk_alloc(request, out->partitions_count, sizeof *out->partitions);
+        out->partitions = kafka_alloc(request, out->partitions_count, sizeof *out->partitions);
         ok = out->partitions != NULL;
         for (uint32_t i = 0; ok && i < out->partitions_count; i++) {
-            const struct kfk_share_fetch_response_partitions *in =
+            const struct kafka_share_fetch_response_partitions *in =
                 &from->responses[t].partitions[i];
-            out->partitions[i] = (struct kfk_share_acknowledge_response_partitions){
+            out->partitions[i] = (struct kafka_share_acknowledge_response_partitions){
                 .partition_index = in->partition_index,
                 .error_code = in->acknowledge_error_code,
                 .error_message = in->acknowledge_error_message,
@@ -96,55 +96,55 @@ static bool convert_response(struct kfk_request *request,
     return ok;
 }
 
-static void respond(struct kfk_request *request)
+static void respond(struct kafka_request *request)
 {
     struct share *share = request->state;
     if (is_fetch(request)) {
         request->response = &share->response;
     } else if (!convert_response(request, &share->response)) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return;
     }
-    kfk_conclude(request, kfk_respond);
+    kafka_conclude(request, kafka_respond);
 }
 
-static void refuse(struct kfk_request *request, int16_t code, const char *message,
+static void refuse(struct kafka_request *request, int16_t code, const char *message,
                    uint32_t pause_ms)
 {
     struct share *share = request->state;
     share->response.error_code = code;
     share->response.error_message = message;
-    kfk_continue(request, pause_ms, respond);
+    kafka_continue(request, pause_ms, respond);
 }
 
 /* The broker has refused the request as a whole, with the message in call.err. The session ends,
  * because Java would assume that it has the added partitions. */
-static void fail(struct kfk_request *request, int status)
+static void fail(struct kafka_request *request, int status)
 {
     const struct share *share = request->state;
-    int16_t code = KFK_SHARE_SESSION_NOT_FOUND; /* every client then opens a new one */
+    int16_t code = KAFKA_SHARE_SESSION_NOT_FOUND; /* every client then opens a new one */
     if (status == STI_E_RESOURCE_EXHAUSTED) {
-        kfk_warn(request, "group_refused", share->call.err.msg); /* clients only retry */
-        code = KFK_SHARE_SESSION_LIMIT_REACHED;
+        kafka_warn(request, "group_refused", share->call.err.msg); /* clients only retry */
+        code = KAFKA_SHARE_SESSION_LIMIT_REACHED;
     } else if (status == STI_E_PERMISSION_DENIED || status == STI_E_INVALID_ARGUMENT ||
                status == STI_E_UNSUPPORTED) {
-        code = kfk_error(status, KFK_IN_GROUP);
+        code = kafka_error(status, KAFKA_IN_GROUP);
     }
-    kfk_share_session_close(request);
+    kafka_share_session_close(request);
     refuse(request, code, share->call.err.msg, REFUSAL_PAUSE_MS);
 }
 
 /* Unlock the records of result `index`, which the worker does not get. */
-static void return_records(struct kfk_request *request, uint32_t index)
+static void return_records(struct kafka_request *request, uint32_t index)
 {
     const struct share *share = request->state;
-    kfk_drop_records(share->call.fetched[index]);
+    kafka_drop_records(share->call.fetched[index]);
     if (share->call.deliveries[index].lock_count > 0) {
-        kfk_broker(request)->queue_return(kfk_broker_self(request), share->call.session, index);
+        kafka_broker(request)->queue_return(kafka_broker_self(request), share->call.session, index);
     }
 }
 
-static void drop_results(struct kfk_request *request)
+static void drop_results(struct kafka_request *request)
 {
     struct share *share = request->state;
     for (uint32_t i = 0; share->has_results && i < share->call.fetched_count; i++) {
@@ -155,14 +155,14 @@ static void drop_results(struct kfk_request *request)
 }
 
 /* True if clients read `current_leader`, which must then be -1 if it is not known. */
-static bool names_leader(const struct kfk_share_fetch_response_partitions *out)
+static bool names_leader(const struct kafka_share_fetch_response_partitions *out)
 {
-    return out->error_code == KFK_NOT_LEADER_OR_FOLLOWER ||
-           out->acknowledge_error_code == KFK_NOT_LEADER_OR_FOLLOWER;
+    return out->error_code == KAFKA_NOT_LEADER_OR_FOLLOWER ||
+           out->acknowledge_error_code == KAFKA_NOT_LEADER_OR_FOLLOWER;
 }
 
-static void set_leader(struct kfk_share_fetch_response_partitions *out, int status, int32_t leader,
-                       int32_t epoch)
+static void set_leader(struct kafka_share_fetch_response_partitions *out, int status,
+                       int32_t leader, int32_t epoch)
 {
     if (names_leader(out)) {
         bool known = status == STI_E_NOT_LEADER && leader >= 0 && epoch >= 0;
@@ -172,64 +172,66 @@ static void set_leader(struct kfk_share_fetch_response_partitions *out, int stat
 }
 
 static void add_acknowledgement(const struct row *row,
-                                struct kfk_share_fetch_response_partitions *out)
+                                struct kafka_share_fetch_response_partitions *out)
 {
     if (row->problem != NULL) {
-        out->acknowledge_error_code = KFK_INVALID_REQUEST;
+        out->acknowledge_error_code = KAFKA_INVALID_REQUEST;
         out->acknowledge_error_message = row->problem;
     } else if (row->base.status != STI_OK) {
-        out->acknowledge_error_code = kfk_error(row->base.status, KFK_IN_ACKNOWLEDGEMENT);
+        out->acknowledge_error_code = kafka_error(row->base.status, KAFKA_IN_ACKNOWLEDGEMENT);
         out->acknowledge_error_message = row->base.err.msg;
         set_leader(out, row->base.status, row->base.leader_hint, row->base.leader_epoch);
     }
 }
 
 /* Move result `index` into the response. The session may reuse its row before that is sent. */
-static void add_delivery(struct kfk_request *request, uint32_t index,
-                         struct kfk_share_fetch_response_partitions *out)
+static void add_delivery(struct kafka_request *request, uint32_t index,
+                         struct kafka_share_fetch_response_partitions *out)
 {
     struct share *share = request->state;
     struct sti_fetch_row *in = share->call.fetched[index];
     const struct sti_queue_delivery *delivery = &share->call.deliveries[index];
     if (in->status != STI_OK) {
-        out->error_code = kfk_error(in->status, KFK_IN_DELIVERY);
+        out->error_code = kafka_error(in->status, KAFKA_IN_DELIVERY);
         out->error_message = in->err.msg;
         set_leader(out, in->status, in->leader_hint, in->current_leader_epoch);
     }
-    out->acquired_records = kfk_alloc(request, delivery->lock_count, sizeof *out->acquired_records);
+    out->acquired_records =
+        kafka_alloc(request, delivery->lock_count, sizeof *out->acquired_records);
     if (in->slice_count == 0 || out->acquired_records == NULL) {
         return_records(request, index);
         return;
     }
     for (uint32_t i = 0; i < delivery->lock_count; i++) {
         const struct sti_queue_lock *lock = &delivery->locks[i];
-        out->acquired_records[i] = (struct kfk_share_fetch_response_acquired_records){
+        out->acquired_records[i] = (struct kafka_share_fetch_response_acquired_records){
             lock->first, lock->last, (int16_t)MIN(lock->delivery_count, INT16_MAX)};
     }
     out->acquired_records_count = delivery->lock_count;
-    out->records = (struct kfk_records){share->slices + share->slice_count, in->slice_count};
+    out->records = (struct kafka_records){share->slices + share->slice_count, in->slice_count};
     memcpy(out->records.slices, in->slices, in->slice_count * sizeof *in->slices);
     share->slice_count += in->slice_count;
     in->slice_count = 0;
 }
 
 /* Add the addresses of the leaders that `count` partitions name. */
-static void add_endpoints(struct kfk_request *request,
-                          const struct kfk_share_fetch_response_partitions *outs, uint32_t count)
+static void add_endpoints(struct kafka_request *request,
+                          const struct kafka_share_fetch_response_partitions *outs, uint32_t count)
 {
-    struct kfk_share_fetch_response *response = &((struct share *)request->state)->response;
-    struct kfk_leaders leaders;
+    struct kafka_share_fetch_response *response = &((struct share *)request->state)->response;
+    struct kafka_leaders leaders;
     leaders.count = 0;
     for (uint32_t i = 0; i < count; i++) {
         if (names_leader(&outs[i]) && outs[i].current_leader.leader_id >= 0) {
-            kfk_leaders_add(request, &leaders, outs[i].current_leader.leader_id);
+            kafka_leaders_add(request, &leaders, outs[i].current_leader.leader_id);
         }
     }
-    response->node_endpoints = kfk_alloc(request, leaders.count, sizeof *response->node_endpoints);
+    response->node_endpoints =
+        kafka_alloc(request, leaders.count, sizeof *response->node_endpoints);
     for (uint32_t i = 0; i < leaders.count && response->node_endpoints != NULL; i++) {
-        const struct kfk_leader *node = &leaders.nodes[i];
+        const struct kafka_leader *node = &leaders.nodes[i];
         response->node_endpoints[response->node_endpoints_count++] =
-            (struct kfk_share_fetch_response_node_endpoints){
+            (struct kafka_share_fetch_response_node_endpoints){
                 .node_id = node->node_id, .host = node->host, .port = node->port};
     }
 }
@@ -237,21 +239,21 @@ static void add_endpoints(struct kfk_request *request,
 static int by_partition(const void *a, const void *b)
 {
     const struct item *left = a, *right = b;
-    int order = memcmp(left->topic_id, right->topic_id, KFK_UUID_LEN);
+    int order = memcmp(left->topic_id, right->topic_id, KAFKA_UUID_LEN);
     return order != 0 ? order
                       : (left->partition > right->partition) - (left->partition < right->partition);
 }
 
 /* @return false if memory has run out; the results of the call are then untouched */
-static bool build_response(struct kfk_request *request)
+static bool build_response(struct kafka_request *request)
 {
     struct share *share = request->state;
-    struct kfk_share_fetch_response *response = &share->response;
+    struct kafka_share_fetch_response *response = &share->response;
     uint32_t count = share->listed_count + share->call.fetched_count, used = 0;
     size_t slice_count = 0;
-    struct item *items = kfk_alloc(request, count, sizeof *items);
-    struct kfk_share_fetch_response_partitions *outs = kfk_alloc(request, count, sizeof *outs);
-    struct kfk_share_fetch_response_responses *topic = NULL;
+    struct item *items = kafka_alloc(request, count, sizeof *items);
+    struct kafka_share_fetch_response_partitions *outs = kafka_alloc(request, count, sizeof *outs);
+    struct kafka_share_fetch_response_responses *topic = NULL;
     for (uint32_t i = 0; items != NULL && i < share->listed_count; i++) {
         const struct row *row = &share->rows[i];
         items[i] = (struct item){row->base.topic_id, row->base.partition, 0, row};
@@ -261,16 +263,16 @@ static bool build_response(struct kfk_request *request)
         items[share->listed_count + i] = (struct item){row->topic_id, row->partition, i, NULL};
         slice_count += row->slice_count;
     }
-    share->slices = kfk_alloc(request, slice_count, sizeof *share->slices);
-    response->responses = kfk_alloc(request, count, sizeof *response->responses);
+    share->slices = kafka_alloc(request, slice_count, sizeof *share->slices);
+    response->responses = kafka_alloc(request, count, sizeof *response->responses);
     if (items == NULL || outs == NULL || share->slices == NULL || response->responses == NULL) {
         return false;
     }
     qsort(items, count, sizeof *items, by_partition);
     for (const struct item *item = items; item < items + count; item++) {
-        if (topic == NULL || memcmp(topic->topic_id, item->topic_id, KFK_UUID_LEN) != 0) {
+        if (topic == NULL || memcmp(topic->topic_id, item->topic_id, KAFKA_UUID_LEN) != 0) {
             topic = &response->responses[response->responses_count++];
-            memcpy(topic->topic_id, item->topic_id, KFK_UUID_LEN);
+            memcpy(topic->topic_id, item->topic_id, KAFKA_UUID_LEN);
             topic->partitions = &outs[used];
         }
         if (item == items || by_partition(item - 1, item) != 0) {
@@ -289,8 +291,8 @@ static bool build_response(struct kfk_request *request)
     return true;
 }
 
-/* Charge the client for the results of the call. @return as kfk_unread_admit */
-static int admit_results(struct kfk_request *request, struct sti_err *err)
+/* Charge the client for the results of the call. @return as kafka_unread_admit */
+static int admit_results(struct kafka_request *request, struct sti_err *err)
 {
     struct share *share = request->state;
     const struct sti_queue_call *call = &share->call;
@@ -301,10 +303,10 @@ static int admit_results(struct kfk_request *request, struct sti_err *err)
         bytes += (uint64_t)call->deliveries[i].lock_count * LOCK_BYTES +
                  2 * sizeof(struct sti_slice) * call->fetched[i]->slice_count;
     }
-    int rc = kfk_unread_admit(request, &share->unread, &fetch,
-                              net_unread_measure(share->unread.account, &fetch), err);
-    if (rc == STI_OK &&
-        (bytes > kfk_room(request) || net_arena_reserve(&request->arena, bytes, NULL) != STI_OK)) {
+    int rc = kafka_unread_admit(request, &share->unread, &fetch,
+                                net_unread_measure(share->unread.account, &fetch), err);
+    if (rc == STI_OK && (bytes > kafka_room(request) ||
+                         net_arena_reserve(&request->arena, bytes, NULL) != STI_OK)) {
         return STI_E_THROTTLED;
     }
     return rc;
@@ -312,14 +314,14 @@ static int admit_results(struct kfk_request *request, struct sti_err *err)
 
 /* The step after the call. A client that is over a limit gets only the results of its
  * acknowledgements, after a pause. */
-static void answer(struct kfk_request *request)
+static void answer(struct kafka_request *request)
 {
     struct share *share = request->state;
-    bool closes = share->body.share_session_epoch == KFK_SHARE_CLOSE;
+    bool closes = share->body.share_session_epoch == KAFKA_SHARE_CLOSE;
     struct sti_err err;
     request->cancel = NULL;
     if (share->call.status == STI_E_THROTTLED) {
-        kfk_retry(request, &share->pause_ms, share->call.row_count, submit);
+        kafka_retry(request, &share->pause_ms, share->call.row_count, submit);
         return;
     }
     if (share->call.status != STI_OK) {
@@ -327,7 +329,7 @@ static void answer(struct kfk_request *request)
         return;
     }
 
-    struct kfk_session *session = request->session;
+    struct kafka_session *session = request->session;
     uint64_t locks_end_us =
         sti_now_us(request->listener->host) + share->call.lock_ms * UINT64_C(1000);
     session->share_locks_end_us = MAX(session->share_locks_end_us, locks_end_us);
@@ -340,14 +342,14 @@ static void answer(struct kfk_request *request)
         drop_results(request);
     }
     if (closes) {
-        kfk_share_session_close(request);
+        kafka_share_session_close(request);
     }
     if (rc == STI_E_UNAUTHENTICATED) {
-        kfk_disconnect(request, err.msg);
+        kafka_disconnect(request, err.msg);
     } else if (!build_response(request)) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     } else if (rc != STI_OK) {
-        kfk_continue(request, KFK_UNREAD_PAUSE_MS, respond);
+        kafka_continue(request, KAFKA_UNREAD_PAUSE_MS, respond);
     } else {
         respond(request);
     }
@@ -357,21 +359,21 @@ static void answer(struct kfk_request *request)
 
 static void call_done(struct sti_queue_call *call)
 {
-    struct kfk_request *request = call->user;
+    struct kafka_request *request = call->user;
     struct share *share = request->state;
     share->has_results = call->status == STI_OK;
-    kfk_continue(request, 0, answer);
+    kafka_continue(request, 0, answer);
 }
 
-static void cancel(struct kfk_request *request)
+static void cancel(struct kafka_request *request)
 {
     struct share *share = request->state;
     share->cancelled = true;
-    kfk_broker(request)->queue_cancel(kfk_broker_self(request), &share->call);
+    kafka_broker(request)->queue_cancel(kafka_broker_self(request), &share->call);
 }
 
 /* Results are left only if the connection ends, so no later request has used the session. */
-static void release(struct kfk_request *request)
+static void release(struct kafka_request *request)
 {
     struct share *share = request->state;
     drop_results(request);
@@ -381,13 +383,13 @@ static void release(struct kfk_request *request)
     pool_close(share->unread.account);
 }
 
-static void submit(struct kfk_request *request)
+static void submit(struct kafka_request *request)
 {
     struct share *share = request->state;
-    const struct kfk_share_fetch_request *body = &share->body;
+    const struct kafka_share_fetch_request *body = &share->body;
     struct sti_queue_call *call = &share->call;
     struct sti_err err;
-    if (body->max_records > 0 && body->share_session_epoch != KFK_SHARE_CLOSE) {
+    if (body->max_records > 0 && body->share_session_epoch != KAFKA_SHARE_CLOSE) {
         int64_t bytes =
             MIN(MAX(body->max_bytes, 1), request->listener->conf->fetch_response_bytes_max);
         uint64_t granted = pool_grant(share->unread.account, (uint64_t)bytes);
@@ -397,12 +399,13 @@ static void submit(struct kfk_request *request)
         call->max_wait_ms = body->min_bytes > 0 ? (uint32_t)MAX(body->max_wait_ms, 0) : 0;
     }
     memset((void *)call->state, 0, sizeof call->state);
-    int rc = call->session != NULL ? STI_OK
-                                   : kfk_share_session_open(request, body->group_id,
-                                                            body->member_id, &call->session, &err);
+    int rc = call->session != NULL
+                 ? STI_OK
+                 : kafka_share_session_open(request, body->group_id, body->member_id,
+                                            &call->session, &err);
     if (rc == STI_OK) {
         request->cancel = cancel;
-        rc = kfk_broker(request)->queue_call(kfk_broker_self(request), call, &err);
+        rc = kafka_broker(request)->queue_call(kafka_broker_self(request), call, &err);
     }
     if (rc != STI_OK) {
         call->status = rc;
@@ -415,7 +418,7 @@ static void submit(struct kfk_request *request)
 
 /* Append a batch to `acks`, with one range for each run of equal types. The broker checks the types
  * and the order. @return why the batch is not valid, or NULL */
-static const char *add_batch(const struct kfk_share_fetch_request_acknowledgement_batches *batch,
+static const char *add_batch(const struct kafka_share_fetch_request_acknowledgement_batches *batch,
                              bool may_renew, struct sti_queue_ack *acks, uint32_t *count)
 {
     const uint8_t *types = (const uint8_t *)batch->acknowledge_types;
@@ -441,7 +444,7 @@ static const char *add_batch(const struct kfk_share_fetch_request_acknowledgemen
 }
 
 /* Give a row its acknowledgements, or a `problem`. @return how many items of `acks` it uses */
-static uint32_t add_batches(struct row *row, const struct kfk_share_fetch_request_partitions *in,
+static uint32_t add_batches(struct row *row, const struct kafka_share_fetch_request_partitions *in,
                             bool may_renew, struct sti_queue_ack *acks)
 {
     uint32_t count = 0;
@@ -460,16 +463,16 @@ static uint32_t add_batches(struct row *row, const struct kfk_share_fetch_reques
 }
 
 /* Find or add the row for a partition of the current topic of `seen`, and set its flags. */
-static struct row *add_row(struct share *share, struct kfk_seen *seen, int32_t partition,
+static struct row *add_row(struct share *share, struct kafka_seen *seen, int32_t partition,
                            uint32_t flags)
 {
-    uint32_t at = kfk_seen_add(seen, partition, share->call.row_count);
+    uint32_t at = kafka_seen_add(seen, partition, share->call.row_count);
     struct row *row = &share->rows[at];
     share->call.row_count += at == share->call.row_count;
     row->base.struct_size = sizeof row->base;
     row->base.partition = partition;
     row->base.flags = flags;
-    memcpy(row->base.topic_id, seen->topic_id, KFK_UUID_LEN);
+    memcpy(row->base.topic_id, seen->topic_id, KAFKA_UUID_LEN);
     return row;
 }
 
@@ -478,13 +481,13 @@ struct counts {
     size_t partitions, batches, types;
 };
 
-static struct counts count_items(const struct kfk_share_fetch_request *body)
+static struct counts count_items(const struct kafka_share_fetch_request *body)
 {
     struct counts counts = {0};
     for (uint32_t t = 0; t < body->topics_count; t++) {
         counts.partitions += body->topics[t].partitions_count;
         for (uint32_t i = 0; i < body->topics[t].partitions_count; i++) {
-            const struct kfk_share_fetch_request_partitions *in = &body->topics[t].partitions[i];
+            const struct kafka_share_fetch_request_partitions *in = &body->topics[t].partitions[i];
             counts.batches += in->acknowledgement_batches_count;
             for (uint32_t k = 0; k < in->acknowledgement_batches_count; k++) {
                 counts.types += in->acknowledgement_batches[k].acknowledge_types_count;
@@ -498,23 +501,23 @@ static struct counts count_items(const struct kfk_share_fetch_request *body)
 }
 
 /* Give the call one row for each partition. @return false if memory has run out */
-static bool add_rows(struct kfk_request *request, struct counts counts)
+static bool add_rows(struct kafka_request *request, struct counts counts)
 {
     struct share *share = request->state;
-    const struct kfk_share_fetch_request *body = &share->body;
-    bool adds = is_fetch(request) && body->share_session_epoch != KFK_SHARE_CLOSE;
-    struct sti_queue_row **pointers = kfk_alloc(request, counts.partitions, sizeof(void *));
+    const struct kafka_share_fetch_request *body = &share->body;
+    bool adds = is_fetch(request) && body->share_session_epoch != KAFKA_SHARE_CLOSE;
+    struct sti_queue_row **pointers = kafka_alloc(request, counts.partitions, sizeof(void *));
     struct sti_queue_ack *acks = net_arena_alloc_raw(&request->arena, counts.types * sizeof *acks);
-    struct kfk_seen seen;
-    share->rows = kfk_alloc(request, counts.partitions, sizeof *share->rows);
+    struct kafka_seen seen;
+    share->rows = kafka_alloc(request, counts.partitions, sizeof *share->rows);
     if (pointers == NULL || acks == NULL || share->rows == NULL ||
-        !kfk_seen_init(request, &seen, counts.partitions)) {
+        !kafka_seen_init(request, &seen, counts.partitions)) {
         return false;
     }
     for (uint32_t t = 0; t < body->topics_count; t++) {
-        kfk_seen_topic(&seen, "", body->topics[t].topic_id);
+        kafka_seen_topic(&seen, "", body->topics[t].topic_id);
         for (uint32_t i = 0; i < body->topics[t].partitions_count; i++) {
-            const struct kfk_share_fetch_request_partitions *in = &body->topics[t].partitions[i];
+            const struct kafka_share_fetch_request_partitions *in = &body->topics[t].partitions[i];
             if (!is_fetch(request) && in->acknowledgement_batches_count == 0) {
                 continue;
             }
@@ -525,9 +528,9 @@ static bool add_rows(struct kfk_request *request, struct counts counts)
     }
     share->listed_count = share->call.row_count;
     for (uint32_t t = 0; t < body->forgotten_topics_data_count; t++) {
-        const struct kfk_share_fetch_request_forgotten_topics_data *in =
+        const struct kafka_share_fetch_request_forgotten_topics_data *in =
             &body->forgotten_topics_data[t];
-        kfk_seen_topic(&seen, "", in->topic_id);
+        kafka_seen_topic(&seen, "", in->topic_id);
         for (uint32_t i = 0; i < in->partitions_count; i++) {
             (void)add_row(share, &seen, in->partitions[i], STI_QUEUE_ROW_FORGET);
         }
@@ -540,7 +543,7 @@ static bool add_rows(struct kfk_request *request, struct counts counts)
 }
 
 /* @return why the request is not valid, or NULL */
-static const char *request_problem(const struct kfk_share_fetch_request *body)
+static const char *request_problem(const struct kafka_share_fetch_request *body)
 {
     if (body->group_id == NULL) {
         return "the group id is missing";
@@ -553,21 +556,21 @@ static const char *request_problem(const struct kfk_share_fetch_request *body)
                                body->max_bytes != 0 || body->max_records != 0)) {
         return "with IsRenewAck, MaxWaitMs, MinBytes, MaxBytes and MaxRecords must be 0";
     }
-    return kfk_share_member_problem(body->member_id);
+    return kafka_share_member_problem(body->member_id);
 }
 
-static void start(struct kfk_request *request, const struct kfk_share_fetch_request *body)
+static void start(struct kafka_request *request, const struct kafka_share_fetch_request *body)
 {
     struct counts counts = count_items(body);
-    size_t row_bytes = sizeof(struct row) + sizeof(void *) + KFK_SEEN_BYTES + ITEM_BYTES;
-    if (!kfk_reserve(request,
-                     counts.partitions * row_bytes + counts.types * sizeof(struct sti_queue_ack),
-                     request->api->handle)) {
+    size_t row_bytes = sizeof(struct row) + sizeof(void *) + KAFKA_SEEN_BYTES + ITEM_BYTES;
+    if (!kafka_reserve(request,
+                       counts.partitions * row_bytes + counts.types * sizeof(struct sti_queue_ack),
+                       request->api->handle)) {
         return;
     }
-    struct share *share = request->state = kfk_alloc(request, 1, sizeof *share);
+    struct share *share = request->state = kafka_alloc(request, 1, sizeof *share);
     if (share == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return;
     }
     share->body = *body;
@@ -578,37 +581,37 @@ static void start(struct kfk_request *request, const struct kfk_share_fetch_requ
     share->unread.account = pool_ref(request->session->unread);
     request->release = release;
 
-    bool opens = is_fetch(request) && body->share_session_epoch == KFK_SHARE_OPEN;
+    bool opens = is_fetch(request) && body->share_session_epoch == KAFKA_SHARE_OPEN;
     const char *problem = opens && counts.batches > 0
                               ? "the first request of a session cannot acknowledge records"
                               : request_problem(body);
-    int16_t code = problem != NULL ? KFK_INVALID_REQUEST : KFK_NONE;
-    if (code == KFK_NONE && !opens) {
-        code = kfk_share_session_continue(request, body->group_id, body->member_id,
-                                          body->share_session_epoch, &share->call.session);
+    int16_t code = problem != NULL ? KAFKA_INVALID_REQUEST : KAFKA_NONE;
+    if (code == KAFKA_NONE && !opens) {
+        code = kafka_share_session_continue(request, body->group_id, body->member_id,
+                                            body->share_session_epoch, &share->call.session);
     }
-    if (code != KFK_NONE) {
+    if (code != KAFKA_NONE) {
         refuse(request, code, problem, 0);
     } else if (add_rows(request, counts)) {
         submit(request);
     } else {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     }
 }
 
-void kfk_handle_share_fetch(struct kfk_request *request)
+void kafka_handle_share_fetch(struct kafka_request *request)
 {
     start(request, request->body);
 }
 
-void kfk_handle_share_acknowledge(struct kfk_request *request)
+void kafka_handle_share_acknowledge(struct kafka_request *request)
 {
-    const struct kfk_share_acknowledge_request *body = request->body;
-    struct kfk_share_fetch_request fetch = {.group_id = body->group_id,
-                                            .member_id = body->member_id,
-                                            .share_session_epoch = body->share_session_epoch,
-                                            .is_renew_ack = body->is_renew_ack,
-                                            .topics = body->topics,
-                                            .topics_count = body->topics_count};
+    const struct kafka_share_acknowledge_request *body = request->body;
+    struct kafka_share_fetch_request fetch = {.group_id = body->group_id,
+                                              .member_id = body->member_id,
+                                              .share_session_epoch = body->share_session_epoch,
+                                              .is_renew_ack = body->is_renew_ack,
+                                              .topics = body->topics,
+                                              .topics_count = body->topics_count};
     start(request, &fetch);
 }

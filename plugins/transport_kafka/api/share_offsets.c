@@ -17,14 +17,14 @@ static const char no_memory[] = "out of memory";
 
 /* Copy all offsets of a group with at most `topic_count` topics.
  * @return false if memory has run out */
-static bool offsets_copy(struct kfk_request *request, const struct sti_group_info *group,
+static bool offsets_copy(struct kafka_request *request, const struct sti_group_info *group,
                          uint32_t topic_count,
-                         struct kfk_describe_share_group_offsets_response_groups *out)
+                         struct kafka_describe_share_group_offsets_response_groups *out)
 {
-    struct kfk_describe_share_group_offsets_response_partitions *next =
-        kfk_alloc(request, group->row_count, sizeof *next);
-    struct kfk_describe_share_group_offsets_response_topics *topic = NULL;
-    out->topics = kfk_alloc(request, topic_count, sizeof *topic);
+    struct kafka_describe_share_group_offsets_response_partitions *next =
+        kafka_alloc(request, group->row_count, sizeof *next);
+    struct kafka_describe_share_group_offsets_response_topics *topic = NULL;
+    out->topics = kafka_alloc(request, topic_count, sizeof *topic);
     bool ok = next != NULL && out->topics != NULL;
     for (uint32_t i = 0; ok && i < group->row_count; i++) {
         const struct sti_group_row *row = group->rows[i];
@@ -33,13 +33,13 @@ static bool offsets_copy(struct kfk_request *request, const struct sti_group_inf
         }
         if (topic == NULL || strcmp(topic->topic_name, row->topic) != 0) {
             topic = &out->topics[out->topics_count++];
-            topic->topic_name = kfk_strdup(request, row->topic);
+            topic->topic_name = kafka_strdup(request, row->topic);
             topic->partitions = next;
-            memcpy(topic->topic_id, row->topic_id, KFK_UUID_LEN);
+            memcpy(topic->topic_id, row->topic_id, KAFKA_UUID_LEN);
             ok = topic->topic_name != NULL;
         }
         topic->partitions_count++;
-        *next++ = (struct kfk_describe_share_group_offsets_response_partitions){
+        *next++ = (struct kafka_describe_share_group_offsets_response_partitions){
             .partition_index = row->partition,
             .start_offset = row->offset,
             .leader_epoch = MAX(row->last_epoch, 0),
@@ -50,44 +50,44 @@ static bool offsets_copy(struct kfk_request *request, const struct sti_group_inf
 
 static int by_name(const void *a, const void *b)
 {
-    const struct kfk_describe_share_group_offsets_response_topics *left = a, *right = b;
+    const struct kafka_describe_share_group_offsets_response_topics *left = a, *right = b;
     return strcmp(left->topic_name, right->topic_name);
 }
 
 static int by_index(const void *a, const void *b)
 {
-    const struct kfk_describe_share_group_offsets_response_partitions *left = a, *right = b;
+    const struct kafka_describe_share_group_offsets_response_partitions *left = a, *right = b;
     return (left->partition_index > right->partition_index) -
            (left->partition_index < right->partition_index);
 }
 
 /* Answer a topic of the request from `all`, which is sorted. @return false if memory has run out */
-static bool topic_select(struct kfk_request *request,
-                         const struct kfk_describe_share_group_offsets_request_topics *in,
-                         const struct kfk_describe_share_group_offsets_response_groups *all,
-                         struct kfk_describe_share_group_offsets_response_topics *out)
+static bool topic_select(struct kafka_request *request,
+                         const struct kafka_describe_share_group_offsets_request_topics *in,
+                         const struct kafka_describe_share_group_offsets_response_groups *all,
+                         struct kafka_describe_share_group_offsets_response_topics *out)
 {
     struct sti_err err;
     int rc = STI_OK;
     out->topic_name = in->topic_name;
-    const struct kfk_describe_share_group_offsets_response_topics *topic =
+    const struct kafka_describe_share_group_offsets_response_topics *topic =
         bsearch(out, all->topics, all->topics_count, sizeof *out, by_name);
     if (topic != NULL) {
-        memcpy(out->topic_id, topic->topic_id, KFK_UUID_LEN);
+        memcpy(out->topic_id, topic->topic_id, KAFKA_UUID_LEN);
     } else if (in->partitions_count > 0) { /* the broker leaves out what the client may not see */
-        rc = kfk_broker(request)->authorize(kfk_broker_self(request), &request->context,
-                                            STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
-                                            kfk_row_topic(request, in->topic_name), &err);
+        rc = kafka_broker(request)->authorize(kafka_broker_self(request), &request->context,
+                                              STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                                              kafka_row_topic(request, in->topic_name), &err);
     }
-    out->partitions = kfk_alloc(request, in->partitions_count, sizeof *out->partitions);
+    out->partitions = kafka_alloc(request, in->partitions_count, sizeof *out->partitions);
     out->partitions_count = in->partitions_count;
     for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
-        const struct kfk_describe_share_group_offsets_response_partitions none = {
+        const struct kafka_describe_share_group_offsets_response_partitions none = {
             .partition_index = in->partitions[i],
             .start_offset = -1,
             .lag = -1,
-            .error_code = kfk_error(rc, KFK_IN_GROUP_ROW)};
-        const struct kfk_describe_share_group_offsets_response_partitions *found =
+            .error_code = kafka_error(rc, KAFKA_IN_GROUP_ROW)};
+        const struct kafka_describe_share_group_offsets_response_partitions *found =
             topic == NULL
                 ? NULL
                 : bsearch(&none, topic->partitions, topic->partitions_count, sizeof none, by_index);
@@ -96,26 +96,28 @@ static bool topic_select(struct kfk_request *request,
     return out->partitions != NULL;
 }
 
-static void describe_select_later(struct kfk_request *request);
+static void describe_select_later(struct kafka_request *request);
 
 /* Replace all offsets of a group by those that the request names. This is a step of its own, so that
  * the coordinator does not search for them. */
-static void describe_select(struct kfk_request *request)
+static void describe_select(struct kafka_request *request)
 {
-    const struct kfk_group_call *state = request->state;
-    const struct kfk_describe_share_group_offsets_request *body = request->body;
-    const struct kfk_describe_share_group_offsets_response *response = request->response;
-    const struct kfk_describe_share_group_offsets_request_groups *in = &body->groups[state->index];
-    struct kfk_describe_share_group_offsets_response_groups *out = &response->groups[state->index];
+    const struct kafka_group_call *state = request->state;
+    const struct kafka_describe_share_group_offsets_request *body = request->body;
+    const struct kafka_describe_share_group_offsets_response *response = request->response;
+    const struct kafka_describe_share_group_offsets_request_groups *in =
+        &body->groups[state->index];
+    struct kafka_describe_share_group_offsets_response_groups *out =
+        &response->groups[state->index];
     uint64_t count = in->topics_count;
     for (uint32_t t = 0; t < in->topics_count; t++) {
         count += in->topics[t].partitions_count;
     }
-    if (!kfk_reserve(request, count * ROW_BYTES, describe_select_later)) {
+    if (!kafka_reserve(request, count * ROW_BYTES, describe_select_later)) {
         return;
     }
-    struct kfk_describe_share_group_offsets_response_topics *topics =
-        kfk_alloc(request, in->topics_count, sizeof *topics);
+    struct kafka_describe_share_group_offsets_response_topics *topics =
+        kafka_alloc(request, in->topics_count, sizeof *topics);
     bool ok = topics != NULL;
     qsort(out->topics, out->topics_count, sizeof *topics, by_name);
     for (uint32_t t = 0; ok && t < in->topics_count; t++) {
@@ -124,189 +126,190 @@ static void describe_select(struct kfk_request *request)
     out->topics = topics;
     out->topics_count = in->topics_count;
     if (ok) {
-        kfk_each_next(request);
+        kafka_each_next(request);
     } else {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     }
 }
 
-static void describe_select_later(struct kfk_request *request)
+static void describe_select_later(struct kafka_request *request)
 {
-    kfk_offload(request, describe_select);
+    kafka_offload(request, describe_select);
 }
 
 /* As in Kafka, a group that does not exist has no offsets, and that is no error. */
-static void describe_answer(struct kfk_request *request)
+static void describe_answer(struct kafka_request *request)
 {
     static const struct sti_group_info missing = {.kind = STI_GROUP_QUEUE};
-    const struct kfk_group_call *state = request->state;
+    const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
-    const struct kfk_describe_share_group_offsets_request *body = request->body;
-    const struct kfk_describe_share_group_offsets_response *response = request->response;
-    struct kfk_describe_share_group_offsets_response_groups *out = &response->groups[state->index];
+    const struct kafka_describe_share_group_offsets_request *body = request->body;
+    const struct kafka_describe_share_group_offsets_response *response = request->response;
+    struct kafka_describe_share_group_offsets_response_groups *out =
+        &response->groups[state->index];
     const struct sti_group_info *group = call->status == STI_OK ? call->groups[0] : &missing;
     uint32_t topic_count = 0;
     out->group_id = call->group;
     if (call->status != STI_OK && call->status != STI_E_NOT_FOUND) {
-        out->error_code = kfk_group_call_error(call);
-        out->error_message = kfk_shown(request, call->err.msg);
+        out->error_code = kafka_group_call_error(call);
+        out->error_message = kafka_shown(request, call->err.msg);
     } else if (group->kind != STI_GROUP_QUEUE) {
-        out->error_code = KFK_GROUP_ID_NOT_FOUND;
+        out->error_code = KAFKA_GROUP_ID_NOT_FOUND;
         out->error_message = "the group is a consumer group";
     }
-    if (out->error_code != KFK_NONE) {
-        kfk_each_next(request);
+    if (out->error_code != KAFKA_NONE) {
+        kafka_each_next(request);
         return;
     }
     for (uint32_t i = 0; i < group->row_count; i++) {
         topic_count += i == 0 || group->rows[i]->topic != group->rows[i - 1]->topic;
     }
-    if (!kfk_reserve(request,
-                     (uint64_t)group->row_count * ROW_BYTES + (uint64_t)topic_count * ITEM_BYTES,
-                     kfk_group_call_run)) {
+    if (!kafka_reserve(request,
+                       (uint64_t)group->row_count * ROW_BYTES + (uint64_t)topic_count * ITEM_BYTES,
+                       kafka_group_call_run)) {
         return;
     }
     if (!offsets_copy(request, group, topic_count, out)) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     } else if (body->groups[state->index].topics != NULL) {
         describe_select_later(request);
     } else {
-        kfk_each_next(request);
+        kafka_each_next(request);
     }
 }
 
-static void describe_begin(struct kfk_request *request, uint32_t i)
+static void describe_begin(struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_describe_share_group_offsets_request *body = request->body;
-    kfk_group_call_for(request, STI_GROUP_DESCRIBE, i, body->groups[i].group_id, describe_answer);
+    const struct kafka_describe_share_group_offsets_request *body = request->body;
+    kafka_group_call_for(request, STI_GROUP_DESCRIBE, i, body->groups[i].group_id, describe_answer);
 }
 
-void kfk_handle_describe_share_group_offsets(struct kfk_request *request)
+void kafka_handle_describe_share_group_offsets(struct kafka_request *request)
 {
-    const struct kfk_describe_share_group_offsets_request *body = request->body;
-    struct kfk_describe_share_group_offsets_response *response = request->response;
-    if (!kfk_reserve(request, (uint64_t)body->groups_count * ITEM_BYTES, request->api->handle)) {
+    const struct kafka_describe_share_group_offsets_request *body = request->body;
+    struct kafka_describe_share_group_offsets_response *response = request->response;
+    if (!kafka_reserve(request, (uint64_t)body->groups_count * ITEM_BYTES, request->api->handle)) {
         return;
     }
     response->groups =
-        KFK_NEW(request, kfk_describe_share_group_offsets_response_groups, body->groups_count);
+        KAFKA_NEW(request, kafka_describe_share_group_offsets_response_groups, body->groups_count);
     response->groups_count = body->groups_count;
     if (response->groups == NULL) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
     } else {
-        kfk_each(request, body->groups_count, describe_begin, kfk_respond);
+        kafka_each(request, body->groups_count, describe_begin, kafka_respond);
     }
 }
 
 /* ---- AlterShareGroupOffsets ------------------------------------------------------------------ */
 
-static void alter_answer(struct kfk_request *request)
+static void alter_answer(struct kafka_request *request)
 {
-    const struct kfk_group_call *state = request->state;
-    struct kfk_alter_share_group_offsets_response *response = request->response;
+    const struct kafka_group_call *state = request->state;
+    struct kafka_alter_share_group_offsets_response *response = request->response;
     struct sti_group_row *const *rows = state->call.rows;
     if (state->call.status != STI_OK) {
-        response->error_code = kfk_group_call_error(&state->call);
+        response->error_code = kafka_group_call_error(&state->call);
         response->error_message = state->call.err.msg;
         response->responses_count = 0;
     }
     for (uint32_t t = 0; t < response->responses_count; t++) {
-        struct kfk_alter_share_group_offsets_response_responses *out = &response->responses[t];
+        struct kafka_alter_share_group_offsets_response_responses *out = &response->responses[t];
         for (uint32_t i = 0; i < out->partitions_count; i++) {
             const struct sti_group_row *row = *rows++;
             out->partitions[i].partition_index = row->partition;
-            out->partitions[i].error_code = kfk_error(row->status, KFK_IN_GROUP_ROW);
+            out->partitions[i].error_code = kafka_error(row->status, KAFKA_IN_GROUP_ROW);
             if (row->status == STI_OK) {
-                memcpy(out->topic_id, row->topic_id, KFK_UUID_LEN);
+                memcpy(out->topic_id, row->topic_id, KAFKA_UUID_LEN);
             }
         }
     }
-    kfk_conclude(request, kfk_respond);
+    kafka_conclude(request, kafka_respond);
 }
 
-void kfk_handle_alter_share_group_offsets(struct kfk_request *request)
+void kafka_handle_alter_share_group_offsets(struct kafka_request *request)
 {
-    const struct kfk_alter_share_group_offsets_request *body = request->body;
-    struct kfk_alter_share_group_offsets_response *response = request->response;
+    const struct kafka_alter_share_group_offsets_request *body = request->body;
+    struct kafka_alter_share_group_offsets_response *response = request->response;
     size_t count = 0;
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partitions_count;
     }
-    if (!kfk_reserve(request, (count + body->topics_count) * ROW_BYTES, request->api->handle)) {
+    if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES, request->api->handle)) {
         return;
     }
-    struct kfk_group_call *state =
-        kfk_group_call_new(request, STI_GROUP_COMMIT, body->group_id, alter_answer);
-    response->responses = kfk_alloc(request, body->topics_count, sizeof *response->responses);
+    struct kafka_group_call *state =
+        kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, alter_answer);
+    response->responses = kafka_alloc(request, body->topics_count, sizeof *response->responses);
     response->responses_count = body->topics_count;
-    bool ok = response->responses != NULL && kfk_group_rows_new(request, state, count);
+    bool ok = response->responses != NULL && kafka_group_rows_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
-        const struct kfk_alter_share_group_offsets_request_topics *in = &body->topics[t];
-        struct kfk_alter_share_group_offsets_response_responses *out = &response->responses[t];
-        const char *name = kfk_row_topic(request, in->topic_name);
+        const struct kafka_alter_share_group_offsets_request_topics *in = &body->topics[t];
+        struct kafka_alter_share_group_offsets_response_responses *out = &response->responses[t];
+        const char *name = kafka_row_topic(request, in->topic_name);
         out->topic_name = in->topic_name;
-        out->partitions = kfk_alloc(request, in->partitions_count, sizeof *out->partitions);
+        out->partitions = kafka_alloc(request, in->partitions_count, sizeof *out->partitions);
         out->partitions_count = in->partitions_count;
         ok = out->partitions != NULL;
         for (uint32_t i = 0; i < in->partitions_count; i++) {
-            kfk_group_row_add(&state->call, name, in->partitions[i].partition_index)->offset =
+            kafka_group_row_add(&state->call, name, in->partitions[i].partition_index)->offset =
                 in->partitions[i].start_offset;
         }
     }
     if (!ok) {
-        kfk_disconnect(request, no_memory);
+        kafka_disconnect(request, no_memory);
         return;
     }
     state->call.flags |= STI_GROUP_OF_QUEUE;
-    kfk_group_call_run(request);
+    kafka_group_call_run(request);
 }
 
 /* ---- DeleteShareGroupOffsets ----------------------------------------------------------------- */
 
-static void delete_answer(struct kfk_request *request)
+static void delete_answer(struct kafka_request *request)
 {
-    const struct kfk_group_call *state = request->state;
-    struct kfk_delete_share_group_offsets_response *response = request->response;
+    const struct kafka_group_call *state = request->state;
+    struct kafka_delete_share_group_offsets_response *response = request->response;
     if (state->call.status != STI_OK) {
-        response->error_code = kfk_group_call_error(&state->call);
+        response->error_code = kafka_group_call_error(&state->call);
         response->error_message = state->call.err.msg;
         response->responses_count = 0;
     }
     for (uint32_t t = 0; t < response->responses_count; t++) {
         const struct sti_group_row *row = state->call.rows[t];
-        struct kfk_delete_share_group_offsets_response_responses *out = &response->responses[t];
+        struct kafka_delete_share_group_offsets_response_responses *out = &response->responses[t];
         if (row->status == STI_OK) {
-            memcpy(out->topic_id, row->topic_id, KFK_UUID_LEN);
+            memcpy(out->topic_id, row->topic_id, KAFKA_UUID_LEN);
         } else if (row->status == STI_E_NOT_FOUND) {
-            out->error_code = KFK_UNKNOWN_TOPIC_OR_PARTITION;
+            out->error_code = KAFKA_UNKNOWN_TOPIC_OR_PARTITION;
             out->error_message = "the group has no offsets in this topic";
         } else {
-            out->error_code = kfk_error(row->status, KFK_IN_GROUP_ROW);
+            out->error_code = kafka_error(row->status, KAFKA_IN_GROUP_ROW);
         }
     }
-    kfk_conclude(request, kfk_respond);
+    kafka_conclude(request, kafka_respond);
 }
 
-void kfk_handle_delete_share_group_offsets(struct kfk_request *request)
+void kafka_handle_delete_share_group_offsets(struct kafka_request *request)
 {
-    const struct kfk_delete_share_group_offsets_request *body = request->body;
-    struct kfk_delete_share_group_offsets_response *response = request->response;
-    if (!kfk_reserve(request, (uint64_t)body->topics_count * ITEM_BYTES, request->api->handle)) {
+    const struct kafka_delete_share_group_offsets_request *body = request->body;
+    struct kafka_delete_share_group_offsets_response *response = request->response;
+    if (!kafka_reserve(request, (uint64_t)body->topics_count * ITEM_BYTES, request->api->handle)) {
         return;
     }
-    struct kfk_group_call *state =
-        kfk_group_call_new(request, STI_GROUP_DELETE_OFFSETS, body->group_id, delete_answer);
-    response->responses = kfk_alloc(request, body->topics_count, sizeof *response->responses);
+    struct kafka_group_call *state =
+        kafka_group_call_new(request, STI_GROUP_DELETE_OFFSETS, body->group_id, delete_answer);
+    response->responses = kafka_alloc(request, body->topics_count, sizeof *response->responses);
     response->responses_count = body->topics_count;
-    if (response->responses == NULL || !kfk_group_rows_new(request, state, body->topics_count)) {
-        kfk_disconnect(request, no_memory);
+    if (response->responses == NULL || !kafka_group_rows_new(request, state, body->topics_count)) {
+        kafka_disconnect(request, no_memory);
         return;
     }
     for (uint32_t t = 0; t < body->topics_count; t++) {
         response->responses[t].topic_name = body->topics[t].topic_name;
-        (void)kfk_group_row_add(&state->call, kfk_row_topic(request, body->topics[t].topic_name),
-                                -1);
+        (void)kafka_group_row_add(&state->call,
+                                  kafka_row_topic(request, body->topics[t].topic_name), -1);
     }
     state->call.flags |= STI_GROUP_OF_QUEUE;
-    kfk_group_call_run(request);
+    kafka_group_call_run(request);
 }

@@ -21,25 +21,26 @@ static void session_free(void *arg)
     free(session);
 }
 
-const char *kfk_share_member_problem(const char *member_id)
+const char *kafka_share_member_problem(const char *member_id)
 {
     return member_id == NULL || member_id[0] == '\0' || strlen(member_id) > MEMBER_ID_MAX
                ? "the member id must have 1 to 36 bytes"
                : NULL;
 }
 
-int kfk_share_session_open(struct kfk_request *request, const char *group, const char *member_id,
-                           struct sti_queue_session **out, struct sti_err *err)
+int kafka_share_session_open(struct kafka_request *request, const char *group,
+                             const char *member_id, struct sti_queue_session **out,
+                             struct sti_err *err)
 {
-    kfk_share_session_close(request);
+    kafka_share_session_close(request);
     struct share_session *session = calloc(1, sizeof *session + strlen(group) + 1);
     if (session == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    int rc = kfk_check_queues(request, err);
+    int rc = kafka_check_queues(request, err);
     if (rc == STI_OK) {
-        rc = kfk_broker(request)->queue_open(kfk_broker_self(request), &request->context, group,
-                                             out, err);
+        rc = kafka_broker(request)->queue_open(kafka_broker_self(request), &request->context, group,
+                                               out, err);
     }
     if (rc != STI_OK) {
         free(session);
@@ -56,32 +57,32 @@ int kfk_share_session_open(struct kfk_request *request, const char *group, const
     return STI_OK;
 }
 
-int16_t kfk_share_session_continue(struct kfk_request *request, const char *group,
-                                   const char *member_id, int32_t epoch,
-                                   struct sti_queue_session **out)
+int16_t kafka_share_session_continue(struct kafka_request *request, const char *group,
+                                     const char *member_id, int32_t epoch,
+                                     struct sti_queue_session **out)
 {
     struct share_session *session = request->session->share;
-    if (epoch == KFK_SHARE_OPEN) {
-        return KFK_INVALID_SHARE_SESSION_EPOCH;
+    if (epoch == KAFKA_SHARE_OPEN) {
+        return KAFKA_INVALID_SHARE_SESSION_EPOCH;
     }
     if (session == NULL || strcmp(session->group, group) != 0 ||
         strcmp(session->member_id, member_id) != 0 ||
         session->logged_in != request->session->logged_in) {
         struct sti_err err;
-        int rc = kfk_broker(request)->authorize(kfk_broker_self(request), &request->context,
-                                                STI_OP_READ, STI_RESOURCE_GROUP, group, &err);
-        return rc == STI_E_PERMISSION_DENIED ? KFK_GROUP_AUTHORIZATION_FAILED
-                                             : KFK_SHARE_SESSION_NOT_FOUND;
+        int rc = kafka_broker(request)->authorize(kafka_broker_self(request), &request->context,
+                                                  STI_OP_READ, STI_RESOURCE_GROUP, group, &err);
+        return rc == STI_E_PERMISSION_DENIED ? KAFKA_GROUP_AUTHORIZATION_FAILED
+                                             : KAFKA_SHARE_SESSION_NOT_FOUND;
     }
-    if (epoch != session->epoch && epoch != KFK_SHARE_CLOSE) {
-        return KFK_INVALID_SHARE_SESSION_EPOCH;
+    if (epoch != session->epoch && epoch != KAFKA_SHARE_CLOSE) {
+        return KAFKA_INVALID_SHARE_SESSION_EPOCH;
     }
     session->epoch = session->epoch == INT32_MAX ? 1 : session->epoch + 1;
     *out = session->queue;
-    return KFK_NONE;
+    return KAFKA_NONE;
 }
 
-void kfk_share_session_close(struct kfk_request *request)
+void kafka_share_session_close(struct kafka_request *request)
 {
     if (request->session->share != NULL) {
         session_free(request->session->share);

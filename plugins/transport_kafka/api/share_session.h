@@ -11,24 +11,25 @@
 #include "streamit/broker_queues.h"
 
 /* The epochs of the first and the last request of a session. */
-enum { KFK_SHARE_OPEN = 0, KFK_SHARE_CLOSE = -1 };
+enum { KAFKA_SHARE_OPEN = 0, KAFKA_SHARE_CLOSE = -1 };
 
 /* @return why this is not the id of a worker, or NULL. `member_id` may be NULL */
-const char *kfk_share_member_problem(const char *member_id);
+const char *kafka_share_member_problem(const char *member_id);
 
 /* Replace the session of the connection with an empty one. `member_id` must be valid.
  * @return as sti_broker.queue_open */
-int kfk_share_session_open(struct kfk_request *request, const char *group, const char *member_id,
-                           struct sti_queue_session **out, struct sti_err *err);
+int kafka_share_session_open(struct kafka_request *request, const char *group,
+                             const char *member_id, struct sti_queue_session **out,
+                             struct sti_err *err);
 
 /* Find the session for a later request, and advance its epoch.
- * @return KFK_NONE; KFK_INVALID_SHARE_SESSION_EPOCH; KFK_SHARE_SESSION_NOT_FOUND, or instead
- * KFK_GROUP_AUTHORIZATION_FAILED if the client could not open one */
-int16_t kfk_share_session_continue(struct kfk_request *request, const char *group,
-                                   const char *member_id, int32_t epoch,
-                                   struct sti_queue_session **out);
+ * @return KAFKA_NONE; KAFKA_INVALID_SHARE_SESSION_EPOCH; KAFKA_SHARE_SESSION_NOT_FOUND, or instead
+ * KAFKA_GROUP_AUTHORIZATION_FAILED if the client could not open one */
+int16_t kafka_share_session_continue(struct kafka_request *request, const char *group,
+                                     const char *member_id, int32_t epoch,
+                                     struct sti_queue_session **out);
 
 /* End the session of the connection, if it has one, and with it the locks. */
-void kfk_share_session_close(struct kfk_request *request);
+void kafka_share_session_close(struct kafka_request *request);
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_API_SHARE_SESSION_H */

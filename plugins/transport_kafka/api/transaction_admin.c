@@ -43,44 +43,45 @@ static int by_value(const void *a, const void *b)
 /* state->index has a bit for each state that passes the filter. */
 static void list_visit(struct sti_transaction_call *call, const struct sti_transaction_info *info)
 {
-    struct kfk_request *request = call->user;
-    struct kfk_transaction_call *state = request->state;
-    const struct kfk_list_transactions_request *body = request->body;
+    struct kafka_request *request = call->user;
+    struct kafka_transaction_call *state = request->state;
+    const struct kafka_list_transactions_request *body = request->body;
     if ((state->index >> state_of(info) & 1) == 0 ||
         (body->producer_id_filters_count > 0 &&
          bsearch(&info->producer_id, body->producer_id_filters, body->producer_id_filters_count,
                  sizeof(int64_t), by_value) == NULL)) {
         return;
     }
-    struct kfk_list_transactions_response_transaction_states *out =
-        kfk_transaction_call_row(state, text_bytes(info->id));
+    struct kafka_list_transactions_response_transaction_states *out =
+        kafka_transaction_call_row(state, text_bytes(info->id));
     if (out != NULL) {
-        out->transactional_id = kfk_shown(request, info->id);
+        out->transactional_id = kafka_shown(request, info->id);
         out->producer_id = info->producer_id;
         out->transaction_state = state_names[state_of(info)];
         state->no_memory |= out->transactional_id == NULL;
     }
 }
 
-static void list_answer(struct kfk_request *request)
+static void list_answer(struct kafka_request *request)
 {
-    const struct kfk_transaction_call *state = request->state;
-    struct kfk_list_transactions_response *response = request->response;
-    response->error_code = kfk_transaction_call_error(request);
-    if (response->error_code == KFK_COORDINATOR_NOT_AVAILABLE ||
-        response->error_code == KFK_NOT_COORDINATOR) { /* here, tools retry only after this code */
-        response->error_code = KFK_COORDINATOR_LOAD_IN_PROGRESS;
+    const struct kafka_transaction_call *state = request->state;
+    struct kafka_list_transactions_response *response = request->response;
+    response->error_code = kafka_transaction_call_error(request);
+    if (response->error_code == KAFKA_COORDINATOR_NOT_AVAILABLE ||
+        response->error_code ==
+            KAFKA_NOT_COORDINATOR) { /* here, tools retry only after this code */
+        response->error_code = KAFKA_COORDINATOR_LOAD_IN_PROGRESS;
     }
     response->transaction_states = state->rows;
     response->transaction_states_count = state->count;
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
 /* Return the bits of the states that pass. The unknown names move to the response. */
-static uint32_t list_states(struct kfk_request *request)
+static uint32_t list_states(struct kafka_request *request)
 {
-    const struct kfk_list_transactions_request *body = request->body;
-    struct kfk_list_transactions_response *response = request->response;
+    const struct kafka_list_transactions_request *body = request->body;
+    struct kafka_list_transactions_response *response = request->response;
     uint32_t states = body->state_filters_count == 0 ? UINT32_MAX : 0;
     response->unknown_state_filters = body->state_filters;
     for (uint32_t i = 0; i < body->state_filters_count; i++) {
@@ -97,10 +98,10 @@ static uint32_t list_states(struct kfk_request *request)
     return states;
 }
 
-void kfk_handle_list_transactions(struct kfk_request *request)
+void kafka_handle_list_transactions(struct kafka_request *request)
 {
-    const struct kfk_list_transactions_request *body = request->body;
-    struct kfk_transaction_call *state = kfk_transaction_call_new(
+    const struct kafka_list_transactions_request *body = request->body;
+    struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_LIST,
         (struct sti_transaction){.id = body->transactional_id_pattern}, list_answer);
     if (state == NULL) {
@@ -108,10 +109,10 @@ void kfk_handle_list_transactions(struct kfk_request *request)
     }
     qsort(body->producer_id_filters, body->producer_id_filters_count, sizeof(int64_t), by_value);
     state->index = list_states(request);
-    state->row_size = sizeof(struct kfk_list_transactions_response_transaction_states);
+    state->row_size = sizeof(struct kafka_list_transactions_response_transaction_states);
     state->call.age_min_ms = body->duration_filter < 0 ? -1 : body->duration_filter;
     state->call.visit = list_visit;
-    kfk_transaction_call_visit(request);
+    kafka_transaction_call_visit(request);
 }
 
 /* ---- DescribeTransactions -------------------------------------------------------------------- */
@@ -120,10 +121,10 @@ void kfk_handle_list_transactions(struct kfk_request *request)
 static void describe_visit(struct sti_transaction_call *call,
                            const struct sti_transaction_info *info)
 {
-    struct kfk_request *request = call->user;
-    struct kfk_transaction_call *state = request->state;
-    const struct kfk_describe_transactions_response *response = request->response;
-    struct kfk_describe_transactions_response_transaction_states *out =
+    struct kafka_request *request = call->user;
+    struct kafka_transaction_call *state = request->state;
+    const struct kafka_describe_transactions_response *response = request->response;
+    struct kafka_describe_transactions_response_transaction_states *out =
         &response->transaction_states[state->index];
     out->transaction_state = state_names[state_of(info)];
     out->transaction_timeout_ms = (int32_t)info->timeout_ms;
@@ -135,13 +136,13 @@ static void describe_visit(struct sti_transaction_call *call,
         while (end < info->row_count && strcmp(info->rows[end]->topic, name) == 0) {
             end++;
         }
-        struct kfk_describe_transactions_response_topics *topic = kfk_transaction_call_row(
+        struct kafka_describe_transactions_response_topics *topic = kafka_transaction_call_row(
             state, text_bytes(name) + 2 * sizeof(int32_t) * (end - first) + ALIGN_BYTES);
         if (topic == NULL) {
             continue;
         }
-        topic->topic = kfk_strdup(request, name);
-        topic->partitions = kfk_alloc(request, end - first, sizeof(int32_t));
+        topic->topic = kafka_strdup(request, name);
+        topic->partitions = kafka_alloc(request, end - first, sizeof(int32_t));
         state->no_memory |= topic->topic == NULL || topic->partitions == NULL;
         for (uint32_t i = first; topic->partitions != NULL && i < end; i++) {
             topic->partitions[topic->partitions_count++] = info->rows[i]->partition;
@@ -149,49 +150,49 @@ static void describe_visit(struct sti_transaction_call *call,
     }
 }
 
-static void describe_answer(struct kfk_request *request)
+static void describe_answer(struct kafka_request *request)
 {
-    const struct kfk_transaction_call *state = request->state;
-    const struct kfk_describe_transactions_response *response = request->response;
-    struct kfk_describe_transactions_response_transaction_states *out =
+    const struct kafka_transaction_call *state = request->state;
+    const struct kafka_describe_transactions_response *response = request->response;
+    struct kafka_describe_transactions_response_transaction_states *out =
         &response->transaction_states[state->index];
-    out->error_code = kfk_transaction_call_error(request);
+    out->error_code = kafka_transaction_call_error(request);
     out->topics = state->rows;
     out->topics_count = state->count;
-    kfk_each_next(request);
+    kafka_each_next(request);
 }
 
-static void describe_begin(struct kfk_request *request, uint32_t i)
+static void describe_begin(struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_describe_transactions_request *body = request->body;
-    const struct kfk_describe_transactions_response *response = request->response;
-    struct kfk_transaction_call *state = kfk_transaction_call_new(
+    const struct kafka_describe_transactions_request *body = request->body;
+    const struct kafka_describe_transactions_response *response = request->response;
+    struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_DESCRIBE,
-        kfk_transaction_of(request, body->transactional_ids[i], -1, -1, false), describe_answer);
+        kafka_transaction_of(request, body->transactional_ids[i], -1, -1, false), describe_answer);
     if (state != NULL) {
         response->transaction_states[i].transactional_id = body->transactional_ids[i];
         state->index = i;
-        state->row_size = sizeof(struct kfk_describe_transactions_response_topics);
+        state->row_size = sizeof(struct kafka_describe_transactions_response_topics);
         state->call.visit = describe_visit;
-        kfk_transaction_call_visit(request);
+        kafka_transaction_call_visit(request);
     }
 }
 
-void kfk_handle_describe_transactions(struct kfk_request *request)
+void kafka_handle_describe_transactions(struct kafka_request *request)
 {
-    const struct kfk_describe_transactions_request *body = request->body;
-    struct kfk_describe_transactions_response *response = request->response;
+    const struct kafka_describe_transactions_request *body = request->body;
+    struct kafka_describe_transactions_response *response = request->response;
     uint32_t count = body->transactional_ids_count;
-    if (!kfk_reserve(request, (uint64_t)count * ITEM_BYTES, kfk_handle_describe_transactions)) {
+    if (!kafka_reserve(request, (uint64_t)count * ITEM_BYTES, kafka_handle_describe_transactions)) {
         return;
     }
     response->transaction_states =
-        KFK_NEW(request, kfk_describe_transactions_response_transaction_states, count);
+        KAFKA_NEW(request, kafka_describe_transactions_response_transaction_states, count);
     response->transaction_states_count = count;
     if (response->transaction_states == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     } else {
-        kfk_each(request, count, describe_begin, kfk_respond);
+        kafka_each(request, count, describe_begin, kafka_respond);
     }
 }
 
@@ -201,16 +202,16 @@ void kfk_handle_describe_transactions(struct kfk_request *request)
 struct producers {
     struct sti_transaction_row row, *rows[1]; /* of the current call */
     const char **topics;
-    struct kfk_describe_producers_response_partitions *outs;
+    struct kafka_describe_producers_response_partitions *outs;
 };
 
 static void producers_visit(struct sti_transaction_call *call, const struct sti_producer_info *info)
 {
-    const struct kfk_request *request = call->user;
-    struct kfk_describe_producers_response_active_producers *out =
-        kfk_transaction_call_row(request->state, 0);
+    const struct kafka_request *request = call->user;
+    struct kafka_describe_producers_response_active_producers *out =
+        kafka_transaction_call_row(request->state, 0);
     if (out != NULL) {
-        *out = (struct kfk_describe_producers_response_active_producers){
+        *out = (struct kafka_describe_producers_response_active_producers){
             .producer_id = info->producer_id,
             .producer_epoch = info->epoch,
             .last_sequence = info->last_sequence,
@@ -220,22 +221,22 @@ static void producers_visit(struct sti_transaction_call *call, const struct sti_
     }
 }
 
-static void producers_answer(struct kfk_request *request)
+static void producers_answer(struct kafka_request *request)
 {
-    const struct kfk_transaction_call *state = request->state;
+    const struct kafka_transaction_call *state = request->state;
     const struct producers *all = state->arg;
-    struct kfk_describe_producers_response_partitions *out = &all->outs[state->index];
+    struct kafka_describe_producers_response_partitions *out = &all->outs[state->index];
     out->error_code = state->call.status == STI_E_INVALID_ARGUMENT
-                          ? KFK_INVALID_TOPIC_EXCEPTION
-                          : kfk_error(state->call.status, KFK_IN_FETCH);
+                          ? KAFKA_INVALID_TOPIC_EXCEPTION
+                          : kafka_error(state->call.status, KAFKA_IN_FETCH);
     out->active_producers = state->rows;
     out->active_producers_count = state->count;
-    kfk_each_next(request);
+    kafka_each_next(request);
 }
 
-static void producers_begin(struct kfk_request *request, uint32_t i)
+static void producers_begin(struct kafka_request *request, uint32_t i)
 {
-    struct kfk_transaction_call *state = kfk_transaction_call_new(
+    struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_PRODUCERS, (struct sti_transaction){.id = ""}, producers_answer);
     struct producers *all = state->arg;
     all->row = (struct sti_transaction_row){.struct_size = sizeof all->row,
@@ -243,71 +244,72 @@ static void producers_begin(struct kfk_request *request, uint32_t i)
                                             .partition = all->outs[i].partition_index};
     all->rows[0] = &all->row;
     state->index = i;
-    state->row_size = sizeof(struct kfk_describe_producers_response_active_producers);
+    state->row_size = sizeof(struct kafka_describe_producers_response_active_producers);
     state->call.rows = all->rows;
     state->call.row_count = 1;
     state->call.visit_producer = producers_visit;
-    kfk_transaction_call_visit(request);
+    kafka_transaction_call_visit(request);
 }
 
-void kfk_handle_describe_producers(struct kfk_request *request)
+void kafka_handle_describe_producers(struct kafka_request *request)
 {
-    const struct kfk_describe_producers_request *body = request->body;
-    struct kfk_describe_producers_response *response = request->response;
+    const struct kafka_describe_producers_request *body = request->body;
+    struct kafka_describe_producers_response *response = request->response;
     uint32_t count = 0;
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partition_indexes_count;
     }
-    if (!kfk_reserve(request, (uint64_t)(count + body->topics_count) * ITEM_BYTES,
-                     kfk_handle_describe_producers)) {
+    if (!kafka_reserve(request, (uint64_t)(count + body->topics_count) * ITEM_BYTES,
+                       kafka_handle_describe_producers)) {
         return;
     }
-    struct kfk_transaction_call *state = request->state = kfk_alloc(request, 1, sizeof *state);
-    struct producers *all = kfk_alloc(request, 1, sizeof *all);
-    const char **names = kfk_alloc(request, count + 1, sizeof(const char *));
-    struct kfk_describe_producers_response_partitions *outs =
-        KFK_NEW(request, kfk_describe_producers_response_partitions, count);
-    response->topics = KFK_NEW(request, kfk_describe_producers_response_topics, body->topics_count);
+    struct kafka_transaction_call *state = request->state = kafka_alloc(request, 1, sizeof *state);
+    struct producers *all = kafka_alloc(request, 1, sizeof *all);
+    const char **names = kafka_alloc(request, count + 1, sizeof(const char *));
+    struct kafka_describe_producers_response_partitions *outs =
+        KAFKA_NEW(request, kafka_describe_producers_response_partitions, count);
+    response->topics =
+        KAFKA_NEW(request, kafka_describe_producers_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
     if (state == NULL || all == NULL || names == NULL || outs == NULL || response->topics == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
     *all = (struct producers){.topics = names, .outs = outs};
     state->arg = all;
     for (uint32_t t = 0; t < body->topics_count; t++) {
-        const struct kfk_describe_producers_request_topics *in = &body->topics[t];
-        const char *name = kfk_row_topic(request, in->name);
-        response->topics[t] = (struct kfk_describe_producers_response_topics){
+        const struct kafka_describe_producers_request_topics *in = &body->topics[t];
+        const char *name = kafka_row_topic(request, in->name);
+        response->topics[t] = (struct kafka_describe_producers_response_topics){
             .name = in->name, .partitions = outs, .partitions_count = in->partition_indexes_count};
         for (uint32_t i = 0; i < in->partition_indexes_count; i++) {
             *names++ = name;
             (outs++)->partition_index = in->partition_indexes[i];
         }
     }
-    kfk_each(request, count, producers_begin, kfk_respond);
+    kafka_each(request, count, producers_begin, kafka_respond);
 }
 
 /* ---- WriteTxnMarkers ------------------------------------------------------------------------- */
 
 /* Nobody but the coordinator writes markers. So an abort ends the whole transaction there, whichever
  * partitions it names, and each of them gets the result. */
-static void marker_answer_with(struct kfk_request *request, uint32_t index, int16_t code)
+static void marker_answer_with(struct kafka_request *request, uint32_t index, int16_t code)
 {
-    const struct kfk_write_txn_markers_request *body = request->body;
-    const struct kfk_write_txn_markers_request_markers *in = &body->markers[index];
-    const struct kfk_write_txn_markers_response *response = request->response;
-    struct kfk_write_txn_markers_response_markers *out = &response->markers[index];
+    const struct kafka_write_txn_markers_request *body = request->body;
+    const struct kafka_write_txn_markers_request_markers *in = &body->markers[index];
+    const struct kafka_write_txn_markers_response *response = request->response;
+    struct kafka_write_txn_markers_response_markers *out = &response->markers[index];
     out->producer_id = in->producer_id;
-    out->topics = KFK_NEW(request, kfk_write_txn_markers_response_topics, in->topics_count);
+    out->topics = KAFKA_NEW(request, kafka_write_txn_markers_response_topics, in->topics_count);
     out->topics_count = in->topics_count;
     bool ok = out->topics != NULL;
     for (uint32_t t = 0; ok && t < in->topics_count; t++) {
-        struct kfk_write_txn_markers_response_topics *topic = &out->topics[t];
+        struct kafka_write_txn_markers_response_topics *topic = &out->topics[t];
         topic->name = in->topics[t].name;
         topic->partitions_count = in->topics[t].partition_indexes_count;
-        topic->partitions =
-            KFK_NEW(request, kfk_write_txn_markers_response_partitions, topic->partitions_count);
+        topic->partitions = KAFKA_NEW(request, kafka_write_txn_markers_response_partitions,
+                                      topic->partitions_count);
         ok = topic->partitions != NULL;
         for (uint32_t i = 0; ok && i < topic->partitions_count; i++) {
             topic->partitions[i].partition_index = in->topics[t].partition_indexes[i];
@@ -315,19 +317,19 @@ static void marker_answer_with(struct kfk_request *request, uint32_t index, int1
         }
     }
     if (ok) {
-        kfk_each_next(request);
+        kafka_each_next(request);
     } else {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     }
 }
 
-static void marker_answer(struct kfk_request *request)
+static void marker_answer(struct kafka_request *request)
 {
-    const struct kfk_transaction_call *state = request->state;
-    marker_answer_with(request, state->index, kfk_error(state->call.status, KFK_IN_MARKER));
+    const struct kafka_transaction_call *state = request->state;
+    marker_answer_with(request, state->index, kafka_error(state->call.status, KAFKA_IN_MARKER));
 }
 
-static size_t marker_partitions(const struct kfk_write_txn_markers_request_markers *marker)
+static size_t marker_partitions(const struct kafka_write_txn_markers_request_markers *marker)
 {
     size_t count = 0;
     for (uint32_t t = 0; t < marker->topics_count; t++) {
@@ -336,41 +338,41 @@ static size_t marker_partitions(const struct kfk_write_txn_markers_request_marke
     return count;
 }
 
-static void marker_begin(struct kfk_request *request, uint32_t i)
+static void marker_begin(struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_write_txn_markers_request *body = request->body;
-    const struct kfk_write_txn_markers_request_markers *marker = &body->markers[i];
+    const struct kafka_write_txn_markers_request *body = request->body;
+    const struct kafka_write_txn_markers_request_markers *marker = &body->markers[i];
     if (marker->transaction_result || marker_partitions(marker) == 0) {
-        marker_answer_with(request, i, KFK_INVALID_REQUEST);
+        marker_answer_with(request, i, KAFKA_INVALID_REQUEST);
         return;
     }
-    struct kfk_transaction_call *state = kfk_transaction_call_new(
+    struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_ABORT_PRODUCER,
-        kfk_transaction_of(request, "", marker->producer_id, marker->producer_epoch, false),
+        kafka_transaction_of(request, "", marker->producer_id, marker->producer_epoch, false),
         marker_answer);
     if (state != NULL) {
         state->index = i;
-        kfk_transaction_call_run(request);
+        kafka_transaction_call_run(request);
     }
 }
 
-void kfk_handle_write_txn_markers(struct kfk_request *request)
+void kafka_handle_write_txn_markers(struct kafka_request *request)
 {
-    const struct kfk_write_txn_markers_request *body = request->body;
-    struct kfk_write_txn_markers_response *response = request->response;
+    const struct kafka_write_txn_markers_request *body = request->body;
+    struct kafka_write_txn_markers_response *response = request->response;
     size_t count = 0;
     for (uint32_t i = 0; i < body->markers_count; i++) {
         count += 1 + body->markers[i].topics_count + marker_partitions(&body->markers[i]);
     }
-    if (!kfk_reserve(request, count * ITEM_BYTES, kfk_handle_write_txn_markers)) {
+    if (!kafka_reserve(request, count * ITEM_BYTES, kafka_handle_write_txn_markers)) {
         return;
     }
     response->markers =
-        KFK_NEW(request, kfk_write_txn_markers_response_markers, body->markers_count);
+        KAFKA_NEW(request, kafka_write_txn_markers_response_markers, body->markers_count);
     response->markers_count = body->markers_count;
     if (response->markers == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     } else {
-        kfk_each(request, body->markers_count, marker_begin, kfk_respond);
+        kafka_each(request, body->markers_count, marker_begin, kafka_respond);
     }
 }

@@ -11,11 +11,11 @@
 #include "../request.h"
 
 /* The `state` of such a request. */
-struct kfk_transaction_call {
+struct kafka_transaction_call {
     struct sti_transaction_call call;
-    void (*answer)(struct kfk_request *request); /* reads the result, and ends the step */
-    void *arg;                                   /* for the handler; the next call keeps it */
-    uint32_t index;                              /* for the handler: the item that it is at */
+    void (*answer)(struct kafka_request *request); /* reads the result, and ends the step */
+    void *arg;                                     /* for the handler; the next call keeps it */
+    uint32_t index;                                /* for the handler: the item that it is at */
     uint32_t attempts;
 
     /* for visitors */
@@ -28,23 +28,24 @@ struct kfk_transaction_call {
 
 /* Name a producer for the broker. `id` is borrowed.
  * @param is_old  the version of the request belongs to the protocol before KIP-890 */
-struct sti_transaction kfk_transaction_of(struct kfk_request *request, const char *id,
-                                          int64_t producer_id, int16_t epoch, bool is_old);
+struct sti_transaction kafka_transaction_of(struct kafka_request *request, const char *id,
+                                            int64_t producer_id, int16_t epoch, bool is_old);
 
 /* Prepare a call. It replaces the previous one of the request.
  * @return NULL if memory has run out; the handler has ended */
-struct kfk_transaction_call *kfk_transaction_call_new(struct kfk_request *request, int operation,
-                                                      struct sti_transaction transaction,
-                                                      void (*answer)(struct kfk_request *request));
+struct kafka_transaction_call *
+kafka_transaction_call_new(struct kafka_request *request, int operation,
+                           struct sti_transaction transaction,
+                           void (*answer)(struct kafka_request *request));
 /* A step that makes the call. `answer` is a later step, also if the broker refuses the call. */
-void kfk_transaction_call_run(struct kfk_request *request);
+void kafka_transaction_call_run(struct kafka_request *request);
 /* The same for a call with a visitor. */
-void kfk_transaction_call_visit(struct kfk_request *request);
+void kafka_transaction_call_visit(struct kafka_request *request);
 /* In a visitor: count one more row, which needs `bytes` besides its place in `rows`.
  * @return the zeroed row; NULL if there is no room */
-void *kfk_transaction_call_row(struct kfk_transaction_call *state, uint64_t bytes);
+void *kafka_transaction_call_row(struct kafka_transaction_call *state, uint64_t bytes);
 
 /* The error code for a call about an id, in the version of the request. */
-int16_t kfk_transaction_call_error(const struct kfk_request *request);
+int16_t kafka_transaction_call_error(const struct kafka_request *request);
 
 #endif /* STREAMIT_TRANSPORT_KAFKA_API_TRANSACTION_CALL_H */

@@ -13,40 +13,40 @@ enum {
 
 /* ---- InitProducerId -------------------------------------------------------------------------- */
 
-static void init_respond(struct kfk_request *request, int16_t code, int64_t producer_id,
+static void init_respond(struct kafka_request *request, int16_t code, int64_t producer_id,
                          int32_t epoch)
 {
-    struct kfk_init_producer_id_response *response = request->response;
+    struct kafka_init_producer_id_response *response = request->response;
     response->error_code = code;
-    response->producer_id = code == KFK_NONE ? producer_id : -1;
-    response->producer_epoch = (int16_t)(code == KFK_NONE ? epoch : -1);
-    kfk_respond(request);
+    response->producer_id = code == KAFKA_NONE ? producer_id : -1;
+    response->producer_epoch = (int16_t)(code == KAFKA_NONE ? epoch : -1);
+    kafka_respond(request);
 }
 
 static void idempotent_done(struct sti_init_producer *call)
 {
-    init_respond(call->user, kfk_error(call->status, KFK_IN_PRODUCER_ID), call->producer_id,
+    init_respond(call->user, kafka_error(call->status, KAFKA_IN_PRODUCER_ID), call->producer_id,
                  call->producer_epoch);
 }
 
-static void idempotent_submit(struct kfk_request *request)
+static void idempotent_submit(struct kafka_request *request)
 {
     struct sti_init_producer *call = request->state;
     call->retry_after_ms = 0;
-    int rc = kfk_broker(request)->init_producer(kfk_broker_self(request), call, &call->err);
+    int rc = kafka_broker(request)->init_producer(kafka_broker_self(request), call, &call->err);
     if (rc == STI_E_THROTTLED) {
-        kfk_retry_after(request, call->retry_after_ms, idempotent_submit);
+        kafka_retry_after(request, call->retry_after_ms, idempotent_submit);
     } else if (rc != STI_OK) {
-        init_respond(request, kfk_error(rc, KFK_IN_PRODUCER_ID), -1, -1);
+        init_respond(request, kafka_error(rc, KAFKA_IN_PRODUCER_ID), -1, -1);
     }
 }
 
 /* A producer without a transactional id always gets a new id, even if it names its old one. */
-static void init_idempotent(struct kfk_request *request)
+static void init_idempotent(struct kafka_request *request)
 {
-    struct sti_init_producer *call = kfk_alloc(request, 1, sizeof *call);
+    struct sti_init_producer *call = kafka_alloc(request, 1, sizeof *call);
     if (call == NULL) {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
         return;
     }
     call->struct_size = sizeof *call;
@@ -57,79 +57,79 @@ static void init_idempotent(struct kfk_request *request)
     idempotent_submit(request);
 }
 
-static void init_answer(struct kfk_request *request)
+static void init_answer(struct kafka_request *request)
 {
-    const struct kfk_transaction_call *state = request->state;
-    init_respond(request, kfk_transaction_call_error(request), state->call.producer_id,
+    const struct kafka_transaction_call *state = request->state;
+    init_respond(request, kafka_transaction_call_error(request), state->call.producer_id,
                  state->call.epoch);
 }
 
-void kfk_handle_init_producer_id(struct kfk_request *request)
+void kafka_handle_init_producer_id(struct kafka_request *request)
 {
-    const struct kfk_init_producer_id_request *body = request->body;
+    const struct kafka_init_producer_id_request *body = request->body;
     if ((body->producer_id == -1) != (body->producer_epoch == -1)) {
-        init_respond(request, KFK_INVALID_REQUEST, -1, -1);
+        init_respond(request, KAFKA_INVALID_REQUEST, -1, -1);
         return;
     }
     if (body->transactional_id == NULL) {
         init_idempotent(request);
         return;
     }
-    struct kfk_transaction_call *state =
-        kfk_transaction_call_new(request, STI_TRANSACTION_INIT,
-                                 kfk_transaction_of(request, body->transactional_id,
-                                                    body->producer_id, body->producer_epoch, false),
-                                 init_answer);
+    struct kafka_transaction_call *state = kafka_transaction_call_new(
+        request, STI_TRANSACTION_INIT,
+        kafka_transaction_of(request, body->transactional_id, body->producer_id,
+                             body->producer_epoch, false),
+        init_answer);
     if (state != NULL) {
         /* For the broker 0 is the default. Kafka refuses it, like a timeout that is too long. */
         state->call.timeout_ms =
             body->transaction_timeout_ms > 0 ? (uint32_t)body->transaction_timeout_ms : UINT32_MAX;
-        kfk_transaction_call_run(request);
+        kafka_transaction_call_run(request);
     }
 }
 
 /* ---- AddPartitionsToTxn ---------------------------------------------------------------------- */
 
-static void add_answer(struct kfk_request *request)
+static void add_answer(struct kafka_request *request)
 {
-    const struct kfk_transaction_call *state = request->state;
-    struct kfk_add_partitions_to_txn_response *response = request->response;
+    const struct kafka_transaction_call *state = request->state;
+    struct kafka_add_partitions_to_txn_response *response = request->response;
     struct sti_transaction_row *const *rows = state->call.rows;
-    int16_t code = kfk_transaction_call_error(request);
+    int16_t code = kafka_transaction_call_error(request);
     for (uint32_t t = 0; t < response->results_by_topic_v3_and_below_count; t++) {
-        const struct kfk_add_partitions_to_txn_response_topics *topic =
+        const struct kafka_add_partitions_to_txn_response_topics *topic =
             &response->results_by_topic_v3_and_below[t];
         for (uint32_t i = 0; i < topic->results_by_partition_count; i++) {
             const struct sti_transaction_row *row = *rows++;
             topic->results_by_partition[i].partition_index = row->partition;
             topic->results_by_partition[i].partition_error_code = code;
-            if (code == KFK_NONE) {
+            if (code == KAFKA_NONE) {
                 topic->results_by_partition[i].partition_error_code =
-                    kfk_error(row->status, KFK_IN_TRANSACTION_ROW);
+                    kafka_error(row->status, KAFKA_IN_TRANSACTION_ROW);
             }
         }
     }
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
 /* Give the call its `count` rows, and the response its items. Returns false without memory. */
-static bool add_rows(struct kfk_request *request, struct sti_transaction_call *call, size_t count)
+static bool add_rows(struct kafka_request *request, struct sti_transaction_call *call, size_t count)
 {
-    const struct kfk_add_partitions_to_txn_request *body = request->body;
-    struct kfk_add_partitions_to_txn_response *response = request->response;
-    struct sti_transaction_row *rows = kfk_alloc(request, count + 1, sizeof *rows);
+    const struct kafka_add_partitions_to_txn_request *body = request->body;
+    struct kafka_add_partitions_to_txn_response *response = request->response;
+    struct sti_transaction_row *rows = kafka_alloc(request, count + 1, sizeof *rows);
     struct sti_transaction_row **pointers =
-        kfk_alloc(request, count + 1, sizeof(struct sti_transaction_row *));
-    struct kfk_add_partitions_to_txn_response_partitions *results =
-        KFK_NEW(request, kfk_add_partitions_to_txn_response_partitions, count);
-    struct kfk_add_partitions_to_txn_response_topics *topics = KFK_NEW(
-        request, kfk_add_partitions_to_txn_response_topics, body->v3_and_below_topics_count);
+        kafka_alloc(request, count + 1, sizeof(struct sti_transaction_row *));
+    struct kafka_add_partitions_to_txn_response_partitions *results =
+        KAFKA_NEW(request, kafka_add_partitions_to_txn_response_partitions, count);
+    struct kafka_add_partitions_to_txn_response_topics *topics = KAFKA_NEW(
+        request, kafka_add_partitions_to_txn_response_topics, body->v3_and_below_topics_count);
     if (rows == NULL || pointers == NULL || results == NULL || topics == NULL) {
         return false;
     }
     for (uint32_t t = 0; t < body->v3_and_below_topics_count; t++) {
-        const struct kfk_add_partitions_to_txn_request_topics *in = &body->v3_and_below_topics[t];
-        const char *name = kfk_row_topic(request, in->name);
+        const struct kafka_add_partitions_to_txn_request_topics *in = &body->v3_and_below_topics[t];
+        const char *name = kafka_row_topic(request, in->name);
         topics[t].name = in->name;
         topics[t].results_by_partition = results + call->row_count;
         topics[t].results_by_partition_count = in->partitions_count;
@@ -145,81 +145,82 @@ static bool add_rows(struct kfk_request *request, struct sti_transaction_call *c
     return true;
 }
 
-void kfk_handle_add_partitions_to_txn(struct kfk_request *request)
+void kafka_handle_add_partitions_to_txn(struct kafka_request *request)
 {
-    const struct kfk_add_partitions_to_txn_request *body = request->body;
+    const struct kafka_add_partitions_to_txn_request *body = request->body;
     size_t count = 0;
     for (uint32_t t = 0; t < body->v3_and_below_topics_count; t++) {
         count += body->v3_and_below_topics[t].partitions_count;
     }
-    if (!kfk_reserve(request, (count + body->v3_and_below_topics_count) * ROW_BYTES,
-                     kfk_handle_add_partitions_to_txn)) {
+    if (!kafka_reserve(request, (count + body->v3_and_below_topics_count) * ROW_BYTES,
+                       kafka_handle_add_partitions_to_txn)) {
         return;
     }
-    struct kfk_transaction_call *state = kfk_transaction_call_new(
+    struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_ADD,
-        kfk_transaction_of(request, body->v3_and_below_transactional_id,
-                           body->v3_and_below_producer_id, body->v3_and_below_producer_epoch, true),
+        kafka_transaction_of(request, body->v3_and_below_transactional_id,
+                             body->v3_and_below_producer_id, body->v3_and_below_producer_epoch,
+                             true),
         add_answer);
     if (state == NULL) {
         return;
     }
     if (add_rows(request, &state->call, count)) {
-        kfk_transaction_call_run(request);
+        kafka_transaction_call_run(request);
     } else {
-        kfk_disconnect(request, "out of memory");
+        kafka_disconnect(request, "out of memory");
     }
 }
 
 /* ---- AddOffsetsToTxn ------------------------------------------------------------------------- */
 
-static void add_offsets_answer(struct kfk_request *request)
+static void add_offsets_answer(struct kafka_request *request)
 {
-    struct kfk_transaction_call *state = request->state;
-    struct kfk_add_offsets_to_txn_response *response = request->response;
+    struct kafka_transaction_call *state = request->state;
+    struct kafka_add_offsets_to_txn_response *response = request->response;
     if (state->call.status == STI_E_RESOURCE_EXHAUSTED) { /* its code would be fatal here */
         state->call.status = STI_E_MUST_ABORT;
     }
-    response->error_code = kfk_transaction_call_error(request);
-    kfk_respond(request);
+    response->error_code = kafka_transaction_call_error(request);
+    kafka_respond(request);
 }
 
-void kfk_handle_add_offsets_to_txn(struct kfk_request *request)
+void kafka_handle_add_offsets_to_txn(struct kafka_request *request)
 {
-    const struct kfk_add_offsets_to_txn_request *body = request->body;
-    struct kfk_transaction_call *state =
-        kfk_transaction_call_new(request, STI_TRANSACTION_ADD_GROUP,
-                                 kfk_transaction_of(request, body->transactional_id,
-                                                    body->producer_id, body->producer_epoch, true),
-                                 add_offsets_answer);
+    const struct kafka_add_offsets_to_txn_request *body = request->body;
+    struct kafka_transaction_call *state = kafka_transaction_call_new(
+        request, STI_TRANSACTION_ADD_GROUP,
+        kafka_transaction_of(request, body->transactional_id, body->producer_id,
+                             body->producer_epoch, true),
+        add_offsets_answer);
     if (state != NULL) {
         state->call.group = body->group_id;
-        kfk_transaction_call_run(request);
+        kafka_transaction_call_run(request);
     }
 }
 
 /* ---- EndTxn ---------------------------------------------------------------------------------- */
 
-static void end_answer(struct kfk_request *request)
+static void end_answer(struct kafka_request *request)
 {
-    const struct kfk_transaction_call *state = request->state;
-    struct kfk_end_txn_response *response = request->response;
-    response->error_code = kfk_transaction_call_error(request);
+    const struct kafka_transaction_call *state = request->state;
+    struct kafka_end_txn_response *response = request->response;
+    response->error_code = kafka_transaction_call_error(request);
     response->producer_id = state->call.producer_id;
     response->producer_epoch = (int16_t)state->call.epoch;
-    kfk_respond(request);
+    kafka_respond(request);
 }
 
-void kfk_handle_end_txn(struct kfk_request *request)
+void kafka_handle_end_txn(struct kafka_request *request)
 {
-    const struct kfk_end_txn_request *body = request->body;
-    struct kfk_transaction_call *state = kfk_transaction_call_new(
+    const struct kafka_end_txn_request *body = request->body;
+    struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_END,
-        kfk_transaction_of(request, body->transactional_id, body->producer_id, body->producer_epoch,
-                           request->version < END_NEW_VERSION),
+        kafka_transaction_of(request, body->transactional_id, body->producer_id,
+                             body->producer_epoch, request->version < END_NEW_VERSION),
         end_answer);
     if (state != NULL) {
         state->call.commit = body->committed;
-        kfk_transaction_call_run(request);
+        kafka_transaction_call_run(request);
     }
 }

@@ -3,7 +3,7 @@
 
 #include <sys/param.h>
 
-void kfk_drop_records(struct sti_fetch_row *row)
+void kafka_drop_records(struct sti_fetch_row *row)
 {
     while (row->slice_count > 0) {
         sti_slice_release(&row->slices[--row->slice_count]);
@@ -13,9 +13,9 @@ void kfk_drop_records(struct sti_fetch_row *row)
 /* Copy the small parts of files, so that a response from many partitions keeps few files open. As
  * with max_bytes, partitions that do not fit into the client's memory get no records this time.
  * @return false if the client has no memory for that now */
-static bool copy_small(struct kfk_request *request, const struct sti_fetch *call, uint64_t wanted)
+static bool copy_small(struct kafka_request *request, const struct sti_fetch *call, uint64_t wanted)
 {
-    uint64_t room = pool_grant(request->arena.account, MIN(wanted, kfk_room(request) / 2));
+    uint64_t room = pool_grant(request->arena.account, MIN(wanted, kafka_room(request) / 2));
     bool first = true;
     if (net_arena_reserve(&request->arena, room, NULL) != STI_OK) {
         return false;
@@ -28,16 +28,16 @@ static bool copy_small(struct kfk_request *request, const struct sti_fetch *call
             room -= MIN(bytes, room);
             net_slices_copy_small(row->slices, row->slice_count, &request->arena);
         } else {
-            kfk_drop_records(row);
+            kafka_drop_records(row);
         }
     }
     return true;
 }
 
-int kfk_unread_admit(struct kfk_request *request, struct net_unread *unread,
-                     const struct sti_fetch *call, struct net_fetched size, struct sti_err *err)
+int kafka_unread_admit(struct kafka_request *request, struct net_unread *unread,
+                       const struct sti_fetch *call, struct net_fetched size, struct sti_err *err)
 {
-    if (size.bytes > 0 && kfk_session_recheck(request->session, err) != STI_OK) {
+    if (size.bytes > 0 && kafka_session_recheck(request->session, err) != STI_OK) {
         return STI_E_UNAUTHENTICATED;
     }
     if (net_unread_charge(unread, MAX(size.bytes, size.file_bytes), call->max_bytes, NULL) ==

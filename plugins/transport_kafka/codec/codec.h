@@ -17,79 +17,79 @@
 #include "streamit/status.h"
 
 enum {
-    KFK_UUID_LEN = 16,
-    KFK_STRING_LEN_MAX = INT16_MAX,
+    KAFKA_UUID_LEN = 16,
+    KAFKA_STRING_LEN_MAX = INT16_MAX,
     /* Items of all arrays, tagged fields, and zero bytes in strings, in one message. This bounds the
      * time for which the decoder and the handler of a request occupy a loop. */
-    KFK_ITEMS_MAX = 100000,
+    KAFKA_ITEMS_MAX = 100000,
     /* A C string holds a zero byte as these two bytes, which never occur in UTF-8. */
-    KFK_ZERO_FIRST = 0xC0,
-    KFK_ZERO_SECOND = 0x80
+    KAFKA_ZERO_FIRST = 0xC0,
+    KAFKA_ZERO_SECOND = 0x80
 };
 
 /* Borrowed bytes. `data` is NULL for null. */
-struct kfk_bytes {
+struct kafka_bytes {
     const uint8_t *data;
     uint32_t len;
 };
 
 /* Record batches. The codec neither takes nor releases a reference to a slice. */
-struct kfk_records {
+struct kafka_records {
     struct sti_slice *slices;
     uint32_t count;
 };
 
-enum kfk_kind {
-    KFK_KIND_BOOL,
-    KFK_KIND_INT8,
-    KFK_KIND_INT16,
-    KFK_KIND_INT32,
-    KFK_KIND_INT64,
-    KFK_KIND_FLOAT64,
-    KFK_KIND_UUID,
-    KFK_KIND_STRING,
-    KFK_KIND_TEXT, /* a string on the wire, and bytes in C */
-    KFK_KIND_BYTES,
-    KFK_KIND_RECORDS,
-    KFK_KIND_STRUCT,
-    KFK_KIND_POINTER, /* a struct that may be null */
-    KFK_KIND_ARRAY    /* a pointer, and directly after it a count of 32 bits */
+enum kafka_kind {
+    KAFKA_KIND_BOOL,
+    KAFKA_KIND_INT8,
+    KAFKA_KIND_INT16,
+    KAFKA_KIND_INT32,
+    KAFKA_KIND_INT64,
+    KAFKA_KIND_FLOAT64,
+    KAFKA_KIND_UUID,
+    KAFKA_KIND_STRING,
+    KAFKA_KIND_TEXT, /* a string on the wire, and bytes in C */
+    KAFKA_KIND_BYTES,
+    KAFKA_KIND_RECORDS,
+    KAFKA_KIND_STRUCT,
+    KAFKA_KIND_POINTER, /* a struct that may be null */
+    KAFKA_KIND_ARRAY    /* a pointer, and directly after it a count of 32 bits */
 };
 
-struct kfk_field {
+struct kafka_field {
     const char *name;
-    const struct kfk_type *type; /* of a struct, a pointer, or the items of an array */
-    uint32_t versions, nullable; /* bit N: the field exists, or may be null, in version N */
+    const struct kafka_type *type; /* of a struct, a pointer, or the items of an array */
+    uint32_t versions, nullable;   /* bit N: the field exists, or may be null, in version N */
     int32_t default_number;
     uint16_t offset; /* in the C struct */
-    uint8_t kind;    /* enum kfk_kind */
+    uint8_t kind;    /* enum kafka_kind */
     uint8_t tag;
     bool tagged, default_null;
 };
 
-struct kfk_type {
-    const struct kfk_field *fields; /* in wire order; tags ascend */
+struct kafka_type {
+    const struct kafka_field *fields; /* in wire order; tags ascend */
     uint16_t field_count;
     uint16_t size; /* of the C struct */
     bool bare;     /* a number or a string in an array: no tagged fields follow it */
 };
 
 /* The layouts of one API. */
-struct kfk_schema {
+struct kafka_schema {
     const char *name; /* "ListOffsets" */
-    const struct kfk_type *request, *response;
+    const struct kafka_type *request, *response;
     int16_t key, version_min, version_max;
     int16_t flexible_from; /* the first version with compact lengths and tagged fields */
 };
 
-struct kfk_header {
+struct kafka_header {
     int16_t key, version;
     int32_t correlation_id;
-    struct kfk_bytes client_id;
+    struct kafka_bytes client_id;
 };
 
 /* Encoded bytes: pieces of the arena, and between them copies of the message's record slices. */
-struct kfk_encoded {
+struct kafka_encoded {
     struct sti_slice *slices; /* in the arena; none is empty */
     uint32_t count;
     uint64_t len;
@@ -97,25 +97,26 @@ struct kfk_encoded {
 };
 
 /* All schemas, then NULL. */
-extern const struct kfk_schema *const kfk_schemas[];
+extern const struct kafka_schema *const kafka_schemas[];
 
 /* The items of arrays of numbers and of strings. */
-extern const struct kfk_type kfk_int8_type, kfk_int32_type, kfk_int64_type, kfk_string_type;
+extern const struct kafka_type kafka_int8_type, kafka_int32_type, kafka_int64_type,
+    kafka_string_type;
 
 /* @return NULL if there is no table for this API key */
-const struct kfk_schema *kfk_schema_find(int16_t key);
+const struct kafka_schema *kafka_schema_find(int16_t key);
 
 /* Allocate `count` structs that hold their defaults. @return NULL only if memory has run out */
-void *kfk_new(struct net_arena *arena, const struct kfk_type *type, size_t count);
+void *kafka_new(struct net_arena *arena, const struct kafka_type *type, size_t count);
 
 /* Set `throttle_time_ms` of a response, if the API has that field. */
-void kfk_set_throttle_time(const struct kfk_schema *schema, void *response, int32_t ms);
+void kafka_set_throttle_time(const struct kafka_schema *schema, void *response, int32_t ms);
 
 /* Read the part of a request header that is the same in all versions. `in` starts after the size
  * of the frame, and must cover one piece of memory. @return false if the header is malformed */
-bool kfk_decode_header(struct cursor *in, struct kfk_header *header);
+bool kafka_decode_header(struct cursor *in, struct kafka_header *header);
 
-/* Read the rest of a request after kfk_decode_header. Like Kafka, ignore bytes after its end.
+/* Read the rest of a request after kafka_decode_header. Like Kafka, ignore bytes after its end.
  *
  * Bytes and records point into the frame. The slice of records has no owner, because that would let
  * the broker keep the frame (net_arena_share). After an error the caller may rewind the arena, and
@@ -124,10 +125,10 @@ bool kfk_decode_header(struct cursor *in, struct kfk_header *header);
  * @param version    must be in the range of the schema
  * @param bytes_max  the most that may be allocated from the arena
  * @return STI_OK; STI_E_INVALID_ARGUMENT if the request is malformed; STI_E_RESOURCE_EXHAUSTED if
- *         it needs more than `bytes_max`; STI_E_MESSAGE_TOO_LARGE if it exceeds KFK_ITEMS_MAX;
+ *         it needs more than `bytes_max`; STI_E_MESSAGE_TOO_LARGE if it exceeds KAFKA_ITEMS_MAX;
  *         STI_E_NO_MEMORY */
-int kfk_decode_request(const struct kfk_schema *schema, int16_t version, struct cursor *in,
-                       struct net_arena *arena, uint64_t bytes_max, void **request);
+int kafka_decode_request(const struct kafka_schema *schema, int16_t version, struct cursor *in,
+                         struct net_arena *arena, uint64_t bytes_max, void **request);
 
 /* Encode a whole frame: size, header and response. Everything but the records is copied.
  * @param bytes_max  the most that may be allocated from the arena
@@ -135,14 +136,14 @@ int kfk_decode_request(const struct kfk_schema *schema, int16_t version, struct 
  *         STI_E_RESOURCE_EXHAUSTED if it needs more than `bytes_max`;
  *         STI_E_THROTTLED if a long frame exceeds the limits of the arena's account;
  *         STI_E_NO_MEMORY */
-int kfk_encode_response(const struct kfk_schema *schema, int16_t version, int32_t correlation_id,
-                        const void *response, struct net_arena *arena, uint64_t bytes_max,
-                        struct kfk_encoded *out);
+int kafka_encode_response(const struct kafka_schema *schema, int16_t version,
+                          int32_t correlation_id, const void *response, struct net_arena *arena,
+                          uint64_t bytes_max, struct kafka_encoded *out);
 
 /* The same for a message without a header. `type` is the request or the response of the schema. */
-int kfk_decode(const struct kfk_schema *schema, const struct kfk_type *type, int16_t version,
-               struct cursor *in, struct net_arena *arena, uint64_t bytes_max, void **message);
-int kfk_encode(const struct kfk_schema *schema, const struct kfk_type *type, int16_t version,
-               const void *message, struct net_arena *arena, struct kfk_encoded *out);
+int kafka_decode(const struct kafka_schema *schema, const struct kafka_type *type, int16_t version,
+                 struct cursor *in, struct net_arena *arena, uint64_t bytes_max, void **message);
+int kafka_encode(const struct kafka_schema *schema, const struct kafka_type *type, int16_t version,
+                 const void *message, struct net_arena *arena, struct kafka_encoded *out);
 
 #endif /* STREAMIT_KAFKA_CODEC_CODEC_H */

@@ -15,7 +15,7 @@ struct decoder {
     struct cursor in;
     struct net_arena *arena;
     uint64_t bytes_left; /* that may still be allocated */
-    uint32_t items_left; /* of KFK_ITEMS_MAX */
+    uint32_t items_left; /* of KAFKA_ITEMS_MAX */
     uint32_t version_bit;
     bool flexible;
     int failure; /* the result if the cursor has failed */
@@ -64,10 +64,10 @@ static void *new_bytes(struct decoder *dec, size_t len)
     return may_allocate(dec, len) ? check_memory(dec, net_arena_alloc_raw(dec->arena, len)) : NULL;
 }
 
-static uint8_t *new_structs(struct decoder *dec, const struct kfk_type *type, uint32_t count)
+static uint8_t *new_structs(struct decoder *dec, const struct kafka_type *type, uint32_t count)
 {
     return may_allocate(dec, (uint64_t)count * type->size)
-               ? check_memory(dec, kfk_new(dec->arena, type, count))
+               ? check_memory(dec, kafka_new(dec->arena, type, count))
                : NULL;
 }
 
@@ -83,7 +83,7 @@ static uint32_t get_uvarint32(struct cursor *in)
 }
 
 /* Read a length or a count. @return NULL_LEN for null, and after a failure */
-static int64_t get_len(struct decoder *dec, const struct kfk_field *field)
+static int64_t get_len(struct decoder *dec, const struct kafka_field *field)
 {
     bool is_string = prefix_len(field) == 2;
     int64_t len = dec->flexible ? (int64_t)get_uvarint32(&dec->in) - 1
@@ -91,37 +91,37 @@ static int64_t get_len(struct decoder *dec, const struct kfk_field *field)
                                 : (int32_t)cursor_get32(&dec->in);
     /* Kafka reads every negative length as null. */
     if (len < 0 ? (field->nullable & dec->version_bit) == 0
-                : (uint64_t)len > dec->in.left || (is_string && len > KFK_STRING_LEN_MAX)) {
+                : (uint64_t)len > dec->in.left || (is_string && len > KAFKA_STRING_LEN_MAX)) {
         fail(dec, STI_E_INVALID_ARGUMENT);
     }
     return len < 0 || dec->in.failed ? NULL_LEN : len;
 }
 
-static struct kfk_bytes get_bytes(struct decoder *dec, const struct kfk_field *field)
+static struct kafka_bytes get_bytes(struct decoder *dec, const struct kafka_field *field)
 {
     int64_t len = get_len(dec, field);
     if (len <= 0) {
-        return (struct kfk_bytes){len == 0 ? (const uint8_t *)"" : NULL, 0};
+        return (struct kafka_bytes){len == 0 ? (const uint8_t *)"" : NULL, 0};
     }
     const uint8_t *data = cursor_get_bytes(&dec->in, (size_t)len);
-    return (struct kfk_bytes){data, data != NULL ? (uint32_t)len : 0};
+    return (struct kafka_bytes){data, data != NULL ? (uint32_t)len : 0};
 }
 
 /* A zero byte must not end the C string, or "a\0b" would name the topic or the user "a". It is
  * replaced by two bytes, and a string that already has those is malformed. It counts as an item,
  * because the encoder is slow to restore it. */
-static const char *get_string(struct decoder *dec, const struct kfk_field *field)
+static const char *get_string(struct decoder *dec, const struct kafka_field *field)
 {
-    struct kfk_bytes text = get_bytes(dec, field);
+    struct kafka_bytes text = get_bytes(dec, field);
     if (text.len == 0) {
         return (const char *)text.data;
     }
     bool plain = memchr(text.data, 0, text.len) == NULL &&
-                 memchr(text.data, KFK_ZERO_FIRST, text.len) == NULL;
+                 memchr(text.data, KAFKA_ZERO_FIRST, text.len) == NULL;
     size_t zeros = 0;
     for (uint32_t i = 0; !plain && i < text.len; i++) {
         zeros += text.data[i] == 0;
-        if (text.data[i] == KFK_ZERO_SECOND && i > 0 && text.data[i - 1] == KFK_ZERO_FIRST) {
+        if (text.data[i] == KAFKA_ZERO_SECOND && i > 0 && text.data[i - 1] == KAFKA_ZERO_FIRST) {
             fail(dec, STI_E_INVALID_ARGUMENT);
         }
     }
@@ -137,8 +137,8 @@ static const char *get_string(struct decoder *dec, const struct kfk_field *field
     uint8_t *at = copy;
     for (uint32_t i = 0; i < text.len; i++) {
         if (text.data[i] == 0) {
-            *at++ = KFK_ZERO_FIRST;
-            *at++ = KFK_ZERO_SECOND;
+            *at++ = KAFKA_ZERO_FIRST;
+            *at++ = KAFKA_ZERO_SECOND;
         } else {
             *at++ = text.data[i];
         }
@@ -146,23 +146,23 @@ static const char *get_string(struct decoder *dec, const struct kfk_field *field
     return (const char *)copy;
 }
 
-static struct kfk_records get_records(struct decoder *dec, const struct kfk_field *field)
+static struct kafka_records get_records(struct decoder *dec, const struct kafka_field *field)
 {
-    struct kfk_bytes bytes = get_bytes(dec, field);
+    struct kafka_bytes bytes = get_bytes(dec, field);
     struct sti_slice *slice = bytes.data != NULL ? new_bytes(dec, sizeof *slice) : NULL;
     if (slice == NULL) {
-        return (struct kfk_records){NULL, 0};
+        return (struct kafka_records){NULL, 0};
     }
     *slice = sti_slice_borrow(bytes.data, bytes.len);
-    return (struct kfk_records){slice, bytes.len > 0};
+    return (struct kafka_records){slice, bytes.len > 0};
 }
 
 /* The fewest bytes that a struct takes on the wire. It is at least 1. */
-static uint64_t least_len(const struct decoder *dec, const struct kfk_type *type)
+static uint64_t least_len(const struct decoder *dec, const struct kafka_type *type)
 {
     uint64_t len = dec->flexible && !type->bare;
     for (size_t i = 0; i < type->field_count; i++) {
-        const struct kfk_field *field = &type->fields[i];
+        const struct kafka_field *field = &type->fields[i];
         if ((field->versions & dec->version_bit) != 0 && !field->tagged) {
             len += fixed_len(field) > 0 ? fixed_len(field) : 1;
         }
@@ -172,9 +172,9 @@ static uint64_t least_len(const struct decoder *dec, const struct kfk_type *type
 
 /* NOLINTBEGIN(misc-no-recursion): as deep as the tables, whatever the input */
 
-static void get_struct(struct decoder *dec, const struct kfk_type *type, uint8_t *object);
+static void get_struct(struct decoder *dec, const struct kafka_type *type, uint8_t *object);
 
-static void get_array(struct decoder *dec, const struct kfk_field *field, uint8_t *member)
+static void get_array(struct decoder *dec, const struct kafka_field *field, uint8_t *member)
 {
     int64_t count = get_len(dec, field);
     if (count > 1 && (uint64_t)count * least_len(dec, field->type) > dec->in.left) {
@@ -189,7 +189,7 @@ static void get_array(struct decoder *dec, const struct kfk_field *field, uint8_
     }
 }
 
-static void get_pointer(struct decoder *dec, const struct kfk_field *field, uint8_t *member)
+static void get_pointer(struct decoder *dec, const struct kafka_field *field, uint8_t *member)
 {
     bool present = (int8_t)cursor_get8(&dec->in) >= 0;
     uint8_t *object = present ? new_structs(dec, field->type, 1) : NULL;
@@ -199,59 +199,59 @@ static void get_pointer(struct decoder *dec, const struct kfk_field *field, uint
     }
 }
 
-static void get_field(struct decoder *dec, const struct kfk_field *field, void *member)
+static void get_field(struct decoder *dec, const struct kafka_field *field, void *member)
 {
-    switch ((enum kfk_kind)field->kind) {
-    case KFK_KIND_BOOL:
+    switch ((enum kafka_kind)field->kind) {
+    case KAFKA_KIND_BOOL:
         *(bool *)member = cursor_get8(&dec->in) != 0;
         break;
-    case KFK_KIND_INT8:
+    case KAFKA_KIND_INT8:
         *(uint8_t *)member = cursor_get8(&dec->in);
         break;
-    case KFK_KIND_INT16:
+    case KAFKA_KIND_INT16:
         *(uint16_t *)member = cursor_get16(&dec->in);
         break;
-    case KFK_KIND_INT32:
+    case KAFKA_KIND_INT32:
         *(uint32_t *)member = cursor_get32(&dec->in);
         break;
-    case KFK_KIND_INT64:
-    case KFK_KIND_FLOAT64:
+    case KAFKA_KIND_INT64:
+    case KAFKA_KIND_FLOAT64:
         memcpy(member, &(uint64_t){cursor_get64(&dec->in)}, sizeof(uint64_t));
         break;
-    case KFK_KIND_UUID:
-        cursor_copy(&dec->in, member, KFK_UUID_LEN);
+    case KAFKA_KIND_UUID:
+        cursor_copy(&dec->in, member, KAFKA_UUID_LEN);
         break;
-    case KFK_KIND_STRING:
+    case KAFKA_KIND_STRING:
         *(const char **)member = get_string(dec, field);
         break;
-    case KFK_KIND_TEXT:
-    case KFK_KIND_BYTES:
-        *(struct kfk_bytes *)member = get_bytes(dec, field);
+    case KAFKA_KIND_TEXT:
+    case KAFKA_KIND_BYTES:
+        *(struct kafka_bytes *)member = get_bytes(dec, field);
         break;
-    case KFK_KIND_RECORDS:
-        *(struct kfk_records *)member = get_records(dec, field);
+    case KAFKA_KIND_RECORDS:
+        *(struct kafka_records *)member = get_records(dec, field);
         break;
-    case KFK_KIND_STRUCT:
+    case KAFKA_KIND_STRUCT:
         get_struct(dec, field->type, member);
         break;
-    case KFK_KIND_POINTER:
+    case KAFKA_KIND_POINTER:
         get_pointer(dec, field, member);
         break;
-    case KFK_KIND_ARRAY:
+    case KAFKA_KIND_ARRAY:
         get_array(dec, field, member);
         break;
     }
 }
 
 /* Read the tagged fields at the end of a struct, and skip those that are unknown. */
-static void get_tagged_fields(struct decoder *dec, const struct kfk_type *type, uint8_t *object)
+static void get_tagged_fields(struct decoder *dec, const struct kafka_type *type, uint8_t *object)
 {
     for (uint32_t count = get_uvarint32(&dec->in); count > 0 && !dec->in.failed; count--) {
         count_items(dec, 1);
         uint32_t tag = get_uvarint32(&dec->in);
         struct cursor value = cursor_split(&dec->in, get_uvarint32(&dec->in));
         for (size_t i = 0; i < type->field_count; i++) {
-            const struct kfk_field *field = &type->fields[i];
+            const struct kafka_field *field = &type->fields[i];
             if (field->tagged && field->tag == tag && (field->versions & dec->version_bit) != 0) {
                 struct cursor rest = dec->in;
                 dec->in = value;
@@ -264,10 +264,10 @@ static void get_tagged_fields(struct decoder *dec, const struct kfk_type *type, 
     }
 }
 
-static void get_struct(struct decoder *dec, const struct kfk_type *type, uint8_t *object)
+static void get_struct(struct decoder *dec, const struct kafka_type *type, uint8_t *object)
 {
     for (size_t i = 0; i < type->field_count; i++) {
-        const struct kfk_field *field = &type->fields[i];
+        const struct kafka_field *field = &type->fields[i];
         if ((field->versions & dec->version_bit) != 0 && !field->tagged) {
             get_field(dec, field, object + field->offset);
         }
@@ -279,8 +279,8 @@ static void get_struct(struct decoder *dec, const struct kfk_type *type, uint8_t
 
 /* NOLINTEND(misc-no-recursion) */
 
-int kfk_decode(const struct kfk_schema *schema, const struct kfk_type *type, int16_t version,
-               struct cursor *in, struct net_arena *arena, uint64_t bytes_max, void **message)
+int kafka_decode(const struct kafka_schema *schema, const struct kafka_type *type, int16_t version,
+                 struct cursor *in, struct net_arena *arena, uint64_t bytes_max, void **message)
 {
     *message = NULL;
     if (version < schema->version_min || version > schema->version_max) {
@@ -289,7 +289,7 @@ int kfk_decode(const struct kfk_schema *schema, const struct kfk_type *type, int
     struct decoder dec = {.in = *in,
                           .arena = arena,
                           .bytes_left = bytes_max,
-                          .items_left = KFK_ITEMS_MAX,
+                          .items_left = KAFKA_ITEMS_MAX,
                           .version_bit = 1u << version,
                           .flexible = version >= schema->flexible_from,
                           .failure = STI_E_INVALID_ARGUMENT};
@@ -305,9 +305,9 @@ int kfk_decode(const struct kfk_schema *schema, const struct kfk_type *type, int
     return STI_OK;
 }
 
-bool kfk_decode_header(struct cursor *in, struct kfk_header *header)
+bool kafka_decode_header(struct cursor *in, struct kafka_header *header)
 {
-    static const struct kfk_field client_id = {.kind = KFK_KIND_TEXT, .nullable = 1};
+    static const struct kafka_field client_id = {.kind = KAFKA_KIND_TEXT, .nullable = 1};
     struct decoder dec = {.in = *in, .version_bit = 1};
     header->key = (int16_t)cursor_get16(&dec.in);
     header->version = (int16_t)cursor_get16(&dec.in);
@@ -317,13 +317,13 @@ bool kfk_decode_header(struct cursor *in, struct kfk_header *header)
     return !in->failed;
 }
 
-int kfk_decode_request(const struct kfk_schema *schema, int16_t version, struct cursor *in,
-                       struct net_arena *arena, uint64_t bytes_max, void **request)
+int kafka_decode_request(const struct kafka_schema *schema, int16_t version, struct cursor *in,
+                         struct net_arena *arena, uint64_t bytes_max, void **request)
 {
     if (version >= schema->flexible_from) {
         /* The header has no known tagged field. */
         uint32_t count = get_uvarint32(in);
-        if (count > KFK_ITEMS_MAX && count <= in->left) {
+        if (count > KAFKA_ITEMS_MAX && count <= in->left) {
             *request = NULL;
             return STI_E_MESSAGE_TOO_LARGE;
         }
@@ -332,5 +332,5 @@ int kfk_decode_request(const struct kfk_schema *schema, int16_t version, struct 
             cursor_copy(in, NULL, get_uvarint32(in));
         }
     }
-    return kfk_decode(schema, schema->request, version, in, arena, bytes_max, request);
+    return kafka_decode(schema, schema->request, version, in, arena, bytes_max, request);
 }

@@ -60,13 +60,13 @@ static void put_uvarint(struct encoder *enc, uint64_t value)
 }
 
 /* Write a length or a count. Where the version does not allow null, null is written as empty. */
-static void put_len(struct encoder *enc, const struct kfk_field *field, int64_t len)
+static void put_len(struct encoder *enc, const struct kafka_field *field, int64_t len)
 {
     if (len == NULL_LEN && (field->nullable & enc->version_bit) == 0) {
         len = 0;
     }
     bool is_string = prefix_len(field) == 2;
-    enc->too_long |= is_string && len > KFK_STRING_LEN_MAX;
+    enc->too_long |= is_string && len > KAFKA_STRING_LEN_MAX;
     if (enc->flexible) {
         put_uvarint(enc, (uint64_t)(len + 1));
     } else if (is_string) {
@@ -76,8 +76,8 @@ static void put_len(struct encoder *enc, const struct kfk_field *field, int64_t 
     }
 }
 
-static void put_bytes(struct encoder *enc, const struct kfk_field *field,
-                      const struct kfk_bytes *bytes)
+static void put_bytes(struct encoder *enc, const struct kafka_field *field,
+                      const struct kafka_bytes *bytes)
 {
     put_len(enc, field, bytes->data != NULL ? (int64_t)bytes->len : NULL_LEN);
     if (bytes->data != NULL) {
@@ -87,13 +87,13 @@ static void put_bytes(struct encoder *enc, const struct kfk_field *field,
 
 static bool is_zero(const uint8_t *text)
 {
-    return text[0] == KFK_ZERO_FIRST && text[1] == KFK_ZERO_SECOND;
+    return text[0] == KAFKA_ZERO_FIRST && text[1] == KAFKA_ZERO_SECOND;
 }
 
 /* Write a string, and restore the zero bytes that the decoder has replaced. */
-static void put_string(struct encoder *enc, const struct kfk_field *field, const char *text)
+static void put_string(struct encoder *enc, const struct kafka_field *field, const char *text)
 {
-    static const char zero[] = {(char)KFK_ZERO_FIRST, (char)KFK_ZERO_SECOND, '\0'};
+    static const char zero[] = {(char)KAFKA_ZERO_FIRST, (char)KAFKA_ZERO_SECOND, '\0'};
     if (text == NULL) {
         put_len(enc, field, NULL_LEN);
         return;
@@ -128,8 +128,8 @@ static void end_piece(struct encoder *enc)
 }
 
 /* Records are never written as null: not every client can read that. */
-static void put_records(struct encoder *enc, const struct kfk_field *field,
-                        const struct kfk_records *records)
+static void put_records(struct encoder *enc, const struct kafka_field *field,
+                        const struct kafka_records *records)
 {
     uint64_t len = sti_slices_len(records->slices, records->count);
     put_len(enc, field, (int64_t)len);
@@ -148,9 +148,9 @@ static void put_records(struct encoder *enc, const struct kfk_field *field,
 
 /* NOLINTBEGIN(misc-no-recursion): as deep as the tables */
 
-static void put_struct(struct encoder *enc, const struct kfk_type *type, const uint8_t *object);
+static void put_struct(struct encoder *enc, const struct kafka_type *type, const uint8_t *object);
 
-static void put_array(struct encoder *enc, const struct kfk_field *field, const uint8_t *member)
+static void put_array(struct encoder *enc, const struct kafka_field *field, const uint8_t *member)
 {
     const uint8_t *items = load_pointer(member);
     int64_t count = items != NULL ? (int64_t)load_count(member) : NULL_LEN;
@@ -160,58 +160,58 @@ static void put_array(struct encoder *enc, const struct kfk_field *field, const 
     }
 }
 
-static void put_field(struct encoder *enc, const struct kfk_field *field, const void *member)
+static void put_field(struct encoder *enc, const struct kafka_field *field, const void *member)
 {
-    switch ((enum kfk_kind)field->kind) {
-    case KFK_KIND_BOOL:
-    case KFK_KIND_INT8:
+    switch ((enum kafka_kind)field->kind) {
+    case KAFKA_KIND_BOOL:
+    case KAFKA_KIND_INT8:
         put8(enc, *(const uint8_t *)member);
         break;
-    case KFK_KIND_INT16:
+    case KAFKA_KIND_INT16:
         put16(enc, *(const uint16_t *)member);
         break;
-    case KFK_KIND_INT32:
+    case KAFKA_KIND_INT32:
         put32(enc, *(const uint32_t *)member);
         break;
-    case KFK_KIND_INT64:
-    case KFK_KIND_FLOAT64:
+    case KAFKA_KIND_INT64:
+    case KAFKA_KIND_FLOAT64:
         put64(enc, member);
         break;
-    case KFK_KIND_UUID:
-        put(enc, member, KFK_UUID_LEN);
+    case KAFKA_KIND_UUID:
+        put(enc, member, KAFKA_UUID_LEN);
         break;
-    case KFK_KIND_STRING:
+    case KAFKA_KIND_STRING:
         put_string(enc, field, *(const char *const *)member);
         break;
-    case KFK_KIND_TEXT:
-    case KFK_KIND_BYTES:
+    case KAFKA_KIND_TEXT:
+    case KAFKA_KIND_BYTES:
         put_bytes(enc, field, member);
         break;
-    case KFK_KIND_RECORDS:
+    case KAFKA_KIND_RECORDS:
         put_records(enc, field, member);
         break;
-    case KFK_KIND_STRUCT:
+    case KAFKA_KIND_STRUCT:
         put_struct(enc, field->type, member);
         break;
-    case KFK_KIND_POINTER:
+    case KAFKA_KIND_POINTER:
         put8(enc, load_pointer(member) != NULL ? 1 : UINT8_MAX);
         if (load_pointer(member) != NULL) {
             put_struct(enc, field->type, load_pointer(member));
         }
         break;
-    case KFK_KIND_ARRAY:
+    case KAFKA_KIND_ARRAY:
         put_array(enc, field, member);
         break;
     }
 }
 
 /* @param chosen  bit N: write field N */
-static void put_tagged_fields(struct encoder *enc, const struct kfk_type *type,
+static void put_tagged_fields(struct encoder *enc, const struct kafka_type *type,
                               const uint8_t *object, uint32_t chosen)
 {
     put_uvarint(enc, chosen == 0 ? 0 : (uint64_t)__builtin_popcount(chosen));
     for (; chosen != 0; chosen &= chosen - 1) {
-        const struct kfk_field *field = &type->fields[__builtin_ctz(chosen)];
+        const struct kafka_field *field = &type->fields[__builtin_ctz(chosen)];
         struct encoder size = {.version_bit = enc->version_bit, .flexible = true};
         put_field(&size, field, object + field->offset);
         put_uvarint(enc, field->tag);
@@ -220,17 +220,17 @@ static void put_tagged_fields(struct encoder *enc, const struct kfk_type *type,
     }
 }
 
-static void put_struct(struct encoder *enc, const struct kfk_type *type, const uint8_t *object)
+static void put_struct(struct encoder *enc, const struct kafka_type *type, const uint8_t *object)
 {
     uint32_t tagged = 0;
     for (size_t i = 0; i < type->field_count; i++) {
-        const struct kfk_field *field = &type->fields[i];
+        const struct kafka_field *field = &type->fields[i];
         if ((field->versions & enc->version_bit) == 0) {
             continue;
         }
         if (!field->tagged) {
             put_field(enc, field, object + field->offset);
-        } else if (!kfk_member_is_default(field, object + field->offset)) {
+        } else if (!kafka_member_is_default(field, object + field->offset)) {
             tagged |= 1u << i;
         }
     }
@@ -250,11 +250,11 @@ static int reserve(struct net_arena *arena, uint64_t bytes, struct sti_err *err)
 }
 
 /* Encode a message after `start.memory_len` bytes, which the caller fills in through `head`. */
-static int encode(struct encoder start, const struct kfk_type *type, const void *message,
+static int encode(struct encoder start, const struct kafka_type *type, const void *message,
                   struct net_arena *arena, uint64_t bytes_max, uint8_t **head,
-                  struct kfk_encoded *out)
+                  struct kafka_encoded *out)
 {
-    *out = (struct kfk_encoded){0};
+    *out = (struct kafka_encoded){0};
     struct encoder size = start;
     put_struct(&size, type, message);
     end_piece(&size);
@@ -281,26 +281,26 @@ static int encode(struct encoder start, const struct kfk_type *type, const void 
     return STI_OK;
 }
 
-static struct encoder encoder_for(const struct kfk_schema *schema, int16_t version)
+static struct encoder encoder_for(const struct kafka_schema *schema, int16_t version)
 {
     return (struct encoder){.version_bit = 1u << version,
                             .flexible = version >= schema->flexible_from};
 }
 
-int kfk_encode(const struct kfk_schema *schema, const struct kfk_type *type, int16_t version,
-               const void *message, struct net_arena *arena, struct kfk_encoded *out)
+int kafka_encode(const struct kafka_schema *schema, const struct kafka_type *type, int16_t version,
+                 const void *message, struct net_arena *arena, struct kafka_encoded *out)
 {
     uint8_t *head;
     return encode(encoder_for(schema, version), type, message, arena, UINT64_MAX, &head, out);
 }
 
-int kfk_encode_response(const struct kfk_schema *schema, int16_t version, int32_t correlation_id,
-                        const void *response, struct net_arena *arena, uint64_t bytes_max,
-                        struct kfk_encoded *out)
+int kafka_encode_response(const struct kafka_schema *schema, int16_t version,
+                          int32_t correlation_id, const void *response, struct net_arena *arena,
+                          uint64_t bytes_max, struct kafka_encoded *out)
 {
     struct encoder start = encoder_for(schema, version);
     /* A client reads the answer to ApiVersions before it knows the server's versions. */
-    bool has_tags = start.flexible && schema != &kfk_schema_api_versions;
+    bool has_tags = start.flexible && schema != &kafka_schema_api_versions;
     start.memory_len = 4 + 4 + (has_tags ? 1 : 0);
     uint8_t *head;
     int rc = encode(start, schema->response, response, arena, bytes_max, &head, out);

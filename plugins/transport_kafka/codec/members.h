@@ -7,19 +7,22 @@
 #include "codec.h"
 
 /* The size of a number or a UUID, which is the same on the wire and in C. 0 for other kinds. */
-static inline size_t fixed_len(const struct kfk_field *field)
+static inline size_t fixed_len(const struct kafka_field *field)
 {
-    static const uint8_t lens[KFK_KIND_ARRAY + 1] = {
-        [KFK_KIND_BOOL] = 1,           [KFK_KIND_INT8] = 1,  [KFK_KIND_INT16] = 2,
-        [KFK_KIND_INT32] = 4,          [KFK_KIND_INT64] = 8, [KFK_KIND_FLOAT64] = 8,
-        [KFK_KIND_UUID] = KFK_UUID_LEN};
+    static const uint8_t lens[KAFKA_KIND_ARRAY + 1] = {[KAFKA_KIND_BOOL] = 1,
+                                                       [KAFKA_KIND_INT8] = 1,
+                                                       [KAFKA_KIND_INT16] = 2,
+                                                       [KAFKA_KIND_INT32] = 4,
+                                                       [KAFKA_KIND_INT64] = 8,
+                                                       [KAFKA_KIND_FLOAT64] = 8,
+                                                       [KAFKA_KIND_UUID] = KAFKA_UUID_LEN};
     return lens[field->kind];
 }
 
 /* The size of a length or a count in a version that is not flexible. */
-static inline size_t prefix_len(const struct kfk_field *field)
+static inline size_t prefix_len(const struct kafka_field *field)
 {
-    return field->kind == KFK_KIND_STRING || field->kind == KFK_KIND_TEXT ? 2 : 4;
+    return field->kind == KAFKA_KIND_STRING || field->kind == KAFKA_KIND_TEXT ? 2 : 4;
 }
 
 /* Pointers to structs have many types, so they are copied as bytes. */
@@ -48,6 +51,6 @@ static inline void store_count(uint8_t *array, uint32_t count)
 }
 
 /* Whether a member holds its default. Such a tagged field is not sent. */
-bool kfk_member_is_default(const struct kfk_field *field, const uint8_t *member);
+bool kafka_member_is_default(const struct kafka_field *field, const uint8_t *member);
 
 #endif /* STREAMIT_KAFKA_CODEC_MEMBERS_H */

@@ -21,39 +21,42 @@
 #define NEVER_FLEXIBLE      .flexible_from = INT16_MAX
 
 /* NOLINTBEGIN(bugprone-macro-parentheses): the arguments are names and initializers */
-#define FIELD(s, row) FIELD_OF_ROW(s, KFK_UNPACK row, )
+#define FIELD(s, row) FIELD_OF_ROW(s, KAFKA_UNPACK row, )
 #define FIELD_OF_ROW(...) FIELD_OF_COLUMNS(__VA_ARGS__)
 #define FIELD_OF_COLUMNS(s, member, in_versions, of_type, ...) \
-    {.name = #member, .offset = offsetof(struct kfk_##s, member), .versions = in_versions, \
-     KFK_CALL(FIELD_TYPE, KFK_TYPE_##of_type), __VA_ARGS__},
+    {.name = #member, .offset = offsetof(struct kafka_##s, member), .versions = in_versions, \
+     KAFKA_CALL(FIELD_TYPE, KAFKA_TYPE_##of_type), __VA_ARGS__},
 #define FIELD_TYPE(form, c_type, of_kind, descriptor) .kind = of_kind, .type = descriptor
 /* NOLINTEND(bugprone-macro-parentheses) */
 
-#define KFK_STRUCT(s, ...) \
-    static const struct kfk_field s##_fields[] = {KFK_EACH(FIELD, s, __VA_ARGS__)}; \
-    const struct kfk_type kfk_##s##_type = { \
-        s##_fields, sizeof s##_fields / sizeof s##_fields[0], sizeof(struct kfk_##s), false};
-#define KFK_API(title, api, ...) \
-    const struct kfk_schema kfk_schema_##api = { \
-        #title, &kfk_##api##_request_type, &kfk_##api##_response_type, __VA_ARGS__};
+#define KAFKA_STRUCT(s, ...) \
+    static const struct kafka_field s##_fields[] = {KAFKA_EACH(FIELD, s, __VA_ARGS__)}; \
+    const struct kafka_type kafka_##s##_type = { \
+        s##_fields, sizeof s##_fields / sizeof s##_fields[0], sizeof(struct kafka_##s), false};
+#define KAFKA_API(title, api, ...) \
+    const struct kafka_schema kafka_schema_##api = { \
+        #title, &kafka_##api##_request_type, &kafka_##api##_response_type, __VA_ARGS__};
 #include "tables/all.def"
 
-const struct kfk_schema *const kfk_schemas[] = {
-#define KFK_STRUCT(...)
-#define KFK_API(title, api, ...) &kfk_schema_##api,
+const struct kafka_schema *const kafka_schemas[] = {
+#define KAFKA_STRUCT(...)
+#define KAFKA_API(title, api, ...) &kafka_schema_##api,
 #include "tables/all.def"
     NULL};
 
 /* clang-format on */
 
-static const struct kfk_field int8_item = {.name = "", .versions = ALL, .kind = KFK_KIND_INT8};
-static const struct kfk_field int32_item = {.name = "", .versions = ALL, .kind = KFK_KIND_INT32};
-static const struct kfk_field int64_item = {.name = "", .versions = ALL, .kind = KFK_KIND_INT64};
-static const struct kfk_field string_item = {.name = "", .versions = ALL, .kind = KFK_KIND_STRING};
-const struct kfk_type kfk_int8_type = {&int8_item, 1, sizeof(int8_t), true};
-const struct kfk_type kfk_int32_type = {&int32_item, 1, sizeof(int32_t), true};
-const struct kfk_type kfk_int64_type = {&int64_item, 1, sizeof(int64_t), true};
-const struct kfk_type kfk_string_type = {&string_item, 1, sizeof(const char *), true};
+static const struct kafka_field int8_item = {.name = "", .versions = ALL, .kind = KAFKA_KIND_INT8};
+static const struct kafka_field int32_item = {
+    .name = "", .versions = ALL, .kind = KAFKA_KIND_INT32};
+static const struct kafka_field int64_item = {
+    .name = "", .versions = ALL, .kind = KAFKA_KIND_INT64};
+static const struct kafka_field string_item = {
+    .name = "", .versions = ALL, .kind = KAFKA_KIND_STRING};
+const struct kafka_type kafka_int8_type = {&int8_item, 1, sizeof(int8_t), true};
+const struct kafka_type kafka_int32_type = {&int32_item, 1, sizeof(int32_t), true};
+const struct kafka_type kafka_int64_type = {&int64_item, 1, sizeof(int64_t), true};
+const struct kafka_type kafka_string_type = {&string_item, 1, sizeof(const char *), true};
 
 /* What an empty string, empty bytes and an empty array point to. */
 static const union {
@@ -61,20 +64,20 @@ static const union {
     char text[1];
 } empty;
 
-const struct kfk_schema *kfk_schema_find(int16_t key)
+const struct kafka_schema *kafka_schema_find(int16_t key)
 {
-    const struct kfk_schema *const *schema = kfk_schemas;
+    const struct kafka_schema *const *schema = kafka_schemas;
     while (*schema != NULL && (*schema)->key != key) {
         schema++;
     }
     return *schema;
 }
 
-void kfk_set_throttle_time(const struct kfk_schema *schema, void *response, int32_t ms)
+void kafka_set_throttle_time(const struct kafka_schema *schema, void *response, int32_t ms)
 {
     for (size_t i = 0; i < schema->response->field_count; i++) {
-        const struct kfk_field *field = &schema->response->fields[i];
-        if (field->kind == KFK_KIND_INT32 && strcmp(field->name, "throttle_time_ms") == 0) {
+        const struct kafka_field *field = &schema->response->fields[i];
+        if (field->kind == KAFKA_KIND_INT32 && strcmp(field->name, "throttle_time_ms") == 0) {
             memcpy((uint8_t *)response + field->offset, &ms, sizeof ms);
             return;
         }
@@ -82,20 +85,20 @@ void kfk_set_throttle_time(const struct kfk_schema *schema, void *response, int3
 }
 
 /* Write the default of a field of fixed length into zeroed memory. */
-static void set_default_number(const struct kfk_field *field, void *member)
+static void set_default_number(const struct kafka_field *field, void *member)
 {
     switch (field->kind) {
-    case KFK_KIND_BOOL:
-    case KFK_KIND_INT8:
+    case KAFKA_KIND_BOOL:
+    case KAFKA_KIND_INT8:
         *(int8_t *)member = (int8_t)field->default_number;
         break;
-    case KFK_KIND_INT16:
+    case KAFKA_KIND_INT16:
         *(int16_t *)member = (int16_t)field->default_number;
         break;
-    case KFK_KIND_INT32:
+    case KAFKA_KIND_INT32:
         *(int32_t *)member = field->default_number;
         break;
-    case KFK_KIND_INT64:
+    case KAFKA_KIND_INT64:
         *(int64_t *)member = field->default_number;
         break;
     default:
@@ -106,23 +109,23 @@ static void set_default_number(const struct kfk_field *field, void *member)
 /* NOLINTBEGIN(misc-no-recursion): as deep as the tables, whatever the input */
 
 /* Write the defaults into a zeroed struct. */
-static void set_defaults(const struct kfk_type *type, uint8_t *object)
+static void set_defaults(const struct kafka_type *type, uint8_t *object)
 {
     for (size_t i = 0; i < type->field_count; i++) {
-        const struct kfk_field *field = &type->fields[i];
+        const struct kafka_field *field = &type->fields[i];
         uint8_t *member = object + field->offset;
         if (fixed_len(field) > 0) {
             set_default_number(field, member);
-        } else if (field->kind == KFK_KIND_STRUCT) {
+        } else if (field->kind == KAFKA_KIND_STRUCT) {
             set_defaults(field->type, member);
-        } else if (!field->default_null && field->kind != KFK_KIND_RECORDS &&
-                   field->kind != KFK_KIND_POINTER) {
+        } else if (!field->default_null && field->kind != KAFKA_KIND_RECORDS &&
+                   field->kind != KAFKA_KIND_POINTER) {
             store_pointer(member, &empty);
         }
     }
 }
 
-bool kfk_member_is_default(const struct kfk_field *field, const uint8_t *member)
+bool kafka_member_is_default(const struct kafka_field *field, const uint8_t *member)
 {
     if (fixed_len(field) > 0) {
         union {
@@ -134,10 +137,10 @@ bool kfk_member_is_default(const struct kfk_field *field, const uint8_t *member)
         set_default_number(field, &initial);
         return memcmp(member, &initial, fixed_len(field)) == 0;
     }
-    if (field->kind == KFK_KIND_STRUCT) {
+    if (field->kind == KAFKA_KIND_STRUCT) {
         for (size_t i = 0; i < field->type->field_count; i++) {
-            const struct kfk_field *inner = &field->type->fields[i];
-            if (!kfk_member_is_default(inner, member + inner->offset)) {
+            const struct kafka_field *inner = &field->type->fields[i];
+            if (!kafka_member_is_default(inner, member + inner->offset)) {
                 return false;
             }
         }
@@ -147,15 +150,15 @@ bool kfk_member_is_default(const struct kfk_field *field, const uint8_t *member)
     if (pointer == NULL) {
         return field->default_null || field->nullable == 0;
     }
-    if (field->default_null || field->kind == KFK_KIND_POINTER) {
+    if (field->default_null || field->kind == KAFKA_KIND_POINTER) {
         return false;
     }
-    return field->kind == KFK_KIND_STRING ? *pointer == '\0' : load_count(member) == 0;
+    return field->kind == KAFKA_KIND_STRING ? *pointer == '\0' : load_count(member) == 0;
 }
 
 /* NOLINTEND(misc-no-recursion) */
 
-void *kfk_new(struct net_arena *arena, const struct kfk_type *type, size_t count)
+void *kafka_new(struct net_arena *arena, const struct kafka_type *type, size_t count)
 {
     size_t len;
     if (__builtin_mul_overflow(count, type->size, &len)) {

@@ -23,10 +23,10 @@
 enum { CLIENT = 1, NOW_US = 1000000, HEADER = 14 };
 enum { FAILS = 1 << 20 };
 
-static const struct kfk_conf conf = {.max_message_bytes = 1 << 20,
-                                     .requests_per_connection_max = 1,
-                                     .unread_bytes_per_client_max = 1 << 20};
-static struct kfk_listener listener;
+static const struct kafka_conf conf = {.max_message_bytes = 1 << 20,
+                                       .requests_per_connection_max = 1,
+                                       .unread_bytes_per_client_max = 1 << 20};
+static struct kafka_listener listener;
 static struct test_host *th;
 static struct sti_host host;
 static struct net_conn *conn;
@@ -39,7 +39,7 @@ static int fetch_status, produce_status; /* what the broker returns */
 /* The calls that the broker has not completed. */
 static struct sti_produce *open_produce;
 static struct sti_fetch *open_fetch;
-static struct kfk_request *open_query;
+static struct kafka_request *open_query;
 static struct sti_group_call *open_deletion;
 static struct sti_transaction_call *open_transaction;
 
@@ -127,71 +127,71 @@ static int transaction(void *self, struct sti_transaction_call *call, struct sti
 }
 
 /* The generation of the request is FAILS, or the error code of its response. */
-static void handle_heartbeat(struct kfk_request *request)
+static void handle_heartbeat(struct kafka_request *request)
 {
-    const struct kfk_heartbeat_request *body = request->body;
-    struct kfk_heartbeat_response *response = request->response;
+    const struct kafka_heartbeat_request *body = request->body;
+    struct kafka_heartbeat_response *response = request->response;
     response->error_code = (int16_t)body->generation_id;
     if (body->generation_id == FAILS) {
-        assert_non_null(kfk_alloc(request, 1, FAILS));
-        kfk_disconnect(request, "it has failed");
+        assert_non_null(kafka_alloc(request, 1, FAILS));
+        kafka_disconnect(request, "it has failed");
     } else {
-        kfk_respond(request);
+        kafka_respond(request);
     }
 }
 
 /* The assignment exceeds the limit for one request. Its bytes do not exist, so a copy would crash. */
-static void handle_sync(struct kfk_request *request)
+static void handle_sync(struct kafka_request *request)
 {
-    struct kfk_sync_group_response *response = request->response;
-    response->assignment = (struct kfk_bytes){(const uint8_t *)"", 300 << 20};
-    kfk_respond(request);
+    struct kafka_sync_group_response *response = request->response;
+    response->assignment = (struct kafka_bytes){(const uint8_t *)"", 300 << 20};
+    kafka_respond(request);
 }
 
 /* The item needs a MiB for each byte of the group id. */
-static void leave_item(struct kfk_request *request, uint32_t i)
+static void leave_item(struct kafka_request *request, uint32_t i)
 {
-    const struct kfk_leave_group_request *body = request->body;
+    const struct kafka_leave_group_request *body = request->body;
     (void)i;
-    assert_non_null(kfk_alloc(request, strlen(body->group_id), 1 << 20));
-    kfk_each_next(request);
+    assert_non_null(kafka_alloc(request, strlen(body->group_id), 1 << 20));
+    kafka_each_next(request);
 }
 
-static void handle_leave(struct kfk_request *request)
+static void handle_leave(struct kafka_request *request)
 {
-    kfk_each(request, 1, leave_item, kfk_respond);
+    kafka_each(request, 1, leave_item, kafka_respond);
 }
 
-static void handle_query(struct kfk_request *request)
+static void handle_query(struct kafka_request *request)
 {
     open_query = request;
 }
 
 /* Version 0 is throttled once. */
-static void handle_produce(struct kfk_request *request)
+static void handle_produce(struct kafka_request *request)
 {
     if (request->version > 0) {
-        kfk_handle_produce(request);
+        kafka_handle_produce(request);
     } else if (++steps == 1) {
-        kfk_continue(request, 1, handle_produce);
+        kafka_continue(request, 1, handle_produce);
     } else {
-        kfk_respond_nothing(request);
+        kafka_respond_nothing(request);
     }
 }
 
-const struct kfk_served *kfk_served_find(int16_t key)
+const struct kafka_served *kafka_served_find(int16_t key)
 {
-    static const struct kfk_served apis[] = {
-        {&kfk_schema_heartbeat, handle_heartbeat, 0},
-        {&kfk_schema_sync_group, handle_sync, 0},
-        {&kfk_schema_leave_group, handle_leave, 0},
-        {&kfk_schema_produce, handle_produce, KFK_API_OVERLAPS},
-        {&kfk_schema_fetch, kfk_handle_fetch, 0},
-        {&kfk_schema_offset_delete, kfk_handle_offset_delete, 0},
-        {&kfk_schema_describe_groups, handle_query, KFK_API_QUERY},
-        {&kfk_schema_end_txn, kfk_handle_end_txn, 0},
-        {&kfk_schema_list_groups, kfk_handle_list_groups, 0}};
-    const struct kfk_served *api = apis;
+    static const struct kafka_served apis[] = {
+        {&kafka_schema_heartbeat, handle_heartbeat, 0},
+        {&kafka_schema_sync_group, handle_sync, 0},
+        {&kafka_schema_leave_group, handle_leave, 0},
+        {&kafka_schema_produce, handle_produce, KAFKA_API_OVERLAPS},
+        {&kafka_schema_fetch, kafka_handle_fetch, 0},
+        {&kafka_schema_offset_delete, kafka_handle_offset_delete, 0},
+        {&kafka_schema_describe_groups, handle_query, KAFKA_API_QUERY},
+        {&kafka_schema_end_txn, kafka_handle_end_txn, 0},
+        {&kafka_schema_list_groups, kafka_handle_list_groups, 0}};
+    const struct kafka_served *api = apis;
     while (api->schema->key != key) {
         api++;
     }
@@ -206,7 +206,7 @@ static int setup(void **state)
                                              .fetch = fetch,
                                              .fetch_cancel = fetch_cancel,
                                              .transaction = transaction};
-    static uint8_t read_area[KFK_READ_BYTES];
+    static uint8_t read_area[KAFKA_READ_BYTES];
     const struct net_conf net_conf = {.loops = 1};
     (void)state;
     th = test_host_new("/tmp", 1);
@@ -214,17 +214,17 @@ static int setup(void **state)
     host.clock_us = frozen_clock;
     host.timer_arm = timer_arm;
     host.post = post;
-    listener = (struct kfk_listener){.host = &host,
-                                     .conf = &conf,
-                                     .broker.vtable = &broker.iface,
-                                     .read_areas = read_area,
-                                     .work = sti_work_new()};
+    listener = (struct kafka_listener){.host = &host,
+                                       .conf = &conf,
+                                       .broker.vtable = &broker.iface,
+                                       .read_areas = read_area,
+                                       .work = sti_work_new()};
     net_memory_init(&listener.memory, &host, 0);
     fair_queue_init(&listener.turns, &host, 2, 1);
     net_unread_init(&listener.unread, &host, (uint64_t)conf.unread_bytes_per_client_max);
-    kfk_metrics_init(&listener);
+    kafka_metrics_init(&listener);
     fetch_status = produce_status = STI_OK;
-    assert_int_equal(net_new(&host, &net_conf, &kfk_protocol, &listener, &listener.net, NULL),
+    assert_int_equal(net_new(&host, &net_conf, &kafka_protocol, &listener, &listener.net, NULL),
                      STI_OK);
     net_current_loop = listener.net->loops;
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
@@ -252,12 +252,12 @@ static int teardown(void **state)
 }
 
 /* Send a request of version 0 whose body is zero, except for `number` at `pos`. */
-static void send_request(const struct kfk_schema *api, size_t pos, uint32_t number, size_t len)
+static void send_request(const struct kafka_schema *api, size_t pos, uint32_t number, size_t len)
 {
     static uint8_t frame[HEADER + (80 << 10)];
     memset(frame, 0, sizeof frame);
-    store_be32(frame, (uint32_t)(HEADER - KFK_SIZE_BYTES + len));
-    store_be16(frame + KFK_SIZE_BYTES, (uint16_t)api->key);
+    store_be32(frame, (uint32_t)(HEADER - KAFKA_SIZE_BYTES + len));
+    store_be16(frame + KAFKA_SIZE_BYTES, (uint16_t)api->key);
     store_be32(frame + HEADER + pos, number);
     assert_int_equal(write(pair[1], frame, HEADER + len), HEADER + len);
 }
@@ -277,8 +277,8 @@ static void send_batches(uint32_t rows)
     enum { ROWS_POS = HEADER + 14, BATCH_LEN = 61, ROW_LEN = 8 + BATCH_LEN, ROWS_MAX = 1025 };
     static uint8_t frame[ROWS_POS + 4 + ROWS_MAX * ROW_LEN];
     uint32_t len = ROWS_POS + 4 + rows * ROW_LEN;
-    store_be32(frame, len - KFK_SIZE_BYTES);
-    store_be16(frame + KFK_SIZE_BYTES + 2, 3);
+    store_be32(frame, len - KAFKA_SIZE_BYTES);
+    store_be16(frame + KAFKA_SIZE_BYTES + 2, 3);
     store_be32(frame + HEADER, 0xffff0001);
     store_be32(frame + HEADER + 8, 1);
     store_be32(frame + ROWS_POS, rows);
@@ -293,15 +293,15 @@ static void send_batches(uint32_t rows)
 
 static void test_a_failed_request_keeps_no_memory(void **state)
 {
-    const struct kfk_conn *kafka = STI_CONTAINER_OF(conn, struct kfk_conn, base);
+    const struct kafka_conn *kafka = STI_CONTAINER_OF(conn, struct kafka_conn, base);
     (void)state;
     conn->blocked = true; /* as if earlier responses were unread */
     conn->events |= EPOLLOUT;
-    send_request(&kfk_schema_heartbeat, 2, FAILS, 8);
+    send_request(&kafka_schema_heartbeat, 2, FAILS, 8);
     net_loop_pass(conn->loop);
     assert_int_equal(kafka->active, 1);
     assert_int_equal(
-        LIST_OBJECT(list_first(&kafka->queue), struct kfk_request, node)->arena.charged, 0);
+        LIST_OBJECT(list_first(&kafka->queue), struct kafka_request, node)->arena.charged, 0);
 }
 
 static void test_a_response_beyond_the_limit_is_not_built(void **state)
@@ -309,7 +309,7 @@ static void test_a_response_beyond_the_limit_is_not_built(void **state)
     uint8_t response[1];
     ssize_t got;
     (void)state;
-    send_request(&kfk_schema_sync_group, 0, 0, 12);
+    send_request(&kafka_schema_sync_group, 0, 0, 12);
     do {
         net_loop_pass(listener.net->loops);
     } while ((got = read(pair[1], response, sizeof response)) < 0);
@@ -320,11 +320,11 @@ static void test_the_executor_encodes_a_long_response(void **state)
 {
     (void)state;
     posted = NULL;
-    send_request(&kfk_schema_leave_group, 0, 0x00026162, 6); /* the group "ab" */
+    send_request(&kafka_schema_leave_group, 0, 0x00026162, 6); /* the group "ab" */
     await_response();
     assert_null(posted);
 
-    send_request(&kfk_schema_leave_group, 0, 0x00046162, 8); /* "ab" and two zero bytes */
+    send_request(&kafka_schema_leave_group, 0, 0x00046162, 8); /* "ab" and two zero bytes */
     net_loop_pass(conn->loop);
     assert_non_null(posted);
     net_current_loop = NULL;
@@ -345,7 +345,7 @@ static void fire_timer(void)
 static void test_a_request_of_a_closed_connection_continues(void **state)
 {
     (void)state;
-    send_request(&kfk_schema_produce, 0, 0, 10);
+    send_request(&kafka_schema_produce, 0, 0, 10);
     net_loop_pass(conn->loop);
     net_conn_close(conn);
     net_loop_pass(conn->loop);
@@ -361,7 +361,7 @@ static void leave_loop(void)
     net_current_loop = NULL;
 }
 
-static void assert_that_the_loop_encodes(const struct kfk_request *request)
+static void assert_that_the_loop_encodes(const struct kafka_request *request)
 {
     uint8_t response[256];
     assert_int_equal(request->out_bytes, 0);
@@ -374,12 +374,12 @@ static void assert_that_the_loop_encodes(const struct kfk_request *request)
 static void test_coordinators_encode_no_items_of_a_request(void **state)
 {
     (void)state;
-    send_request(&kfk_schema_offset_delete, 0, 0, 6);
+    send_request(&kafka_schema_offset_delete, 0, 0, 6);
     leave_loop();
     open_deletion->done(open_deletion);
     assert_that_the_loop_encodes(open_deletion->user);
 
-    send_request(&kfk_schema_end_txn, 0, 0, 13);
+    send_request(&kafka_schema_end_txn, 0, 0, 13);
     leave_loop();
     open_transaction->done(open_transaction);
     assert_that_the_loop_encodes(open_transaction->user);
@@ -389,7 +389,7 @@ static void test_the_loop_encodes_the_errors_of_a_produce_request(void **state)
 {
     /* Version 3 with acks=1: one topic, one partition, and the header of a batch. */
     enum { BATCH = HEADER + 26, LEN = BATCH + STI_BATCH_HEADER_LEN };
-    static const uint8_t frame[LEN] = {[3] = LEN - KFK_SIZE_BYTES,
+    static const uint8_t frame[LEN] = {[3] = LEN - KAFKA_SIZE_BYTES,
                                        [7] = 3,
                                        [HEADER + 3] = 1,
                                        [HEADER + 11] = 1,
@@ -413,9 +413,9 @@ static void send_fetch(uint32_t rows)
     enum { ROWS_POS = HEADER + 23, ROW_LEN = 16, ROWS_MAX = 1000 };
     static uint8_t frame[ROWS_POS + 4 + ROWS_MAX * ROW_LEN];
     uint32_t len = ROWS_POS + 4 + rows * ROW_LEN;
-    store_be32(frame, len - KFK_SIZE_BYTES);
-    store_be16(frame + KFK_SIZE_BYTES, (uint16_t)kfk_schema_fetch.key);
-    store_be16(frame + KFK_SIZE_BYTES + 2, 4);
+    store_be32(frame, len - KAFKA_SIZE_BYTES);
+    store_be16(frame + KAFKA_SIZE_BYTES, (uint16_t)kafka_schema_fetch.key);
+    store_be16(frame + KAFKA_SIZE_BYTES + 2, 4);
     store_be32(frame + HEADER, UINT32_MAX); /* a consumer */
     store_be32(frame + HEADER + 17, 1);
     store_be32(frame + ROWS_POS, rows);
@@ -444,26 +444,26 @@ static void test_a_fetch_of_a_closed_connection_is_not_encoded(void **state)
     net_conn_close(conn);
     net_loop_pass(listener.net->loops);
     complete_fetch_on_another_thread();
-    assert_int_equal(((const struct kfk_request *)open_fetch->user)->out_bytes, 0);
+    assert_int_equal(((const struct kafka_request *)open_fetch->user)->out_bytes, 0);
     net_loop_pass(listener.net->loops);
 }
 
 static void test_only_a_slow_query_ends_when_its_client_closes(void **state)
 {
     (void)state;
-    send_request(&kfk_schema_describe_groups, 0, 0, 4);
+    send_request(&kafka_schema_describe_groups, 0, 0, 4);
     net_loop_pass(conn->loop);
     assert_int_equal(shutdown(pair[1], SHUT_WR), 0);
     net_loop_pass(conn->loop);
-    assert_int_equal(kfk_protocol.check(conn), 2 * NOW_US);
+    assert_int_equal(kafka_protocol.check(conn), 2 * NOW_US);
     assert_true(conn->paused && !conn->close_on_eof);
     open_query->context.received_us = 0;
-    (void)kfk_protocol.check(conn);
+    (void)kafka_protocol.check(conn);
     assert_true(conn->close_on_eof);
     while (open_query->context.cancelled == 0) {
         net_loop_pass(listener.net->loops);
     }
-    kfk_respond_nothing(open_query);
+    kafka_respond_nothing(open_query);
     net_loop_pass(listener.net->loops);
 }
 
@@ -505,7 +505,7 @@ static void test_a_wide_produce_retries_less_often(void **state)
 
 static void test_fetches_beyond_the_unread_limit_wait(void **state)
 {
-    struct pool_account *unread = STI_CONTAINER_OF(conn, struct kfk_conn, base)->session.unread;
+    struct pool_account *unread = STI_CONTAINER_OF(conn, struct kafka_conn, base)->session.unread;
     (void)state;
     pool_force(unread, 5 << 18); /* the limit, and the quarter for tiny responses */
     send_fetch(1);
@@ -524,8 +524,8 @@ static void flood(size_t count, size_t *sent, struct sti_produce **calls, size_t
 {
     enum { ROWS_POS = HEADER + 14, BATCH_POS = ROWS_POS + 12, LEN = 200 << 10 };
     static uint8_t frame[LEN];
-    store_be32(frame, LEN - KFK_SIZE_BYTES);
-    store_be16(frame + KFK_SIZE_BYTES + 2, 3);
+    store_be32(frame, LEN - KAFKA_SIZE_BYTES);
+    store_be16(frame + KAFKA_SIZE_BYTES + 2, 3);
     store_be32(frame + HEADER, 0xffffffff); /* no transactional id, acks=all */
     store_be32(frame + HEADER + 8, 1);
     store_be32(frame + ROWS_POS, 1);
@@ -556,7 +556,7 @@ static void flood(size_t count, size_t *sent, struct sti_produce **calls, size_t
 static void test_a_producer_is_slowed_to_the_speed_of_its_acks(void **state)
 {
     enum { REQUESTS = 5 };
-    static struct kfk_conf pipelined;
+    static struct kafka_conf pipelined;
     struct sti_produce *calls[REQUESTS];
     size_t sent = 0, count = 0;
     (void)state;

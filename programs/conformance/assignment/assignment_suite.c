@@ -36,16 +36,16 @@ struct group {
 static void *take(size_t count, size_t size)
 {
     void *memory = calloc(count + 1, size);
-    CFM_CHECK(memory != NULL);
+    CONFORM_CHECK(memory != NULL);
     return memory;
 }
 
 /* Subscribe a member to random topics. Each topic is chosen with a probability of `percent`. */
-static void subscribe(struct cfm *cfm, struct group *g, uint32_t member, uint32_t percent)
+static void subscribe(struct conform *conform, struct group *g, uint32_t member, uint32_t percent)
 {
     uint32_t *topics = g->subscribed + (size_t)member * g->input.topic_count, count = 0;
     for (uint32_t t = 0; t < g->input.topic_count; t++) {
-        if (cfm_below(cfm, 100) < percent) {
+        if (conform_below(conform, 100) < percent) {
             topics[count++] = t;
         }
     }
@@ -53,13 +53,14 @@ static void subscribe(struct cfm *cfm, struct group *g, uint32_t member, uint32_
     g->members[member].topic_count = count;
 }
 
-static void fill_topics(struct cfm *cfm, struct group *g, uint32_t partitions_max, bool same)
+static void fill_topics(struct conform *conform, struct group *g, uint32_t partitions_max,
+                        bool same)
 {
     uint32_t first = 0;
     for (uint32_t t = 0; t < g->input.topic_count; t++) {
         char *name = g->ids[g->input.member_count + t];
         (void)snprintf(name, ID_LEN, "topic-%05u", (unsigned)t);
-        uint32_t count = same ? partitions_max : 1 + cfm_below(cfm, partitions_max);
+        uint32_t count = same ? partitions_max : 1 + conform_below(conform, partitions_max);
         g->topics[t] = (struct sti_assignment_topic){.struct_size = sizeof g->topics[t],
                                                      .first = first,
                                                      .partition_count = count,
@@ -71,7 +72,7 @@ static void fill_topics(struct cfm *cfm, struct group *g, uint32_t partitions_ma
 }
 
 /* Make a group. With `same`, every topic has exactly `partitions_max` partitions. */
-static struct group *make(struct cfm *cfm, uint32_t members, uint32_t topics,
+static struct group *make(struct conform *conform, uint32_t members, uint32_t topics,
                           uint32_t partitions_max, bool same, uint32_t percent)
 {
     struct group *g = take(1, sizeof *g);
@@ -83,16 +84,16 @@ static struct group *make(struct cfm *cfm, uint32_t members, uint32_t topics,
     g->topic_list = take(topics, sizeof *g->topic_list);
     g->ids = take((size_t)members + topics, sizeof *g->ids);
     g->subscribed = take((size_t)members * topics, sizeof *g->subscribed);
-    fill_topics(cfm, g, partitions_max, same);
+    fill_topics(conform, g, partitions_max, same);
     for (uint32_t m = 0; m < members; m++) {
-        (void)snprintf(g->ids[m], ID_LEN, "%08x-%u", (unsigned)cfm_below(cfm, UINT32_MAX),
+        (void)snprintf(g->ids[m], ID_LEN, "%08x-%u", (unsigned)conform_below(conform, UINT32_MAX),
                        (unsigned)m);
-        g->members[m] =
-            (struct sti_assignment_member){.struct_size = sizeof g->members[m],
-                                           .member_id = g->ids[m],
-                                           .instance_id = cfm_one_in(cfm, 4) ? g->ids[m] : ""};
+        g->members[m] = (struct sti_assignment_member){
+            .struct_size = sizeof g->members[m],
+            .member_id = g->ids[m],
+            .instance_id = conform_one_in(conform, 4) ? g->ids[m] : ""};
         g->member_list[m] = &g->members[m];
-        subscribe(cfm, g, m, percent);
+        subscribe(conform, g, m, percent);
     }
     uint32_t partitions = g->input.partition_count;
     g->topic_of = take(partitions, sizeof *g->topic_of);
@@ -111,9 +112,10 @@ static struct group *make(struct cfm *cfm, uint32_t members, uint32_t topics,
     return g;
 }
 
-static struct group *make_random(struct cfm *cfm, uint32_t percent)
+static struct group *make_random(struct conform *conform, uint32_t percent)
 {
-    return make(cfm, 1 + cfm_below(cfm, 9), 1 + cfm_below(cfm, 5), 12, false, percent);
+    return make(conform, 1 + conform_below(conform, 9), 1 + conform_below(conform, 5), 12, false,
+                percent);
 }
 
 static void drop(struct group *g)
@@ -132,29 +134,30 @@ static void drop(struct group *g)
 }
 
 /* Make the last result the current assignment, and let up to two members leave or rejoin. */
-static void change(struct cfm *cfm, struct group *g, uint32_t percent)
+static void change(struct conform *conform, struct group *g, uint32_t percent)
 {
     memcpy(g->current, g->owners, g->input.partition_count * sizeof *g->current);
-    for (uint32_t i = 0; i < cfm_below(cfm, 3); i++) {
-        uint32_t m = cfm_below(cfm, g->input.member_count);
-        subscribe(cfm, g, m, g->members[m].topic_count == 0 ? percent : 0);
+    for (uint32_t i = 0; i < conform_below(conform, 3); i++) {
+        uint32_t m = conform_below(conform, g->input.member_count);
+        subscribe(conform, g, m, g->members[m].topic_count == 0 ? percent : 0);
     }
 }
 
-static int call(struct cfm *cfm, const struct group *g, uint32_t *owners, struct sti_err *err)
+static int call(struct conform *conform, const struct group *g, uint32_t *owners,
+                struct sti_err *err)
 {
     const struct sti_assignment *vt =
-        (const struct sti_assignment *)(const void *)cfm->subject.vtable;
+        (const struct sti_assignment *)(const void *)conform->subject.vtable;
     sti_err_clear(err);
-    return vt->assign(cfm->subject.self, &g->input, owners, err);
+    return vt->assign(conform->subject.self, &g->input, owners, err);
 }
 
-static void assign(struct cfm *cfm, struct group *g)
+static void assign(struct conform *conform, struct group *g)
 {
     struct sti_err err;
     memset(g->owners, 0x5a, g->input.partition_count * sizeof *g->owners);
-    int rc = call(cfm, g, g->owners, &err);
-    CFM_STATUS(cfm_answered("assign", rc, &err), STI_OK);
+    int rc = call(conform, g, g->owners, &err);
+    CONFORM_STATUS(conform_answered("assign", rc, &err), STI_OK);
 }
 
 /* ---- rules ----------------------------------------------------------------------------------- */
@@ -176,19 +179,21 @@ static void check_complete(const struct group *g)
         uint32_t topic = g->topic_of[p], owner = g->owners[p], number = p - g->topics[topic].first;
         if (owner == NOBODY) {
             for (uint32_t m = 0; m < g->input.member_count; m++) {
-                CFM_EXPECT(!subscribes(g, m, topic),
-                           "partition %u of topic %u has no member, and member %u subscribes to it",
-                           number, topic, m);
+                CONFORM_EXPECT(
+                    !subscribes(g, m, topic),
+                    "partition %u of topic %u has no member, and member %u subscribes to it",
+                    number, topic, m);
             }
             continue;
         }
-        CFM_EXPECT(owner < g->input.member_count,
-                   "partition %u of topic %u is assigned to %u of %u", number, topic, owner,
-                   g->input.member_count);
-        CFM_EXPECT(subscribes(g, owner, topic),
-                   "partition %u of topic %u is assigned to member %u, which does not subscribe to "
-                   "it",
-                   number, topic, owner);
+        CONFORM_EXPECT(owner < g->input.member_count,
+                       "partition %u of topic %u is assigned to %u of %u", number, topic, owner,
+                       g->input.member_count);
+        CONFORM_EXPECT(
+            subscribes(g, owner, topic),
+            "partition %u of topic %u is assigned to member %u, which does not subscribe to "
+            "it",
+            number, topic, owner);
     }
 }
 
@@ -242,9 +247,9 @@ static uint32_t find_underloaded(struct group *g, const uint32_t *owners)
 static void check_balanced(struct group *g)
 {
     uint32_t m = find_underloaded(g, g->owners);
-    CFM_EXPECT(m == NOBODY,
-               "member %u has %u partitions, and could get one from a member with two more", m,
-               m == NOBODY ? 0 : g->load[m]);
+    CONFORM_EXPECT(m == NOBODY,
+                   "member %u has %u partitions, and could get one from a member with two more", m,
+                   m == NOBODY ? 0 : g->load[m]);
 }
 
 /* Count the partitions that were taken from a member although it could have kept them. */
@@ -282,50 +287,50 @@ static uint32_t fewest_moves(struct group *g)
 
 /* ---- cases ----------------------------------------------------------------------------------- */
 
-static void case_complete(struct cfm *cfm)
+static void case_complete(struct conform *conform)
 {
-    cfm_start(cfm);
-    for (uint32_t i = 0; i < ROUNDS * cfm->rounds; i++) {
-        struct group *g = make_random(cfm, 20 + cfm_below(cfm, 81));
+    conform_start(conform);
+    for (uint32_t i = 0; i < ROUNDS * conform->rounds; i++) {
+        struct group *g = make_random(conform, 20 + conform_below(conform, 81));
         for (unsigned j = 0; j < CHANGES; j++) {
-            assign(cfm, g);
+            assign(conform, g);
             check_complete(g);
-            change(cfm, g, 60);
+            change(conform, g, 60);
         }
         drop(g);
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
-static void case_empty(struct cfm *cfm)
+static void case_empty(struct conform *conform)
 {
-    cfm_start(cfm);
+    conform_start(conform);
     for (uint32_t members = 0; members < 3; members++) {
         for (uint32_t topics = 0; topics < 3; topics++) {
             for (uint32_t percent = 0; percent <= 100; percent += 100) {
-                struct group *g = make(cfm, members, topics, 2, true, percent);
-                assign(cfm, g);
+                struct group *g = make(conform, members, topics, 2, true, percent);
+                assign(conform, g);
                 check_complete(g);
                 drop(g);
             }
         }
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
 /* The order of the members in the input must not matter. Results are compared by member ID. */
-static void case_order(struct cfm *cfm)
+static void case_order(struct conform *conform)
 {
-    cfm_start(cfm);
-    for (uint32_t i = 0; i < ROUNDS * cfm->rounds; i++) {
-        struct group *g = make_random(cfm, cfm_one_in(cfm, 2) ? 100 : 50);
-        assign(cfm, g);
-        change(cfm, g, 50);
-        assign(cfm, g);
+    conform_start(conform);
+    for (uint32_t i = 0; i < ROUNDS * conform->rounds; i++) {
+        struct group *g = make_random(conform, conform_one_in(conform, 2) ? 100 : 50);
+        assign(conform, g);
+        change(conform, g, 50);
+        assign(conform, g);
         uint32_t count = g->input.member_count, partitions = g->input.partition_count;
         uint32_t *place = take(count, sizeof *place), *owners = take(partitions, sizeof *owners);
         for (uint32_t m = 0; m < count; m++) {
-            uint32_t other = cfm_below(cfm, m + 1);
+            uint32_t other = conform_below(conform, m + 1);
             place[m] = place[other];
             place[other] = m;
         }
@@ -336,128 +341,128 @@ static void case_order(struct cfm *cfm)
             g->current[p] = g->current[p] == NOBODY ? NOBODY : place[g->current[p]];
             owners[p] = g->owners[p] == NOBODY ? NOBODY : place[g->owners[p]];
         }
-        assign(cfm, g);
-        CFM_EXPECT(memcmp(owners, g->owners, partitions * sizeof *owners) == 0,
-                   "the result depends on the order in which the members are listed");
+        assign(conform, g);
+        CONFORM_EXPECT(memcmp(owners, g->owners, partitions * sizeof *owners) == 0,
+                       "the result depends on the order in which the members are listed");
         free(place);
         free(owners);
         drop(g);
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
 /* The assignment of a group must not depend on earlier calls, for the same group or another. */
-static void case_stateless(struct cfm *cfm)
+static void case_stateless(struct conform *conform)
 {
-    cfm_start(cfm);
-    struct group *before = make_random(cfm, 100);
-    for (uint32_t i = 0; i < ROUNDS * cfm->rounds; i++) {
-        struct group *g = make_random(cfm, 70);
-        assign(cfm, g);
+    conform_start(conform);
+    struct group *before = make_random(conform, 100);
+    for (uint32_t i = 0; i < ROUNDS * conform->rounds; i++) {
+        struct group *g = make_random(conform, 70);
+        assign(conform, g);
         size_t size = g->input.partition_count * sizeof *g->owners;
         uint32_t *owners = take(size, 1);
         memcpy(owners, g->owners, size);
         for (unsigned j = 0; j < 3; j++) {
-            assign(cfm, before);
-            change(cfm, before, 100);
-            assign(cfm, g);
-            CFM_EXPECT(memcmp(owners, g->owners, size) == 0,
-                       "the same input has another result after other calls");
+            assign(conform, before);
+            change(conform, before, 100);
+            assign(conform, g);
+            CONFORM_EXPECT(memcmp(owners, g->owners, size) == 0,
+                           "the same input has another result after other calls");
         }
         free(owners);
         drop(before);
         before = g;
     }
     drop(before);
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
-static void case_balanced(struct cfm *cfm)
+static void case_balanced(struct conform *conform)
 {
-    cfm_start(cfm);
-    for (uint32_t i = 0; i < ROUNDS * cfm->rounds; i++) {
-        uint32_t percent = cfm_one_in(cfm, 2) ? 100 : 20 + cfm_below(cfm, 70);
-        struct group *g = make_random(cfm, percent);
+    conform_start(conform);
+    for (uint32_t i = 0; i < ROUNDS * conform->rounds; i++) {
+        uint32_t percent = conform_one_in(conform, 2) ? 100 : 20 + conform_below(conform, 70);
+        struct group *g = make_random(conform, percent);
         for (unsigned j = 0; j < CHANGES; j++) {
-            assign(cfm, g);
+            assign(conform, g);
             check_balanced(g);
-            change(cfm, g, percent);
+            change(conform, g, percent);
         }
         drop(g);
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
-static void case_sticky(struct cfm *cfm)
+static void case_sticky(struct conform *conform)
 {
-    cfm_start(cfm);
-    for (uint32_t i = 0; i < ROUNDS * cfm->rounds; i++) {
-        struct group *g = make_random(cfm, 100);
+    conform_start(conform);
+    for (uint32_t i = 0; i < ROUNDS * conform->rounds; i++) {
+        struct group *g = make_random(conform, 100);
         for (unsigned j = 0; j < CHANGES; j++) {
-            assign(cfm, g);
-            CFM_EQ(count_moves(g), fewest_moves(g));
-            change(cfm, g, 100);
+            assign(conform, g);
+            CONFORM_EQ(count_moves(g), fewest_moves(g));
+            change(conform, g, 100);
         }
         drop(g);
-        g = make_random(cfm, 50);
-        assign(cfm, g);
+        g = make_random(conform, 50);
+        assign(conform, g);
         memcpy(g->current, g->owners, g->input.partition_count * sizeof *g->current);
         if (find_underloaded(g, g->current) == NOBODY) {
-            assign(cfm, g);
-            CFM_EXPECT(count_moves(g) == 0, "%u partitions moved, and nothing had changed",
-                       count_moves(g));
+            assign(conform, g);
+            CONFORM_EXPECT(count_moves(g) == 0, "%u partitions moved, and nothing had changed",
+                           count_moves(g));
         }
         drop(g);
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
-static void case_copartitioned(struct cfm *cfm)
+static void case_copartitioned(struct conform *conform)
 {
-    cfm_start(cfm);
-    for (uint32_t i = 0; i < ROUNDS * cfm->rounds; i++) {
-        uint32_t partitions = 1 + cfm_below(cfm, 20);
-        struct group *g = make(cfm, 1 + cfm_below(cfm, 9), 3, partitions, true, 100);
+    conform_start(conform);
+    for (uint32_t i = 0; i < ROUNDS * conform->rounds; i++) {
+        uint32_t partitions = 1 + conform_below(conform, 20);
+        struct group *g = make(conform, 1 + conform_below(conform, 9), 3, partitions, true, 100);
         for (unsigned j = 0; j < CHANGES; j++) {
-            assign(cfm, g);
+            assign(conform, g);
             for (uint32_t p = partitions; p < g->input.partition_count; p++) {
-                CFM_EXPECT(g->owners[p] == g->owners[p % partitions],
-                           "partition %u of two topics is assigned to members %u and %u",
-                           p % partitions, g->owners[p % partitions], g->owners[p]);
+                CONFORM_EXPECT(g->owners[p] == g->owners[p % partitions],
+                               "partition %u of two topics is assigned to members %u and %u",
+                               p % partitions, g->owners[p % partitions], g->owners[p]);
             }
-            change(cfm, g, 100);
+            change(conform, g, 100);
         }
         drop(g);
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
 /* Assign 10,000 partitions to 1,000 members that join and leave. */
-static void case_large(struct cfm *cfm)
+static void case_large(struct conform *conform)
 {
-    cfm_start(cfm);
-    for (uint32_t i = 0; i < 3 * cfm->rounds; i++) {
+    conform_start(conform);
+    for (uint32_t i = 0; i < 3 * conform->rounds; i++) {
         static const uint32_t topics[] = {1, 100, 1000};
-        uint32_t percent = cfm_one_in(cfm, 2) ? 100 : 10;
-        struct group *g = make(cfm, 1000, topics[i % 3], 10000 / topics[i % 3], true, percent);
+        uint32_t percent = conform_one_in(conform, 2) ? 100 : 10;
+        struct group *g = make(conform, 1000, topics[i % 3], 10000 / topics[i % 3], true, percent);
         for (unsigned j = 0; j < 3; j++) {
-            assign(cfm, g);
+            assign(conform, g);
             check_complete(g);
-            if (cfm->caps & STI_ASSIGNMENT_BALANCED) {
+            if (conform->caps & STI_ASSIGNMENT_BALANCED) {
                 check_balanced(g);
             }
             memcpy(g->current, g->owners, g->input.partition_count * sizeof *g->current);
             for (uint32_t m = j; m < 1000; m += 2) {
-                subscribe(cfm, g, m, g->members[m].topic_count == 0 ? percent : 0);
+                subscribe(conform, g, m, g->members[m].topic_count == 0 ? percent : 0);
             }
         }
         drop(g);
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
 struct threads {
-    struct cfm *cfm;
+    struct conform *conform;
     struct group *groups[THREADS];
     _Atomic uint32_t next;
 };
@@ -467,28 +472,28 @@ static void *assign_on(void *arg)
     struct threads *s = arg;
     const struct group *g = s->groups[s->next++];
     uint32_t *owners = take(g->input.partition_count, sizeof *owners);
-    for (uint32_t i = 0; i < ROUNDS * s->cfm->rounds; i++) {
+    for (uint32_t i = 0; i < ROUNDS * s->conform->rounds; i++) {
         struct sti_err err;
-        int rc = call(s->cfm, g, owners, &err);
-        CFM_STATUS(cfm_answered("assign", rc, &err), STI_OK);
-        CFM_EXPECT(memcmp(owners, g->owners, g->input.partition_count * sizeof *owners) == 0,
-                   "the same input has another result while other threads assign");
+        int rc = call(s->conform, g, owners, &err);
+        CONFORM_STATUS(conform_answered("assign", rc, &err), STI_OK);
+        CONFORM_EXPECT(memcmp(owners, g->owners, g->input.partition_count * sizeof *owners) == 0,
+                       "the same input has another result while other threads assign");
     }
     free(owners);
     return NULL;
 }
 
-static void case_threads(struct cfm *cfm)
+static void case_threads(struct conform *conform)
 {
-    cfm_start(cfm);
-    struct threads s = {.cfm = cfm};
+    conform_start(conform);
+    struct threads s = {.conform = conform};
     pthread_t threads[THREADS];
     for (unsigned i = 0; i < THREADS; i++) {
-        s.groups[i] = make(cfm, 50, 4, 50, false, 60);
-        assign(cfm, s.groups[i]);
+        s.groups[i] = make(conform, 50, 4, 50, false, 60);
+        assign(conform, s.groups[i]);
     }
     for (unsigned i = 0; i < THREADS; i++) {
-        CFM_EQ(pthread_create(&threads[i], NULL, assign_on, &s), 0);
+        CONFORM_EQ(pthread_create(&threads[i], NULL, assign_on, &s), 0);
     }
     for (unsigned i = 0; i < THREADS; i++) {
         pthread_join(threads[i], NULL);
@@ -496,7 +501,7 @@ static void case_threads(struct cfm *cfm)
     for (unsigned i = 0; i < THREADS; i++) {
         drop(s.groups[i]);
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
 /* Allocate memory until malloc fails. @return the blocks, as a linked list */
@@ -511,39 +516,39 @@ static void **exhaust(void)
     return blocks;
 }
 
-static void case_no_memory(struct cfm *cfm)
+static void case_no_memory(struct conform *conform)
 {
     if (STREAMIT_SANITIZED) {
-        cfm_skip("a sanitizer ends the process when memory runs out");
+        conform_skip("a sanitizer ends the process when memory runs out");
     }
-    cfm_start(cfm);
-    struct group *g = make(cfm, 2000, 10, 500, true, 100);
+    conform_start(conform);
+    struct group *g = make(conform, 2000, 10, 500, true, 100);
     struct rlimit before, none;
     struct sti_err err;
-    CFM_EQ(getrlimit(RLIMIT_AS, &before), 0);
+    CONFORM_EQ(getrlimit(RLIMIT_AS, &before), 0);
     none = before;
     none.rlim_cur = 0;
-    CFM_EQ(setrlimit(RLIMIT_AS, &none), 0);
+    CONFORM_EQ(setrlimit(RLIMIT_AS, &none), 0);
     void **blocks = exhaust();
-    int rc = call(cfm, g, g->owners, &err);
+    int rc = call(conform, g, g->owners, &err);
     while (blocks != NULL) {
         void **next = (void **)*blocks;
         free((void *)blocks);
         blocks = next;
     }
-    CFM_EQ(setrlimit(RLIMIT_AS, &before), 0);
-    if (cfm_answered("assign", rc, &err) != STI_OK) {
-        CFM_STATUS(rc, STI_E_NO_MEMORY);
-        assign(cfm, g);
+    CONFORM_EQ(setrlimit(RLIMIT_AS, &before), 0);
+    if (conform_answered("assign", rc, &err) != STI_OK) {
+        CONFORM_STATUS(rc, STI_E_NO_MEMORY);
+        assign(conform, g);
     }
     check_complete(g);
     drop(g);
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
 /* ---- the suite ------------------------------------------------------------------------------- */
 
-static const struct cfm_case cases[] = {
+static const struct conform_case cases[] = {
     {.name = "complete",
      .promise = "each partition is assigned to a subscriber, as long as there is one",
      .run = case_complete},
@@ -581,10 +586,10 @@ static const struct cfm_case cases[] = {
 static const char *const cap_names[] = {"STI_ASSIGNMENT_BALANCED", "STI_ASSIGNMENT_STICKY",
                                         "STI_ASSIGNMENT_COPARTITIONED", NULL};
 
-const struct cfm_suite cfm_assignment_suite = {.name = "assignment",
-                                               .iface = STI_ASSIGNMENT_ID,
-                                               .major = STI_ASSIGNMENT_MAJOR,
-                                               .minor_min = 0,
-                                               .cases = cases,
-                                               .case_count = sizeof cases / sizeof cases[0],
-                                               .cap_names = cap_names};
+const struct conform_suite conform_assignment_suite = {.name = "assignment",
+                                                       .iface = STI_ASSIGNMENT_ID,
+                                                       .major = STI_ASSIGNMENT_MAJOR,
+                                                       .minor_min = 0,
+                                                       .cases = cases,
+                                                       .case_count = sizeof cases / sizeof cases[0],
+                                                       .cap_names = cap_names};

@@ -36,7 +36,7 @@ static unsigned listed;
 
 static void push(struct strings *list, const char *text)
 {
-    CFM_CHECK(list->count < ENTRIES_MAX && (list->items[list->count++] = strdup(text)) != NULL);
+    CONFORM_CHECK(list->count < ENTRIES_MAX && (list->items[list->count++] = strdup(text)) != NULL);
 }
 
 /* Remove the strings that begin with the first `len` bytes of `text`. */
@@ -53,8 +53,8 @@ static void drop(struct strings *list, const char *text, size_t len)
 static void on_add(struct sti_auth_change *change, const char *entry)
 {
     (void)change;
-    CFM_EXPECT(strstr(entry, PASSWORD) == NULL, "an entry contains a password");
-    CFM_EXPECT(entry[0] != '\1', "an entry begins with the byte that marks the broker's own");
+    CONFORM_EXPECT(strstr(entry, PASSWORD) == NULL, "an entry contains a password");
+    CONFORM_EXPECT(entry[0] != '\1', "an entry begins with the byte that marks the broker's own");
     push(&added, entry);
 }
 
@@ -86,7 +86,7 @@ static void load(void)
     struct sti_err err = {0};
     qsort((void *)entries.items, entries.count, sizeof(char *), by_text);
     int rc = auth->load(self, ++version, (const char *const *)entries.items, entries.count, &err);
-    CFM_STATUS(cfm_answered("load", rc, &err), STI_OK);
+    CONFORM_STATUS(conform_answered("load", rc, &err), STI_OK);
 }
 
 /* Apply a command to the entries, without loading them. */
@@ -97,8 +97,8 @@ static int apply(struct sti_access_command command)
     struct sti_auth_change change = {.version = UINT64_MAX, .add = on_add, .remove = on_remove};
     struct sti_err err = {0};
     listed = 0;
-    int rc = cfm_answered("manage", auth->manage(self, &command, &change, &err), &err);
-    CFM_EQ(change.version, version);
+    int rc = conform_answered("manage", auth->manage(self, &command, &change, &err), &err);
+    CONFORM_EQ(change.version, version);
     for (uint32_t i = 0; rc == STI_OK && i < removed.count; i++) {
         drop(&entries, removed.items[i], strlen(removed.items[i]));
     }
@@ -141,12 +141,12 @@ static int rule(int command, bool deny, const char *principal, int operation, in
     return rc;
 }
 
-#define ALLOW(...) CFM_STATUS(rule(STI_ACCESS_ADD_ACLS, false, __VA_ARGS__), STI_OK)
-#define DENY(...)  CFM_STATUS(rule(STI_ACCESS_ADD_ACLS, true, __VA_ARGS__), STI_OK)
+#define ALLOW(...) CONFORM_STATUS(rule(STI_ACCESS_ADD_ACLS, false, __VA_ARGS__), STI_OK)
+#define DENY(...)  CONFORM_STATUS(rule(STI_ACCESS_ADD_ACLS, true, __VA_ARGS__), STI_OK)
 
 static unsigned count_of_alice(int operation)
 {
-    CFM_STATUS(propose(operation, "", "", NULL), STI_OK);
+    CONFORM_STATUS(propose(operation, "", "", NULL), STI_OK);
     return listed;
 }
 
@@ -177,11 +177,11 @@ static bool accepts(const char *token, size_t len)
     char principal[STI_PRINCIPAL_MAX + 1] = "";
     struct sti_err err = {0};
     int rc = auth->authenticate(self, &from, principal, sizeof principal, &err);
-    CFM_EXPECT(rc == STI_OK ? strcmp(principal, ALICE) == 0
-                            : rc == STI_E_UNAUTHENTICATED || rc == STI_E_UNSUPPORTED,
-               "a token gave %s and the principal \"%s\"", sti_status_name(rc), principal);
-    CFM_EXPECT(len < 16 || memmem(err.msg, strlen(err.msg), token, len) == NULL,
-               "an error contains the token");
+    CONFORM_EXPECT(rc == STI_OK ? strcmp(principal, ALICE) == 0
+                                : rc == STI_E_UNAUTHENTICATED || rc == STI_E_UNSUPPORTED,
+                   "a token gave %s and the principal \"%s\"", sti_status_name(rc), principal);
+    CONFORM_EXPECT(len < 16 || memmem(err.msg, strlen(err.msg), token, len) == NULL,
+                   "an error contains the token");
     return rc == STI_OK;
 }
 
@@ -195,8 +195,8 @@ static bool may(const char *principal, int operation, int resource, const char *
                                         .trace_id = ""};
     struct sti_err err = {0};
     int rc = auth->authorize(self, &request, operation, resource, name, &err);
-    CFM_EXPECT(rc == STI_OK || rc == STI_E_PERMISSION_DENIED, "authorize returned %s",
-               sti_status_name(rc));
+    CONFORM_EXPECT(rc == STI_OK || rc == STI_E_PERMISSION_DENIED, "authorize returned %s",
+                   sti_status_name(rc));
     return rc == STI_OK;
 }
 
@@ -206,9 +206,9 @@ static int step(struct sti_exchange *exchange, const char *message, struct sti_t
     const struct sti_credentials from =
         credentials(STI_SCRAM_SHA_256, "", message, strlen(message));
     struct sti_err err = {0};
-    int rc = cfm_answered("exchange", auth->exchange(self, &from, exchange, token, &err), &err);
-    CFM_CHECK(rc == STI_OK || (rc == STI_E_UNAUTHENTICATED && !exchange->complete));
-    CFM_CHECK(exchange->reply_len < sizeof exchange->reply);
+    int rc = conform_answered("exchange", auth->exchange(self, &from, exchange, token, &err), &err);
+    CONFORM_CHECK(rc == STI_OK || (rc == STI_E_UNAUTHENTICATED && !exchange->complete));
+    CONFORM_CHECK(exchange->reply_len < sizeof exchange->reply);
     exchange->reply[exchange->reply_len] = '\0';
     return rc;
 }
@@ -230,8 +230,8 @@ static void scram_begin(struct sti_exchange *exchange, const uint8_t *salted, ch
     struct sha256_ctx hash;
     struct sti_token token;
     *exchange = (struct sti_exchange){.struct_size = sizeof *exchange};
-    CFM_STATUS(step(exchange, "n,,n=alice,r=abc", &token), STI_OK);
-    CFM_CHECK(!exchange->complete && strncmp(reply, "r=abc", 5) == 0);
+    CONFORM_STATUS(step(exchange, "n,,n=alice,r=abc", &token), STI_OK);
+    CONFORM_CHECK(!exchange->complete && strncmp(reply, "r=abc", 5) == 0);
     int len = snprintf(final, 2048, "c=biws,%.*s", (int)strcspn(reply, ","), reply);
     (void)snprintf(text, sizeof text, "n=alice,r=abc,%s,%s", reply, final);
     hmac(salted, "Client Key", key);
@@ -274,236 +274,242 @@ static bool has_session(const struct sti_token *token)
            strcmp(principal, ALICE) == 0;
 }
 
-static void begin(struct cfm *cfm)
+static void begin(struct conform *conform)
 {
-    cfm_start(cfm);
-    auth = sti_auth_of(&cfm->subject);
-    self = cfm->subject.self;
+    conform_start(conform);
+    auth = sti_auth_of(&conform->subject);
+    self = conform->subject.self;
 }
 
 /* Start a node with the user alice, and return her token. */
-static struct sti_token begin_with_alice(struct cfm *cfm)
+static struct sti_token begin_with_alice(struct conform *conform)
 {
     struct sti_token token;
-    begin(cfm);
-    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", PASSWORD), STI_OK);
-    CFM_STATUS(login("alice", PASSWORD, &token, NULL), STI_OK);
-    CFM_CHECK(token.expires_in_ms > 0 && strcmp(token.principal, ALICE) == 0);
-    CFM_CHECK(accepts(token.text, strlen(token.text)));
+    begin(conform);
+    CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", PASSWORD), STI_OK);
+    CONFORM_STATUS(login("alice", PASSWORD, &token, NULL), STI_OK);
+    CONFORM_CHECK(token.expires_in_ms > 0 && strcmp(token.principal, ALICE) == 0);
+    CONFORM_CHECK(accepts(token.text, strlen(token.text)));
     return token;
 }
 
 /* ---- cases --------------------------------------------------------------------------------- */
 
-static void case_strangers(struct cfm *cfm)
+static void case_strangers(struct conform *conform)
 {
     const struct sti_credentials unknown = credentials("unknown", "admin", NULL, 0);
     char principal[STI_PRINCIPAL_MAX + 1], text[2048] = "";
-    begin(cfm);
-    CFM_CHECK(auth->authenticate(self, &unknown, principal, sizeof principal, NULL) != STI_OK);
+    begin(conform);
+    CONFORM_CHECK(auth->authenticate(self, &unknown, principal, sizeof principal, NULL) != STI_OK);
     for (size_t len = 0; len < sizeof text - 1; len++) {
-        CFM_CHECK(!accepts(text, len));
+        CONFORM_CHECK(!accepts(text, len));
         (void)may("User:stranger", (int)(1 + len % 7), (int)(1 + len % 6), text);
-        text[len] = (char)(1 + cfm_below(cfm, 255));
+        text[len] = (char)(1 + conform_below(conform, 255));
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
-static void case_passwords(struct cfm *cfm)
+static void case_passwords(struct conform *conform)
 {
-    struct sti_token token = begin_with_alice(cfm);
+    struct sti_token token = begin_with_alice(conform);
     struct sti_err wrong = {0}, unknown = {0};
-    CFM_STATUS(login("alice", PASSWORD "!", &token, &wrong), STI_E_UNAUTHENTICATED);
-    CFM_STATUS(login("alic", PASSWORD, &token, &unknown), STI_E_UNAUTHENTICATED);
-    CFM_STATUS(login("alice", "", &token, NULL), STI_E_UNAUTHENTICATED);
-    CFM_EXPECT(strcmp(wrong.msg, unknown.msg) == 0, "the error tells whether the user exists");
-    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", "another password"), STI_E_ALREADY_EXISTS);
-    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "bob", "another password"), STI_OK);
-    CFM_STATUS(login("bob", PASSWORD, &token, NULL), STI_E_UNAUTHENTICATED);
-    CFM_EQ(count_of_alice(STI_ACCESS_LIST_USERS), 1);
-    cfm_stop(cfm);
+    CONFORM_STATUS(login("alice", PASSWORD "!", &token, &wrong), STI_E_UNAUTHENTICATED);
+    CONFORM_STATUS(login("alic", PASSWORD, &token, &unknown), STI_E_UNAUTHENTICATED);
+    CONFORM_STATUS(login("alice", "", &token, NULL), STI_E_UNAUTHENTICATED);
+    CONFORM_EXPECT(strcmp(wrong.msg, unknown.msg) == 0, "the error tells whether the user exists");
+    CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", "another password"), STI_E_ALREADY_EXISTS);
+    CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "bob", "another password"), STI_OK);
+    CONFORM_STATUS(login("bob", PASSWORD, &token, NULL), STI_E_UNAUTHENTICATED);
+    CONFORM_EQ(count_of_alice(STI_ACCESS_LIST_USERS), 1);
+    conform_stop(conform);
 }
 
-static void case_tokens(struct cfm *cfm)
+static void case_tokens(struct conform *conform)
 {
-    struct sti_token token = begin_with_alice(cfm);
+    struct sti_token token = begin_with_alice(conform);
     size_t len = strlen(token.text);
-    cfm_stop(cfm);
-    begin(cfm); /* another node must accept the token too */
+    conform_stop(conform);
+    begin(conform); /* another node must accept the token too */
     load();
-    CFM_CHECK(accepts(token.text, len));
+    CONFORM_CHECK(accepts(token.text, len));
     for (size_t i = 0; i + 1 < len; i++) {
-        CFM_CHECK(!accepts(token.text, i));
+        CONFORM_CHECK(!accepts(token.text, i));
         token.text[i] ^= 1;
-        CFM_CHECK(!accepts(token.text, len));
+        CONFORM_CHECK(!accepts(token.text, len));
         token.text[i] ^= 1;
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
-static void case_revocation(struct cfm *cfm)
+static void case_revocation(struct conform *conform)
 {
-    struct sti_token token = begin_with_alice(cfm);
+    struct sti_token token = begin_with_alice(conform);
     ALLOW(ALICE, STI_OP_READ, TOPIC, "t");
     ALLOW("User:*", STI_OP_READ, TOPIC, "public");
-    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "alice2", PASSWORD), STI_OK);
+    CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "alice2", PASSWORD), STI_OK);
     ALLOW(ALICE "2", STI_OP_READ, TOPIC, "t");
-    CFM_STATUS(user(STI_ACCESS_REPLACE_USER, "alice", "another password"), STI_OK);
-    CFM_CHECK(!accepts(token.text, strlen(token.text)) && may(ALICE, STI_OP_READ, TOPIC, "t"));
-    CFM_STATUS(login("alice", PASSWORD, &token, NULL), STI_E_UNAUTHENTICATED);
-    CFM_STATUS(login("alice", "another password", &token, NULL), STI_OK);
-    CFM_STATUS(propose(STI_ACCESS_DELETE_USER, "alice", "", NULL), STI_OK);
-    CFM_EXPECT(accepts(token.text, strlen(token.text)), "a change has taken effect before load");
+    CONFORM_STATUS(user(STI_ACCESS_REPLACE_USER, "alice", "another password"), STI_OK);
+    CONFORM_CHECK(!accepts(token.text, strlen(token.text)) && may(ALICE, STI_OP_READ, TOPIC, "t"));
+    CONFORM_STATUS(login("alice", PASSWORD, &token, NULL), STI_E_UNAUTHENTICATED);
+    CONFORM_STATUS(login("alice", "another password", &token, NULL), STI_OK);
+    CONFORM_STATUS(propose(STI_ACCESS_DELETE_USER, "alice", "", NULL), STI_OK);
+    CONFORM_EXPECT(accepts(token.text, strlen(token.text)),
+                   "a change has taken effect before load");
     load();
-    CFM_CHECK(!accepts(token.text, strlen(token.text)) &&
-              !may(ALICE, STI_OP_READ, TOPIC, "public"));
-    CFM_STATUS(user(STI_ACCESS_DELETE_USER, "alice", ""), STI_E_NOT_FOUND);
-    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", "another password"), STI_OK);
-    CFM_CHECK(!accepts(token.text, strlen(token.text)) && !may(ALICE, STI_OP_READ, TOPIC, "t"));
-    CFM_CHECK(may(ALICE "2", STI_OP_READ, TOPIC, "t"));
-    cfm_stop(cfm);
+    CONFORM_CHECK(!accepts(token.text, strlen(token.text)) &&
+                  !may(ALICE, STI_OP_READ, TOPIC, "public"));
+    CONFORM_STATUS(user(STI_ACCESS_DELETE_USER, "alice", ""), STI_E_NOT_FOUND);
+    CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", "another password"), STI_OK);
+    CONFORM_CHECK(!accepts(token.text, strlen(token.text)) && !may(ALICE, STI_OP_READ, TOPIC, "t"));
+    CONFORM_CHECK(may(ALICE "2", STI_OP_READ, TOPIC, "t"));
+    conform_stop(conform);
 }
 
-static void case_rules(struct cfm *cfm)
+static void case_rules(struct conform *conform)
 {
-    (void)begin_with_alice(cfm);
+    (void)begin_with_alice(conform);
     ALLOW(ALICE, STI_OP_READ, TOPIC, "orders");
     ALLOW(ALICE, STI_OP_READ, TOPIC, "orders");
-    CFM_EQ(count_of_alice(STI_ACCESS_LIST_ACLS), 1);
+    CONFORM_EQ(count_of_alice(STI_ACCESS_LIST_ACLS), 1);
     for (int resource = STI_RESOURCE_CLUSTER; resource <= STI_RESOURCE_ACL; resource++) {
         for (int op = STI_OP_READ; op <= STI_OP_CLUSTER_ACTION; op++) {
-            CFM_EQ(may(ALICE, op, resource, "orders"),
-                   resource == TOPIC && (op == STI_OP_READ || op == STI_OP_DESCRIBE));
-            CFM_CHECK(!may(ALICE, op, resource, "order") && !may(ALICE, op, resource, "orders2"));
-            CFM_CHECK(!may(ALICE, op, resource, "") && !may("Cert:alice", op, resource, "orders"));
+            CONFORM_EQ(may(ALICE, op, resource, "orders"),
+                       resource == TOPIC && (op == STI_OP_READ || op == STI_OP_DESCRIBE));
+            CONFORM_CHECK(!may(ALICE, op, resource, "order") &&
+                          !may(ALICE, op, resource, "orders2"));
+            CONFORM_CHECK(!may(ALICE, op, resource, "") &&
+                          !may("Cert:alice", op, resource, "orders"));
         }
     }
-    CFM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, true, ALICE, STI_OP_READ, TOPIC, "orders"),
-               STI_E_NOT_FOUND);
-    CFM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, false, ALICE, STI_OP_READ, TOPIC, "orders"), STI_OK);
-    CFM_CHECK(!may(ALICE, STI_OP_DESCRIBE, TOPIC, "orders"));
-    cfm_stop(cfm);
+    CONFORM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, true, ALICE, STI_OP_READ, TOPIC, "orders"),
+                   STI_E_NOT_FOUND);
+    CONFORM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, false, ALICE, STI_OP_READ, TOPIC, "orders"),
+                   STI_OK);
+    CONFORM_CHECK(!may(ALICE, STI_OP_DESCRIBE, TOPIC, "orders"));
+    conform_stop(conform);
 }
 
-static void case_prefixes(struct cfm *cfm)
+static void case_prefixes(struct conform *conform)
 {
-    (void)begin_with_alice(cfm);
+    (void)begin_with_alice(conform);
     ALLOW(ALICE, STI_OP_ALL, TOPIC, "a.*");
-    CFM_CHECK(may(ALICE, STI_OP_WRITE, TOPIC, "a.") && may(ALICE, STI_OP_DELETE, TOPIC, "a.b.c"));
-    CFM_CHECK(!may(ALICE, STI_OP_READ, TOPIC, "a") && !may(ALICE, STI_OP_READ, GROUP, "a.b"));
-    CFM_CHECK(may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a."));
-    CFM_CHECK(!may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a"));
+    CONFORM_CHECK(may(ALICE, STI_OP_WRITE, TOPIC, "a.") &&
+                  may(ALICE, STI_OP_DELETE, TOPIC, "a.b.c"));
+    CONFORM_CHECK(!may(ALICE, STI_OP_READ, TOPIC, "a") && !may(ALICE, STI_OP_READ, GROUP, "a.b"));
+    CONFORM_CHECK(may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a."));
+    CONFORM_CHECK(!may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a"));
     DENY("User:*", STI_OP_READ, TOPIC, "a.secret");
-    CFM_CHECK(!may(ALICE, STI_OP_READ, TOPIC, "a.secret") &&
-              may(ALICE, STI_OP_WRITE, TOPIC, "a.secret"));
-    CFM_CHECK(!may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a."));
-    CFM_CHECK(may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a.b"));
+    CONFORM_CHECK(!may(ALICE, STI_OP_READ, TOPIC, "a.secret") &&
+                  may(ALICE, STI_OP_WRITE, TOPIC, "a.secret"));
+    CONFORM_CHECK(!may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a."));
+    CONFORM_CHECK(may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a.b"));
     ALLOW("User:*", STI_OP_ALL, TOPIC, "*");
     ALLOW(ALICE, STI_OP_ALL, TOPIC, "_*");
-    CFM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "z") && may(ALICE, STI_OP_READ, TOPIC, "__y"));
-    CFM_CHECK(!may(ALICE, STI_OP_DESCRIBE, TOPIC, "__consumer_offsets"));
-    CFM_CHECK(!may(STI_PRINCIPAL_ANONYMOUS, STI_OP_READ, TOPIC, "z") &&
-              !may("Cert:c", STI_OP_READ, TOPIC, "z"));
+    CONFORM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "z") && may(ALICE, STI_OP_READ, TOPIC, "__y"));
+    CONFORM_CHECK(!may(ALICE, STI_OP_DESCRIBE, TOPIC, "__consumer_offsets"));
+    CONFORM_CHECK(!may(STI_PRINCIPAL_ANONYMOUS, STI_OP_READ, TOPIC, "z") &&
+                  !may("Cert:c", STI_OP_READ, TOPIC, "z"));
     ALLOW(ALICE, STI_OP_READ, TOPIC, "__consumer_offsets");
-    CFM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "__consumer_offsets"));
-    cfm_stop(cfm);
+    CONFORM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "__consumer_offsets"));
+    conform_stop(conform);
 }
 
-static void case_invalid(struct cfm *cfm)
+static void case_invalid(struct conform *conform)
 {
     static char huge[100000];
     const char *const names[] = {"", "a\tb", "a\nb", "a*b", memset(huge, 'a', sizeof huge - 1)};
     const int add = STI_ACCESS_ADD_ACLS, invalid = STI_E_INVALID_ARGUMENT;
-    (void)begin_with_alice(cfm);
+    (void)begin_with_alice(conform);
     for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
-        CFM_STATUS(user(STI_ACCESS_CREATE_USER, names[i], PASSWORD), invalid);
-        CFM_STATUS(rule(add, false, names[i], STI_OP_READ, TOPIC, "t"), invalid);
-        CFM_STATUS(rule(add, false, ALICE, STI_OP_READ, GROUP, names[i]), invalid);
+        CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, names[i], PASSWORD), invalid);
+        CONFORM_STATUS(rule(add, false, names[i], STI_OP_READ, TOPIC, "t"), invalid);
+        CONFORM_STATUS(rule(add, false, ALICE, STI_OP_READ, GROUP, names[i]), invalid);
     }
-    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "anonymous", PASSWORD), invalid);
-    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "bob", ""), invalid);
+    CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "anonymous", PASSWORD), invalid);
+    CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "bob", ""), invalid);
     for (int number = -100; number <= 100; number += 100) {
-        CFM_STATUS(rule(add, false, ALICE, number, TOPIC, "t"), invalid);
-        CFM_STATUS(rule(add, false, ALICE, STI_OP_READ, number, "t"), invalid);
+        CONFORM_STATUS(rule(add, false, ALICE, number, TOPIC, "t"), invalid);
+        CONFORM_STATUS(rule(add, false, ALICE, STI_OP_READ, number, "t"), invalid);
     }
-    CFM_STATUS(auth->load(self, version + 1, names + 1, 1, NULL), STI_E_DATA_LOSS);
-    cfm_stop(cfm);
+    CONFORM_STATUS(auth->load(self, version + 1, names + 1, 1, NULL), STI_E_DATA_LOSS);
+    conform_stop(conform);
 }
 
-static void case_scram(struct cfm *cfm)
+static void case_scram(struct conform *conform)
 {
     struct sti_exchange exchange;
     struct sti_token token;
     uint8_t salted[SHA256_DIGEST_SIZE];
     char final[2048], replayed[2048];
-    begin(cfm);
-    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, PASSWORD, salted), STI_OK);
+    begin(conform);
+    CONFORM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, PASSWORD, salted), STI_OK);
     scram_begin(&exchange, salted, replayed);
-    CFM_STATUS(step(&exchange, replayed, &token), STI_OK);
-    CFM_CHECK(exchange.complete && has_session(&token));
-    CFM_STATUS(step(&exchange, replayed, &token), STI_E_UNAUTHENTICATED);
+    CONFORM_STATUS(step(&exchange, replayed, &token), STI_OK);
+    CONFORM_CHECK(exchange.complete && has_session(&token));
+    CONFORM_STATUS(step(&exchange, replayed, &token), STI_E_UNAUTHENTICATED);
     scram_begin(&exchange, salted, final);
-    CFM_STATUS(step(&exchange, replayed, &token), STI_E_UNAUTHENTICATED);
-    CFM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED); /* only one guess */
+    CONFORM_STATUS(step(&exchange, replayed, &token), STI_E_UNAUTHENTICATED);
+    CONFORM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED); /* only one guess */
     for (size_t i = 0; i + 2 < strlen(replayed); i++) {
         scram_begin(&exchange, salted, final);
         final[i] ^= 1;
-        CFM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED);
+        CONFORM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED);
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
-static void case_verifiers(struct cfm *cfm)
+static void case_verifiers(struct conform *conform)
 {
     struct sti_exchange exchange, again;
     struct sti_token token;
     uint8_t salted[SHA256_DIGEST_SIZE];
     char final[2048];
-    begin(cfm);
-    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, PASSWORD, salted), STI_OK);
+    begin(conform);
+    CONFORM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, PASSWORD, salted), STI_OK);
     ALLOW(ALICE, STI_OP_READ, TOPIC, "t");
-    CFM_STATUS(login("alice", PASSWORD, &token, NULL), STI_OK);
-    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, "another password", salted), STI_OK);
-    CFM_CHECK(!has_session(&token));
+    CONFORM_STATUS(login("alice", PASSWORD, &token, NULL), STI_OK);
+    CONFORM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, "another password", salted), STI_OK);
+    CONFORM_CHECK(!has_session(&token));
     scram_begin(&exchange, salted, final);
-    CFM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, PASSWORD, salted), STI_OK);
-    CFM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED);
-    CFM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, PASSWORD, salted), STI_E_NOT_FOUND);
-    CFM_CHECK(count_of_alice(STI_ACCESS_LIST_USERS) == 0 && !may(ALICE, STI_OP_READ, TOPIC, "t"));
-    CFM_EQ(count_of_alice(STI_ACCESS_LIST_ACLS), 1);
+    CONFORM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, PASSWORD, salted), STI_OK);
+    CONFORM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED);
+    CONFORM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, PASSWORD, salted), STI_E_NOT_FOUND);
+    CONFORM_CHECK(count_of_alice(STI_ACCESS_LIST_USERS) == 0 &&
+                  !may(ALICE, STI_OP_READ, TOPIC, "t"));
+    CONFORM_EQ(count_of_alice(STI_ACCESS_LIST_ACLS), 1);
     scram_begin(&exchange, salted, final);
-    cfm_stop(cfm);
-    begin(cfm);
+    conform_stop(conform);
+    begin(conform);
     load();
     scram_begin(&again, salted, final);
     const char *salt = strstr((char *)exchange.reply, ",s=");
     const char *other = strstr((char *)again.reply, ",s=");
-    CFM_EXPECT(salt != NULL && other != NULL && strcmp(salt, other) == 0,
-               "another node gives an unknown user another salt");
-    cfm_stop(cfm);
+    CONFORM_EXPECT(salt != NULL && other != NULL && strcmp(salt, other) == 0,
+                   "another node gives an unknown user another salt");
+    conform_stop(conform);
 }
 
-static void case_settings(struct cfm *cfm)
+static void case_settings(struct conform *conform)
 {
-    (void)begin_with_alice(cfm);
+    (void)begin_with_alice(conform);
     ALLOW(ALICE, STI_OP_ALTER, TOPIC, "a");
     ALLOW(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "b");
-    CFM_CHECK(may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "a") &&
-              may(ALICE, STI_OP_DESCRIBE_CONFIGS, TOPIC, "a"));
-    CFM_CHECK(may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "b") &&
-              !may(ALICE, STI_OP_ALTER, TOPIC, "b"));
+    CONFORM_CHECK(may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "a") &&
+                  may(ALICE, STI_OP_DESCRIBE_CONFIGS, TOPIC, "a"));
+    CONFORM_CHECK(may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "b") &&
+                  !may(ALICE, STI_OP_ALTER, TOPIC, "b"));
     DENY(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "a");
     DENY(ALICE, STI_OP_ALTER, TOPIC, "b");
-    CFM_CHECK(!may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "a") &&
-              may(ALICE, STI_OP_ALTER, TOPIC, "a"));
-    CFM_CHECK(!may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "b"));
+    CONFORM_CHECK(!may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "a") &&
+                  may(ALICE, STI_OP_ALTER, TOPIC, "a"));
+    CONFORM_CHECK(!may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "b"));
     ALLOW(ALICE, STI_OP_IDEMPOTENT_WRITE, STI_RESOURCE_CLUSTER, "");
     ALLOW(ALICE, STI_OP_CREATE, STI_RESOURCE_CLUSTER, "");
     DENY(ALICE, STI_OP_CREATE, TOPIC, "d");
-    CFM_CHECK(may(ALICE, STI_OP_CREATE, TOPIC, "c") && !may(ALICE, STI_OP_CREATE, TOPIC, "d"));
-    CFM_CHECK(!may(ALICE, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "") &&
-              !may(ALICE, STI_OP_CREATE, TOPIC, "__consumer_offsets"));
-    cfm_stop(cfm);
+    CONFORM_CHECK(may(ALICE, STI_OP_CREATE, TOPIC, "c") && !may(ALICE, STI_OP_CREATE, TOPIC, "d"));
+    CONFORM_CHECK(!may(ALICE, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "") &&
+                  !may(ALICE, STI_OP_CREATE, TOPIC, "__consumer_offsets"));
+    conform_stop(conform);
 }
 
 static atomic_bool over;
@@ -511,30 +517,30 @@ static atomic_bool over;
 static void *ask(void *token)
 {
     while (!atomic_load(&over)) {
-        CFM_CHECK(accepts(token, strlen(token)) && may(ALICE, STI_OP_READ, TOPIC, "t"));
-        CFM_CHECK(!may(ALICE, STI_OP_READ, TOPIC, "secret"));
+        CONFORM_CHECK(accepts(token, strlen(token)) && may(ALICE, STI_OP_READ, TOPIC, "t"));
+        CONFORM_CHECK(!may(ALICE, STI_OP_READ, TOPIC, "secret"));
     }
     return NULL;
 }
 
-static void case_threads(struct cfm *cfm)
+static void case_threads(struct conform *conform)
 {
-    struct sti_token token = begin_with_alice(cfm);
+    struct sti_token token = begin_with_alice(conform);
     pthread_t threads[THREADS];
     ALLOW(ALICE, STI_OP_READ, TOPIC, "*");
     DENY(ALICE, STI_OP_READ, TOPIC, "secret");
     for (int i = 0; i < THREADS; i++) {
-        CFM_EQ(pthread_create(&threads[i], NULL, ask, token.text), 0);
+        CONFORM_EQ(pthread_create(&threads[i], NULL, ask, token.text), 0);
     }
-    for (uint32_t i = 0; i < 100 * cfm->rounds; i++) {
+    for (uint32_t i = 0; i < 100 * conform->rounds; i++) {
         ALLOW(ALICE, STI_OP_READ, GROUP, "g");
-        CFM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, false, ALICE, STI_OP_READ, GROUP, "g"), STI_OK);
+        CONFORM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, false, ALICE, STI_OP_READ, GROUP, "g"), STI_OK);
     }
     atomic_store(&over, true);
     for (int i = 0; i < THREADS; i++) {
         pthread_join(threads[i], NULL);
     }
-    cfm_stop(cfm);
+    conform_stop(conform);
 }
 
 #define CASE(its_name, its_caps, its_promise)                                                      \
@@ -542,7 +548,7 @@ static void case_threads(struct cfm *cfm)
         .name = #its_name, .promise = (its_promise), .run = case_##its_name, .caps = (its_caps)    \
     }
 
-static const struct cfm_case cases[] = {
+static const struct conform_case cases[] = {
     CASE(strangers, 0, "random tokens and unknown mechanisms are refused"),
     CASE(passwords, STI_AUTH_MANAGED, "only the right password gives a token"),
     CASE(tokens, STI_AUTH_MANAGED, "a token is valid on every node, and not if it was changed"),
@@ -558,10 +564,10 @@ static const struct cfm_case cases[] = {
 static const char *const cap_names[] = {"STI_AUTH_MANAGED", "STI_AUTH_SCRAM", "STI_AUTH_CONFIGS",
                                         NULL};
 
-const struct cfm_suite cfm_auth_suite = {.name = "auth",
-                                         .iface = STI_AUTH_ID,
-                                         .major = STI_AUTH_MAJOR,
-                                         .minor_min = STI_AUTH_MINOR_MIN,
-                                         .cases = cases,
-                                         .case_count = sizeof cases / sizeof cases[0],
-                                         .cap_names = cap_names};
+const struct conform_suite conform_auth_suite = {.name = "auth",
+                                                 .iface = STI_AUTH_ID,
+                                                 .major = STI_AUTH_MAJOR,
+                                                 .minor_min = STI_AUTH_MINOR_MIN,
+                                                 .cases = cases,
+                                                 .case_count = sizeof cases / sizeof cases[0],
+                                                 .cap_names = cap_names};

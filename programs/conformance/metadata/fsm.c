@@ -11,22 +11,22 @@ static uint8_t byte_of(uint32_t number, size_t pos)
     return (uint8_t)(number * 7u + pos);
 }
 
-int mte_verdict(uint32_t number)
+int metadata_verdict(uint32_t number)
 {
     return number % 7 == 0 ? STI_E_ALREADY_EXISTS : STI_OK;
 }
 
 /* ---- the state machine ----------------------------------------------------------------------- */
 
-static void enter(struct mte *m)
+static void enter(struct fixture *m)
 {
     pthread_mutex_lock(&m->mu);
-    CFM_EXPECT(!m->inside, "two calls into the state machine run at a time");
+    CONFORM_EXPECT(!m->inside, "two calls into the state machine run at a time");
     m->inside = true;
     pthread_mutex_unlock(&m->mu);
 }
 
-static void leave(struct mte *m)
+static void leave(struct fixture *m)
 {
     pthread_mutex_lock(&m->mu);
     m->inside = false;
@@ -37,16 +37,18 @@ static void leave(struct mte *m)
 static int on_apply(void *ctx, uint64_t index, const void *command, size_t len, int *verdict,
                     struct sti_err *err)
 {
-    struct mte *m = ctx;
+    struct fixture *m = ctx;
     const uint8_t *bytes = command;
     uint32_t number;
     enter(m);
-    CFM_EXPECT(index == m->index + 1, "index %" PRIu64 " is applied after %" PRIu64, index,
-               m->index);
-    CFM_EXPECT(len >= MTE_LEN_MIN && index < MTE_COMMANDS_MAX, "a command of %zu bytes", len);
+    CONFORM_EXPECT(index == m->index + 1, "index %" PRIu64 " is applied after %" PRIu64, index,
+                   m->index);
+    CONFORM_EXPECT(len >= METADATA_LEN_MIN && index < METADATA_COMMANDS_MAX,
+                   "a command of %zu bytes", len);
     memcpy(&number, bytes, sizeof number);
-    for (size_t i = MTE_LEN_MIN; i < len; i++) {
-        CFM_EXPECT(bytes[i] == byte_of(number, i), "byte %zu of command %u is another", i, number);
+    for (size_t i = METADATA_LEN_MIN; i < len; i++) {
+        CONFORM_EXPECT(bytes[i] == byte_of(number, i), "byte %zu of command %u is another", i,
+                       number);
     }
     m->numbers[index] = number;
     m->lens[index] = (uint32_t)len;
@@ -54,7 +56,7 @@ static int on_apply(void *ctx, uint64_t index, const void *command, size_t len, 
     if (m->applied != NULL) {
         m->applied(m, index);
     }
-    *verdict = mte_verdict(number);
+    *verdict = metadata_verdict(number);
     if (*verdict != STI_OK) {
         (void)sti_err_set(err, *verdict, "the verdict of %u", number);
     }
@@ -64,7 +66,7 @@ static int on_apply(void *ctx, uint64_t index, const void *command, size_t len, 
 
 static int on_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
 {
-    struct mte *m = ctx;
+    struct fixture *m = ctx;
     enter(m);
     m->snapshots++;
     int rc = STI_OK;
@@ -78,10 +80,10 @@ static int on_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct s
 
 static int on_restore(void *ctx, uint64_t index, const void *data, size_t len, struct sti_err *err)
 {
-    struct mte *m = ctx;
+    struct fixture *m = ctx;
     (void)err;
     enter(m);
-    CFM_EXPECT(len == index * 8, "a snapshot of index %" PRIu64 " has %zu bytes", index, len);
+    CONFORM_EXPECT(len == index * 8, "a snapshot of index %" PRIu64 " has %zu bytes", index, len);
     for (uint64_t i = 0; i < index; i++) {
         uint32_t pair[2];
         memcpy(pair, (const uint8_t *)data + i * 8, sizeof pair);
@@ -96,10 +98,10 @@ static int on_restore(void *ctx, uint64_t index, const void *data, size_t len, s
 
 static void on_leadership(void *ctx, bool leader, uint64_t term)
 {
-    struct mte *m = ctx;
+    struct fixture *m = ctx;
     enter(m);
-    CFM_EXPECT(leader != m->leads, "leadership is told twice");
-    CFM_EXPECT(term > 0, "it leads in term 0");
+    CONFORM_EXPECT(leader != m->leads, "leadership is told twice");
+    CONFORM_EXPECT(term > 0, "it leads in term 0");
     m->leads = leader;
     m->term = term;
     leave(m);
@@ -114,27 +116,27 @@ static const struct sti_metadata_fsm fsm = {.struct_size = sizeof fsm,
 /* ---- the instance ---------------------------------------------------------------------------- */
 
 /* Wait for a change, at most for the timeout of a call. @locks m->mu held */
-static void wait_change(struct mte *m, const char *what)
+static void wait_change(struct fixture *m, const char *what)
 {
     struct timespec until;
     (void)clock_gettime(CLOCK_MONOTONIC, &until);
-    until.tv_sec += (time_t)m->cfm->answer_s;
-    CFM_EXPECT(pthread_cond_clockwait(&m->changed, &m->mu, CLOCK_MONOTONIC, &until) == 0,
-               "%s within %u s", what, m->cfm->answer_s);
+    until.tv_sec += (time_t)m->conform->answer_s;
+    CONFORM_EXPECT(pthread_cond_clockwait(&m->changed, &m->mu, CLOCK_MONOTONIC, &until) == 0,
+                   "%s within %u s", what, m->conform->answer_s);
 }
 
-void mte_open(struct mte *m, struct cfm *cfm)
+void metadata_open(struct fixture *m, struct conform *conform)
 {
     struct sti_err err = {0};
-    cfm_start(cfm);
-    *m = (struct mte){.cfm = cfm,
-                      .api = sti_metadata_of(&cfm->subject),
-                      .self = cfm->subject.self,
-                      .applied = m->applied};
+    conform_start(conform);
+    *m = (struct fixture){.conform = conform,
+                          .api = sti_metadata_of(&conform->subject),
+                          .self = conform->subject.self,
+                          .applied = m->applied};
     pthread_mutex_init(&m->mu, NULL);
     pthread_cond_init(&m->changed, NULL);
     int rc = m->api->open(m->self, &fsm, m, &err);
-    CFM_STATUS(cfm_answered("open", rc, &err), STI_OK);
+    CONFORM_STATUS(conform_answered("open", rc, &err), STI_OK);
     pthread_mutex_lock(&m->mu);
     while (!m->leads) {
         wait_change(m, "the only node does not lead");
@@ -142,16 +144,16 @@ void mte_open(struct mte *m, struct cfm *cfm)
     pthread_mutex_unlock(&m->mu);
 }
 
-void mte_close(struct mte *m)
+void metadata_close(struct fixture *m)
 {
     m->api->close(m->self);
-    CFM_EXPECT(!m->inside, "close returned while the state machine was called");
-    cfm_stop(m->cfm);
+    CONFORM_EXPECT(!m->inside, "close returned while the state machine was called");
+    conform_stop(m->conform);
     pthread_cond_destroy(&m->changed);
     pthread_mutex_destroy(&m->mu);
 }
 
-void mte_reach(struct mte *m, uint64_t index)
+void metadata_reach(struct fixture *m, uint64_t index)
 {
     pthread_mutex_lock(&m->mu);
     while (m->index < index) {
@@ -164,8 +166,8 @@ void mte_reach(struct mte *m, uint64_t index)
 
 static void on_done(struct sti_proposal *base, int status, const struct sti_err *err)
 {
-    struct mte_proposal *p = (struct mte_proposal *)(void *)base;
-    struct mte *m = p->machine;
+    struct metadata_proposal *p = (struct metadata_proposal *)(void *)base;
+    struct fixture *m = p->machine;
     pthread_mutex_lock(&m->mu);
     p->answers++;
     p->status = status;
@@ -176,13 +178,13 @@ static void on_done(struct sti_proposal *base, int status, const struct sti_err 
     pthread_mutex_unlock(&m->mu);
 }
 
-int mte_propose(struct mte *m, struct mte_proposal *p, uint32_t number, uint32_t len)
+int metadata_propose(struct fixture *m, struct metadata_proposal *p, uint32_t number, uint32_t len)
 {
     struct sti_err err = {0};
-    *p = (struct mte_proposal){.machine = m, .number = number, .bytes = malloc(len)};
-    CFM_CHECK(p->bytes != NULL && len >= MTE_LEN_MIN);
+    *p = (struct metadata_proposal){.machine = m, .number = number, .bytes = malloc(len)};
+    CONFORM_CHECK(p->bytes != NULL && len >= METADATA_LEN_MIN);
     memcpy(p->bytes, &number, sizeof number);
-    for (size_t i = MTE_LEN_MIN; i < len; i++) {
+    for (size_t i = METADATA_LEN_MIN; i < len; i++) {
         p->bytes[i] = byte_of(number, i);
     }
     p->base = (struct sti_proposal){
@@ -192,31 +194,31 @@ int mte_propose(struct mte *m, struct mte_proposal *p, uint32_t number, uint32_t
         free(p->bytes);
         p->bytes = NULL;
     }
-    return cfm_answered("propose", rc, &err);
+    return conform_answered("propose", rc, &err);
 }
 
-void mte_wait(struct mte_proposal *p)
+void metadata_wait(struct metadata_proposal *p)
 {
-    struct mte *m = p->machine;
+    struct fixture *m = p->machine;
     pthread_mutex_lock(&m->mu);
     while (p->answers == 0) {
         wait_change(m, "`done` was not called");
     }
-    CFM_EXPECT(p->answers == 1, "`done` of a proposal was called twice");
+    CONFORM_EXPECT(p->answers == 1, "`done` of a proposal was called twice");
     uint64_t index = p->base.index;
-    CFM_EXPECT(index > 0 && index <= m->index && m->numbers[index] == p->number,
-               "`done` ran before command %u was applied, or names another index", p->number);
+    CONFORM_EXPECT(index > 0 && index <= m->index && m->numbers[index] == p->number,
+                   "`done` ran before command %u was applied, or names another index", p->number);
     pthread_mutex_unlock(&m->mu);
-    CFM_STATUS(cfm_answered("a proposal", p->status, &p->err), mte_verdict(p->number));
-    CFM_EXPECT(p->status == STI_OK || strstr(p->err.msg, "the verdict of") != NULL,
-               "the sentence of the verdict is lost");
+    CONFORM_STATUS(conform_answered("a proposal", p->status, &p->err), metadata_verdict(p->number));
+    CONFORM_EXPECT(p->status == STI_OK || strstr(p->err.msg, "the verdict of") != NULL,
+                   "the sentence of the verdict is lost");
     free(p->bytes);
     p->bytes = NULL;
 }
 
-void mte_commit(struct mte *m, uint32_t number, uint32_t len)
+void metadata_commit(struct fixture *m, uint32_t number, uint32_t len)
 {
-    struct mte_proposal p;
-    CFM_STATUS(mte_propose(m, &p, number, len), STI_OK);
-    mte_wait(&p);
+    struct metadata_proposal p;
+    CONFORM_STATUS(metadata_propose(m, &p, number, len), STI_OK);
+    metadata_wait(&p);
 }

@@ -11,30 +11,30 @@
 #include "../conform.h"
 #include "streamit/objects.h"
 
-enum co_op { CO_PUT, CO_GET, CO_LIST, CO_REMOVE, CO_OPS };
-enum { CO_SLICES = 5 };
+enum objects_op { OBJECTS_PUT, OBJECTS_GET, OBJECTS_LIST, OBJECTS_REMOVE, OBJECTS_OPS };
+enum { OBJECTS_SLICES = 5 };
 
 /* A node's view of the case's folder. */
-struct co_store {
-    struct cfm *cfm;
+struct objects_store {
+    struct conform *conform;
     const struct sti_objects *api;
     void *self;
     char folder[32]; /* with its slash */
 };
 
-struct co_call {
+struct objects_call {
     struct sti_objects_call call; /* first */
-    const struct co_store *store;
-    enum co_op op;
+    const struct objects_store *store;
+    enum objects_op op;
     char key[STI_OBJECTS_KEY_MAX + 64];
-    struct sti_slice slices[CO_SLICES];
-    uint8_t *bytes; /* the content or the buffer; freed by co_free */
-    struct co_entry {
+    struct sti_slice slices[OBJECTS_SLICES];
+    uint8_t *bytes; /* the content or the buffer; freed by objects_free */
+    struct objects_entry {
         char *key;
         uint64_t len;
     } * entries;
     size_t entry_count;
-    void (*then)(struct co_call *call); /* optional; runs inside `done` */
+    void (*then)(struct objects_call *call); /* optional; runs inside `done` */
     void *arg;
     _Atomic bool is_done, is_visiting;
     sem_t ended;
@@ -43,36 +43,37 @@ struct co_call {
 };
 
 /* Start the node, and choose the folder unless `store` has one. */
-void co_start(struct co_store *store, struct cfm *cfm);
+void objects_start(struct objects_store *store, struct conform *conform);
 /* The same folder through another node. */
-struct co_store co_through(const struct co_store *store, const struct cfm_node *node);
+struct objects_store objects_through(const struct objects_store *store,
+                                     const struct conform_node *node);
 /* Remove all objects of the folder, and stop the node. */
-void co_end(struct co_store *store);
+void objects_end(struct objects_store *store);
 
 /* Prepare a call. The content of an object follows from its name.
  * @param len  put: the size of the object; get: the size of the buffer */
-struct co_call *co_new(const struct co_store *store, enum co_op op, const char *name, uint64_t pos,
-                       uint64_t len);
+struct objects_call *objects_new(const struct objects_store *store, enum objects_op op,
+                                 const char *name, uint64_t pos, uint64_t len);
 /* @return what the slot returned */
-int co_try(struct co_call *call);
-/* Like co_try, but an error fails the case. @return `call` */
-struct co_call *co_begin(struct co_call *call);
+int objects_try(struct objects_call *call);
+/* Like objects_try, but an error fails the case. @return `call` */
+struct objects_call *objects_begin(struct objects_call *call);
 /* Cancel a call, which may have ended. */
-void co_cancel(const struct co_call *call);
+void objects_cancel(const struct objects_call *call);
 /* Wait for `done`. @return its status */
-int co_wait(struct co_call *call);
-void co_free(struct co_call *call);
+int objects_wait(struct objects_call *call);
+void objects_free(struct objects_call *call);
 /* Check the result of a successful get of an object that has `object_len` bytes. */
-void co_check_bytes(const struct co_call *call, uint64_t object_len);
+void objects_check_bytes(const struct objects_call *call, uint64_t object_len);
 /* How often a list visited `name`. Fails the case if the object's length was not `len`. */
-size_t co_visits(const struct co_call *list, const char *name, uint64_t len);
+size_t objects_visits(const struct objects_call *list, const char *name, uint64_t len);
 
-/* Whole calls. co_get checks the bytes if it succeeds. @return the status */
-int co_put(const struct co_store *store, const char *name, uint64_t len);
-int co_get(const struct co_store *store, const char *name, uint64_t pos, uint64_t len,
-           uint64_t object_len);
-int co_remove(const struct co_store *store, const char *name);
+/* Whole calls. objects_get checks the bytes if it succeeds. @return the status */
+int objects_put(const struct objects_store *store, const char *name, uint64_t len);
+int objects_get(const struct objects_store *store, const char *name, uint64_t pos, uint64_t len,
+                uint64_t object_len);
+int objects_remove(const struct objects_store *store, const char *name);
 /* A list that must succeed. The caller frees it. */
-struct co_call *co_list(const struct co_store *store, const char *folder);
+struct objects_call *objects_list(const struct objects_store *store, const char *folder);
 
 #endif /* STREAMIT_CONFORM_OBJECTS_SUITE_H */

@@ -1,10 +1,10 @@
 /* peer_suite.c -- defines the suite of streamit.peer for the runner. */
 #include "peer_suite.h"
 
-static const struct cfm_case cases[] = {
+static const struct conform_case cases[] = {
 #define CASE(case_name, text)                                                                      \
     {                                                                                              \
-        .name = #case_name, .promise = text, .run = pee_case_##case_name                           \
+        .name = #case_name, .promise = text, .run = peer_case_##case_name                          \
     }
     CASE(call, "a call reaches its handler, and its answer the caller"),
     CASE(self, "a node may dial itself, and whoever is at an address"),
@@ -37,19 +37,19 @@ static const struct cfm_case cases[] = {
 #undef CASE
     {.name = "killed",
      .promise = "the death of a process fails what is under way there",
-     .run = pee_case_killed,
+     .run = peer_case_killed,
      .caps = STI_PEER_REMOTE},
     {.name = "silent",
      .promise = "only a refused connection is told as GONE, not a process that does not answer",
-     .run = pee_case_silent,
+     .run = peer_case_silent,
      .caps = STI_PEER_REMOTE},
 };
 static const char *const cap_names[] = {"STI_PEER_REMOTE", NULL};
 
-const struct cfm_suite cfm_peer_suite = {.name = "peer",
-                                         .iface = STI_PEER_ID,
-                                         .major = STI_PEER_MAJOR,
-                                         .minor_min = 0,
-                                         .cases = cases,
-                                         .case_count = sizeof cases / sizeof cases[0],
-                                         .cap_names = cap_names};
+const struct conform_suite conform_peer_suite = {.name = "peer",
+                                                 .iface = STI_PEER_ID,
+                                                 .major = STI_PEER_MAJOR,
+                                                 .minor_min = 0,
+                                                 .cases = cases,
+                                                 .case_count = sizeof cases / sizeof cases[0],
+                                                 .cap_names = cap_names};

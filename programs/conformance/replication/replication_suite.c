@@ -3,139 +3,140 @@
 
 enum { SMALL = 100, WRITERS = 4, WRITES = 500 };
 
-static struct rep_replica *only_replica(void)
+static struct replication_replica *only_replica(void)
 {
-    return &rep_partition(1)->replicas[1];
+    return &replication_partition(1)->replicas[1];
 }
 
-static void case_open(struct cfm *cfm)
+static void case_open(struct conform *conform)
 {
-    rep_begin(cfm, 1);
+    replication_begin(conform, 1);
     for (unsigned batches = 0; batches <= 3; batches += 3) {
-        struct rep_replica *r = only_replica();
-        rep_write(r, batches, SMALL);
-        rep_await_equal(rep_open(r->part));
-        rep_close(r);
-        rep_await_equal(rep_open(r->part));
+        struct replication_replica *r = only_replica();
+        replication_write(r, batches, SMALL);
+        replication_await_equal(replication_open(r->part));
+        replication_close(r);
+        replication_await_equal(replication_open(r->part));
     }
-    rep_end();
+    replication_end();
 }
 
-static void case_written_end(struct cfm *cfm)
+static void case_written_end(struct conform *conform)
 {
-    rep_begin(cfm, 1);
-    struct rep_replica *r = only_replica();
+    replication_begin(conform, 1);
+    struct replication_replica *r = only_replica();
     r->holds_syncs = true;
-    rep_open(r->part);
+    replication_open(r->part);
     for (unsigned i = 1; i <= 5; i++) {
-        rep_write(r, i, SMALL);
-        rep_await_equal(r->part);
-        REP_LOCKED(CFM_EQ(r->copies, 1));
+        replication_write(r, i, SMALL);
+        replication_await_equal(r->part);
+        REPLICATION_LOCKED(CONFORM_EQ(r->copies, 1));
     }
-    rep_end();
+    replication_end();
 }
 
-static void case_synced_end(struct cfm *cfm)
+static void case_synced_end(struct conform *conform)
 {
-    rep_begin(cfm, 1);
-    struct rep_replica *r = only_replica();
+    replication_begin(conform, 1);
+    struct replication_replica *r = only_replica();
     r->holds_syncs = r->part->state.durable = true;
-    rep_write(r, 2, SMALL);
-    rep_open(r->part);
+    replication_write(r, 2, SMALL);
+    replication_open(r->part);
     for (unsigned i = 0; i < 5; i++) {
-        rep_write(r, i, SMALL);
-        rep_sync(r);
-        rep_await_equal(r->part);
-        REP_LOCKED(CFM_EQ(r->synced_copies, 1));
+        replication_write(r, i, SMALL);
+        replication_sync(r);
+        replication_await_equal(r->part);
+        REPLICATION_LOCKED(CONFORM_EQ(r->synced_copies, 1));
     }
-    cfm_step("the flush policy changes");
-    rep_write(r, 2, SMALL);
-    REP_LOCKED(r->part->state.durable = false);
-    rep_announce(r);
-    rep_await_equal(r->part);
-    rep_end();
+    conform_step("the flush policy changes");
+    replication_write(r, 2, SMALL);
+    REPLICATION_LOCKED(r->part->state.durable = false);
+    replication_announce(r);
+    replication_await_equal(r->part);
+    replication_end();
 }
 
-static void case_generations(struct cfm *cfm)
+static void case_generations(struct conform *conform)
 {
-    rep_begin(cfm, 1);
-    struct rep_replica *r = only_replica();
+    replication_begin(conform, 1);
+    struct replication_replica *r = only_replica();
     r->part->state.durable = true;
-    rep_write(&rep_open(r->part)->replicas[1], 2, SMALL);
-    rep_await_equal(r->part);
-    cfm_step("a report arrives late");
-    rep_vt()->progress(r->handle, r->generation, REP_RECORDS, 0);
-    REP_LOCKED(r->holds_syncs = true);
-    rep_write(r, 5, SMALL);
-    cfm_step("a new generation has a shorter log, and a report of the old one arrives");
+    replication_write(&replication_open(r->part)->replicas[1], 2, SMALL);
+    replication_await_equal(r->part);
+    conform_step("a report arrives late");
+    replication_vt()->progress(r->handle, r->generation, REPLICATION_RECORDS, 0);
+    REPLICATION_LOCKED(r->holds_syncs = true);
+    replication_write(r, 5, SMALL);
+    conform_step("a new generation has a shorter log, and a report of the old one arrives");
     uint32_t old = r->generation;
     int64_t old_end = r->end;
-    REP_LOCKED(r->end = r->synced, r->holds_syncs = false);
-    rep_elect(r->part, 1);
-    rep_vt()->progress(r->handle, old, old_end, old_end);
-    rep_await_equal(r->part);
-    rep_write(r, 1, SMALL);
-    rep_await_equal(r->part);
-    rep_end();
+    REPLICATION_LOCKED(r->end = r->synced, r->holds_syncs = false);
+    replication_elect(r->part, 1);
+    replication_vt()->progress(r->handle, old, old_end, old_end);
+    replication_await_equal(r->part);
+    replication_write(r, 1, SMALL);
+    replication_await_equal(r->part);
+    replication_end();
 }
 
-static void case_partitions(struct cfm *cfm)
+static void case_partitions(struct conform *conform)
 {
-    struct rep_replica *replicas[REP_PARTITIONS_MAX];
-    rep_begin(cfm, 1);
-    for (unsigned i = 0; i < REP_PARTITIONS_MAX; i++) {
+    struct replication_replica *replicas[REPLICATION_PARTITIONS_MAX];
+    replication_begin(conform, 1);
+    for (unsigned i = 0; i < REPLICATION_PARTITIONS_MAX; i++) {
         replicas[i] = only_replica();
-        rep_open(replicas[i]->part);
+        replication_open(replicas[i]->part);
     }
     for (unsigned i = 0; i < 500; i++) {
-        struct rep_replica *r = replicas[cfm_below(cfm, REP_PARTITIONS_MAX)];
-        rep_write(r, 1, SMALL);
-        if (cfm_one_in(cfm, 25)) {
-            rep_close(r);
-            rep_open(r->part);
+        struct replication_replica *r =
+            replicas[conform_below(conform, REPLICATION_PARTITIONS_MAX)];
+        replication_write(r, 1, SMALL);
+        if (conform_one_in(conform, 25)) {
+            replication_close(r);
+            replication_open(r->part);
         }
     }
-    for (unsigned i = 0; i < REP_PARTITIONS_MAX; i++) {
-        rep_await_equal(replicas[i]->part);
+    for (unsigned i = 0; i < REPLICATION_PARTITIONS_MAX; i++) {
+        replication_await_equal(replicas[i]->part);
     }
-    rep_end();
+    replication_end();
 }
 
 static void *write_on(void *replica)
 {
-    rep_write(replica, WRITES, SMALL);
+    replication_write(replica, WRITES, SMALL);
     return NULL;
 }
 
-static void case_threads(struct cfm *cfm)
+static void case_threads(struct conform *conform)
 {
     pthread_t writers[WRITERS];
-    rep_begin(cfm, 1);
-    for (unsigned round = 0; round < cfm->rounds; round++) {
-        struct rep_replica *r = only_replica();
-        rep_open(r->part);
+    replication_begin(conform, 1);
+    for (unsigned round = 0; round < conform->rounds; round++) {
+        struct replication_replica *r = only_replica();
+        replication_open(r->part);
         for (unsigned i = 0; i < WRITERS; i++) {
-            CFM_EQ(pthread_create(&writers[i], NULL, write_on, r), 0);
+            CONFORM_EQ(pthread_create(&writers[i], NULL, write_on, r), 0);
         }
         for (unsigned i = 0; i < 10; i++) {
-            rep_elect(r->part, 1);
+            replication_elect(r->part, 1);
         }
         for (unsigned i = 0; i < WRITERS; i++) {
             pthread_join(writers[i], NULL);
         }
-        rep_await_equal(r->part);
+        replication_await_equal(r->part);
     }
-    rep_end();
+    replication_end();
 }
 
-static void case_one_replica(struct cfm *cfm)
+static void case_one_replica(struct conform *conform)
 {
-    if ((cfm->caps & STI_REPLICATION_MANY) != 0) {
-        cfm_skip("only for plugins without STI_REPLICATION_MANY");
+    if ((conform->caps & STI_REPLICATION_MANY) != 0) {
+        conform_skip("only for plugins without STI_REPLICATION_MANY");
     }
-    rep_begin(cfm, 1);
-    CFM_STATUS(rep_try_open(&rep_partition(2)->replicas[1]), STI_E_UNSUPPORTED);
-    rep_end();
+    replication_begin(conform, 1);
+    CONFORM_STATUS(replication_try_open(&replication_partition(2)->replicas[1]), STI_E_UNSUPPORTED);
+    replication_end();
 }
 
 #define ONE(id, text)                                                                              \
@@ -144,10 +145,10 @@ static void case_one_replica(struct cfm *cfm)
     }
 #define MANY(id, text)                                                                             \
     {                                                                                              \
-        .name = #id, .promise = text, .run = rep_case_##id, .caps = STI_REPLICATION_MANY           \
+        .name = #id, .promise = text, .run = replication_case_##id, .caps = STI_REPLICATION_MANY   \
     }
 
-static const struct cfm_case cases[] = {
+static const struct conform_case cases[] = {
     ONE(open, "a leader sets a high watermark after each open, also for an empty log"),
     ONE(written_end, "the high watermark follows the written end"),
     ONE(synced_end, "with durable_ends it follows the synced end"),
@@ -177,10 +178,11 @@ static const struct cfm_case cases[] = {
 };
 static const char *const cap_names[] = {"STI_REPLICATION_MANY", NULL};
 
-const struct cfm_suite cfm_replication_suite = {.name = "replication",
-                                                .iface = STI_REPLICATION_ID,
-                                                .major = STI_REPLICATION_MAJOR,
-                                                .minor_min = 0,
-                                                .cases = cases,
-                                                .case_count = sizeof cases / sizeof cases[0],
-                                                .cap_names = cap_names};
+const struct conform_suite conform_replication_suite = {.name = "replication",
+                                                        .iface = STI_REPLICATION_ID,
+                                                        .major = STI_REPLICATION_MAJOR,
+                                                        .minor_min = 0,
+                                                        .cases = cases,
+                                                        .case_count =
+                                                            sizeof cases / sizeof cases[0],
+                                                        .cap_names = cap_names};

@@ -56,7 +56,7 @@ static void put(uint8_t *out, uint64_t value, unsigned bytes)
     }
 }
 
-uint32_t cs_len_min(uint32_t records)
+uint32_t storage_len_min(uint32_t records)
 {
     size_t len = STI_BATCH_HEADER_LEN;
     for (uint32_t i = 0; i < records; i++) {
@@ -83,17 +83,18 @@ static bool solve(uint32_t delta, size_t room, size_t *key_len, size_t *value_le
     return false;
 }
 
-uint32_t cs_len_fit(uint32_t records, uint32_t len)
+uint32_t storage_len_fit(uint32_t records, uint32_t len)
 {
     size_t key_len, value_len,
-        others = records == 1 ? STI_BATCH_HEADER_LEN : cs_len_min(records - 1);
-    while (len < cs_len_min(records) || !solve(records - 1, len - others, &key_len, &value_len)) {
+        others = records == 1 ? STI_BATCH_HEADER_LEN : storage_len_min(records - 1);
+    while (len < storage_len_min(records) ||
+           !solve(records - 1, len - others, &key_len, &value_len)) {
         len++;
     }
     return len;
 }
 
-void cs_encode(const struct cs_batch *b, uint8_t *out)
+void storage_encode(const struct storage_batch *b, uint8_t *out)
 {
     uint64_t random = ((uint64_t)b->base * UINT64_C(0x9e3779b97f4a7c15)) ^
                       ((uint64_t)b->timestamp << 20) ^ ((uint64_t)(uint32_t)b->epoch << 52) ^
@@ -101,14 +102,14 @@ void cs_encode(const struct cs_batch *b, uint8_t *out)
     uint8_t *pos = out + STI_BATCH_HEADER_LEN;
     size_t key_len, value_len;
     if (b->len == STI_BATCH_HEADER_LEN) {
-        sti_batch_gap(out, b->base, cs_last(b), b->epoch);
+        sti_batch_gap(out, b->base, storage_last(b), b->epoch);
         return;
     }
     for (uint32_t i = 0; i + 1 < b->records; i++) {
         pos = put_record(pos, i, 0, 0, &random);
     }
-    CFM_EXPECT(solve(b->records - 1, b->len - (size_t)(pos - out), &key_len, &value_len),
-               "the suite cannot make a batch of %u records in %u bytes", b->records, b->len);
+    CONFORM_EXPECT(solve(b->records - 1, b->len - (size_t)(pos - out), &key_len, &value_len),
+                   "the suite cannot make a batch of %u records in %u bytes", b->records, b->len);
     (void)put_record(pos, b->records - 1, key_len, value_len, &random);
     sti_batch_patch(out, b->base, b->len, b->epoch);
     out[16] = STI_BATCH_MAGIC;
@@ -123,30 +124,30 @@ void cs_encode(const struct cs_batch *b, uint8_t *out)
 
 /* ---- the model ------------------------------------------------------------------------------ */
 
-void cs_model_fini(struct cs_model *m)
+void storage_model_fini(struct storage_model *m)
 {
     free(m->batches);
-    *m = (struct cs_model){0};
+    *m = (struct storage_model){0};
 }
 
-void cs_model_add(struct cs_model *m, const struct cs_batch *b)
+void storage_model_add(struct storage_model *m, const struct storage_batch *b)
 {
     if (m->count == m->capacity) {
         m->capacity = m->capacity == 0 ? 256 : m->capacity * 2;
         m->batches = realloc(m->batches, m->capacity * sizeof *m->batches);
-        CFM_CHECK(m->batches != NULL);
+        CONFORM_CHECK(m->batches != NULL);
     }
-    CFM_EQ(b->base, m->end);
+    CONFORM_EQ(b->base, m->end);
     m->batches[m->count++] = *b;
-    m->end = cs_last(b) + 1;
+    m->end = storage_last(b) + 1;
 }
 
-size_t cs_model_find(const struct cs_model *m, int64_t offset)
+size_t storage_model_find(const struct storage_model *m, int64_t offset)
 {
     size_t low = 0, high = m->count;
     while (low < high) {
         size_t mid = low + (high - low) / 2;
-        if (cs_last(&m->batches[mid]) < offset) {
+        if (storage_last(&m->batches[mid]) < offset) {
             low = mid + 1;
         } else {
             high = mid;
@@ -155,121 +156,123 @@ size_t cs_model_find(const struct cs_model *m, int64_t offset)
     return low;
 }
 
-void cs_model_truncate(struct cs_model *m, int64_t offset)
+void storage_model_truncate(struct storage_model *m, int64_t offset)
 {
     if (offset < m->end) {
-        m->count = cs_model_find(m, offset);
+        m->count = storage_model_find(m, offset);
         m->end = offset;
-        if (m->count > 0 && cs_last(&m->batches[m->count - 1]) + 1 < offset) {
+        if (m->count > 0 && storage_last(&m->batches[m->count - 1]) + 1 < offset) {
             m->count = 0; /* the log is empty: its start was inside a batch that is now removed */
         }
     }
 }
 
-void cs_model_reset(struct cs_model *m, int64_t offset)
+void storage_model_reset(struct storage_model *m, int64_t offset)
 {
     m->count = 0;
     m->log_start = m->end = offset;
 }
 
-void cs_model_rewrite(const struct cs_model *m, int64_t from, int64_t to, bool copy,
-                      struct cs_model *out)
+void storage_model_rewrite(const struct storage_model *m, int64_t from, int64_t to, bool copy,
+                           struct storage_model *out)
 {
-    size_t first = cs_model_find(m, from), end = cs_model_find(m, to);
+    size_t first = storage_model_find(m, from), end = storage_model_find(m, to);
     size_t half = copy ? first : first + (end - first + 1) / 2;
-    cs_model_reset(out, m->count == 0 ? 0 : m->batches[0].base);
+    storage_model_reset(out, m->count == 0 ? 0 : m->batches[0].base);
     for (size_t i = 0; i < m->count; i++) {
         if (i == first && half > first) {
-            const struct cs_batch *last = &m->batches[half - 1];
-            struct cs_batch gap = cs_gap(from, (uint32_t)(cs_last(last) + 1 - from), last->epoch);
-            cs_model_add(out, &gap);
+            const struct storage_batch *last = &m->batches[half - 1];
+            struct storage_batch gap =
+                storage_gap(from, (uint32_t)(storage_last(last) + 1 - from), last->epoch);
+            storage_model_add(out, &gap);
         }
         if (i < first || i >= half) {
-            cs_model_add(out, &m->batches[i]);
+            storage_model_add(out, &m->batches[i]);
         }
     }
     out->log_start = m->log_start;
 }
 
-int32_t cs_model_epoch(const struct cs_model *m)
+int32_t storage_model_epoch(const struct storage_model *m)
 {
     return m->count == 0 ? -1 : m->batches[m->count - 1].epoch;
 }
 
 /* ---- comparing ------------------------------------------------------------------------------ */
 
-void cs_model_check_bytes(const struct cs_model *m, const struct cs_read *read, int64_t offset,
-                          int64_t end_offset, uint64_t max_bytes)
+void storage_model_check_bytes(const struct storage_model *m, const struct storage_read *read,
+                               int64_t offset, int64_t end_offset, uint64_t max_bytes)
 {
-    size_t len, pos = 0, i = cs_model_find(m, offset);
-    uint8_t *got = cs_bytes(read, &len);
+    size_t len, pos = 0, i = storage_model_find(m, offset);
+    uint8_t *got = storage_bytes(read, &len);
     int64_t end = MIN(end_offset, m->end);
-    CFM_EXPECT(len > 0 || offset >= end, "a read at %" PRId64 " below %" PRId64 " returned nothing",
-               offset, end);
-    CFM_EXPECT(len <= max_bytes || (i < m->count && len == m->batches[i].len),
-               "a read of at most %" PRIu64 " bytes returned %zu, and not one batch", max_bytes,
-               len);
+    CONFORM_EXPECT(len > 0 || offset >= end,
+                   "a read at %" PRId64 " below %" PRId64 " returned nothing", offset, end);
+    CONFORM_EXPECT(len <= max_bytes || (i < m->count && len == m->batches[i].len),
+                   "a read of at most %" PRIu64 " bytes returned %zu, and not one batch", max_bytes,
+                   len);
     for (; pos < len; i++) {
-        CFM_EXPECT(i < m->count && m->batches[i].base < end,
-                   "a read at %" PRId64 " below %" PRId64 " returned batches behind that", offset,
-                   end);
-        const struct cs_batch *b = &m->batches[i];
+        CONFORM_EXPECT(i < m->count && m->batches[i].base < end,
+                       "a read at %" PRId64 " below %" PRId64 " returned batches behind that",
+                       offset, end);
+        const struct storage_batch *b = &m->batches[i];
         uint8_t *want = malloc(b->len);
-        CFM_CHECK(want != NULL);
-        cs_encode(b, want);
-        CFM_EXPECT(pos + b->len <= len, "the batch at %" PRId64 " was returned in part", b->base);
+        CONFORM_CHECK(want != NULL);
+        storage_encode(b, want);
+        CONFORM_EXPECT(pos + b->len <= len, "the batch at %" PRId64 " was returned in part",
+                       b->base);
         for (size_t at = 0; at < b->len; at++) {
-            CFM_EXPECT(got[pos + at] == want[at],
-                       "byte %zu of the batch at offset %" PRId64 " is 0x%02x, expected 0x%02x", at,
-                       b->base, got[pos + at], want[at]);
+            CONFORM_EXPECT(got[pos + at] == want[at],
+                           "byte %zu of the batch at offset %" PRId64 " is 0x%02x, expected 0x%02x",
+                           at, b->base, got[pos + at], want[at]);
         }
         free(want);
         pos += b->len;
     }
-    CFM_EQ(read->op.next_offset, len == 0 ? offset : cs_last(&m->batches[i - 1]) + 1);
-    CFM_EQ(read->op.last_epoch, len == 0 ? -1 : m->batches[i - 1].epoch);
+    CONFORM_EQ(read->op.next_offset, len == 0 ? offset : storage_last(&m->batches[i - 1]) + 1);
+    CONFORM_EQ(read->op.last_epoch, len == 0 ? -1 : m->batches[i - 1].epoch);
     free(got);
 }
 
-static void check_time(const struct cs_model *m, struct cs_part *p, int64_t timestamp)
+static void check_time(const struct storage_model *m, struct storage_part *p, int64_t timestamp)
 {
     int64_t offset, found;
-    size_t i = cs_model_find(m, m->log_start);
-    int rc = cs_time(p, timestamp, &offset, &found);
+    size_t i = storage_model_find(m, m->log_start);
+    int rc = storage_time(p, timestamp, &offset, &found);
     while (i < m->count && m->batches[i].timestamp < timestamp) {
         i++;
     }
     if (i == m->count) {
-        CFM_STATUS(rc, STI_E_NOT_FOUND);
+        CONFORM_STATUS(rc, STI_E_NOT_FOUND);
         return;
     }
     int64_t want = m->batches[i].base < m->log_start ? m->log_start : m->batches[i].base;
-    CFM_STATUS(rc, STI_OK);
-    CFM_EXPECT(offset == want, "offset_for_time(%" PRId64 ") is %" PRId64 ", expected %" PRId64,
-               timestamp, offset, want);
-    CFM_EQ(found, m->batches[i].timestamp);
+    CONFORM_STATUS(rc, STI_OK);
+    CONFORM_EXPECT(offset == want, "offset_for_time(%" PRId64 ") is %" PRId64 ", expected %" PRId64,
+                   timestamp, offset, want);
+    CONFORM_EQ(found, m->batches[i].timestamp);
 }
 
-void cs_model_check(const struct cs_model *m, struct cs_part *p)
+void storage_model_check(const struct storage_model *m, struct storage_part *p)
 {
-    struct sti_storage_state state = cs_state(p);
-    CFM_EQ(state.written_end, m->end);
-    CFM_EQ(state.log_start, m->log_start);
-    CFM_EXPECT(state.synced_end <= state.written_end,
-               "synced end %" PRId64 " lies behind the written end %" PRId64, state.synced_end,
-               state.written_end);
+    struct sti_storage_state state = storage_state(p);
+    CONFORM_EQ(state.written_end, m->end);
+    CONFORM_EQ(state.log_start, m->log_start);
+    CONFORM_EXPECT(state.synced_end <= state.written_end,
+                   "synced end %" PRId64 " lies behind the written end %" PRId64, state.synced_end,
+                   state.written_end);
     if (m->log_start < m->end) {
-        CFM_EQ(state.last_epoch, cs_model_epoch(m));
+        CONFORM_EQ(state.last_epoch, storage_model_epoch(m));
     }
     for (int64_t next = m->log_start; next < m->end;) {
-        struct cs_read read;
-        CFM_STATUS(cs_read(p, next, m->end, 1 << 20, STI_READ_MEMORY, &read), STI_OK);
-        cs_model_check_bytes(m, &read, next, m->end, 1 << 20);
-        next = cs_walk(&read, next);
-        cs_release(&read);
+        struct storage_read read;
+        CONFORM_STATUS(storage_read(p, next, m->end, 1 << 20, STI_READ_MEMORY, &read), STI_OK);
+        storage_model_check_bytes(m, &read, next, m->end, 1 << 20);
+        next = storage_walk(&read, next);
+        storage_release(&read);
     }
-    for (size_t i = cs_model_find(m, m->log_start), step = 1 + (m->count - i) / 16; i < m->count;
-         i += step) {
+    for (size_t i = storage_model_find(m, m->log_start), step = 1 + (m->count - i) / 16;
+         i < m->count; i += step) {
         check_time(m, p, m->batches[i].timestamp);
         check_time(m, p, m->batches[i].timestamp + 1);
     }

@@ -17,96 +17,98 @@ struct pending_bytes;
 
 /* ---- answers -------------------------------------------------------------------------------- */
 
-struct cs_call {
+struct storage_call {
     union {
         struct sti_storage_append append;
         struct sti_storage_read read;
         struct sti_storage_sync sync;
     } op; /* must be the first member */
-    struct cs_part *p;
+    struct storage_part *p;
     const char *what;
     int rc, status;
     struct sti_err err;
     _Atomic int answers;
-    bool due;                   /* the call returned STI_OK */
-    struct cs_pending *pending; /* set for an asynchronous call; else NULL */
+    bool due;                        /* the call returned STI_OK */
+    struct storage_pending *pending; /* set for an asynchronous call; else NULL */
     struct pending_bytes *bytes;
-    struct cs_waiter w;
+    struct storage_waiter w;
 };
 
-static struct cs_call *kept[KEPT_CALLS];
+static struct storage_call *kept[KEPT_CALLS];
 static unsigned kept_next;
 static pthread_mutex_t kept_mu = PTHREAD_MUTEX_INITIALIZER;
 
-static void call_free(struct cs_call *call)
+static void call_free(struct storage_call *call)
 {
     if (call != NULL) {
-        CFM_EXPECT(atomic_load(&call->answers) == (call->due ? 1 : 0),
-                   "%s returned %s, and `done` was called %d times", call->what,
-                   sti_status_name(call->rc), atomic_load(&call->answers));
-        cs_waiter_fini(&call->w);
+        CONFORM_EXPECT(atomic_load(&call->answers) == (call->due ? 1 : 0),
+                       "%s returned %s, and `done` was called %d times", call->what,
+                       sti_status_name(call->rc), atomic_load(&call->answers));
+        storage_waiter_fini(&call->w);
         free(call);
     }
 }
 
-static void call_keep(struct cs_call *call)
+static void call_keep(struct storage_call *call)
 {
     pthread_mutex_lock(&kept_mu);
-    struct cs_call *old = kept[kept_next];
+    struct storage_call *old = kept[kept_next];
     kept[kept_next] = call;
     kept_next = (kept_next + 1) % KEPT_CALLS;
     pthread_mutex_unlock(&kept_mu);
     call_free(old);
 }
 
-static struct cs_call *call_new(struct cs_part *p, const char *what)
+static struct storage_call *call_new(struct storage_part *p, const char *what)
 {
-    struct cs_call *call = calloc(1, sizeof *call);
-    CFM_CHECK(call != NULL);
+    struct storage_call *call = calloc(1, sizeof *call);
+    CONFORM_CHECK(call != NULL);
     call->p = p;
     call->what = what;
-    cs_waiter_init(&call->w);
+    storage_waiter_init(&call->w);
     return call;
 }
 
-static void call_answered(struct cs_call *call, int status, const struct sti_err *err)
+static void call_answered(struct storage_call *call, int status, const struct sti_err *err)
 {
     if (atomic_fetch_add(&call->answers, 1) != 0) {
-        CFM_FAIL("`done` of %s was called twice", call->what);
+        CONFORM_FAIL("`done` of %s was called twice", call->what);
     }
     call->status = status;
     if (status != STI_OK && status != STI_E_WOULD_BLOCK) {
-        CFM_EXPECT(err != NULL, "`done` of %s says %s without an error object", call->what,
-                   sti_status_name(status));
+        CONFORM_EXPECT(err != NULL, "`done` of %s says %s without an error object", call->what,
+                       sti_status_name(status));
     }
     if (err != NULL) {
         call->err = *err;
     }
-    (void)cfm_answered(call->what, status, err);
+    (void)conform_answered(call->what, status, err);
     if (call->pending != NULL && call->pending->on_answer != NULL) {
         call->pending->on_answer(call->pending);
     }
-    cs_waiter_end(&call->w);
+    storage_waiter_end(&call->w);
 }
 
 /* Wait for the completion of a call that has returned call->rc. @return its final status */
-static int call_wait(struct cs_call *call)
+static int call_wait(struct storage_call *call)
 {
     call->due = call->rc == STI_OK;
     if (!call->due) {
-        return cfm_answered(call->what, call->rc, NULL);
+        return conform_answered(call->what, call->rc, NULL);
     }
-    CFM_EXPECT(cs_waiter_wait(&call->w), "%s returned OK, and `done` was not called within %u s",
-               call->what, cs_answer_s);
+    CONFORM_EXPECT(storage_waiter_wait(&call->w),
+                   "%s returned OK, and `done` was not called within %u s", call->what,
+                   storage_answer_s);
     if (call->status != STI_OK && call->status != STI_E_WOULD_BLOCK) {
-        CFM_EXPECT(call->err.code == call->status && call->err.msg[0] != '\0',
-                   "%s ended with %s, and its error object says %s \"%s\"", call->what,
-                   sti_status_name(call->status), sti_status_name(call->err.code), call->err.msg);
+        CONFORM_EXPECT(call->err.code == call->status && call->err.msg[0] != '\0',
+                       "%s ended with %s, and its error object says %s \"%s\"", call->what,
+                       sti_status_name(call->status), sti_status_name(call->err.code),
+                       call->err.msg);
     }
     return call->status;
 }
 
-void cs_calls_end(void)
+void storage_calls_end(void)
 {
     for (unsigned i = 0; i < KEPT_CALLS; i++) {
         call_free(kept[i]);
@@ -118,13 +120,13 @@ void cs_calls_end(void)
 
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
-    call_answered((struct cs_call *)(void *)op, status, err);
+    call_answered((struct storage_call *)(void *)op, status, err);
 }
 
 static void append_run(void *arg)
 {
-    struct cs_call *call = arg;
-    call->rc = call->p->cs->api->append(call->p->part, &call->op.append);
+    struct storage_call *call = arg;
+    call->rc = call->p->fixture->api->append(call->p->part, &call->op.append);
 }
 
 /* The bytes of an append. Each batch is split into two slices. */
@@ -135,7 +137,7 @@ struct append_bytes {
     struct sti_slice *slices;
 };
 
-static void bytes_make(struct append_bytes *a, const struct cs_batch *batches, uint32_t count)
+static void bytes_make(struct append_bytes *a, const struct storage_batch *batches, uint32_t count)
 {
     size_t total = 0;
     for (uint32_t i = 0; i < count; i++) {
@@ -145,12 +147,12 @@ static void bytes_make(struct append_bytes *a, const struct cs_batch *batches, u
     a->rows = calloc(count + 1, sizeof *a->rows);
     a->ptrs = calloc(count + 1, sizeof(*a->ptrs));
     a->slices = calloc(2 * (size_t)count + 1, sizeof *a->slices);
-    CFM_CHECK(a->data != NULL && a->rows != NULL && a->ptrs != NULL && a->slices != NULL);
+    CONFORM_CHECK(a->data != NULL && a->rows != NULL && a->ptrs != NULL && a->slices != NULL);
     uint8_t *data = a->data;
     for (uint32_t i = 0; i < count; i++) {
-        const struct cs_batch *b = &batches[i];
+        const struct storage_batch *b = &batches[i];
         size_t half = STI_BATCH_PATCH_LEN + (b->len - STI_BATCH_PATCH_LEN) / 2;
-        cs_encode(b, data);
+        storage_encode(b, data);
         a->slices[2 * i] = sti_slice_borrow(data + STI_BATCH_PATCH_LEN, half - STI_BATCH_PATCH_LEN);
         a->slices[2 * i + 1] = sti_slice_borrow(data + half, b->len - half);
         a->rows[i] = (struct sti_append_batch){.struct_size = sizeof *a->rows,
@@ -158,7 +160,7 @@ static void bytes_make(struct append_bytes *a, const struct cs_batch *batches, u
                                                .slices = &a->slices[2 * i],
                                                .len = b->len,
                                                .base_offset = b->base,
-                                               .last_offset = cs_last(b),
+                                               .last_offset = storage_last(b),
                                                .max_timestamp = b->timestamp,
                                                .leader_epoch = b->epoch};
         memcpy(a->rows[i].head, data, STI_BATCH_PATCH_LEN);
@@ -167,11 +169,11 @@ static void bytes_make(struct append_bytes *a, const struct cs_batch *batches, u
     }
 }
 
-int cs_append_flags(struct cs_part *p, const struct cs_batch *batches, uint32_t count,
-                    uint32_t flags, struct cs_append *out)
+int storage_append_flags(struct storage_part *p, const struct storage_batch *batches,
+                         uint32_t count, uint32_t flags, struct storage_append *out)
 {
     struct append_bytes bytes;
-    struct cs_call *call = call_new(p, "append");
+    struct storage_call *call = call_new(p, "append");
     bytes_make(&bytes, batches, count);
     call->op.append = (struct sti_storage_append){.struct_size = sizeof call->op.append,
                                                   .batch_count = count,
@@ -179,17 +181,17 @@ int cs_append_flags(struct cs_part *p, const struct cs_batch *batches, uint32_t 
                                                   .done = append_done,
                                                   .written_end = -2,
                                                   .flags = flags};
-    cs_run(p->cs, &p->strand, append_run, call);
-    int rc = CS_DOCUMENTED("append", call_wait(call), STI_E_DISK_FULL, STI_E_IO, STI_E_POISONED,
-                           STI_E_RESOURCE_EXHAUSTED, STI_E_INVALID_ARGUMENT,
-                           STI_E_MESSAGE_TOO_LARGE, STI_E_WOULD_BLOCK);
-    CFM_EXPECT(rc != STI_E_WOULD_BLOCK || (flags & STI_APPEND_NO_WAIT) != 0,
-               "an append that may wait ended with WOULD_BLOCK");
+    storage_run(p->fixture, &p->strand, append_run, call);
+    int rc = STORAGE_DOCUMENTED("append", call_wait(call), STI_E_DISK_FULL, STI_E_IO,
+                                STI_E_POISONED, STI_E_RESOURCE_EXHAUSTED, STI_E_INVALID_ARGUMENT,
+                                STI_E_MESSAGE_TOO_LARGE, STI_E_WOULD_BLOCK);
+    CONFORM_EXPECT(rc != STI_E_WOULD_BLOCK || (flags & STI_APPEND_NO_WAIT) != 0,
+                   "an append that may wait ended with WOULD_BLOCK");
     if (rc == STI_OK && count > 0) {
-        CFM_EQ(call->op.append.written_end, cs_last(&batches[count - 1]) + 1);
+        CONFORM_EQ(call->op.append.written_end, storage_last(&batches[count - 1]) + 1);
     }
-    CFM_EXPECT(rc != STI_E_DISK_FULL || call->op.append.bytes_needed > 0,
-               "an append ended with DISK_FULL and does not say how many bytes it needs");
+    CONFORM_EXPECT(rc != STI_E_DISK_FULL || call->op.append.bytes_needed > 0,
+                   "an append ended with DISK_FULL and does not say how many bytes it needs");
     if (out != NULL) {
         out->err = call->err;
         out->written_end = call->op.append.written_end;
@@ -208,25 +210,25 @@ int cs_append_flags(struct cs_part *p, const struct cs_batch *batches, uint32_t 
     return rc;
 }
 
-int cs_append(struct cs_part *p, const struct cs_batch *batches, uint32_t count,
-              struct cs_append *out)
+int storage_append(struct storage_part *p, const struct storage_batch *batches, uint32_t count,
+                   struct storage_append *out)
 {
-    return cs_append_flags(p, batches, count, STI_APPEND_MAY_JOURNAL, out);
+    return storage_append_flags(p, batches, count, STI_APPEND_MAY_JOURNAL, out);
 }
 
-int cs_append_like(struct cs_part *p, int64_t base, uint32_t records, uint32_t len,
-                   int64_t timestamp, uint32_t count, int32_t epoch)
+int storage_append_like(struct storage_part *p, int64_t base, uint32_t records, uint32_t len,
+                        int64_t timestamp, uint32_t count, int32_t epoch)
 {
-    struct cs_batch *batches = calloc(count, sizeof *batches);
-    CFM_CHECK(batches != NULL);
+    struct storage_batch *batches = calloc(count, sizeof *batches);
+    CONFORM_CHECK(batches != NULL);
     for (uint32_t i = 0; i < count; i++) {
-        batches[i] = (struct cs_batch){.base = base + (int64_t)i * records,
-                                       .records = records,
-                                       .len = len,
-                                       .timestamp = timestamp + i,
-                                       .epoch = epoch};
+        batches[i] = (struct storage_batch){.base = base + (int64_t)i * records,
+                                            .records = records,
+                                            .len = len,
+                                            .timestamp = timestamp + i,
+                                            .epoch = epoch};
     }
-    int rc = cs_append(p, batches, count, NULL);
+    int rc = storage_append(p, batches, count, NULL);
     free(batches);
     return rc;
 }
@@ -235,36 +237,37 @@ int cs_append_like(struct cs_part *p, int64_t base, uint32_t records, uint32_t l
 
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
-    call_answered((struct cs_call *)(void *)op, status, err);
+    call_answered((struct storage_call *)(void *)op, status, err);
 }
 
 static void read_run(void *arg)
 {
-    struct cs_call *call = arg;
-    call->rc = call->p->cs->api->read(call->p->part, &call->op.read);
+    struct storage_call *call = arg;
+    call->rc = call->p->fixture->api->read(call->p->part, &call->op.read);
 }
 
-static void check_slices(struct cs_part *p, const struct cs_read *read)
+static void check_slices(struct storage_part *p, const struct storage_read *read)
 {
     const struct sti_storage_read *op = &read->op;
     bool memory = (op->flags & STI_READ_MEMORY) != 0;
-    CFM_CHECK(op->slice_count <= op->slice_max);
-    CFM_EQ(sti_slices_len(read->slices, op->slice_count), op->bytes);
+    CONFORM_CHECK(op->slice_count <= op->slice_max);
+    CONFORM_EQ(sti_slices_len(read->slices, op->slice_count), op->bytes);
     for (uint32_t i = 0; i < op->slice_count; i++) {
         const struct sti_slice *slice = &read->slices[i];
-        CFM_CHECK(slice->len > 0);
-        CFM_EXPECT(slice->data != NULL || (!memory && slice->fd >= 0),
-                   "slice %u of a read has neither memory nor a file", i);
+        CONFORM_CHECK(slice->len > 0);
+        CONFORM_EXPECT(slice->data != NULL || (!memory && slice->fd >= 0),
+                       "slice %u of a read has neither memory nor a file", i);
         bool is_small_copy = slice->data != NULL && slice->len <= STI_READ_COPY_MAX;
-        CFM_EXPECT(slice->fd >= 0 || is_small_copy || (p->cs->cfm->caps & STI_STORAGE_FILES) == 0,
-                   "slice %u of a read has no file, which the plugin promises", i);
+        CONFORM_EXPECT(slice->fd >= 0 || is_small_copy ||
+                           (p->fixture->conform->caps & STI_STORAGE_FILES) == 0,
+                       "slice %u of a read has no file, which the plugin promises", i);
     }
 }
 
-int cs_read_max(struct cs_part *p, int64_t offset, int64_t end_offset, uint64_t max_bytes,
-                uint32_t flags, uint32_t slice_max, struct cs_read *out)
+int storage_read_max(struct storage_part *p, int64_t offset, int64_t end_offset, uint64_t max_bytes,
+                     uint32_t flags, uint32_t slice_max, struct storage_read *out)
 {
-    struct cs_call *call = call_new(p, "read");
+    struct storage_call *call = call_new(p, "read");
     memset(out, 0, sizeof *out);
     call->op.read = (struct sti_storage_read){.struct_size = sizeof call->op.read,
                                               .flags = flags,
@@ -276,23 +279,23 @@ int cs_read_max(struct cs_part *p, int64_t offset, int64_t end_offset, uint64_t 
                                               .done = read_done};
     if ((flags & STI_READ_NO_WAIT) != 0) {
         read_run(call);
-        CFM_EXPECT(call->rc != STI_OK || atomic_load(&call->answers) == 1,
-                   "a read without waiting has no answer when it returns");
+        CONFORM_EXPECT(call->rc != STI_OK || atomic_load(&call->answers) == 1,
+                       "a read without waiting has no answer when it returns");
     } else {
-        cs_run(p->cs, NULL, read_run, call);
+        storage_run(p->fixture, NULL, read_run, call);
     }
-    int rc = CS_DOCUMENTED("read", call_wait(call), STI_E_OFFSET_OUT_OF_RANGE, STI_E_DATA_LOSS,
-                           STI_E_IO, STI_E_WOULD_BLOCK, STI_E_RESOURCE_EXHAUSTED);
-    CFM_EXPECT(rc != STI_E_WOULD_BLOCK || (flags & STI_READ_NO_WAIT) != 0,
-               "a read that may wait ended with WOULD_BLOCK");
+    int rc = STORAGE_DOCUMENTED("read", call_wait(call), STI_E_OFFSET_OUT_OF_RANGE, STI_E_DATA_LOSS,
+                                STI_E_IO, STI_E_WOULD_BLOCK, STI_E_RESOURCE_EXHAUSTED);
+    CONFORM_EXPECT(rc != STI_E_WOULD_BLOCK || (flags & STI_READ_NO_WAIT) != 0,
+                   "a read that may wait ended with WOULD_BLOCK");
     out->op = call->op.read;
     out->err = call->err;
     if (rc == STI_OK) {
         check_slices(p, out);
     } else {
-        CFM_EXPECT(call->rc != STI_OK || out->op.slice_count == 0,
-                   "a read ended with %s and left %u slices", sti_status_name(rc),
-                   out->op.slice_count);
+        CONFORM_EXPECT(call->rc != STI_OK || out->op.slice_count == 0,
+                       "a read ended with %s and left %u slices", sti_status_name(rc),
+                       out->op.slice_count);
         out->op.slice_count = 0;
     }
     call->op.read.slices = NULL;
@@ -300,13 +303,13 @@ int cs_read_max(struct cs_part *p, int64_t offset, int64_t end_offset, uint64_t 
     return rc;
 }
 
-int cs_read(struct cs_part *p, int64_t offset, int64_t end_offset, uint64_t max_bytes,
-            uint32_t flags, struct cs_read *out)
+int storage_read(struct storage_part *p, int64_t offset, int64_t end_offset, uint64_t max_bytes,
+                 uint32_t flags, struct storage_read *out)
 {
-    return cs_read_max(p, offset, end_offset, max_bytes, flags, CS_SLICES, out);
+    return storage_read_max(p, offset, end_offset, max_bytes, flags, STORAGE_SLICES, out);
 }
 
-void cs_release(struct cs_read *read)
+void storage_release(struct storage_read *read)
 {
     for (uint32_t i = 0; i < read->op.slice_count; i++) {
         sti_slice_release(&read->slices[i]);
@@ -319,24 +322,24 @@ static void read_file(const struct sti_slice *slice, uint8_t *out)
     for (size_t done = 0; done < slice->len;) {
         ssize_t n = pread(slice->fd, out + done, (size_t)slice->len - done,
                           (off_t)(slice->file_pos + done));
-        CFM_EXPECT(n > 0, "pread of a slice's file at %" PRIu64 ": %s", slice->file_pos + done,
-                   n == 0 ? "it ends there" : strerror(errno));
+        CONFORM_EXPECT(n > 0, "pread of a slice's file at %" PRIu64 ": %s", slice->file_pos + done,
+                       n == 0 ? "it ends there" : strerror(errno));
         done += (size_t)n;
     }
 }
 
-uint8_t *cs_bytes(const struct cs_read *read, size_t *len)
+uint8_t *storage_bytes(const struct storage_read *read, size_t *len)
 {
     uint8_t *out = malloc((size_t)read->op.bytes + 1);
     *len = 0;
-    CFM_CHECK(out != NULL);
+    CONFORM_CHECK(out != NULL);
     for (uint32_t i = 0; i < read->op.slice_count; i++) {
         const struct sti_slice *slice = &read->slices[i];
         if (slice->fd >= 0) {
             read_file(slice, out + *len);
-            CFM_EXPECT(slice->data == NULL ||
-                           memcmp(slice->data, out + *len, (size_t)slice->len) == 0,
-                       "memory and file of a slice differ");
+            CONFORM_EXPECT(slice->data == NULL ||
+                               memcmp(slice->data, out + *len, (size_t)slice->len) == 0,
+                           "memory and file of a slice differ");
         } else {
             memcpy(out + *len, slice->data, (size_t)slice->len);
         }
@@ -345,29 +348,30 @@ uint8_t *cs_bytes(const struct cs_read *read, size_t *len)
     return out;
 }
 
-int64_t cs_walk(const struct cs_read *read, int64_t offset)
+int64_t storage_walk(const struct storage_read *read, int64_t offset)
 {
     size_t len, pos = 0;
-    uint8_t *data = cs_bytes(read, &len);
+    uint8_t *data = storage_bytes(read, &len);
     int64_t next = -1;
     int32_t epoch = -1;
     while (pos < len) {
         struct sti_batch_header header;
         struct sti_err err = {0};
         int rc = sti_batch_header_decode(data + pos, len - pos, &header, &err);
-        CFM_EXPECT(rc == STI_OK, "what was read is no batch: %s %s", sti_status_name(rc), err.msg);
-        CFM_EXPECT(header.total_len <= len - pos, "a read ends inside the batch at %" PRId64,
-                   header.base_offset);
-        CFM_EXPECT(sti_crc32c(0, data + pos + 21, (size_t)header.total_len - 21) == header.crc,
-                   "the checksum of the batch at %" PRId64 " is wrong", header.base_offset);
-        if (next < 0) {
-            CFM_EXPECT(header.base_offset <= offset && sti_batch_last_offset(&header) >= offset,
-                       "a read at %" PRId64 " begins with the batch at %" PRId64, offset,
+        CONFORM_EXPECT(rc == STI_OK, "what was read is no batch: %s %s", sti_status_name(rc),
+                       err.msg);
+        CONFORM_EXPECT(header.total_len <= len - pos, "a read ends inside the batch at %" PRId64,
                        header.base_offset);
+        CONFORM_EXPECT(sti_crc32c(0, data + pos + 21, (size_t)header.total_len - 21) == header.crc,
+                       "the checksum of the batch at %" PRId64 " is wrong", header.base_offset);
+        if (next < 0) {
+            CONFORM_EXPECT(header.base_offset <= offset && sti_batch_last_offset(&header) >= offset,
+                           "a read at %" PRId64 " begins with the batch at %" PRId64, offset,
+                           header.base_offset);
         } else {
-            CFM_EXPECT(header.base_offset == next,
-                       "the batch at %" PRId64 " stands where that at %" PRId64 " is expected",
-                       header.base_offset, next);
+            CONFORM_EXPECT(header.base_offset == next,
+                           "the batch at %" PRId64 " stands where that at %" PRId64 " is expected",
+                           header.base_offset, next);
         }
         next = sti_batch_last_offset(&header) + 1;
         epoch = header.leader_epoch;
@@ -377,8 +381,8 @@ int64_t cs_walk(const struct cs_read *read, int64_t offset)
     if (next < 0) {
         next = offset;
     }
-    CFM_EQ(read->op.next_offset, next);
-    CFM_EQ(read->op.last_epoch, epoch);
+    CONFORM_EQ(read->op.next_offset, next);
+    CONFORM_EQ(read->op.last_epoch, epoch);
     return next;
 }
 
@@ -386,23 +390,23 @@ int64_t cs_walk(const struct cs_read *read, int64_t offset)
 
 static void sync_done(struct sti_storage_sync *op, int status, const struct sti_err *err)
 {
-    call_answered((struct cs_call *)(void *)op, status, err);
+    call_answered((struct storage_call *)(void *)op, status, err);
 }
 
 static void sync_run(void *arg)
 {
-    struct cs_call *call = arg;
-    call->rc = call->p->cs->api->sync(call->p->part, &call->op.sync);
+    struct storage_call *call = arg;
+    call->rc = call->p->fixture->api->sync(call->p->part, &call->op.sync);
 }
 
-int cs_sync(struct cs_part *p, int64_t *synced_end)
+int storage_sync(struct storage_part *p, int64_t *synced_end)
 {
-    struct cs_call *call = call_new(p, "sync");
+    struct storage_call *call = call_new(p, "sync");
     call->op.sync = (struct sti_storage_sync){
         .struct_size = sizeof call->op.sync, .done = sync_done, .synced_end = -2};
-    cs_run(p->cs, NULL, sync_run, call);
-    int rc = CS_DOCUMENTED("sync", call_wait(call), STI_E_IO, STI_E_POISONED, STI_E_DISK_FULL,
-                           STI_E_RESOURCE_EXHAUSTED);
+    storage_run(p->fixture, NULL, sync_run, call);
+    int rc = STORAGE_DOCUMENTED("sync", call_wait(call), STI_E_IO, STI_E_POISONED, STI_E_DISK_FULL,
+                                STI_E_RESOURCE_EXHAUSTED);
     if (synced_end != NULL) {
         *synced_end = call->op.sync.synced_end;
     }
@@ -414,15 +418,15 @@ int cs_sync(struct cs_part *p, int64_t *synced_end)
 
 struct begin {
     struct sti_task task; /* must be the first member */
-    struct cs_call *call;
+    struct storage_call *call;
     void (*run)(void *arg);
-    struct cs_waiter returned;
+    struct storage_waiter returned;
 };
 
 /* The memory that an asynchronous call needs until it completes. */
 struct pending_bytes {
     struct append_bytes append;
-    struct sti_slice slices[CS_SLICES];
+    struct sti_slice slices[STORAGE_SLICES];
     struct begin begin;
 };
 
@@ -430,25 +434,26 @@ static void begin_run(struct sti_task *task)
 {
     struct begin *b = (struct begin *)(void *)task;
     b->run(b->call);
-    cs_waiter_end(&b->returned);
+    storage_waiter_end(&b->returned);
 }
 
-static struct pending_bytes *pending_new(struct cs_part *p, const char *what,
-                                         void (*run)(void *arg), struct cs_pending *op)
+static struct pending_bytes *pending_new(struct storage_part *p, const char *what,
+                                         void (*run)(void *arg), struct storage_pending *op)
 {
     struct pending_bytes *bytes = calloc(1, sizeof *bytes);
-    CFM_CHECK(bytes != NULL);
+    CONFORM_CHECK(bytes != NULL);
     op->call = call_new(p, what);
     op->call->pending = op;
     op->call->bytes = bytes;
     bytes->begin = (struct begin){.task.run = begin_run, .call = op->call, .run = run};
-    cs_waiter_init(&bytes->begin.returned);
+    storage_waiter_init(&bytes->begin.returned);
     return bytes;
 }
 
-void cs_append_begin(struct cs_part *p, const struct cs_batch *batch, struct cs_pending *op)
+void storage_append_begin(struct storage_part *p, const struct storage_batch *batch,
+                          struct storage_pending *op)
 {
-    const struct sti_host *host = p->cs->cfm->host;
+    const struct sti_host *host = p->fixture->conform->host;
     struct pending_bytes *bytes = pending_new(p, "append", append_run, op);
     bytes_make(&bytes->append, batch, 1);
     op->call->op.append = (struct sti_storage_append){.struct_size = sizeof op->call->op.append,
@@ -458,9 +463,10 @@ void cs_append_begin(struct cs_part *p, const struct cs_batch *batch, struct cs_
     host->strand_post(host->ctx, &p->strand, &bytes->begin.task);
 }
 
-void cs_read_begin(struct cs_part *p, int64_t offset, int64_t end_offset, struct cs_pending *op)
+void storage_read_begin(struct storage_part *p, int64_t offset, int64_t end_offset,
+                        struct storage_pending *op)
 {
-    const struct sti_host *host = p->cs->cfm->host;
+    const struct sti_host *host = p->fixture->conform->host;
     struct pending_bytes *bytes = pending_new(p, "read", read_run, op);
     op->call->op.read = (struct sti_storage_read){.struct_size = sizeof op->call->op.read,
                                                   .flags = STI_READ_MEMORY,
@@ -468,36 +474,36 @@ void cs_read_begin(struct cs_part *p, int64_t offset, int64_t end_offset, struct
                                                   .end_offset = end_offset,
                                                   .max_bytes = 1 << 20,
                                                   .slices = bytes->slices,
-                                                  .slice_max = CS_SLICES,
+                                                  .slice_max = STORAGE_SLICES,
                                                   .done = read_done};
     host->post(host->ctx, &bytes->begin.task);
 }
 
-void cs_sync_begin(struct cs_part *p, struct cs_pending *op)
+void storage_sync_begin(struct storage_part *p, struct storage_pending *op)
 {
-    const struct sti_host *host = p->cs->cfm->host;
+    const struct sti_host *host = p->fixture->conform->host;
     struct pending_bytes *bytes = pending_new(p, "sync", sync_run, op);
     op->call->op.sync =
         (struct sti_storage_sync){.struct_size = sizeof op->call->op.sync, .done = sync_done};
     host->post(host->ctx, &bytes->begin.task);
 }
 
-void cs_pending_begun(const struct cs_pending *op)
+void storage_pending_begun(const struct storage_pending *op)
 {
-    CFM_EXPECT(cs_waiter_wait(&op->call->bytes->begin.returned), "%s did not return within %u s",
-               op->call->what, cs_answer_s);
+    CONFORM_EXPECT(storage_waiter_wait(&op->call->bytes->begin.returned),
+                   "%s did not return within %u s", op->call->what, storage_answer_s);
 }
 
-bool cs_pending_answered(const struct cs_pending *op)
+bool storage_pending_answered(const struct storage_pending *op)
 {
     return op->call->rc != STI_OK || atomic_load(&op->call->answers) > 0;
 }
 
-int cs_pending_end(struct cs_pending *op)
+int storage_pending_end(struct storage_pending *op)
 {
-    struct cs_call *call = op->call;
+    struct storage_call *call = op->call;
     struct pending_bytes *bytes = call->bytes;
-    cs_pending_begun(op);
+    storage_pending_begun(op);
     int rc = call_wait(call);
     if (strcmp(call->what, "read") == 0) {
         for (uint32_t i = 0; rc == STI_OK && i < call->op.read.slice_count; i++) {
@@ -505,7 +511,7 @@ int cs_pending_end(struct cs_pending *op)
         }
     }
     call->pending = NULL;
-    cs_waiter_fini(&bytes->begin.returned);
+    storage_waiter_fini(&bytes->begin.returned);
     free(bytes->append.data);
     free(bytes->append.rows);
     free(bytes->append.ptrs);

@@ -10,7 +10,7 @@
 #define NO_WAIT STI_STORAGE_NO_WAIT
 
 /* X(name, required capabilities, timeout in seconds or 0 for the default, rule) */
-#define CS_CASES(X)                                                                                \
+#define STORAGE_CASES(X)                                                                           \
     X(open, 0, 0, "a partition is made once, opened once, and found again")                        \
     X(names, 0, 0, "every allowed topic name is a partition of its own, every other is refused")   \
     X(topic_id, 0, 0, "a topic made again under an old name does not see the old one's data")      \
@@ -67,7 +67,8 @@
     X(events_hold_no_lock, DURABLE, 0, "while an event runs, other calls go on")                   \
     X(close_ends_calls, 0, 0, "when close returns, every call has its answer")
 
-#define CS_DECLARE(case_name, caps_, timeout, promise_) void cs_case_##case_name(struct cfm *cfm);
-CS_CASES(CS_DECLARE)
+#define STORAGE_DECLARE(case_name, caps_, timeout, promise_)                                       \
+    void storage_case_##case_name(struct conform *conform);
+STORAGE_CASES(STORAGE_DECLARE)
 
 #endif /* STREAMIT_STORAGE_CASES_H */

@@ -43,7 +43,7 @@ enum kind {
 struct note {
     uint32_t kind;
     bool done; /* false: the operation is about to start */
-    struct cs_batch batch;
+    struct storage_batch batch;
     int64_t offset, to;
     uint32_t byte, len; /* for a blob: its fill byte and length */
 };
@@ -52,9 +52,9 @@ enum { BATCHES_MAX = 8, OPS_MAX = 400, LIVES = 25, LOSSES = 15, CALLS_MAX = 1200
 
 /* The expected state of the partition. Each child inherits a copy. */
 struct story {
-    struct cfm *cfm;
-    struct cs cs;
-    struct cs_model m;
+    struct conform *conform;
+    struct fixture fixture;
+    struct storage_model m;
     bool exists;
     uint8_t topic_id;
     int32_t epoch;
@@ -68,10 +68,10 @@ struct story {
     /* An unsynced truncation: its offset, and the log before it. */
     bool loose;
     int64_t loose_at;
-    struct cs_model old;
+    struct storage_model old;
     /* The operation that was in progress when the child died. */
     struct note under_way;
-    struct cs_batch batches[BATCHES_MAX];
+    struct storage_batch batches[BATCHES_MAX];
     uint32_t batch_count;
 };
 
@@ -80,7 +80,7 @@ struct story {
 static void report(struct story *s, struct note note)
 {
     ssize_t n = write(s->fd, &note, sizeof note);
-    CFM_EXPECT(n == (ssize_t)sizeof note, "a note could not be written: %s", strerror(errno));
+    CONFORM_EXPECT(n == (ssize_t)sizeof note, "a note could not be written: %s", strerror(errno));
 }
 
 static void report_done(struct story *s, struct note *note)
@@ -90,184 +90,190 @@ static void report_done(struct story *s, struct note *note)
 }
 
 /* Report a synced end that the engine has announced. @thread any */
-static void claim(struct cs_part *p, int64_t synced_end)
+static void claim(struct storage_part *p, int64_t synced_end)
 {
     report(p->user, (struct note){.kind = NOTE_SYNCED, .done = true, .offset = synced_end});
 }
 
-static void staged(struct cs_part *p, int64_t from, int64_t to)
+static void staged(struct storage_part *p, int64_t from, int64_t to)
 {
     report(p->user, (struct note){.kind = NOTE_REPLACE, .offset = from, .to = to});
 }
 
 /* Report every synced end that the engine announces from now on. */
-static struct cs_part *listen(struct story *s, struct cs_part *p)
+static struct storage_part *listen(struct story *s, struct storage_part *p)
 {
     p->user = s;
     p->on_staged = staged;
     if (s->power) {
         p->on_synced = claim;
-        claim(p, cs_state(p).synced_end);
+        claim(p, storage_state(p).synced_end);
     }
     return p;
 }
 
-static void live_append(struct story *s, struct cs_part *p)
+static void live_append(struct story *s, struct storage_part *p)
 {
-    struct cfm *cfm = s->cfm;
-    struct cs_batch batches[BATCHES_MAX];
-    uint32_t count = 1 + cfm_below(cfm, BATCHES_MAX);
+    struct conform *conform = s->conform;
+    struct storage_batch batches[BATCHES_MAX];
+    uint32_t count = 1 + conform_below(conform, BATCHES_MAX);
     int64_t next = s->m.end;
-    s->epoch += cfm_one_in(cfm, 10) ? 1 : 0;
+    s->epoch += conform_one_in(conform, 10) ? 1 : 0;
     for (uint32_t i = 0; i < count; i++) {
-        uint32_t records = 1 + cfm_below(cfm, 5);
-        uint32_t len = cs_len_min(records) + cfm_below(cfm, cfm_one_in(cfm, 20) ? 30000 : 1500);
-        batches[i] = (struct cs_batch){.base = next,
-                                       .records = records,
-                                       .len = cs_len_fit(records, len),
-                                       .timestamp = 1000 + next,
-                                       .epoch = s->epoch};
-        if (cfm_one_in(cfm, 20)) {
-            batches[i] = cs_gap(next, records = 1 + cfm_below(cfm, 300), s->epoch);
+        uint32_t records = 1 + conform_below(conform, 5);
+        uint32_t len = storage_len_min(records) +
+                       conform_below(conform, conform_one_in(conform, 20) ? 30000 : 1500);
+        batches[i] = (struct storage_batch){.base = next,
+                                            .records = records,
+                                            .len = storage_len_fit(records, len),
+                                            .timestamp = 1000 + next,
+                                            .epoch = s->epoch};
+        if (conform_one_in(conform, 20)) {
+            batches[i] = storage_gap(next, records = 1 + conform_below(conform, 300), s->epoch);
         }
         next += records;
         report(s, (struct note){.kind = NOTE_BATCH, .batch = batches[i]});
     }
     struct note note = {.kind = NOTE_APPEND};
     report(s, note);
-    CFM_STATUS(cs_append(p, batches, count, NULL), STI_OK);
+    CONFORM_STATUS(storage_append(p, batches, count, NULL), STI_OK);
     report_done(s, &note);
     for (uint32_t i = 0; i < count; i++) {
-        cs_model_add(&s->m, &batches[i]);
+        storage_model_add(&s->m, &batches[i]);
     }
     /* Often wait as a producer does, so that the next operation finds the append synced. */
-    bool waits = s->cs.settings.flush_policy == STI_FLUSH_COMMIT && next % 4 != 0;
-    while (waits && cs_state(p).synced_end < next) {
+    bool waits = s->fixture.settings.flush_policy == STI_FLUSH_COMMIT && next % 4 != 0;
+    while (waits && storage_state(p).synced_end < next) {
         (void)usleep(50);
     }
 }
 
-static void live_sync(struct story *s, struct cs_part *p)
+static void live_sync(struct story *s, struct storage_part *p)
 {
     struct note note = {.kind = NOTE_SYNC};
     report(s, note);
-    CFM_STATUS(cs_sync(p, &note.offset), STI_OK);
+    CONFORM_STATUS(storage_sync(p, &note.offset), STI_OK);
     report_done(s, &note);
     s->loose = false;
 }
 
-static void live_replace(struct story *s, struct cs_part *p)
+static void live_replace(struct story *s, struct storage_part *p)
 {
-    struct cs_model *m = &s->m;
-    int64_t from = m->log_start + cfm_below(s->cfm, (uint32_t)(m->end - m->log_start) + 1);
-    if (STI_IFACE_HAS(s->cs.api, replace) &&
-        cs_rewrite(p, m, from, from + 1 + cfm_below(s->cfm, 300), false) == STI_OK) {
+    struct storage_model *m = &s->m;
+    int64_t from = m->log_start + conform_below(s->conform, (uint32_t)(m->end - m->log_start) + 1);
+    if (STI_IFACE_HAS(s->fixture.api, replace) &&
+        storage_rewrite(p, m, from, from + 1 + conform_below(s->conform, 300), false) == STI_OK) {
         struct note note = {.kind = NOTE_READY};
         report_done(s, &note);
     }
 }
 
-static void live_cut(struct story *s, struct cs_part *p)
+static void live_cut(struct story *s, struct storage_part *p)
 {
-    struct cs_model *m = &s->m;
+    struct storage_model *m = &s->m;
     if (s->loose) {
         live_sync(s, p);
     }
-    size_t first = cs_model_find(m, m->log_start + 1);
-    if (cfm_one_in(s->cfm, 10)) {
+    size_t first = storage_model_find(m, m->log_start + 1);
+    if (conform_one_in(s->conform, 10)) {
         struct note note = {.kind = NOTE_RESET};
-        note.offset = m->log_start + cfm_below(s->cfm, (uint32_t)(m->end - m->log_start) * 2 + 9);
+        note.offset =
+            m->log_start + conform_below(s->conform, (uint32_t)(m->end - m->log_start) * 2 + 9);
         report(s, note);
-        CFM_STATUS(cs_reset(p, note.offset), STI_OK);
+        CONFORM_STATUS(storage_reset(p, note.offset), STI_OK);
         report_done(s, &note);
-        cs_model_reset(m, note.offset);
-    } else if (cfm_one_in(s->cfm, 2) || first >= m->count ||
+        storage_model_reset(m, note.offset);
+    } else if (conform_one_in(s->conform, 2) || first >= m->count ||
                m->batches[first].base < m->log_start) {
         struct note note = {.kind = NOTE_TRIM};
-        note.offset = m->log_start + cfm_below(s->cfm, (uint32_t)(m->end - m->log_start) / 3 + 1);
+        note.offset =
+            m->log_start + conform_below(s->conform, (uint32_t)(m->end - m->log_start) / 3 + 1);
         report(s, note);
-        CFM_STATUS(cs_trim(p, note.offset), STI_OK);
+        CONFORM_STATUS(storage_trim(p, note.offset), STI_OK);
         report_done(s, &note);
         m->log_start = note.offset;
     } else {
         struct note note = {.kind = NOTE_TRUNCATE};
         note.offset =
-            m->batches[m->count - 1 - cfm_below(s->cfm, (uint32_t)(m->count - first)) / 4].base;
+            m->batches[m->count - 1 - conform_below(s->conform, (uint32_t)(m->count - first)) / 4]
+                .base;
         report(s, note);
-        CFM_STATUS(cs_truncate(p, note.offset), STI_OK);
+        CONFORM_STATUS(storage_truncate(p, note.offset), STI_OK);
         report_done(s, &note);
         s->loose = s->power;
-        cs_model_truncate(m, note.offset);
+        storage_model_truncate(m, note.offset);
         s->epoch++;
     }
 }
 
-static void live_blob(struct story *s, struct cs_part *p)
+static void live_blob(struct story *s, struct storage_part *p)
 {
     struct note note = {.kind = NOTE_BLOB};
-    note.byte = cfm_below(s->cfm, 256);
-    note.len = cfm_below(s->cfm, 20000);
+    note.byte = conform_below(s->conform, 256);
+    note.len = conform_below(s->conform, 20000);
     uint8_t *data = malloc(note.len + 1u);
-    CFM_CHECK(data != NULL);
+    CONFORM_CHECK(data != NULL);
     memset(data, (int)note.byte, note.len);
     report(s, note);
-    CFM_STATUS(cs_blob_put(p, "leader-epoch-checkpoint", data, note.len), STI_OK);
+    CONFORM_STATUS(storage_blob_put(p, "leader-epoch-checkpoint", data, note.len), STI_OK);
     report_done(s, &note);
     free(data);
 }
 
 /* Remove the partition, and create it again with another topic ID. */
-static struct cs_part *live_remove(struct story *s, struct cs_part *p)
+static struct storage_part *live_remove(struct story *s, struct storage_part *p)
 {
     struct note note = {.kind = NOTE_REMOVE};
-    cs_closed(p);
+    storage_closed(p);
     report(s, note);
-    CFM_STATUS(cs_remove_id(&s->cs, "t", 0, s->topic_id), STI_OK);
+    CONFORM_STATUS(storage_remove_id(&s->fixture, "t", 0, s->topic_id), STI_OK);
     report_done(s, &note);
-    cs_model_fini(&s->m);
+    storage_model_fini(&s->m);
     s->loose = false;
     s->topic_id++;
     note = (struct note){.kind = NOTE_CREATE};
     report(s, note);
-    CFM_STATUS(cs_open_id(&s->cs, "t", 0, s->topic_id, STI_STORAGE_CREATE, &p), STI_OK);
+    CONFORM_STATUS(storage_open_id(&s->fixture, "t", 0, s->topic_id, STI_STORAGE_CREATE, &p),
+                   STI_OK);
     report_done(s, &note);
     return listen(s, p);
 }
 
 /* Close the partition and open it again. The close syncs the whole log. */
-static struct cs_part *live_reopen(struct story *s, struct cs_part *p)
+static struct storage_part *live_reopen(struct story *s, struct storage_part *p)
 {
-    cs_closed(p);
+    storage_closed(p);
     report(s, (struct note){.kind = NOTE_SYNC, .done = true, .offset = s->m.end});
     s->loose = false;
-    CFM_STATUS(cs_open_id(&s->cs, "t", 0, s->topic_id, 0, &p), STI_OK);
+    CONFORM_STATUS(storage_open_id(&s->fixture, "t", 0, s->topic_id, 0, &p), STI_OK);
     return listen(s, p);
 }
 
 static void live(void *arg, int fd)
 {
     struct story *s = arg;
-    struct cs_part *p;
+    struct storage_part *p;
     s->fd = fd;
-    s->cfm->random = s->seed;
+    s->conform->random = s->seed;
     if (s->power) {
-        cfm_power_watch(s->cfm, s->calls);
+        conform_power_watch(s->conform, s->calls);
     }
-    cs_start(&s->cs, s->cfm);
-    s->cs.settings.segment_bytes = INT64_C(4096) << cfm_below(s->cfm, 6);
-    s->cs.settings.flush_policy = (int32_t)cfm_below(s->cfm, 3);
-    s->cs.settings.flush_interval_ms = 5;
+    storage_start(&s->fixture, s->conform);
+    s->fixture.settings.segment_bytes = INT64_C(4096) << conform_below(s->conform, 6);
+    s->fixture.settings.flush_policy = (int32_t)conform_below(s->conform, 3);
+    s->fixture.settings.flush_interval_ms = 5;
     if (!s->exists) {
         report(s, (struct note){.kind = NOTE_CREATE});
-        CFM_STATUS(cs_open_id(&s->cs, "t", 0, s->topic_id, STI_STORAGE_CREATE, &p), STI_OK);
+        CONFORM_STATUS(storage_open_id(&s->fixture, "t", 0, s->topic_id, STI_STORAGE_CREATE, &p),
+                       STI_OK);
         report(s, (struct note){.kind = NOTE_CREATE, .done = true});
     } else {
-        CFM_STATUS(cs_open_id(&s->cs, "t", 0, s->topic_id, 0, &p), STI_OK);
+        CONFORM_STATUS(storage_open_id(&s->fixture, "t", 0, s->topic_id, 0, &p), STI_OK);
     }
     report(s, (struct note){.kind = NOTE_READY, .done = true});
     (void)listen(s, p);
     for (int i = 0; i < OPS_MAX; i++) {
-        uint32_t dice = cfm_below(s->cfm, 100);
+        uint32_t dice = conform_below(s->conform, 100);
         if (dice < 70) {
             live_append(s, p);
         } else if (dice < 80) {
@@ -279,18 +285,18 @@ static void live(void *arg, int fd)
         } else if (dice < 90) {
             p = live_reopen(s, p);
         } else if (dice < 97) {
-            if ((s->cfm->caps & STI_STORAGE_BLOBS) != 0) {
+            if ((s->conform->caps & STI_STORAGE_BLOBS) != 0) {
                 live_blob(s, p);
             }
         } else {
             p = live_remove(s, p);
         }
         if (s->power) {
-            claim(p, cs_state(p).synced_end);
+            claim(p, storage_state(p).synced_end);
         }
     }
     if (s->power) {
-        cfm_power_cut();
+        conform_power_cut();
     }
     (void)pause(); /* wait to be killed */
 }
@@ -300,21 +306,21 @@ static void live(void *arg, int fd)
 /* Save the log before a truncation, which a power failure may undo. */
 static void keep_old(struct story *s, int64_t offset)
 {
-    cs_model_fini(&s->old);
+    storage_model_fini(&s->old);
     for (size_t i = 0; i < s->m.count; i++) {
         s->old.end = s->m.batches[i].base;
-        cs_model_add(&s->old, &s->m.batches[i]);
+        storage_model_add(&s->old, &s->m.batches[i]);
     }
     s->old.log_start = s->m.log_start;
     s->loose = true;
     s->loose_at = offset;
 }
 
-static void rewrite(struct cs_model *m, const struct note *note)
+static void rewrite(struct storage_model *m, const struct note *note)
 {
-    struct cs_model after = {0};
-    cs_model_rewrite(m, note->offset, note->to, false, &after);
-    cs_model_fini(m);
+    struct storage_model after = {0};
+    storage_model_rewrite(m, note->offset, note->to, false, &after);
+    storage_model_fini(m);
     *m = after;
 }
 
@@ -337,14 +343,14 @@ static void note_done(struct story *s, const struct note *note)
         break;
     case NOTE_APPEND:
         for (uint32_t i = 0; i < s->batch_count; i++) {
-            cs_model_add(&s->m, &s->batches[i]);
+            storage_model_add(&s->m, &s->batches[i]);
         }
         break;
     case NOTE_TRUNCATE:
         if (s->power) {
             keep_old(s, note->offset);
         }
-        cs_model_truncate(&s->m, note->offset);
+        storage_model_truncate(&s->m, note->offset);
         s->synced = MIN(note->offset, s->synced);
         break;
     case NOTE_SYNC:
@@ -355,7 +361,7 @@ static void note_done(struct story *s, const struct note *note)
         s->m.log_start = note->offset;
         break;
     case NOTE_RESET:
-        cs_model_reset(&s->m, note->offset);
+        storage_model_reset(&s->m, note->offset);
         s->synced = note->offset;
         break;
     case NOTE_BLOB:
@@ -364,7 +370,7 @@ static void note_done(struct story *s, const struct note *note)
         s->blob_len = note->len;
         break;
     case NOTE_REMOVE:
-        cs_model_fini(&s->m);
+        storage_model_fini(&s->m);
         s->exists = s->blob_there = s->loose = false;
         s->synced = 0;
         break;
@@ -387,7 +393,7 @@ static void take_note(struct story *s, const struct note *note)
         note_done(s, note);
         s->topic_id = (uint8_t)(s->topic_id + (note->kind == NOTE_REMOVE ? 1 : 0));
     } else if (note->kind == NOTE_BATCH) {
-        CFM_CHECK(s->batch_count < BATCHES_MAX);
+        CONFORM_CHECK(s->batch_count < BATCHES_MAX);
         s->batches[s->batch_count++] = note->batch;
     } else {
         s->under_way = *note;
@@ -401,12 +407,13 @@ static unsigned read_notes(struct story *s, int fd, unsigned most)
     unsigned count = 0;
     while (count < most) {
         struct pollfd poll_fd = {.fd = fd, .events = POLLIN};
-        CFM_EXPECT(poll(&poll_fd, 1, 30000) == 1, "the process to be killed does nothing for 30 s");
+        CONFORM_EXPECT(poll(&poll_fd, 1, 30000) == 1,
+                       "the process to be killed does nothing for 30 s");
         ssize_t n = read(fd, &note, sizeof note);
         if (n == 0) {
             break;
         }
-        CFM_CHECK(n == (ssize_t)sizeof note);
+        CONFORM_CHECK(n == (ssize_t)sizeof note);
         take_note(s, &note);
         count++;
     }
@@ -426,37 +433,37 @@ static const char *end_of(const struct story *s)
 }
 
 /* Check that recovery reports only batches that were appended, and in order. */
-static void check_recovered(struct cs_part *p, const struct sti_batch_header *header)
+static void check_recovered(struct storage_part *p, const struct sti_batch_header *header)
 {
     const struct story *s = p->user;
-    size_t i = cs_model_find(&s->m, header->base_offset);
-    const struct cs_batch *b = NULL;
+    size_t i = storage_model_find(&s->m, header->base_offset);
+    const struct storage_batch *b = NULL;
     if (i < s->m.count) {
         b = &s->m.batches[i];
     }
     for (uint32_t k = 0; b == NULL && k < s->batch_count; k++) {
         b = s->batches[k].base == header->base_offset ? &s->batches[k] : NULL;
     }
-    i = cs_model_find(&s->old, header->base_offset);
+    i = storage_model_find(&s->old, header->base_offset);
     if (s->loose && i < s->old.count && s->old.batches[i].epoch == header->leader_epoch) {
         b = &s->old.batches[i];
     }
     /* An interrupted truncation may or may not have taken effect, so either batch is valid. */
-    CFM_EXPECT(b != NULL && b->base == header->base_offset && b->len == header->total_len &&
-                   b->epoch == header->leader_epoch && cs_last(b) == sti_batch_last_offset(header),
-               "recovery shows a batch at %" PRId64 " that was never appended",
-               header->base_offset);
+    CONFORM_EXPECT(
+        b != NULL && b->base == header->base_offset && b->len == header->total_len &&
+            b->epoch == header->leader_epoch && storage_last(b) == sti_batch_last_offset(header),
+        "recovery shows a batch at %" PRId64 " that was never appended", header->base_offset);
 }
 
 /* After a power failure, check that the synced data survived, and cut the model to the log's
  * end. */
 static void settle_loss(struct story *s, const struct sti_storage_state *state)
 {
-    struct cs_model *m = &s->m;
+    struct storage_model *m = &s->m;
     const struct note *n = &s->under_way;
     int64_t end = state->written_end, synced = s->synced;
-    if (s->loose && end > s->loose_at && state->last_epoch <= cs_model_epoch(&s->old)) {
-        struct cs_model undone = s->old; /* the truncation was undone */
+    if (s->loose && end > s->loose_at && state->last_epoch <= storage_model_epoch(&s->old)) {
+        struct storage_model undone = s->old; /* the truncation was undone */
         s->old = *m;
         *m = undone;
     }
@@ -464,48 +471,51 @@ static void settle_loss(struct story *s, const struct sti_storage_state *state)
     if (n->kind == NOTE_TRUNCATE && n->offset < synced) {
         synced = n->offset;
     }
-    CFM_EXPECT(end >= synced,
-               "the log ends at %" PRId64 " after a loss of power; the engine had said that it is "
-               "synced up to %" PRId64,
-               end, synced);
+    CONFORM_EXPECT(end >= synced,
+                   "the log ends at %" PRId64
+                   " after a loss of power; the engine had said that it is "
+                   "synced up to %" PRId64,
+                   end, synced);
     /* A trim beyond the synced end may stop at the end of the surviving log. */
     if (n->kind == NOTE_TRIM && n->offset > end && state->log_start == end) {
         m->log_start = end;
     }
     m->log_start = MIN(m->log_start, end);
-    size_t i = cs_model_find(m, end);
-    CFM_EXPECT(end <= m->end && (i == m->count || m->batches[i].base == end || end == m->log_start),
-               "the log ends at %" PRId64 " after a loss of power, where no batch has ended", end);
-    cs_model_truncate(m, end);
+    size_t i = storage_model_find(m, end);
+    CONFORM_EXPECT(
+        end <= m->end && (i == m->count || m->batches[i].base == end || end == m->log_start),
+        "the log ends at %" PRId64 " after a loss of power, where no batch has ended", end);
+    storage_model_truncate(m, end);
 }
 
 /* Decide from the engine's state how far the interrupted operation got, and update the model. */
 static void settle_ends(struct story *s, const struct sti_storage_state *state)
 {
-    struct cs_model *m = &s->m;
+    struct storage_model *m = &s->m;
     const struct note *n = &s->under_way;
     if (n->kind == NOTE_APPEND) {
         for (uint32_t i = 0; i < s->batch_count && state->written_end > m->end; i++) {
-            cs_model_add(m, &s->batches[i]);
+            storage_model_add(m, &s->batches[i]);
         }
     } else if (n->kind == NOTE_TRUNCATE && state->written_end >= n->offset) {
-        size_t i = cs_model_find(m, state->written_end); /* the truncation may be partly done */
-        CFM_CHECK(i == m->count || m->batches[i].base == state->written_end);
-        cs_model_truncate(m, state->written_end);
+        size_t i =
+            storage_model_find(m, state->written_end); /* the truncation may be partly done */
+        CONFORM_CHECK(i == m->count || m->batches[i].base == state->written_end);
+        storage_model_truncate(m, state->written_end);
     } else if (n->kind == NOTE_RESET && state->log_start == n->offset &&
                state->written_end == n->offset && state->last_epoch == -1) {
-        cs_model_reset(m, n->offset);
+        storage_model_reset(m, n->offset);
         s->synced = n->offset;
     } else if (n->kind == NOTE_RESET) { /* an interrupted reset leaves a prefix, possibly empty */
-        size_t i = cs_model_find(m, state->written_end);
+        size_t i = storage_model_find(m, state->written_end);
         /* An earlier trim beyond the synced end may stop at the end of the surviving log. */
         if (s->power && state->written_end >= s->synced && state->written_end < m->log_start) {
             m->log_start = state->written_end;
         }
-        CFM_CHECK(state->written_end <= m->end && state->log_start == m->log_start);
-        CFM_CHECK(i == m->count || m->batches[i].base == state->written_end ||
-                  state->written_end == m->log_start);
-        cs_model_truncate(m, state->written_end);
+        CONFORM_CHECK(state->written_end <= m->end && state->log_start == m->log_start);
+        CONFORM_CHECK(i == m->count || m->batches[i].base == state->written_end ||
+                      state->written_end == m->log_start);
+        storage_model_truncate(m, state->written_end);
         s->synced = 0;
     } else if (n->kind == NOTE_TRIM && state->log_start == n->offset) {
         m->log_start = n->offset;
@@ -513,34 +523,34 @@ static void settle_ends(struct story *s, const struct sti_storage_state *state)
     if (s->power) {
         settle_loss(s, state);
     }
-    CFM_EXPECT(state->written_end >= m->end,
-               "the log ends at %" PRId64 " after a crash; everything below %" PRId64
-               " had been appended",
-               state->written_end, m->end);
-    CFM_EQ(state->written_end, m->end);
-    CFM_EQ(state->log_start, m->log_start);
-    CFM_EQ(state->flags, 0);
+    CONFORM_EXPECT(state->written_end >= m->end,
+                   "the log ends at %" PRId64 " after a crash; everything below %" PRId64
+                   " had been appended",
+                   state->written_end, m->end);
+    CONFORM_EQ(state->written_end, m->end);
+    CONFORM_EQ(state->log_start, m->log_start);
+    CONFORM_EQ(state->flags, 0);
 }
 
-static void check_blob(struct story *s, struct cs_part *p)
+static void check_blob(struct story *s, struct storage_part *p)
 {
     uint8_t *data;
     size_t len;
-    int rc = cs_blob_get(p, "leader-epoch-checkpoint", (void **)&data, &len);
+    int rc = storage_blob_get(p, "leader-epoch-checkpoint", (void **)&data, &len);
     bool fresh = s->under_way.kind == NOTE_BLOB;
     if (rc == STI_E_NOT_FOUND) {
-        CFM_EXPECT(!s->blob_there, "a blob that had been put is gone after %s", end_of(s));
+        CONFORM_EXPECT(!s->blob_there, "a blob that had been put is gone after %s", end_of(s));
         return;
     }
-    CFM_STATUS(rc, STI_OK);
+    CONFORM_STATUS(rc, STI_OK);
     bool is_old = s->blob_there && len == s->blob_len;
     bool is_new = fresh && len == s->under_way.len;
     for (size_t i = 0; i < len; i++) {
         is_old = is_old && data[i] == s->blob_byte;
         is_new = is_new && data[i] == s->under_way.byte;
     }
-    CFM_EXPECT(is_old || is_new, "a blob of %zu bytes is there after %s that nobody has put", len,
-               end_of(s));
+    CONFORM_EXPECT(is_old || is_new, "a blob of %zu bytes is there after %s that nobody has put",
+                   len, end_of(s));
     if (is_new) {
         s->blob_byte = s->under_way.byte;
         s->blob_len = s->under_way.len;
@@ -550,22 +560,24 @@ static void check_blob(struct story *s, struct cs_part *p)
 }
 
 /* Open the partition after the child has died. Create it if it is allowed to be missing. */
-static struct cs_part *open_after(struct story *s)
+static struct storage_part *open_after(struct story *s)
 {
-    struct cs_part *p = NULL;
+    struct storage_part *p = NULL;
     bool creating = s->under_way.kind == NOTE_CREATE, removing = s->under_way.kind == NOTE_REMOVE;
-    int rc = cs_open_hooked(&s->cs, "t", s->topic_id, 0, check_recovered, s, &p);
+    int rc = storage_open_hooked(&s->fixture, "t", s->topic_id, 0, check_recovered, s, &p);
     if (rc == STI_E_NOT_FOUND && (creating || removing || !s->exists)) {
         s->topic_id = (uint8_t)(s->topic_id + (removing ? 1 : 0));
-        cs_model_fini(&s->m);
+        storage_model_fini(&s->m);
         s->blob_there = false;
         s->synced = 0;
-        CFM_STATUS(cs_open_id(&s->cs, "t", 0, s->topic_id, STI_STORAGE_CREATE, &p), STI_OK);
+        CONFORM_STATUS(storage_open_id(&s->fixture, "t", 0, s->topic_id, STI_STORAGE_CREATE, &p),
+                       STI_OK);
     } else {
-        CFM_EXPECT(rc != STI_E_NOT_FOUND, "a partition that had been created is gone after %s",
-                   end_of(s));
-        CFM_STATUS(rc, STI_OK);
-        CFM_EXPECT(s->exists || creating, "a removed partition is there again after %s", end_of(s));
+        CONFORM_EXPECT(rc != STI_E_NOT_FOUND, "a partition that had been created is gone after %s",
+                       end_of(s));
+        CONFORM_STATUS(rc, STI_OK);
+        CONFORM_EXPECT(s->exists || creating, "a removed partition is there again after %s",
+                       end_of(s));
     }
     s->exists = true;
     return p;
@@ -578,7 +590,7 @@ static int see_first(void *arg, const struct sti_batch_header *header)
 }
 
 /* Decide from its first batch whether the interrupted replacement took effect. */
-static void settle_replaced(struct story *s, struct cs_part *p)
+static void settle_replaced(struct story *s, struct storage_part *p)
 {
     const struct note *n = &s->under_way;
     if (n->kind == NOTE_REPLACE) {
@@ -587,11 +599,11 @@ static void settle_replaced(struct story *s, struct cs_part *p)
         if (s->power && p->opened.written_end <= offset) {
             return; /* the range is lost; settle_loss checks that it was not synced */
         }
-        const struct cs_batch *old = &s->m.batches[cs_model_find(&s->m, offset)];
-        CFM_EQ(cs_headers(p, offset, offset + 1, see_first, &header), 1);
+        const struct storage_batch *old = &s->m.batches[storage_model_find(&s->m, offset)];
+        CONFORM_EQ(storage_headers(p, offset, offset + 1, see_first, &header), 1);
         /* Compare the base offset too: a gap that absorbed earlier batches differs only in that. */
         if (header.base_offset != old->base || header.total_len != old->len ||
-            sti_batch_last_offset(&header) != cs_last(old)) {
+            sti_batch_last_offset(&header) != storage_last(old)) {
             take_rewritten(s);
         }
     }
@@ -599,59 +611,60 @@ static void settle_replaced(struct story *s, struct cs_part *p)
 
 static void check_life(struct story *s)
 {
-    cfm_step("opening after %s", end_of(s));
-    cs_start(&s->cs, s->cfm);
-    struct cs_part *p = open_after(s);
+    conform_step("opening after %s", end_of(s));
+    storage_start(&s->fixture, s->conform);
+    struct storage_part *p = open_after(s);
     struct sti_storage_state state = p->opened;
     settle_replaced(s, p);
     settle_ends(s, &state);
-    CFM_EXPECT(state.truncated_bytes == 0 || s->power || s->under_way.kind == NOTE_APPEND ||
-                   s->batch_count > 0 || s->under_way.kind == NOTE_TRUNCATE ||
-                   s->under_way.kind == NOTE_RESET,
-               "open has cut %" PRIu64 " bytes, though no append was under way",
-               state.truncated_bytes);
-    cs_model_check(&s->m, p);
-    if ((s->cfm->caps & STI_STORAGE_BLOBS) != 0) {
+    CONFORM_EXPECT(state.truncated_bytes == 0 || s->power || s->under_way.kind == NOTE_APPEND ||
+                       s->batch_count > 0 || s->under_way.kind == NOTE_TRUNCATE ||
+                       s->under_way.kind == NOTE_RESET,
+                   "open has cut %" PRIu64 " bytes, though no append was under way",
+                   state.truncated_bytes);
+    storage_model_check(&s->m, p);
+    if ((s->conform->caps & STI_STORAGE_BLOBS) != 0) {
         check_blob(s, p);
     }
     s->under_way = (struct note){.kind = NOTE_READY};
     s->batch_count = 0;
     /* Appends must work again, and must survive a clean close. */
-    s->epoch = cs_model_epoch(&s->m) + 1;
-    struct cs_batch b = {
+    s->epoch = storage_model_epoch(&s->m) + 1;
+    struct storage_batch b = {
         .base = s->m.end, .records = 2, .len = 300, .timestamp = 5000, .epoch = s->epoch};
-    CFM_STATUS(cs_append(p, &b, 1, NULL), STI_OK);
-    cs_model_add(&s->m, &b);
-    if (cfm_one_in(s->cfm, 3)) {
-        cs_closed(p);
+    CONFORM_STATUS(storage_append(p, &b, 1, NULL), STI_OK);
+    storage_model_add(&s->m, &b);
+    if (conform_one_in(s->conform, 3)) {
+        storage_closed(p);
         p = NULL;
-        CFM_STATUS(cs_open_id(&s->cs, "t", 0, s->topic_id, 0, &p), STI_OK);
-        cs_model_check(&s->m, p);
+        CONFORM_STATUS(storage_open_id(&s->fixture, "t", 0, s->topic_id, 0, &p), STI_OK);
+        storage_model_check(&s->m, p);
     }
-    cs_closed(p);
-    cs_stop(&s->cs);
+    storage_closed(p);
+    storage_stop(&s->fixture);
     s->synced = s->m.end;
 }
 
-void cs_case_crash(struct cfm *cfm)
+void storage_case_crash(struct conform *conform)
 {
-    struct story s = {.cfm = cfm, .topic_id = 1};
-    for (uint32_t life = 0; life < LIVES * cfm->rounds; life++) {
+    struct story s = {.conform = conform, .topic_id = 1};
+    for (uint32_t life = 0; life < LIVES * conform->rounds; life++) {
         int fd;
         /* One child in four is killed early, so that the kill may hit its recovery. */
-        unsigned most = cfm_one_in(cfm, 4) ? 0 : 1 + cfm_below(cfm, 600);
-        uint32_t after_us = cfm_below(cfm, most == 0 ? 30000 : 3000);
-        cfm_step("life %u", life);
-        s.seed = ((uint64_t)cfm_below(cfm, UINT32_MAX) << 32) + cfm_below(cfm, UINT32_MAX);
-        pid_t pid = cfm_fork(live, &s, &fd);
+        unsigned most = conform_one_in(conform, 4) ? 0 : 1 + conform_below(conform, 600);
+        uint32_t after_us = conform_below(conform, most == 0 ? 30000 : 3000);
+        conform_step("life %u", life);
+        s.seed = ((uint64_t)conform_below(conform, UINT32_MAX) << 32) +
+                 conform_below(conform, UINT32_MAX);
+        pid_t pid = conform_fork(live, &s, &fd);
         (void)read_notes(&s, fd, most);
         wait_us(after_us);
-        cfm_kill(pid);
+        conform_kill(pid);
         (void)read_notes(&s, fd, UINT32_MAX);
         (void)close(fd);
         check_life(&s);
     }
-    cs_model_fini(&s.m);
+    storage_model_fini(&s.m);
 }
 
 /* ---- the same without power ----------------------------------------------------------------- */
@@ -660,16 +673,16 @@ void cs_case_crash(struct cfm *cfm)
 static void live_recovery(void *arg, int fd)
 {
     struct story *s = arg;
-    struct cs_part *p;
+    struct storage_part *p;
     (void)fd;
-    cfm_power_watch(s->cfm, s->calls);
-    cs_start(&s->cs, s->cfm);
+    conform_power_watch(s->conform, s->calls);
+    storage_start(&s->fixture, s->conform);
     /* An engine may also recover at its start, for partitions that nobody opens. */
-    if (s->calls % 3 != 0 && cs_open_id(&s->cs, "t", 0, s->topic_id, 0, &p) == STI_OK) {
-        cs_closed(p);
+    if (s->calls % 3 != 0 && storage_open_id(&s->fixture, "t", 0, s->topic_id, 0, &p) == STI_OK) {
+        storage_closed(p);
     }
-    cs_stop(&s->cs);
-    cfm_power_cut();
+    storage_stop(&s->fixture);
+    conform_power_cut();
 }
 
 /* Run a child until the power fails, within `calls` file calls. Then install the surviving files.
@@ -677,28 +690,29 @@ static void live_recovery(void *arg, int fd)
 static void lose_power(struct story *s, void (*run)(void *arg, int fd), uint32_t calls)
 {
     int fd;
-    s->calls = 1 + cfm_below(s->cfm, calls);
-    s->seed = ((uint64_t)cfm_below(s->cfm, UINT32_MAX) << 32) + cfm_below(s->cfm, UINT32_MAX);
-    pid_t pid = cfm_fork(run, s, &fd);
+    s->calls = 1 + conform_below(s->conform, calls);
+    s->seed = ((uint64_t)conform_below(s->conform, UINT32_MAX) << 32) +
+              conform_below(s->conform, UINT32_MAX);
+    pid_t pid = conform_fork(run, s, &fd);
     (void)read_notes(s, fd, UINT32_MAX);
     (void)close(fd);
-    cfm_kill(pid);
-    cfm_power_back(s->cfm);
+    conform_kill(pid);
+    conform_power_back(s->conform);
 }
 
-void cs_case_power_loss(struct cfm *cfm)
+void storage_case_power_loss(struct conform *conform)
 {
-    struct story s = {.cfm = cfm, .topic_id = 1, .power = true};
-    cfm_power_begin(cfm);
-    for (uint32_t life = 0; life < LOSSES * cfm->rounds; life++) {
-        cfm_step("life %u", life);
-        lose_power(&s, live, cfm_one_in(cfm, 4) ? 60 : CALLS_MAX);
-        while (cfm_one_in(cfm, 3)) {
+    struct story s = {.conform = conform, .topic_id = 1, .power = true};
+    conform_power_begin(conform);
+    for (uint32_t life = 0; life < LOSSES * conform->rounds; life++) {
+        conform_step("life %u", life);
+        lose_power(&s, live, conform_one_in(conform, 4) ? 60 : CALLS_MAX);
+        while (conform_one_in(conform, 3)) {
             lose_power(&s, live_recovery, 60);
         }
         check_life(&s);
     }
-    cfm_power_end();
-    cs_model_fini(&s.old);
-    cs_model_fini(&s.m);
+    conform_power_end();
+    storage_model_fini(&s.old);
+    storage_model_fini(&s.m);
 }

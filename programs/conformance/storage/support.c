@@ -8,24 +8,24 @@
 
 #include "support.h"
 
-uint32_t cs_answer_s = 30;
+uint32_t storage_answer_s = 30;
 
 /* ---- waiting -------------------------------------------------------------------------------- */
 
-void cs_waiter_init(struct cs_waiter *w)
+void storage_waiter_init(struct storage_waiter *w)
 {
     (void)pthread_mutex_init(&w->mu, NULL);
     (void)pthread_cond_init(&w->cond, NULL);
     w->over = false;
 }
 
-void cs_waiter_fini(struct cs_waiter *w)
+void storage_waiter_fini(struct storage_waiter *w)
 {
     (void)pthread_cond_destroy(&w->cond);
     (void)pthread_mutex_destroy(&w->mu);
 }
 
-void cs_waiter_end(struct cs_waiter *w)
+void storage_waiter_end(struct storage_waiter *w)
 {
     pthread_mutex_lock(&w->mu);
     w->over = true;
@@ -33,12 +33,12 @@ void cs_waiter_end(struct cs_waiter *w)
     pthread_mutex_unlock(&w->mu);
 }
 
-bool cs_waiter_wait(struct cs_waiter *w)
+bool storage_waiter_wait(struct storage_waiter *w)
 {
     struct timespec due;
     int rc = 0;
     (void)clock_gettime(CLOCK_MONOTONIC, &due);
-    due.tv_sec += cs_answer_s;
+    due.tv_sec += storage_answer_s;
     pthread_mutex_lock(&w->mu);
     while (!w->over && rc == 0) {
         rc = pthread_cond_clockwait(&w->cond, &w->mu, CLOCK_MONOTONIC, &due);
@@ -50,7 +50,7 @@ bool cs_waiter_wait(struct cs_waiter *w)
 
 struct job {
     struct sti_task task; /* must be the first member */
-    struct cs_waiter w;
+    struct storage_waiter w;
     void (*fn)(void *arg);
     void *arg;
 };
@@ -59,21 +59,23 @@ static void job_run(struct sti_task *task)
 {
     struct job *job = (struct job *)(void *)task;
     job->fn(job->arg);
-    cs_waiter_end(&job->w);
+    storage_waiter_end(&job->w);
 }
 
-void cs_run(struct cs *cs, struct sti_strand *strand, void (*fn)(void *arg), void *arg)
+void storage_run(struct fixture *fixture, struct sti_strand *strand, void (*fn)(void *arg),
+                 void *arg)
 {
-    const struct sti_host *host = cs->cfm->host;
+    const struct sti_host *host = fixture->conform->host;
     struct job job = {.task = {.run = job_run}, .fn = fn, .arg = arg};
-    cs_waiter_init(&job.w);
+    storage_waiter_init(&job.w);
     if (strand != NULL) {
         host->strand_post(host->ctx, strand, &job.task);
     } else {
         host->post(host->ctx, &job.task);
     }
-    CFM_EXPECT(cs_waiter_wait(&job.w), "a call did not return within %u s", cs_answer_s);
-    cs_waiter_fini(&job.w);
+    CONFORM_EXPECT(storage_waiter_wait(&job.w), "a call did not return within %u s",
+                   storage_answer_s);
+    storage_waiter_fini(&job.w);
 }
 
 static void nothing(void *arg)
@@ -81,104 +83,104 @@ static void nothing(void *arg)
     (void)arg;
 }
 
-void cs_settle(struct cs *cs)
+void storage_settle(struct fixture *fixture)
 {
-    cs_run(cs, NULL, nothing, NULL);
+    storage_run(fixture, NULL, nothing, NULL);
 }
 
 /* ---- statuses ------------------------------------------------------------------------------- */
 
-int cs_documented(const char *what, int status, const int *list, size_t count)
+int storage_documented(const char *what, int status, const int *list, size_t count)
 {
     for (size_t i = 0; i < count; i++) {
         if (list[i] == status) {
             return status;
         }
     }
-    CFM_EXPECT(status == STI_OK || status == STI_E_NO_MEMORY,
-               "%s ended with %s, which storage.h does not name for it", what,
-               sti_status_name(status));
+    CONFORM_EXPECT(status == STI_OK || status == STI_E_NO_MEMORY,
+                   "%s ended with %s, which storage.h does not name for it", what,
+                   sti_status_name(status));
     return status;
 }
 
-int cs_agree(const char *what, int status, const struct sti_err *err)
+int storage_agree(const char *what, int status, const struct sti_err *err)
 {
     if (status != STI_OK) {
-        CFM_EXPECT(err->code == status && err->msg[0] != '\0',
-                   "%s returned %s, and its error object says %s \"%s\"", what,
-                   sti_status_name(status), sti_status_name(err->code), err->msg);
+        CONFORM_EXPECT(err->code == status && err->msg[0] != '\0',
+                       "%s returned %s, and its error object says %s \"%s\"", what,
+                       sti_status_name(status), sti_status_name(err->code), err->msg);
     }
-    return cfm_answered(what, status, err);
+    return conform_answered(what, status, err);
 }
 
 /* ---- the node ------------------------------------------------------------------------------- */
 
 /* Closed partitions are kept, so that late events are detected. */
-static struct cs_part *parts;
+static struct storage_part *parts;
 static pthread_mutex_t parts_mu = PTHREAD_MUTEX_INITIALIZER;
 
-static void started(struct cs *cs, struct cfm *cfm)
+static void started(struct fixture *fixture, struct conform *conform)
 {
-    cs->cfm = cfm;
-    cs_answer_s = cfm->answer_s;
-    cs->api = sti_storage_of(&cfm->subject);
-    cs->self = cfm->subject.self;
-    cs->settings = (struct sti_storage_settings){.struct_size = sizeof cs->settings,
-                                                 .flush_policy = STI_FLUSH_ONROLL,
-                                                 .segment_bytes = 16384,
-                                                 .flush_interval_ms = 20,
-                                                 .index_interval_bytes = 512};
+    fixture->conform = conform;
+    storage_answer_s = conform->answer_s;
+    fixture->api = sti_storage_of(&conform->subject);
+    fixture->self = conform->subject.self;
+    fixture->settings = (struct sti_storage_settings){.struct_size = sizeof fixture->settings,
+                                                      .flush_policy = STI_FLUSH_ONROLL,
+                                                      .segment_bytes = 16384,
+                                                      .flush_interval_ms = 20,
+                                                      .index_interval_bytes = 512};
 }
 
-void cs_start(struct cs *cs, struct cfm *cfm)
+void storage_start(struct fixture *fixture, struct conform *conform)
 {
-    cfm_start(cfm);
-    started(cs, cfm);
+    conform_start(conform);
+    started(fixture, conform);
 }
 
-int cs_try_start(struct cs *cs, struct cfm *cfm)
+int storage_try_start(struct fixture *fixture, struct conform *conform)
 {
-    int rc = cfm_try_start(cfm);
+    int rc = conform_try_start(conform);
     if (rc == STI_OK) {
-        started(cs, cfm);
+        started(fixture, conform);
     }
     return rc;
 }
 
-bool cs_durable(const struct cs *cs)
+bool storage_durable(const struct fixture *fixture)
 {
-    return (cs->cfm->caps & STI_STORAGE_DURABLE) != 0;
+    return (fixture->conform->caps & STI_STORAGE_DURABLE) != 0;
 }
 
-void cs_stop(struct cs *cs)
+void storage_stop(struct fixture *fixture)
 {
-    cs_settle(cs);
-    cfm_stop(cs->cfm);
-    cs_calls_end();
+    storage_settle(fixture);
+    conform_stop(fixture->conform);
+    storage_calls_end();
     while (parts != NULL) {
-        struct cs_part *p = parts;
+        struct storage_part *p = parts;
         parts = p->next;
         free(p);
     }
 }
 
-void cs_restart(struct cs *cs)
+void storage_restart(struct fixture *fixture)
 {
-    struct sti_storage_settings settings = cs->settings;
-    cs_stop(cs);
-    cs_start(cs, cs->cfm);
-    cs->settings = settings;
+    struct sti_storage_settings settings = fixture->settings;
+    storage_stop(fixture);
+    storage_start(fixture, fixture->conform);
+    fixture->settings = settings;
 }
 
 /* ---- events --------------------------------------------------------------------------------- */
 
 static void on_recovered(void *ctx, const struct sti_batch_header *header)
 {
-    struct cs_part *p = ctx;
-    CFM_EXPECT(atomic_load(&p->opening), "a `recovered` event came outside of open");
-    CFM_EXPECT(header->base_offset >= p->recovered_next,
-               "`recovered` events are not in offset order: %" PRId64 " after %" PRId64,
-               header->base_offset, p->recovered_next - 1);
+    struct storage_part *p = ctx;
+    CONFORM_EXPECT(atomic_load(&p->opening), "a `recovered` event came outside of open");
+    CONFORM_EXPECT(header->base_offset >= p->recovered_next,
+                   "`recovered` events are not in offset order: %" PRId64 " after %" PRId64,
+                   header->base_offset, p->recovered_next - 1);
     p->recovered_next = sti_batch_last_offset(header) + 1;
     (void)atomic_fetch_add(&p->recovered_count, 1);
     if (p->on_recovered != NULL) {
@@ -188,10 +190,10 @@ static void on_recovered(void *ctx, const struct sti_batch_header *header)
 
 static void on_synced(void *ctx, int64_t synced_end)
 {
-    struct cs_part *p = ctx;
-    CFM_EXPECT(!atomic_load(&p->closed), "a `synced` event came after close had returned");
-    CFM_EXPECT(atomic_fetch_add(&p->inside_synced, 1) == 0,
-               "two `synced` events of one partition at a time");
+    struct storage_part *p = ctx;
+    CONFORM_EXPECT(!atomic_load(&p->closed), "a `synced` event came after close had returned");
+    CONFORM_EXPECT(atomic_fetch_add(&p->inside_synced, 1) == 0,
+                   "two `synced` events of one partition at a time");
     atomic_store(&p->synced, synced_end);
     (void)atomic_fetch_add(&p->synced_count, 1);
     if (p->on_synced != NULL) {
@@ -202,21 +204,22 @@ static void on_synced(void *ctx, int64_t synced_end)
 
 static void on_syncing(void *ctx, uint32_t flags)
 {
-    struct cs_part *p = ctx;
+    struct storage_part *p = ctx;
     int step = (flags & STI_SYNCING_BEGINS) != 0 ? 1 : -1;
-    CFM_EXPECT(!atomic_load(&p->closed), "a `syncing` event came after close had returned");
-    CFM_EXPECT(atomic_fetch_add(&p->syncs[(flags & STI_SYNCING_AWAITED) != 0], step) + step >= 0,
-               "a `syncing` event ended a sync that had not begun");
+    CONFORM_EXPECT(!atomic_load(&p->closed), "a `syncing` event came after close had returned");
+    CONFORM_EXPECT(atomic_fetch_add(&p->syncs[(flags & STI_SYNCING_AWAITED) != 0], step) + step >=
+                       0,
+                   "a `syncing` event ended a sync that had not begun");
 }
 
 static void on_failed(void *ctx, const struct sti_err *err)
 {
-    struct cs_part *p = ctx;
-    CFM_EXPECT(!atomic_load(&p->closed), "a `failed` event came after close had returned");
-    CFM_EXPECT(atomic_fetch_add(&p->inside_failed, 1) == 0,
-               "two `failed` events of one partition at a time");
-    CFM_EXPECT(err != NULL && err->code != STI_OK && err->msg[0] != '\0',
-               "a `failed` event does not say by what");
+    struct storage_part *p = ctx;
+    CONFORM_EXPECT(!atomic_load(&p->closed), "a `failed` event came after close had returned");
+    CONFORM_EXPECT(atomic_fetch_add(&p->inside_failed, 1) == 0,
+                   "two `failed` events of one partition at a time");
+    CONFORM_EXPECT(err != NULL && err->code != STI_OK && err->msg[0] != '\0',
+                   "a `failed` event does not say by what");
     atomic_store(&p->failed_code, err->code);
     (void)atomic_fetch_add(&p->failed_count, 1);
     (void)atomic_fetch_sub(&p->inside_failed, 1);
@@ -224,14 +227,14 @@ static void on_failed(void *ctx, const struct sti_err *err)
 
 static void on_damaged(void *ctx, const struct sti_err *err)
 {
-    struct cs_part *p = ctx;
-    CFM_EXPECT(!atomic_load(&p->closed), "a `damaged` event came after close had returned");
-    CFM_EXPECT(atomic_fetch_add(&p->inside_damaged, 1) == 0,
-               "two `damaged` events of one partition at a time");
-    CFM_EXPECT(err != NULL && err->code == STI_E_DATA_LOSS && err->msg[0] != '\0',
-               "a `damaged` event does not say what is damaged");
-    CFM_CHECK(atomic_load(&p->opening) || p->part == NULL ||
-              (cs_state(p).flags & STI_STORAGE_STATE_DAMAGED) != 0);
+    struct storage_part *p = ctx;
+    CONFORM_EXPECT(!atomic_load(&p->closed), "a `damaged` event came after close had returned");
+    CONFORM_EXPECT(atomic_fetch_add(&p->inside_damaged, 1) == 0,
+                   "two `damaged` events of one partition at a time");
+    CONFORM_EXPECT(err != NULL && err->code == STI_E_DATA_LOSS && err->msg[0] != '\0',
+                   "a `damaged` event does not say what is damaged");
+    CONFORM_CHECK(atomic_load(&p->opening) || p->part == NULL ||
+                  (storage_state(p).flags & STI_STORAGE_STATE_DAMAGED) != 0);
     (void)atomic_fetch_add(&p->damaged_count, 1);
     (void)atomic_fetch_sub(&p->inside_damaged, 1);
 }
@@ -246,7 +249,7 @@ static struct sti_partition_id id_of(const char *topic, int32_t partition, uint8
 }
 
 struct open_call {
-    struct cs *cs;
+    struct fixture *fixture;
     struct sti_storage_open args;
     struct sti_storage_partition **part;
     struct sti_storage_state *state;
@@ -257,15 +260,15 @@ struct open_call {
 static void open_run(void *arg)
 {
     struct open_call *call = arg;
-    call->rc =
-        call->cs->api->open(call->cs->self, &call->args, call->part, call->state, &call->err);
+    call->rc = call->fixture->api->open(call->fixture->self, &call->args, call->part, call->state,
+                                        &call->err);
 }
 
-static int open_part(struct cs *cs, struct cs_part *p, const char *topic, int32_t partition,
-                     uint8_t topic_id, uint32_t flags, struct cs_part **out)
+static int open_part(struct fixture *fixture, struct storage_part *p, const char *topic,
+                     int32_t partition, uint8_t topic_id, uint32_t flags, struct storage_part **out)
 {
     struct sti_partition_id id = id_of(topic, partition, topic_id);
-    p->cs = cs;
+    p->fixture = fixture;
     p->opened = (struct sti_storage_state){.struct_size = sizeof p->opened};
     p->events = (struct sti_storage_events){.struct_size = sizeof p->events,
                                             .recovered = on_recovered,
@@ -274,86 +277,88 @@ static int open_part(struct cs *cs, struct cs_part *p, const char *topic, int32_
                                             .damaged = on_damaged,
                                             .syncing = on_syncing};
     atomic_store(&p->opening, true);
-    struct open_call call = {.cs = cs,
+    struct open_call call = {.fixture = fixture,
                              .args = {.struct_size = sizeof call.args,
                                       .flags = flags,
                                       .id = &id,
-                                      .settings = &cs->settings,
+                                      .settings = &fixture->settings,
                                       .events = &p->events,
                                       .events_ctx = p},
                              .part = &p->part,
                              .state = &p->opened};
     *out = NULL;
-    cs_run(cs, NULL, open_run, &call);
+    storage_run(fixture, NULL, open_run, &call);
     atomic_store(&p->opening, false);
-    int rc =
-        CS_DOCUMENTED("open", cs_agree("open", call.rc, &call.err), STI_E_ALREADY_EXISTS,
-                      STI_E_NOT_FOUND, STI_E_DATA_LOSS, STI_E_IO, STI_E_DISK_FULL, STI_E_IN_USE,
-                      STI_E_RESOURCE_EXHAUSTED, STI_E_UNSUPPORTED, STI_E_INVALID_ARGUMENT);
+    int rc = STORAGE_DOCUMENTED("open", storage_agree("open", call.rc, &call.err),
+                                STI_E_ALREADY_EXISTS, STI_E_NOT_FOUND, STI_E_DATA_LOSS, STI_E_IO,
+                                STI_E_DISK_FULL, STI_E_IN_USE, STI_E_RESOURCE_EXHAUSTED,
+                                STI_E_UNSUPPORTED, STI_E_INVALID_ARGUMENT);
     if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
-        CFM_EXPECT(p->part == NULL, "a failed open left a partition");
+        CONFORM_EXPECT(p->part == NULL, "a failed open left a partition");
         free(p);
         return rc;
     }
-    CFM_EXPECT(p->part != NULL, "open returned %s without a partition", sti_status_name(rc));
-    CFM_EQ(rc == STI_E_DATA_LOSS, (p->opened.flags & STI_STORAGE_STATE_DAMAGED) != 0);
+    CONFORM_EXPECT(p->part != NULL, "open returned %s without a partition", sti_status_name(rc));
+    CONFORM_EQ(rc == STI_E_DATA_LOSS, (p->opened.flags & STI_STORAGE_STATE_DAMAGED) != 0);
     p->open_status = rc;
-    cs->cfm->host->strand_init(cs->cfm->host->ctx, &p->strand);
+    fixture->conform->host->strand_init(fixture->conform->host->ctx, &p->strand);
     *out = p;
     return rc;
 }
 
-static struct cs_part *part_new(void)
+static struct storage_part *part_new(void)
 {
-    struct cs_part *p = calloc(1, sizeof *p);
-    CFM_CHECK(p != NULL);
+    struct storage_part *p = calloc(1, sizeof *p);
+    CONFORM_CHECK(p != NULL);
     return p;
 }
 
-int cs_open_id(struct cs *cs, const char *topic, int32_t partition, uint8_t topic_id,
-               uint32_t flags, struct cs_part **out)
+int storage_open_id(struct fixture *fixture, const char *topic, int32_t partition, uint8_t topic_id,
+                    uint32_t flags, struct storage_part **out)
 {
-    return open_part(cs, part_new(), topic, partition, topic_id, flags, out);
+    return open_part(fixture, part_new(), topic, partition, topic_id, flags, out);
 }
 
-int cs_open_hooked(struct cs *cs, const char *topic, uint8_t topic_id, uint32_t flags,
-                   void (*on_recovered_batch)(struct cs_part *p,
-                                              const struct sti_batch_header *header),
-                   void *user, struct cs_part **out)
+int storage_open_hooked(struct fixture *fixture, const char *topic, uint8_t topic_id,
+                        uint32_t flags,
+                        void (*on_recovered_batch)(struct storage_part *p,
+                                                   const struct sti_batch_header *header),
+                        void *user, struct storage_part **out)
 {
-    struct cs_part *p = part_new();
+    struct storage_part *p = part_new();
     p->on_recovered = on_recovered_batch;
     p->user = user;
-    return open_part(cs, p, topic, 0, topic_id, flags, out);
+    return open_part(fixture, p, topic, 0, topic_id, flags, out);
 }
 
-int cs_open(struct cs *cs, const char *topic, uint32_t flags, struct cs_part **out)
+int storage_open(struct fixture *fixture, const char *topic, uint32_t flags,
+                 struct storage_part **out)
 {
-    return cs_open_id(cs, topic, 0, (uint8_t)topic[0], flags, out);
+    return storage_open_id(fixture, topic, 0, (uint8_t)topic[0], flags, out);
 }
 
-struct cs_part *cs_created(struct cs *cs, const char *topic)
+struct storage_part *storage_created(struct fixture *fixture, const char *topic)
 {
-    struct cs_part *p;
-    CFM_STATUS(cs_open(cs, topic, STI_STORAGE_CREATE, &p), STI_OK);
-    CFM_CHECK(p != NULL);
-    CFM_EQ(p->opened.written_end, 0);
-    CFM_EQ(p->opened.log_start, 0);
-    CFM_EQ(p->opened.last_epoch, -1);
-    CFM_EQ(p->opened.bytes, 0);
-    CFM_EQ(p->opened.flags, 0);
+    struct storage_part *p;
+    CONFORM_STATUS(storage_open(fixture, topic, STI_STORAGE_CREATE, &p), STI_OK);
+    CONFORM_CHECK(p != NULL);
+    CONFORM_EQ(p->opened.written_end, 0);
+    CONFORM_EQ(p->opened.log_start, 0);
+    CONFORM_EQ(p->opened.last_epoch, -1);
+    CONFORM_EQ(p->opened.bytes, 0);
+    CONFORM_EQ(p->opened.flags, 0);
     return p;
 }
 
-struct cs_part *cs_opened(struct cs *cs, const char *topic)
+struct storage_part *storage_opened(struct fixture *fixture, const char *topic)
 {
-    struct cs_part *p;
-    CFM_STATUS(cs_open(cs, topic, 0, &p), STI_OK);
+    struct storage_part *p;
+    CONFORM_STATUS(storage_open(fixture, topic, 0, &p), STI_OK);
     return p;
 }
 
 struct close_call {
-    struct cs_part *p;
+    struct storage_part *p;
     struct sti_err err;
     int rc;
 };
@@ -361,33 +366,33 @@ struct close_call {
 static void close_run(void *arg)
 {
     struct close_call *call = arg;
-    struct cs *cs = call->p->cs;
-    call->rc = cs->api->close(call->p->part, &call->err);
+    struct fixture *fixture = call->p->fixture;
+    call->rc = fixture->api->close(call->p->part, &call->err);
     atomic_store(&call->p->closed, true);
-    CFM_EXPECT(atomic_load(&call->p->syncs[0]) == 0 && atomic_load(&call->p->syncs[1]) == 0,
-               "close returned, but no `syncing` event has ended a sync that had begun");
-    cs->cfm->host->strand_fini(cs->cfm->host->ctx, &call->p->strand);
+    CONFORM_EXPECT(atomic_load(&call->p->syncs[0]) == 0 && atomic_load(&call->p->syncs[1]) == 0,
+                   "close returned, but no `syncing` event has ended a sync that had begun");
+    fixture->conform->host->strand_fini(fixture->conform->host->ctx, &call->p->strand);
 }
 
-int cs_close(struct cs_part *p)
+int storage_close(struct storage_part *p)
 {
     struct close_call call = {.p = p};
-    cs_run(p->cs, &p->strand, close_run, &call);
+    storage_run(p->fixture, &p->strand, close_run, &call);
     p->part = NULL;
     pthread_mutex_lock(&parts_mu);
     p->next = parts; /* kept until the node ends */
     parts = p;
     pthread_mutex_unlock(&parts_mu);
-    return CS_DOCUMENTED("close", cs_agree("close", call.rc, &call.err), STI_E_IO);
+    return STORAGE_DOCUMENTED("close", storage_agree("close", call.rc, &call.err), STI_E_IO);
 }
 
-void cs_closed(struct cs_part *p)
+void storage_closed(struct storage_part *p)
 {
-    CFM_STATUS(cs_close(p), STI_OK);
+    CONFORM_STATUS(storage_close(p), STI_OK);
 }
 
 struct remove_call {
-    struct cs *cs;
+    struct fixture *fixture;
     struct sti_partition_id id;
     struct sti_err err;
     int rc;
@@ -396,23 +401,25 @@ struct remove_call {
 static void remove_run(void *arg)
 {
     struct remove_call *call = arg;
-    call->rc = call->cs->api->remove(call->cs->self, &call->id, &call->err);
+    call->rc = call->fixture->api->remove(call->fixture->self, &call->id, &call->err);
 }
 
-int cs_remove_id(struct cs *cs, const char *topic, int32_t partition, uint8_t topic_id)
+int storage_remove_id(struct fixture *fixture, const char *topic, int32_t partition,
+                      uint8_t topic_id)
 {
-    struct remove_call call = {.cs = cs, .id = id_of(topic, partition, topic_id)};
-    cs_run(cs, NULL, remove_run, &call);
-    return CS_DOCUMENTED("remove", cs_agree("remove", call.rc, &call.err), STI_E_IO, STI_E_IN_USE);
+    struct remove_call call = {.fixture = fixture, .id = id_of(topic, partition, topic_id)};
+    storage_run(fixture, NULL, remove_run, &call);
+    return STORAGE_DOCUMENTED("remove", storage_agree("remove", call.rc, &call.err), STI_E_IO,
+                              STI_E_IN_USE);
 }
 
-int cs_remove(struct cs *cs, const char *topic)
+int storage_remove(struct fixture *fixture, const char *topic)
 {
-    return cs_remove_id(cs, topic, 0, (uint8_t)topic[0]);
+    return storage_remove_id(fixture, topic, 0, (uint8_t)topic[0]);
 }
 
 struct list_call {
-    struct cs *cs;
+    struct fixture *fixture;
     int (*visit)(void *arg, const struct sti_partition_id *id);
     void *arg;
     struct sti_err err;
@@ -422,30 +429,31 @@ struct list_call {
 static void list_run(void *arg)
 {
     struct list_call *call = arg;
-    call->rc = call->cs->api->list(call->cs->self, call->visit, call->arg, &call->err);
+    call->rc = call->fixture->api->list(call->fixture->self, call->visit, call->arg, &call->err);
 }
 
-int cs_list(struct cs *cs, int (*visit)(void *arg, const struct sti_partition_id *id), void *arg)
+int storage_list(struct fixture *fixture,
+                 int (*visit)(void *arg, const struct sti_partition_id *id), void *arg)
 {
-    struct list_call call = {.cs = cs, .visit = visit, .arg = arg};
-    cs_run(cs, NULL, list_run, &call);
+    struct list_call call = {.fixture = fixture, .visit = visit, .arg = arg};
+    storage_run(fixture, NULL, list_run, &call);
     return call.rc;
 }
 
 /* ---- calls that return their status --------------------------------------------------------- */
 
-struct sti_storage_state cs_state(struct cs_part *p)
+struct sti_storage_state storage_state(struct storage_part *p)
 {
     struct sti_storage_state state;
     memset(&state, 0xa5, sizeof state);
     state.struct_size = sizeof state;
-    p->cs->api->state(p->part, &state);
+    p->fixture->api->state(p->part, &state);
     return state;
 }
 
 /* The arguments and results of a synchronous call. */
 struct plain_call {
-    struct cs_part *p;
+    struct storage_part *p;
     const struct sti_storage_settings *settings;
     int64_t in, *out_a, *out_b;
     uint64_t *bytes;
@@ -462,46 +470,48 @@ static void usage_run(void *arg)
 {
     struct plain_call *call = arg;
     call->usage.struct_size = sizeof call->usage;
-    call->p->cs->api->usage(call->p->part, &call->usage);
+    call->p->fixture->api->usage(call->p->part, &call->usage);
 }
 
-struct sti_storage_usage cs_usage(struct cs_part *p)
+struct sti_storage_usage storage_usage(struct storage_part *p)
 {
     struct plain_call call = {.p = p};
-    cs_run(p->cs, NULL, usage_run, &call);
+    storage_run(p->fixture, NULL, usage_run, &call);
     return call.usage;
 }
 
 static void configure_run(void *arg)
 {
     struct plain_call *call = arg;
-    call->rc = call->p->cs->api->configure(call->p->part, call->settings, &call->err);
+    call->rc = call->p->fixture->api->configure(call->p->part, call->settings, &call->err);
 }
 
-int cs_configure(struct cs_part *p, const struct sti_storage_settings *settings)
+int storage_configure(struct storage_part *p, const struct sti_storage_settings *settings)
 {
     struct plain_call call = {.p = p, .settings = settings};
-    cs_run(p->cs, &p->strand, configure_run, &call);
-    return CS_DOCUMENTED("configure", cs_agree("configure", call.rc, &call.err), STI_E_UNSUPPORTED);
+    storage_run(p->fixture, &p->strand, configure_run, &call);
+    return STORAGE_DOCUMENTED("configure", storage_agree("configure", call.rc, &call.err),
+                              STI_E_UNSUPPORTED);
 }
 
 static void time_run(void *arg)
 {
     struct plain_call *call = arg;
-    call->rc = call->p->cs->api->offset_for_time(call->p->part, call->in, call->out_a, call->out_b,
-                                                 &call->err);
+    call->rc = call->p->fixture->api->offset_for_time(call->p->part, call->in, call->out_a,
+                                                      call->out_b, &call->err);
 }
 
-int cs_time(struct cs_part *p, int64_t timestamp, int64_t *offset, int64_t *found)
+int storage_time(struct storage_part *p, int64_t timestamp, int64_t *offset, int64_t *found)
 {
     struct plain_call call = {.p = p, .in = timestamp, .out_a = offset, .out_b = found};
-    cs_run(p->cs, NULL, time_run, &call);
-    return CS_DOCUMENTED("offset_for_time", cs_agree("offset_for_time", call.rc, &call.err),
-                         STI_E_NOT_FOUND, STI_E_IO, STI_E_DATA_LOSS, STI_E_RESOURCE_EXHAUSTED);
+    storage_run(p->fixture, NULL, time_run, &call);
+    return STORAGE_DOCUMENTED("offset_for_time",
+                              storage_agree("offset_for_time", call.rc, &call.err), STI_E_NOT_FOUND,
+                              STI_E_IO, STI_E_DATA_LOSS, STI_E_RESOURCE_EXHAUSTED);
 }
 
 struct headers_call {
-    struct cs_part *p;
+    struct storage_part *p;
     int64_t offset, end_offset;
     int (*visit)(void *arg, const struct sti_batch_header *header);
     void *arg;
@@ -512,63 +522,63 @@ struct headers_call {
 static void headers_run(void *arg)
 {
     struct headers_call *call = arg;
-    call->rc = call->p->cs->api->headers(call->p->part, call->offset, call->end_offset, call->visit,
-                                         call->arg, &call->err);
+    call->rc = call->p->fixture->api->headers(call->p->part, call->offset, call->end_offset,
+                                              call->visit, call->arg, &call->err);
 }
 
-int cs_headers(struct cs_part *p, int64_t offset, int64_t end_offset,
-               int (*visit)(void *arg, const struct sti_batch_header *header), void *arg)
+int storage_headers(struct storage_part *p, int64_t offset, int64_t end_offset,
+                    int (*visit)(void *arg, const struct sti_batch_header *header), void *arg)
 {
     struct headers_call call = {
         .p = p, .offset = offset, .end_offset = end_offset, .visit = visit, .arg = arg};
-    cs_run(p->cs, NULL, headers_run, &call);
+    storage_run(p->fixture, NULL, headers_run, &call);
     return call.rc;
 }
 
 static void truncate_run(void *arg)
 {
     struct plain_call *call = arg;
-    call->rc = call->p->cs->api->truncate(call->p->part, call->in, &call->err);
+    call->rc = call->p->fixture->api->truncate(call->p->part, call->in, &call->err);
 }
 
-int cs_truncate(struct cs_part *p, int64_t offset)
+int storage_truncate(struct storage_part *p, int64_t offset)
 {
     struct plain_call call = {.p = p, .in = offset};
-    cs_run(p->cs, &p->strand, truncate_run, &call);
-    return CS_DOCUMENTED("truncate", cs_agree("truncate", call.rc, &call.err), STI_E_IO,
-                         STI_E_DISK_FULL, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED);
+    storage_run(p->fixture, &p->strand, truncate_run, &call);
+    return STORAGE_DOCUMENTED("truncate", storage_agree("truncate", call.rc, &call.err), STI_E_IO,
+                              STI_E_DISK_FULL, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED);
 }
 
 static void reset_run(void *arg)
 {
     struct plain_call *call = arg;
-    call->rc = call->p->cs->api->reset(call->p->part, call->in, &call->err);
+    call->rc = call->p->fixture->api->reset(call->p->part, call->in, &call->err);
 }
 
-int cs_reset(struct cs_part *p, int64_t offset)
+int storage_reset(struct storage_part *p, int64_t offset)
 {
     struct plain_call call = {.p = p, .in = offset};
-    cs_run(p->cs, &p->strand, reset_run, &call);
-    return CS_DOCUMENTED("reset", cs_agree("reset", call.rc, &call.err), STI_E_IO, STI_E_DISK_FULL,
-                         STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED);
+    storage_run(p->fixture, &p->strand, reset_run, &call);
+    return STORAGE_DOCUMENTED("reset", storage_agree("reset", call.rc, &call.err), STI_E_IO,
+                              STI_E_DISK_FULL, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED);
 }
 
 static void roll_run(void *arg)
 {
     struct plain_call *call = arg;
-    call->rc = call->p->cs->api->roll(call->p->part, &call->err);
+    call->rc = call->p->fixture->api->roll(call->p->part, &call->err);
 }
 
-int cs_roll(struct cs_part *p)
+int storage_roll(struct storage_part *p)
 {
     struct plain_call call = {.p = p};
-    cs_run(p->cs, &p->strand, roll_run, &call);
-    return CS_DOCUMENTED("roll", cs_agree("roll", call.rc, &call.err), STI_E_IO, STI_E_DISK_FULL,
-                         STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY);
+    storage_run(p->fixture, &p->strand, roll_run, &call);
+    return STORAGE_DOCUMENTED("roll", storage_agree("roll", call.rc, &call.err), STI_E_IO,
+                              STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY);
 }
 
 struct stage_call {
-    struct cs_part *p;
+    struct storage_part *p;
     int64_t from, to;
     struct sti_storage_partition *staged;
     struct sti_err err;
@@ -578,114 +588,119 @@ struct stage_call {
 static void stage_run(void *arg)
 {
     struct stage_call *call = arg;
-    call->rc =
-        call->p->cs->api->stage(call->p->part, &call->from, &call->to, &call->staged, &call->err);
+    call->rc = call->p->fixture->api->stage(call->p->part, &call->from, &call->to, &call->staged,
+                                            &call->err);
 }
 
 static void replace_run(void *arg)
 {
     struct stage_call *call = arg;
-    call->rc = call->p->cs->api->replace(call->p->part, call->staged, &call->err);
+    call->rc = call->p->fixture->api->replace(call->p->part, call->staged, &call->err);
 }
 
 /* Destroy the strand of a partition. This must be the last task on that strand. */
 static void strand_end(void *arg)
 {
-    struct cs_part *p = arg;
-    p->cs->cfm->host->strand_fini(p->cs->cfm->host->ctx, &p->strand);
+    struct storage_part *p = arg;
+    p->fixture->conform->host->strand_fini(p->fixture->conform->host->ctx, &p->strand);
 }
 
-int cs_rewrite(struct cs_part *p, struct cs_model *m, int64_t from, int64_t to, bool copy)
+int storage_rewrite(struct storage_part *p, struct storage_model *m, int64_t from, int64_t to,
+                    bool copy)
 {
     struct stage_call call = {.p = p, .from = from, .to = to};
-    cs_run(p->cs, NULL, stage_run, &call);
-    int rc = CS_DOCUMENTED("stage", cs_agree("stage", call.rc, &call.err), STI_E_NOT_FOUND,
+    storage_run(p->fixture, NULL, stage_run, &call);
+    int rc =
+        STORAGE_DOCUMENTED("stage", storage_agree("stage", call.rc, &call.err), STI_E_NOT_FOUND,
                            STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED);
     if (rc != STI_OK) {
         return rc;
     }
-    CFM_CHECK(call.from <= from && call.to > from && call.staged != NULL);
-    struct cs_model all = {0};
-    cs_model_rewrite(m, call.from, call.to, copy, &all);
-    struct cs_part staged = {.cs = p->cs, .part = call.staged};
-    p->cs->cfm->host->strand_init(p->cs->cfm->host->ctx, &staged.strand);
-    for (size_t i = cs_model_find(&all, call.from); i < cs_model_find(&all, call.to); i++) {
-        CFM_STATUS(cs_append(&staged, &all.batches[i], 1, NULL), STI_OK);
+    CONFORM_CHECK(call.from <= from && call.to > from && call.staged != NULL);
+    struct storage_model all = {0};
+    storage_model_rewrite(m, call.from, call.to, copy, &all);
+    struct storage_part staged = {.fixture = p->fixture, .part = call.staged};
+    p->fixture->conform->host->strand_init(p->fixture->conform->host->ctx, &staged.strand);
+    for (size_t i = storage_model_find(&all, call.from); i < storage_model_find(&all, call.to);
+         i++) {
+        CONFORM_STATUS(storage_append(&staged, &all.batches[i], 1, NULL), STI_OK);
     }
-    CFM_EQ(cs_state(&staged).written_end, call.to);
-    cs_run(p->cs, &staged.strand, strand_end, &staged);
+    CONFORM_EQ(storage_state(&staged).written_end, call.to);
+    storage_run(p->fixture, &staged.strand, strand_end, &staged);
     if (p->on_staged != NULL) {
         p->on_staged(p, call.from, call.to);
     }
-    cs_run(p->cs, &p->strand, replace_run, &call);
-    rc = CS_DOCUMENTED("replace", cs_agree("replace", call.rc, &call.err), STI_E_PRECONDITION,
-                       STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED);
-    struct cs_model other = rc == STI_OK ? *m : all;
+    storage_run(p->fixture, &p->strand, replace_run, &call);
+    rc =
+        STORAGE_DOCUMENTED("replace", storage_agree("replace", call.rc, &call.err),
+                           STI_E_PRECONDITION, STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED);
+    struct storage_model other = rc == STI_OK ? *m : all;
     if (rc == STI_OK) {
         *m = all;
     }
-    cs_model_fini(&other);
+    storage_model_fini(&other);
     return rc;
 }
 
 static void trim_run(void *arg)
 {
     struct plain_call *call = arg;
-    call->rc = call->p->cs->api->trim(call->p->part, call->in, &call->err);
+    call->rc = call->p->fixture->api->trim(call->p->part, call->in, &call->err);
 }
 
-int cs_trim(struct cs_part *p, int64_t new_start)
+int storage_trim(struct storage_part *p, int64_t new_start)
 {
     struct plain_call call = {.p = p, .in = new_start};
-    cs_run(p->cs, &p->strand, trim_run, &call);
-    return CS_DOCUMENTED("trim", cs_agree("trim", call.rc, &call.err), STI_E_OFFSET_OUT_OF_RANGE,
-                         STI_E_IO, STI_E_DISK_FULL);
+    storage_run(p->fixture, &p->strand, trim_run, &call);
+    return STORAGE_DOCUMENTED("trim", storage_agree("trim", call.rc, &call.err),
+                              STI_E_OFFSET_OUT_OF_RANGE, STI_E_IO, STI_E_DISK_FULL);
 }
 
 static void segment_run(void *arg)
 {
     struct plain_call *call = arg;
-    call->rc =
-        call->p->cs->api->segment(call->p->part, call->in, call->out_a, call->bytes, call->out_b);
+    call->rc = call->p->fixture->api->segment(call->p->part, call->in, call->out_a, call->bytes,
+                                              call->out_b);
 }
 
-int cs_segment(struct cs_part *p, int64_t offset, int64_t *end_offset, uint64_t *bytes,
-               int64_t *max_timestamp)
+int storage_segment(struct storage_part *p, int64_t offset, int64_t *end_offset, uint64_t *bytes,
+                    int64_t *max_timestamp)
 {
     struct plain_call call = {
         .p = p, .in = offset, .out_a = end_offset, .bytes = bytes, .out_b = max_timestamp};
-    cs_run(p->cs, &p->strand, segment_run, &call);
-    return CS_DOCUMENTED("segment", call.rc, STI_E_NOT_FOUND);
+    storage_run(p->fixture, &p->strand, segment_run, &call);
+    return STORAGE_DOCUMENTED("segment", call.rc, STI_E_NOT_FOUND);
 }
 
 static void blob_put_run(void *arg)
 {
     struct plain_call *call = arg;
-    call->rc =
-        call->p->cs->api->blob_put(call->p->part, call->name, call->data, call->len, &call->err);
+    call->rc = call->p->fixture->api->blob_put(call->p->part, call->name, call->data, call->len,
+                                               &call->err);
 }
 
-int cs_blob_put(struct cs_part *p, const char *name, const void *data, size_t len)
+int storage_blob_put(struct storage_part *p, const char *name, const void *data, size_t len)
 {
     struct plain_call call = {.p = p, .name = name, .data = data, .len = len};
-    cs_run(p->cs, NULL, blob_put_run, &call);
-    return CS_DOCUMENTED("blob_put", cs_agree("blob_put", call.rc, &call.err), STI_E_IO,
-                         STI_E_DISK_FULL, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED);
+    storage_run(p->fixture, NULL, blob_put_run, &call);
+    return STORAGE_DOCUMENTED("blob_put", storage_agree("blob_put", call.rc, &call.err), STI_E_IO,
+                              STI_E_DISK_FULL, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED);
 }
 
 static void blob_get_run(void *arg)
 {
     struct plain_call *call = arg;
-    call->rc =
-        call->p->cs->api->blob_get(call->p->part, call->name, call->got, call->got_len, &call->err);
+    call->rc = call->p->fixture->api->blob_get(call->p->part, call->name, call->got, call->got_len,
+                                               &call->err);
 }
 
-int cs_blob_get(struct cs_part *p, const char *name, void **data, size_t *len)
+int storage_blob_get(struct storage_part *p, const char *name, void **data, size_t *len)
 {
     struct plain_call call = {.p = p, .name = name, .got = data, .got_len = len};
     *data = NULL;
     *len = 0;
-    cs_run(p->cs, NULL, blob_get_run, &call);
-    return CS_DOCUMENTED("blob_get", cs_agree("blob_get", call.rc, &call.err), STI_E_NOT_FOUND,
-                         STI_E_IO, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED);
+    storage_run(p->fixture, NULL, blob_get_run, &call);
+    return STORAGE_DOCUMENTED("blob_get", storage_agree("blob_get", call.rc, &call.err),
+                              STI_E_NOT_FOUND, STI_E_IO, STI_E_INVALID_ARGUMENT,
+                              STI_E_RESOURCE_EXHAUSTED);
 }

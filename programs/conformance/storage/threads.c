@@ -1,6 +1,6 @@
 /* threads.c -- tests concurrent calls, and that callbacks run without a lock of the engine.
  *
- * Several threads post calls to the executor, so that up to CFM_THREADS calls are in the engine at
+ * Several threads post calls to the executor, so that up to CONFORM_THREADS calls are in the engine at
  * once. A batch's contents depend only on its number, so a reader can check them by itself.
  */
 #include <inttypes.h>
@@ -12,17 +12,17 @@
 
 enum { RECORDS = 3, THREADS_MAX = 8 };
 
-static struct cs_batch nth(int64_t i)
+static struct storage_batch nth(int64_t i)
 {
-    return (struct cs_batch){.base = i * RECORDS,
-                             .records = RECORDS,
-                             .len = 200 + (uint32_t)(i * 37 % 900),
-                             .timestamp = 1000 + i};
+    return (struct storage_batch){.base = i * RECORDS,
+                                  .records = RECORDS,
+                                  .len = 200 + (uint32_t)(i * 37 % 900),
+                                  .timestamp = 1000 + i};
 }
 
 struct shared {
-    struct cs *cs;
-    struct cs_part *p;
+    struct fixture *fixture;
+    struct storage_part *p;
     _Atomic int64_t written; /* number of batches appended so far */
     _Atomic bool over;
     _Atomic unsigned blob_writers; /* that have not ended */
@@ -48,7 +48,7 @@ static void start(struct worker *w, struct shared *s, uint64_t seed, void *(*run
     w->s = s;
     w->random = seed;
     atomic_store(&w->done, 0);
-    CFM_CHECK(pthread_create(&w->thread, NULL, run, w) == 0);
+    CONFORM_CHECK(pthread_create(&w->thread, NULL, run, w) == 0);
 }
 
 /* Wait until each worker has completed one iteration. Otherwise a fast writer could finish before
@@ -56,7 +56,7 @@ static void start(struct worker *w, struct shared *s, uint64_t seed, void *(*run
 static void wait_for_all(struct worker *workers, unsigned count)
 {
     struct timespec span = {.tv_nsec = 1000000};
-    cfm_step("waiting for the threads beside the writer");
+    conform_step("waiting for the threads beside the writer");
     for (unsigned i = 0; i < count; i++) {
         while (atomic_load(&workers[i].done) == 0) {
             (void)nanosleep(&span, NULL); /* the timeout of the case ends this loop */
@@ -66,25 +66,26 @@ static void wait_for_all(struct worker *workers, unsigned count)
 
 static void join(struct worker *w)
 {
-    CFM_CHECK(pthread_join(w->thread, NULL) == 0);
+    CONFORM_CHECK(pthread_join(w->thread, NULL) == 0);
 }
 
 /* ---- beside an appending strand ------------------------------------------------------------- */
 
 /* Check that a read holds consecutive batches with the contents that their numbers determine. */
-static int64_t check_batches(const struct cs_read *read, int64_t offset)
+static int64_t check_batches(const struct storage_read *read, int64_t offset)
 {
     size_t len, pos = 0;
-    uint8_t *got = cs_bytes(read, &len);
+    uint8_t *got = storage_bytes(read, &len);
     static const size_t longest = 1200;
     uint8_t *want = malloc(longest);
     int64_t i = offset / RECORDS;
-    CFM_CHECK(want != NULL);
+    CONFORM_CHECK(want != NULL);
     for (; pos < len; i++) {
-        struct cs_batch b = nth(i);
-        cs_encode(&b, want);
-        CFM_EXPECT(pos + b.len <= len && memcmp(got + pos, want, b.len) == 0,
-                   "a read beside appends returned other bytes for the batch at %" PRId64, b.base);
+        struct storage_batch b = nth(i);
+        storage_encode(&b, want);
+        CONFORM_EXPECT(pos + b.len <= len && memcmp(got + pos, want, b.len) == 0,
+                       "a read beside appends returned other bytes for the batch at %" PRId64,
+                       b.base);
         pos += b.len;
     }
     free(want);
@@ -95,19 +96,19 @@ static int64_t check_batches(const struct cs_read *read, int64_t offset)
 static void *chase(void *arg)
 {
     struct worker *w = arg;
-    struct cs_read read;
+    struct storage_read read;
     int64_t next = 0;
     while (next < w->s->until * RECORDS) {
         int64_t end = atomic_load(&w->s->written) * RECORDS;
         uint32_t flags = dice(w, 2) == 0 ? STI_READ_MEMORY : 0u;
         flags |= dice(w, 3) == 0 ? STI_READ_NO_WAIT : 0u;
-        int rc = cs_read(w->s->p, next, end, 1 + dice(w, 9000), flags, &read);
-        CFM_CHECK(rc == STI_OK || (rc == STI_E_WOULD_BLOCK && (flags & STI_READ_NO_WAIT) != 0));
+        int rc = storage_read(w->s->p, next, end, 1 + dice(w, 9000), flags, &read);
+        CONFORM_CHECK(rc == STI_OK || (rc == STI_E_WOULD_BLOCK && (flags & STI_READ_NO_WAIT) != 0));
         if (rc == STI_OK) {
             int64_t after = check_batches(&read, next);
-            CFM_CHECK(after <= end && (after > next || next == end));
+            CONFORM_CHECK(after <= end && (after > next || next == end));
             next = after;
-            cs_release(&read);
+            storage_release(&read);
         }
         w->done++;
     }
@@ -117,7 +118,7 @@ static void *chase(void *arg)
 static void *seek(void *arg)
 {
     struct worker *w = arg;
-    struct cs_read read;
+    struct storage_read read;
     int64_t offset, found;
     while (!atomic_load(&w->s->over)) {
         int64_t batches = atomic_load(&w->s->written);
@@ -125,13 +126,14 @@ static void *seek(void *arg)
             continue;
         }
         int64_t i = dice(w, (uint32_t)batches);
-        CFM_STATUS(cs_read(w->s->p, i * RECORDS + 1, batches * RECORDS, 1, STI_READ_MEMORY, &read),
-                   STI_OK);
-        CFM_EQ(check_batches(&read, i * RECORDS + 1), (i + 1) * RECORDS);
-        cs_release(&read);
-        CFM_STATUS(cs_time(w->s->p, 1000 + i, &offset, &found), STI_OK);
-        CFM_EQ(offset, i * RECORDS);
-        CFM_EQ(found, 1000 + i);
+        CONFORM_STATUS(
+            storage_read(w->s->p, i * RECORDS + 1, batches * RECORDS, 1, STI_READ_MEMORY, &read),
+            STI_OK);
+        CONFORM_EQ(check_batches(&read, i * RECORDS + 1), (i + 1) * RECORDS);
+        storage_release(&read);
+        CONFORM_STATUS(storage_time(w->s->p, 1000 + i, &offset, &found), STI_OK);
+        CONFORM_EQ(offset, i * RECORDS);
+        CONFORM_EQ(found, 1000 + i);
         w->done++;
     }
     return NULL;
@@ -142,11 +144,11 @@ static void *sync_often(void *arg)
     struct worker *w = arg;
     while (!atomic_load(&w->s->over)) {
         int64_t before = atomic_load(&w->s->written) * RECORDS, synced;
-        CFM_STATUS(cs_sync(w->s->p, &synced), STI_OK);
-        CFM_EXPECT(synced >= before,
-                   "a sync ended with synced end %" PRId64 ", though %" PRId64
-                   " had been written before it",
-                   synced, before);
+        CONFORM_STATUS(storage_sync(w->s->p, &synced), STI_OK);
+        CONFORM_EXPECT(synced >= before,
+                       "a sync ended with synced end %" PRId64 ", though %" PRId64
+                       " had been written before it",
+                       synced, before);
         w->done++;
     }
     return NULL;
@@ -158,13 +160,13 @@ static void *watch(void *arg)
     int64_t written = 0, synced = 0;
     while (!atomic_load(&w->s->over)) {
         int64_t before = atomic_load(&w->s->written) * RECORDS;
-        struct sti_storage_state state = cs_state(w->s->p);
-        CFM_CHECK(state.written_end >= before && state.written_end >= written);
-        CFM_CHECK(state.synced_end >= synced && state.synced_end <= state.written_end);
-        CFM_EQ(state.written_end % RECORDS, 0);
+        struct sti_storage_state state = storage_state(w->s->p);
+        CONFORM_CHECK(state.written_end >= before && state.written_end >= written);
+        CONFORM_CHECK(state.synced_end >= synced && state.synced_end <= state.written_end);
+        CONFORM_EQ(state.written_end % RECORDS, 0);
         written = state.written_end;
         synced = state.synced_end;
-        CFM_CHECK(cs_usage(w->s->p).bytes > 0 || before == 0);
+        CONFORM_CHECK(storage_usage(w->s->p).bytes > 0 || before == 0);
         w->done++;
     }
     return NULL;
@@ -183,15 +185,15 @@ static bool check_blob(struct shared *s)
 {
     uint8_t *got;
     size_t len;
-    int rc = cs_blob_get(s->p, "checkpoint", (void **)&got, &len);
+    int rc = storage_blob_get(s->p, "checkpoint", (void **)&got, &len);
     if (rc == STI_E_NOT_FOUND) {
         return false;
     }
-    CFM_STATUS(rc, STI_OK);
+    CONFORM_STATUS(rc, STI_OK);
     for (size_t i = 0; i < len; i++) {
-        CFM_EXPECT(got[i] == got[0], "a blob mixes two writes");
+        CONFORM_EXPECT(got[i] == got[0], "a blob mixes two writes");
     }
-    CFM_EXPECT(len > 0 && len == blob_len(got[0]), "a blob has the length of another write");
+    CONFORM_EXPECT(len > 0 && len == blob_len(got[0]), "a blob has the length of another write");
     free(got);
     return true;
 }
@@ -203,8 +205,8 @@ static void *write_blobs(void *arg)
     while (!atomic_load(&w->s->over) || w->done < BLOB_WRITES_MIN) {
         uint8_t byte = (uint8_t)dice(w, BLOB_KINDS);
         memset(data, byte, sizeof data);
-        CFM_STATUS(cs_blob_put(w->s->p, "checkpoint", data, blob_len(byte)), STI_OK);
-        CFM_EXPECT(check_blob(w->s), "a blob is missing after it was written");
+        CONFORM_STATUS(storage_blob_put(w->s->p, "checkpoint", data, blob_len(byte)), STI_OK);
+        CONFORM_EXPECT(check_blob(w->s), "a blob is missing after it was written");
         w->done++;
     }
     w->s->blob_writers--;
@@ -218,30 +220,33 @@ static void *read_blobs(void *arg)
     bool existed = false;
     while (atomic_load(&w->s->blob_writers) > 0) {
         bool exists = check_blob(w->s);
-        CFM_EXPECT(exists || !existed, "a blob is missing while it is replaced");
+        CONFORM_EXPECT(exists || !existed, "a blob is missing while it is replaced");
         existed = exists;
         w->done++;
     }
     return NULL;
 }
 
-void cs_case_beside_appends(struct cfm *cfm)
+void storage_case_beside_appends(struct conform *conform)
 {
-    struct cs cs;
+    struct fixture fixture;
     static void *(*const runs[])(void *) = {chase,      chase,       seek,        sync_often, watch,
                                             sync_often, write_blobs, write_blobs, read_blobs};
     struct worker workers[sizeof runs / sizeof runs[0]];
-    unsigned count = (cfm->caps & STI_STORAGE_BLOBS) != 0 ? 9 : 6;
-    cs_start(&cs, cfm);
-    for (uint32_t round = 0; round < cfm->rounds; round++) {
-        cs.settings.flush_policy = cs_durable(&cs) ? (int32_t)(round % 3) : 0;
-        struct shared s = {.cs = &cs, .p = cs_created(&cs, "t"), .blob_writers = 2, .until = 400};
+    unsigned count = (conform->caps & STI_STORAGE_BLOBS) != 0 ? 9 : 6;
+    storage_start(&fixture, conform);
+    for (uint32_t round = 0; round < conform->rounds; round++) {
+        fixture.settings.flush_policy = storage_durable(&fixture) ? (int32_t)(round % 3) : 0;
+        struct shared s = {.fixture = &fixture,
+                           .p = storage_created(&fixture, "t"),
+                           .blob_writers = 2,
+                           .until = 400};
         for (unsigned i = 0; i < count; i++) {
-            start(&workers[i], &s, cfm_below(cfm, UINT32_MAX), runs[i]);
+            start(&workers[i], &s, conform_below(conform, UINT32_MAX), runs[i]);
         }
         for (int64_t i = 0; i < s.until; i += 2) {
-            struct cs_batch pair[2] = {nth(i), nth(i + 1)};
-            CFM_STATUS(cs_append(s.p, pair, 2, NULL), STI_OK);
+            struct storage_batch pair[2] = {nth(i), nth(i + 1)};
+            CONFORM_STATUS(storage_append(s.p, pair, 2, NULL), STI_OK);
             atomic_store(&s.written, i + 2);
         }
         wait_for_all(workers, count);
@@ -251,10 +256,10 @@ void cs_case_beside_appends(struct cfm *cfm)
         for (unsigned i = 2; i < count; i++) {
             join(&workers[i]);
         }
-        cs_closed(s.p);
-        CFM_STATUS(cs_remove(&cs, "t"), STI_OK);
+        storage_closed(s.p);
+        CONFORM_STATUS(storage_remove(&fixture, "t"), STI_OK);
     }
-    cs_stop(&cs);
+    storage_stop(&fixture);
 }
 
 /* ---- beside trim and truncate --------------------------------------------------------------- */
@@ -264,44 +269,44 @@ void cs_case_beside_appends(struct cfm *cfm)
 static void *read_and_hold(void *arg)
 {
     struct worker *w = arg;
-    struct cs_read held[4];
+    struct storage_read held[4];
     uint8_t *bytes[4] = {NULL};
     size_t lens[4];
     while (!atomic_load(&w->s->over)) {
-        struct sti_storage_state state = cs_state(w->s->p);
+        struct sti_storage_state state = storage_state(w->s->p);
         unsigned k = dice(w, 4);
         if (bytes[k] != NULL) {
             size_t len;
-            uint8_t *now = cs_bytes(&held[k], &len);
-            CFM_EXPECT(len == lens[k] && memcmp(now, bytes[k], len) == 0,
-                       "bytes of a slice have changed while it was held");
+            uint8_t *now = storage_bytes(&held[k], &len);
+            CONFORM_EXPECT(len == lens[k] && memcmp(now, bytes[k], len) == 0,
+                           "bytes of a slice have changed while it was held");
             free(now);
             free(bytes[k]);
             bytes[k] = NULL;
-            cs_release(&held[k]);
+            storage_release(&held[k]);
         }
         if (state.written_end == state.log_start) {
             continue;
         }
         int64_t offset = state.log_start + dice(w, (uint32_t)(state.written_end - state.log_start));
-        int rc = cs_read(w->s->p, offset, state.written_end, 1 + dice(w, 20000),
-                         dice(w, 2) == 0 ? STI_READ_MEMORY : 0u, &held[k]);
-        CFM_EXPECT(rc == STI_OK || rc == STI_E_OFFSET_OUT_OF_RANGE,
-                   "a read of %" PRId64 " beside cuts ended with %s: %s", offset,
-                   sti_status_name(rc), held[k].err.msg);
+        int rc = storage_read(w->s->p, offset, state.written_end, 1 + dice(w, 20000),
+                              dice(w, 2) == 0 ? STI_READ_MEMORY : 0u, &held[k]);
+        CONFORM_EXPECT(rc == STI_OK || rc == STI_E_OFFSET_OUT_OF_RANGE,
+                       "a read of %" PRId64 " beside cuts ended with %s: %s", offset,
+                       sti_status_name(rc), held[k].err.msg);
         if (rc == STI_OK && held[k].op.slice_count > 0) {
-            (void)cs_walk(&held[k], offset);
-            bytes[k] = cs_bytes(&held[k], &lens[k]);
+            (void)storage_walk(&held[k], offset);
+            bytes[k] = storage_bytes(&held[k], &lens[k]);
         } else if (rc == STI_OK) {
             /* The read is empty, so a truncation must have moved the end below the offset. */
-            CFM_CHECK(w->s->trims);
+            CONFORM_CHECK(w->s->trims);
         }
         w->done++;
     }
     for (unsigned k = 0; k < 4; k++) {
         if (bytes[k] != NULL) {
             free(bytes[k]);
-            cs_release(&held[k]);
+            storage_release(&held[k]);
         }
     }
     return NULL;
@@ -312,44 +317,45 @@ static void *ask_times(void *arg)
     struct worker *w = arg;
     while (!atomic_load(&w->s->over)) {
         int64_t offset, found, timestamp = 900 + dice(w, 3000);
-        int rc = cs_time(w->s->p, timestamp, &offset, &found);
-        CFM_CHECK(rc == STI_OK || rc == STI_E_NOT_FOUND);
-        CFM_CHECK(rc != STI_OK || (found >= timestamp && offset >= 0));
-        CFM_STATUS(cs_sync(w->s->p, NULL), STI_OK);
+        int rc = storage_time(w->s->p, timestamp, &offset, &found);
+        CONFORM_CHECK(rc == STI_OK || rc == STI_E_NOT_FOUND);
+        CONFORM_CHECK(rc != STI_OK || (found >= timestamp && offset >= 0));
+        CONFORM_STATUS(storage_sync(w->s->p, NULL), STI_OK);
         w->done++;
     }
     return NULL;
 }
 
-void cs_case_beside_cuts(struct cfm *cfm)
+void storage_case_beside_cuts(struct conform *conform)
 {
-    struct cs cs;
+    struct fixture fixture;
     struct worker workers[4];
-    cs_start(&cs, cfm);
-    cs.settings.segment_bytes = 8192;
-    for (uint32_t round = 0; round < cfm->rounds; round++) {
-        struct shared s = {.cs = &cs, .p = cs_created(&cs, "t"), .trims = true};
-        struct cs_model m = {0};
+    storage_start(&fixture, conform);
+    fixture.settings.segment_bytes = 8192;
+    for (uint32_t round = 0; round < conform->rounds; round++) {
+        struct shared s = {.fixture = &fixture, .p = storage_created(&fixture, "t"), .trims = true};
+        struct storage_model m = {0};
         int32_t epoch = 0;
         for (unsigned i = 0; i < 4; i++) {
-            start(&workers[i], &s, cfm_below(cfm, UINT32_MAX), i < 3 ? read_and_hold : ask_times);
+            start(&workers[i], &s, conform_below(conform, UINT32_MAX),
+                  i < 3 ? read_and_hold : ask_times);
         }
         for (int i = 0; i < 250; i++) {
-            struct cs_batch b = {.base = m.end,
-                                 .records = 3,
-                                 .len = 200 + cfm_below(cfm, 1500),
-                                 .timestamp = 1000 + m.end,
-                                 .epoch = epoch};
-            CFM_STATUS(cs_append(s.p, &b, 1, NULL), STI_OK);
-            cs_model_add(&m, &b);
+            struct storage_batch b = {.base = m.end,
+                                      .records = 3,
+                                      .len = 200 + conform_below(conform, 1500),
+                                      .timestamp = 1000 + m.end,
+                                      .epoch = epoch};
+            CONFORM_STATUS(storage_append(s.p, &b, 1, NULL), STI_OK);
+            storage_model_add(&m, &b);
             if (i % 9 == 8) {
                 m.log_start += (m.end - m.log_start) / 5;
-                CFM_STATUS(cs_trim(s.p, m.log_start), STI_OK);
+                CONFORM_STATUS(storage_trim(s.p, m.log_start), STI_OK);
             }
             if (i % 7 == 6 && m.batches[m.count - 4].base > m.log_start) {
-                int64_t cut = m.batches[m.count - 1 - cfm_below(cfm, 4)].base;
-                CFM_STATUS(cs_truncate(s.p, cut), STI_OK);
-                cs_model_truncate(&m, cut);
+                int64_t cut = m.batches[m.count - 1 - conform_below(conform, 4)].base;
+                CONFORM_STATUS(storage_truncate(s.p, cut), STI_OK);
+                storage_model_truncate(&m, cut);
                 epoch++;
             }
         }
@@ -358,17 +364,17 @@ void cs_case_beside_cuts(struct cfm *cfm)
         for (unsigned i = 0; i < 4; i++) {
             join(&workers[i]);
         }
-        cs_model_check(&m, s.p);
-        cs_closed(s.p);
-        if (cs_durable(&cs)) { /* the files must hold the same log */
-            s.p = cs_opened(&cs, "t");
-            cs_model_check(&m, s.p);
-            cs_closed(s.p);
+        storage_model_check(&m, s.p);
+        storage_closed(s.p);
+        if (storage_durable(&fixture)) { /* the files must hold the same log */
+            s.p = storage_opened(&fixture, "t");
+            storage_model_check(&m, s.p);
+            storage_closed(s.p);
         }
-        cs_model_fini(&m);
-        CFM_STATUS(cs_remove(&cs, "t"), STI_OK);
+        storage_model_fini(&m);
+        CONFORM_STATUS(storage_remove(&fixture, "t"), STI_OK);
     }
-    cs_stop(&cs);
+    storage_stop(&fixture);
 }
 
 /* ---- partitions beside each other ----------------------------------------------------------- */
@@ -376,53 +382,53 @@ void cs_case_beside_cuts(struct cfm *cfm)
 static void *own_partition(void *arg)
 {
     struct worker *w = arg;
-    struct cs *cs = w->s->cs;
-    struct cs_part *p;
-    struct cs_model m = {0};
+    struct fixture *fixture = w->s->fixture;
+    struct storage_part *p;
+    struct storage_model m = {0};
     int32_t index = (int32_t)(w->random % 1000);
-    CFM_STATUS(cs_open_id(cs, "own", index, 1, STI_STORAGE_CREATE, &p), STI_OK);
+    CONFORM_STATUS(storage_open_id(fixture, "own", index, 1, STI_STORAGE_CREATE, &p), STI_OK);
     for (int i = 0; i < 120; i++) {
-        struct cs_batch b = {.base = m.end,
-                             .records = 2,
-                             .len = 200 + dice(w, 2000),
-                             .timestamp = 1000 + m.end,
-                             .epoch = index};
-        CFM_STATUS(cs_append(p, &b, 1, NULL), STI_OK);
-        cs_model_add(&m, &b);
+        struct storage_batch b = {.base = m.end,
+                                  .records = 2,
+                                  .len = 200 + dice(w, 2000),
+                                  .timestamp = 1000 + m.end,
+                                  .epoch = index};
+        CONFORM_STATUS(storage_append(p, &b, 1, NULL), STI_OK);
+        storage_model_add(&m, &b);
         if (i % 30 == 29) {
-            CFM_STATUS(cs_sync(p, NULL), STI_OK);
+            CONFORM_STATUS(storage_sync(p, NULL), STI_OK);
             m.log_start = m.batches[m.count / 3].base;
-            CFM_STATUS(cs_trim(p, m.log_start), STI_OK);
-            cs_model_check(&m, p);
+            CONFORM_STATUS(storage_trim(p, m.log_start), STI_OK);
+            storage_model_check(&m, p);
         }
         if (i % 50 == 49) {
-            cs_closed(p);
-            CFM_STATUS(cs_open_id(cs, "own", index, 1, 0, &p), STI_OK);
+            storage_closed(p);
+            CONFORM_STATUS(storage_open_id(fixture, "own", index, 1, 0, &p), STI_OK);
         }
         w->done++;
     }
-    cs_model_check(&m, p);
-    cs_closed(p);
-    CFM_STATUS(cs_remove_id(cs, "own", index, 1), STI_OK);
-    cs_model_fini(&m);
+    storage_model_check(&m, p);
+    storage_closed(p);
+    CONFORM_STATUS(storage_remove_id(fixture, "own", index, 1), STI_OK);
+    storage_model_fini(&m);
     return NULL;
 }
 
-void cs_case_beside_partitions(struct cfm *cfm)
+void storage_case_beside_partitions(struct conform *conform)
 {
-    struct cs cs;
+    struct fixture fixture;
     struct worker workers[THREADS_MAX];
-    cs_start(&cs, cfm);
-    for (uint32_t round = 0; round < cfm->rounds; round++) {
-        struct shared s = {.cs = &cs};
+    storage_start(&fixture, conform);
+    for (uint32_t round = 0; round < conform->rounds; round++) {
+        struct shared s = {.fixture = &fixture};
         for (unsigned i = 0; i < THREADS_MAX; i++) {
-            start(&workers[i], &s, cfm_below(cfm, 1000000) * 1000u + i, own_partition);
+            start(&workers[i], &s, conform_below(conform, 1000000) * 1000u + i, own_partition);
         }
         for (unsigned i = 0; i < THREADS_MAX; i++) {
             join(&workers[i]);
         }
     }
-    cs_stop(&cs);
+    storage_stop(&fixture);
 }
 
 /* ---- callbacks ------------------------------------------------------------------------------ */
@@ -463,38 +469,38 @@ static void gate_open(struct gate *g)
 }
 
 /* Make the calls that do not need the partition's strand, while a callback is blocked. */
-static void call_without_strand(struct cs_part *p)
+static void call_without_strand(struct storage_part *p)
 {
-    struct cs_read read;
+    struct storage_read read;
     int64_t offset, found;
     void *data;
     size_t len;
-    cfm_step("state while a callback is under way");
-    (void)cs_state(p);
-    cfm_step("a read while a callback is under way");
-    CFM_STATUS(cs_read(p, 0, 3, 1, STI_READ_MEMORY, &read), STI_OK);
-    CFM_EQ(cs_walk(&read, 0), 3);
-    cs_release(&read);
-    int rc = cs_read(p, 0, 3, 1, STI_READ_NO_WAIT | STI_READ_MEMORY, &read);
-    CFM_CHECK(rc == STI_OK || rc == STI_E_WOULD_BLOCK);
-    cs_release(&read);
-    cfm_step("offset_for_time while a callback is under way");
-    CFM_STATUS(cs_time(p, 1000, &offset, &found), STI_OK);
-    (void)cs_usage(p);
-    if ((p->cs->cfm->caps & STI_STORAGE_BLOBS) != 0) {
-        cfm_step("blobs while a callback is under way");
-        CFM_STATUS(cs_blob_put(p, "x", "y", 1), STI_OK);
-        CFM_STATUS(cs_blob_get(p, "x", &data, &len), STI_OK);
+    conform_step("state while a callback is under way");
+    (void)storage_state(p);
+    conform_step("a read while a callback is under way");
+    CONFORM_STATUS(storage_read(p, 0, 3, 1, STI_READ_MEMORY, &read), STI_OK);
+    CONFORM_EQ(storage_walk(&read, 0), 3);
+    storage_release(&read);
+    int rc = storage_read(p, 0, 3, 1, STI_READ_NO_WAIT | STI_READ_MEMORY, &read);
+    CONFORM_CHECK(rc == STI_OK || rc == STI_E_WOULD_BLOCK);
+    storage_release(&read);
+    conform_step("offset_for_time while a callback is under way");
+    CONFORM_STATUS(storage_time(p, 1000, &offset, &found), STI_OK);
+    (void)storage_usage(p);
+    if ((p->fixture->conform->caps & STI_STORAGE_BLOBS) != 0) {
+        conform_step("blobs while a callback is under way");
+        CONFORM_STATUS(storage_blob_put(p, "x", "y", 1), STI_OK);
+        CONFORM_STATUS(storage_blob_get(p, "x", &data, &len), STI_OK);
         free(data);
     }
 }
 
 struct gated {
-    struct cs_pending op;
+    struct storage_pending op;
     struct gate gate;
 };
 
-static void hold_answer(struct cs_pending *op)
+static void hold_answer(struct storage_pending *op)
 {
     struct gated *g = (struct gated *)(void *)op;
     gate_hold(&g->gate);
@@ -508,111 +514,112 @@ static void gated_init(struct gated *g)
     g->op.on_answer = hold_answer;
 }
 
-void cs_case_callbacks_hold_no_lock(struct cfm *cfm)
+void storage_case_callbacks_hold_no_lock(struct conform *conform)
 {
-    struct cs cs;
+    struct fixture fixture;
     struct gated append, read, sync;
-    struct cs_batch b = nth(1), c = nth(2), first = nth(0);
-    cs_start(&cs, cfm);
-    struct cs_part *p = cs_created(&cs, "t");
-    CFM_STATUS(cs_append(p, &first, 1, NULL), STI_OK);
+    struct storage_batch b = nth(1), c = nth(2), first = nth(0);
+    storage_start(&fixture, conform);
+    struct storage_part *p = storage_created(&fixture, "t");
+    CONFORM_STATUS(storage_append(p, &first, 1, NULL), STI_OK);
     /* Block the `done` of an append. */
     gated_init(&append);
-    cs_append_begin(p, &b, &append.op);
+    storage_append_begin(p, &b, &append.op);
     gate_wait(&append.gate);
     call_without_strand(p);
     gate_open(&append.gate);
-    CFM_STATUS(cs_pending_end(&append.op), STI_OK);
+    CONFORM_STATUS(storage_pending_end(&append.op), STI_OK);
     /* Block the `done` of a read. The strand stays free. */
     gated_init(&read);
-    cs_read_begin(p, 0, 3, &read.op);
+    storage_read_begin(p, 0, 3, &read.op);
     gate_wait(&read.gate);
     call_without_strand(p);
-    cfm_step("an append while a read's callback is under way");
-    CFM_STATUS(cs_append(p, &c, 1, NULL), STI_OK);
-    CFM_STATUS(cs_sync(p, NULL), STI_OK);
-    CFM_STATUS(cs_truncate(p, c.base), STI_OK);
-    CFM_STATUS(cs_append(p, &c, 1, NULL), STI_OK);
-    CFM_STATUS(cs_trim(p, 0), STI_OK);
+    conform_step("an append while a read's callback is under way");
+    CONFORM_STATUS(storage_append(p, &c, 1, NULL), STI_OK);
+    CONFORM_STATUS(storage_sync(p, NULL), STI_OK);
+    CONFORM_STATUS(storage_truncate(p, c.base), STI_OK);
+    CONFORM_STATUS(storage_append(p, &c, 1, NULL), STI_OK);
+    CONFORM_STATUS(storage_trim(p, 0), STI_OK);
     gate_open(&read.gate);
-    CFM_STATUS(cs_pending_end(&read.op), STI_OK);
+    CONFORM_STATUS(storage_pending_end(&read.op), STI_OK);
     /* Block the `done` of a sync. Another sync is allowed to wait for it. */
     gated_init(&sync);
-    cs_sync_begin(p, &sync.op);
+    storage_sync_begin(p, &sync.op);
     gate_wait(&sync.gate);
     call_without_strand(p);
-    struct cs_batch d = nth(3);
-    cfm_step("an append while a sync's callback is under way");
-    CFM_STATUS(cs_append(p, &d, 1, NULL), STI_OK);
+    struct storage_batch d = nth(3);
+    conform_step("an append while a sync's callback is under way");
+    CONFORM_STATUS(storage_append(p, &d, 1, NULL), STI_OK);
     gate_open(&sync.gate);
-    CFM_STATUS(cs_pending_end(&sync.op), STI_OK);
-    cs_closed(p);
-    cs_stop(&cs);
+    CONFORM_STATUS(storage_pending_end(&sync.op), STI_OK);
+    storage_closed(p);
+    storage_stop(&fixture);
 }
 
-static void hold_event(struct cs_part *p, int64_t synced_end)
+static void hold_event(struct storage_part *p, int64_t synced_end)
 {
     (void)synced_end;
     gate_hold(p->user);
 }
 
-void cs_case_events_hold_no_lock(struct cfm *cfm)
+void storage_case_events_hold_no_lock(struct conform *conform)
 {
-    struct cs cs;
+    struct fixture fixture;
     struct gate gate = {.mu = PTHREAD_MUTEX_INITIALIZER, .cond = PTHREAD_COND_INITIALIZER};
-    struct cs_pending first = {0};
-    cs_start(&cs, cfm);
-    cs.settings.flush_policy = STI_FLUSH_COMMIT;
-    struct cs_part *p = cs_created(&cs, "t");
+    struct storage_pending first = {0};
+    storage_start(&fixture, conform);
+    fixture.settings.flush_policy = STI_FLUSH_COMMIT;
+    struct storage_part *p = storage_created(&fixture, "t");
     p->user = &gate;
     p->on_synced = hold_event;
     /* The event may run inside the append and block the strand. Calls that do not need the strand
      * must still complete. */
-    struct cs_batch b = nth(0);
-    cs_append_begin(p, &b, &first);
+    struct storage_batch b = nth(0);
+    storage_append_begin(p, &b, &first);
     gate_wait(&gate);
     call_without_strand(p);
     gate_open(&gate);
-    CFM_STATUS(cs_pending_end(&first), STI_OK);
+    CONFORM_STATUS(storage_pending_end(&first), STI_OK);
     for (int64_t i = 1; i < 4; i++) {
         b = nth(i);
-        CFM_STATUS(cs_append(p, &b, 1, NULL), STI_OK);
+        CONFORM_STATUS(storage_append(p, &b, 1, NULL), STI_OK);
     }
-    CFM_STATUS(cs_sync(p, NULL), STI_OK);
-    cs_closed(p);
-    cs_stop(&cs);
+    CONFORM_STATUS(storage_sync(p, NULL), STI_OK);
+    storage_closed(p);
+    storage_stop(&fixture);
 }
 
 /* ---- ends ----------------------------------------------------------------------------------- */
 
-void cs_case_close_ends_calls(struct cfm *cfm)
+void storage_case_close_ends_calls(struct conform *conform)
 {
-    struct cs cs;
-    struct cs_pending syncs[8];
-    cs_start(&cs, cfm);
-    struct cs_part *p = cs_created(&cs, "t");
+    struct fixture fixture;
+    struct storage_pending syncs[8];
+    storage_start(&fixture, conform);
+    struct storage_part *p = storage_created(&fixture, "t");
     int64_t end = 0;
-    for (uint32_t round = 0; round < 20 * cfm->rounds; round++) {
-        CFM_STATUS(cs_append_like(p, end, 1, 1000 + cfm_below(cfm, 500), 1, 30, 0), STI_OK);
+    for (uint32_t round = 0; round < 20 * conform->rounds; round++) {
+        CONFORM_STATUS(storage_append_like(p, end, 1, 1000 + conform_below(conform, 500), 1, 30, 0),
+                       STI_OK);
         end += 30;
-        unsigned count = 1 + cfm_below(cfm, 8);
+        unsigned count = 1 + conform_below(conform, 8);
         memset(syncs, 0, sizeof syncs);
         for (unsigned i = 0; i < count; i++) {
-            cs_sync_begin(p, &syncs[i]);
+            storage_sync_begin(p, &syncs[i]);
         }
         for (unsigned i = 0; i < count; i++) {
-            cs_pending_begun(&syncs[i]);
+            storage_pending_begun(&syncs[i]);
         }
-        cs_closed(p);
+        storage_closed(p);
         for (unsigned i = 0; i < count; i++) {
-            CFM_EXPECT(cs_pending_answered(&syncs[i]),
-                       "close returned before a sync had its answer");
-            CFM_STATUS(cs_pending_end(&syncs[i]), STI_OK);
+            CONFORM_EXPECT(storage_pending_answered(&syncs[i]),
+                           "close returned before a sync had its answer");
+            CONFORM_STATUS(storage_pending_end(&syncs[i]), STI_OK);
         }
-        p = cs_opened(&cs, "t");
-        CFM_EQ(p->opened.written_end, end);
-        CFM_EQ(p->opened.synced_end, end);
+        p = storage_opened(&fixture, "t");
+        CONFORM_EQ(p->opened.written_end, end);
+        CONFORM_EQ(p->opened.synced_end, end);
     }
-    cs_closed(p);
-    cs_stop(&cs);
+    storage_closed(p);
+    storage_stop(&fixture);
 }

@@ -15,10 +15,10 @@
 
 #define PRINCIPAL "User:conform"
 
-struct tra_broker tra_broker;
+struct transport_broker transport_broker;
 
 static pthread_mutex_t held_mu = PTHREAD_MUTEX_INITIALIZER;
-static uint32_t held_sums[TRA_HELD_MAX];
+static uint32_t held_sums[TRANSPORT_HELD_MAX];
 static _Atomic bool has_stopped;
 static uint64_t started_us;
 
@@ -30,21 +30,21 @@ static uint64_t now_us(void)
 
 static void check_running(const char *call)
 {
-    CFM_EXPECT(!atomic_load(&has_stopped), "%s was called after stop had returned", call);
+    CONFORM_EXPECT(!atomic_load(&has_stopped), "%s was called after stop had returned", call);
 }
 
 static void check_request(const char *call, const struct sti_request *request)
 {
     check_running(call);
-    CFM_EXPECT(request != NULL &&
-                   request->struct_size >= offsetof(struct sti_request, delay_ms) + sizeof(void *),
-               "%s has no request, or one without struct_size", call);
-    CFM_EXPECT(request->client_id != NULL && request->trace_id != NULL && request->peer != NULL,
-               "%s: client_id, trace_id or peer of the request is NULL", call);
-    CFM_EXPECT(request->listener != NULL && strcmp(request->listener, CFM_SUBJECT) == 0,
-               "%s: `listener` of the request is not the name of the instance", call);
-    CFM_EXPECT(request->received_us >= started_us && request->received_us <= now_us(),
-               "%s: received_us of the request is not from the monotonic clock", call);
+    CONFORM_EXPECT(request != NULL && request->struct_size >=
+                                          offsetof(struct sti_request, delay_ms) + sizeof(void *),
+                   "%s has no request, or one without struct_size", call);
+    CONFORM_EXPECT(request->client_id != NULL && request->trace_id != NULL && request->peer != NULL,
+                   "%s: client_id, trace_id or peer of the request is NULL", call);
+    CONFORM_EXPECT(request->listener != NULL && strcmp(request->listener, CONFORM_SUBJECT) == 0,
+                   "%s: `listener` of the request is not the name of the instance", call);
+    CONFORM_EXPECT(request->received_us >= started_us && request->received_us <= now_us(),
+                   "%s: received_us of the request is not from the monotonic clock", call);
 }
 
 static int refuse(const char *call, const struct sti_request *request, struct sti_err *err)
@@ -94,35 +94,36 @@ static void complete(struct sti_produce *call)
 
 static int on_produce(void *self, struct sti_produce *call, struct sti_err *err)
 {
-    int mode = atomic_load(&tra_broker.mode);
+    int mode = atomic_load(&transport_broker.mode);
     (void)self;
     check_request("produce", call->request);
-    CFM_EXPECT(call->request->principal != NULL && strcmp(call->request->principal, PRINCIPAL) == 0,
-               "produce: the principal is not the one that `authenticate` has returned");
-    CFM_CHECK(call->done != NULL);
-    if (mode == TRA_HOLD) {
+    CONFORM_EXPECT(call->request->principal != NULL &&
+                       strcmp(call->request->principal, PRINCIPAL) == 0,
+                   "produce: the principal is not the one that `authenticate` has returned");
+    CONFORM_CHECK(call->done != NULL);
+    if (mode == TRANSPORT_HOLD) {
         pthread_mutex_lock(&held_mu);
-        unsigned index = atomic_load(&tra_broker.held_count);
-        CFM_CHECK(index < TRA_HELD_MAX);
-        tra_broker.held[index] = call;
+        unsigned index = atomic_load(&transport_broker.held_count);
+        CONFORM_CHECK(index < TRANSPORT_HELD_MAX);
+        transport_broker.held[index] = call;
         held_sums[index] = sum_of(call);
-        atomic_store(&tra_broker.held_count, index + 1);
+        atomic_store(&transport_broker.held_count, index + 1);
         pthread_mutex_unlock(&held_mu);
     }
-    (void)atomic_fetch_add(&tra_broker.produced, 1);
-    if (mode == TRA_ANSWER) {
+    (void)atomic_fetch_add(&transport_broker.produced, 1);
+    if (mode == TRANSPORT_ANSWER) {
         complete(call);
     }
-    return mode == TRA_REFUSE ? refuse("produce", call->request, err) : STI_OK;
+    return mode == TRANSPORT_REFUSE ? refuse("produce", call->request, err) : STI_OK;
 }
 
-void tra_answer(unsigned index)
+void transport_answer(unsigned index)
 {
     pthread_mutex_lock(&held_mu);
-    struct sti_produce *call = tra_broker.held[index];
-    tra_broker.held[index] = NULL;
-    CFM_EXPECT(sum_of(call) == held_sums[index],
-               "the request or the records of a produce call have changed before its `done`");
+    struct sti_produce *call = transport_broker.held[index];
+    transport_broker.held[index] = NULL;
+    CONFORM_EXPECT(sum_of(call) == held_sums[index],
+                   "the request or the records of a produce call have changed before its `done`");
     pthread_mutex_unlock(&held_mu);
     complete(call);
 }
@@ -135,8 +136,8 @@ static int on_authenticate(void *self, const struct sti_credentials *credentials
     (void)self;
     (void)err;
     check_running("authenticate");
-    CFM_CHECK(credentials->mechanism != NULL && credentials->peer != NULL);
-    CFM_CHECK(principal_max >= sizeof PRINCIPAL);
+    CONFORM_CHECK(credentials->mechanism != NULL && credentials->peer != NULL);
+    CONFORM_CHECK(principal_max >= sizeof PRINCIPAL);
     memcpy(principal, PRINCIPAL, sizeof PRINCIPAL);
     return STI_OK;
 }
@@ -154,20 +155,20 @@ static int on_listener(void *self, const char *instance, const char *host, int32
 {
     (void)self;
     (void)err;
-    CFM_EXPECT(strcmp(instance, CFM_SUBJECT) == 0,
-               "`listener` got another name than the instance's");
-    (void)snprintf(tra_broker.host, sizeof tra_broker.host, "%s", host);
-    tra_broker.port = port;
-    tra_broker.listener_calls++;
+    CONFORM_EXPECT(strcmp(instance, CONFORM_SUBJECT) == 0,
+                   "`listener` got another name than the instance's");
+    (void)snprintf(transport_broker.host, sizeof transport_broker.host, "%s", host);
+    transport_broker.port = port;
+    transport_broker.listener_calls++;
     return STI_OK;
 }
 
 static int on_offer(void *self, uint32_t offers, struct sti_err *err)
 {
     (void)self;
-    tra_broker.offers = offers;
-    tra_broker.offer_calls++;
-    return sti_err_set(err, tra_broker.offer_status, "no administrator can log in");
+    transport_broker.offers = offers;
+    transport_broker.offer_calls++;
+    return sti_err_set(err, transport_broker.offer_status, "no administrator can log in");
 }
 
 /* ---- the calls that are refused ------------------------------------------------------------- */
@@ -198,7 +199,7 @@ static int on_offer(void *self, uint32_t offers, struct sti_err *err)
     {                                                                                              \
         (void)self;                                                                                \
         (void)call;                                                                                \
-        CFM_FAIL("a refused call with struct sti_" #type " was cancelled");                        \
+        CONFORM_FAIL("a refused call with struct sti_" #type " was cancelled");                    \
     }
 /* NOLINTEND(bugprone-macro-parentheses) */
 
@@ -233,7 +234,7 @@ static void cancel_group_poll(void *self, struct sti_group_poll *call, bool clie
     (void)self;
     (void)call;
     (void)client_gone;
-    CFM_FAIL("a refused call with struct sti_group_poll was cancelled");
+    CONFORM_FAIL("a refused call with struct sti_group_poll was cancelled");
 }
 
 static int refuse_find_leader(void *self, const struct sti_request *request, const char *topic,
@@ -349,18 +350,18 @@ static const struct sti_auth auth = {.iface = {.struct_size = sizeof auth,
 
 static const struct sti_iface *provides[] = {&broker.iface, NULL, NULL};
 
-void tra_broker_reset(bool secured)
+void transport_broker_reset(bool secured)
 {
     provides[1] = secured ? &auth.iface : NULL;
-    memset(&tra_broker, 0, sizeof tra_broker);
+    memset(&transport_broker, 0, sizeof transport_broker);
     atomic_store(&has_stopped, false);
     started_us = now_us();
 }
 
 static void on_drained(void)
 {
-    if (tra_broker.drained != NULL) {
-        tra_broker.drained();
+    if (transport_broker.drained != NULL) {
+        transport_broker.drained();
     }
 }
 
@@ -368,14 +369,15 @@ static void on_stopped(void)
 {
     atomic_store(&has_stopped, true);
     pthread_mutex_lock(&held_mu);
-    for (unsigned i = 0; i < atomic_load(&tra_broker.held_count); i++) {
-        CFM_EXPECT(tra_broker.held[i] == NULL, "stop returned before the `done` of a produce call");
+    for (unsigned i = 0; i < atomic_load(&transport_broker.held_count); i++) {
+        CONFORM_EXPECT(transport_broker.held[i] == NULL,
+                       "stop returned before the `done` of a produce call");
     }
     pthread_mutex_unlock(&held_mu);
-    if (tra_broker.stopped != NULL) {
-        tra_broker.stopped();
+    if (transport_broker.stopped != NULL) {
+        transport_broker.stopped();
     }
 }
 
-const struct cfm_broker tra_stand_in = {
+const struct conform_broker transport_stand_in = {
     .provides = provides, .drained = on_drained, .stopped = on_stopped};

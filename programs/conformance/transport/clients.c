@@ -29,22 +29,22 @@ static union address listener;
 static int listener_type, listener_port;
 static bool is_client[DESCRIPTORS_MAX];
 
-int64_t tra_due_ms(void)
+int64_t transport_due_ms(void)
 {
     return timespec_now_ms(CLOCK_MONOTONIC) + (int64_t)answer_s * 1000;
 }
 
-bool tra_pause(int64_t due_ms)
+bool transport_pause(int64_t due_ms)
 {
     (void)usleep(PAUSE_US);
     return timespec_now_ms(CLOCK_MONOTONIC) < due_ms;
 }
 
-int tra_count(const char *folder)
+int transport_count(const char *folder)
 {
     int count = 0;
     DIR *dir = opendir(folder);
-    CFM_EXPECT(dir != NULL, "%s: %s", folder, strerror(errno));
+    CONFORM_EXPECT(dir != NULL, "%s: %s", folder, strerror(errno));
     while (readdir(dir) != NULL) {
         count++;
     }
@@ -65,7 +65,7 @@ static int local_address(int fd, union address *out)
                                             : -1;
 }
 
-int tra_port_of(int fd)
+int transport_port_of(int fd)
 {
     union address address;
     return local_address(fd, &address);
@@ -83,7 +83,7 @@ static int socket_option(int fd, int name)
 static int find_listener(void)
 {
     for (int fd = 0; fd < DESCRIPTORS_MAX; fd++) {
-        if (!is_client[fd] && tra_port_of(fd) == listener_port &&
+        if (!is_client[fd] && transport_port_of(fd) == listener_port &&
             (socket_option(fd, SO_TYPE) == SOCK_DGRAM || socket_option(fd, SO_ACCEPTCONN) != 0)) {
             return fd;
         }
@@ -91,34 +91,34 @@ static int find_listener(void)
     return -1;
 }
 
-bool tra_is_listening(void)
+bool transport_is_listening(void)
 {
     return find_listener() >= 0;
 }
 
-int tra_port(void)
+int transport_port(void)
 {
     return listener_port;
 }
 
-bool tra_is_stream(void)
+bool transport_is_stream(void)
 {
     return listener_type == SOCK_STREAM;
 }
 
-void tra_begin(struct cfm *cfm)
+void transport_begin(struct conform *conform)
 {
     char *end = NULL;
-    answer_s = cfm->answer_s;
-    cfm_start(cfm);
-    const char *address = cfm_address(cfm), *colon = strrchr(address, ':');
-    CFM_EXPECT(address[0] != '\0', "start has announced no address");
+    answer_s = conform->answer_s;
+    conform_start(conform);
+    const char *address = conform_address(conform), *colon = strrchr(address, ':');
+    CONFORM_EXPECT(address[0] != '\0', "start has announced no address");
     listener_port = colon == NULL ? 0 : (int)strtol(colon + 1, &end, 10);
     if (colon == NULL || end == colon + 1 || *end != '\0') {
-        cfm_skip("the suite needs a TCP or UDP port, but the address is %s", address);
+        conform_skip("the suite needs a TCP or UDP port, but the address is %s", address);
     }
     int fd = find_listener();
-    CFM_EXPECT(fd >= 0, "start has returned, but nothing listens on %s", address);
+    CONFORM_EXPECT(fd >= 0, "start has returned, but nothing listens on %s", address);
     listener_type = socket_option(fd, SO_TYPE);
     (void)local_address(fd, &listener); /* as a destination, "all addresses" means loopback */
     if (listener.any.sa_family == AF_INET6 && IN6_IS_ADDR_UNSPECIFIED(&listener.v6.sin6_addr)) {
@@ -132,12 +132,12 @@ void tra_begin(struct cfm *cfm)
     }
 }
 
-void tra_end(struct cfm *cfm)
+void transport_end(struct conform *conform)
 {
-    cfm_stop(cfm);
+    conform_stop(conform);
     for (int fd = 0; fd < DESCRIPTORS_MAX; fd++) {
         if (is_client[fd]) {
-            tra_close(fd, false);
+            transport_close(fd, false);
         }
     }
 }
@@ -147,42 +147,42 @@ void tra_end(struct cfm *cfm)
 static int new_socket(void)
 {
     int fd = socket(listener.any.sa_family, listener_type | SOCK_CLOEXEC, 0);
-    CFM_EXPECT(fd >= 0 && fd < DESCRIPTORS_MAX, "no descriptor is left for a client");
+    CONFORM_EXPECT(fd >= 0 && fd < DESCRIPTORS_MAX, "no descriptor is left for a client");
     is_client[fd] = true;
     return fd;
 }
 
-void tra_take_port(void)
+void transport_take_port(void)
 {
     int fd = new_socket();
     union address any_port = listener;
     any_port.v4.sin_port = 0; /* at the same place in both families */
-    CFM_EXPECT(bind(fd, &any_port.any, sizeof any_port) == 0 &&
-                   (!tra_is_stream() || listen(fd, 1) == 0),
-               "bind: %s", strerror(errno));
-    listener_port = tra_port_of(fd);
+    CONFORM_EXPECT(bind(fd, &any_port.any, sizeof any_port) == 0 &&
+                       (!transport_is_stream() || listen(fd, 1) == 0),
+                   "bind: %s", strerror(errno));
+    listener_port = transport_port_of(fd);
 }
 
-int tra_try_connect(void)
+int transport_try_connect(void)
 {
     const int on = 1;
     int fd = new_socket();
     (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     if (connect(fd, &listener.any, sizeof listener) != 0) {
-        tra_close(fd, false);
+        transport_close(fd, false);
         return -1;
     }
     return fd;
 }
 
-int tra_connect(void)
+int transport_connect(void)
 {
-    int fd = tra_try_connect();
-    CFM_EXPECT(fd >= 0, "a connection to port %d is refused", listener_port);
+    int fd = transport_try_connect();
+    CONFORM_EXPECT(fd >= 0, "a connection to port %d is refused", listener_port);
     return fd;
 }
 
-void tra_close(int fd, bool abort)
+void transport_close(int fd, bool abort)
 {
     const struct linger reset = {.l_onoff = abort};
     (void)setsockopt(fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset);
@@ -190,12 +190,12 @@ void tra_close(int fd, bool abort)
     (void)close(fd);
 }
 
-void tra_send(int fd, const void *data, size_t len)
+void transport_send(int fd, const void *data, size_t len)
 {
     (void)send(fd, data, len, MSG_DONTWAIT | MSG_NOSIGNAL);
 }
 
-ssize_t tra_receive(int fd)
+ssize_t transport_receive(int fd)
 {
     char bytes[4096];
     ssize_t total = 0, len;

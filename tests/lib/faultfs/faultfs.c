@@ -40,7 +40,7 @@ static dev_t root_dev;
 static char boot_id_file[PATH_MAX];
 static bool nosync;
 
-void ffs_fail(const char *what, const char *path)
+void faultfs_fail(const char *what, const char *path)
 {
     char line[512];
     int n = snprintf(line, sizeof line,
@@ -53,11 +53,11 @@ void ffs_fail(const char *what, const char *path)
 /* ---- paths ----------------------------------------------------------------------------------- */
 
 /* Get the path of a descriptor. @return false if it has none */
-static bool fd_path(int fd, char out[FFS_PATH_MAX])
+static bool fd_path(int fd, char out[FAULTFS_PATH_MAX])
 {
     char link[40];
     (void)snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    long n = syscall(SYS_readlinkat, AT_FDCWD, link, out, FFS_PATH_MAX - 1);
+    long n = syscall(SYS_readlinkat, AT_FDCWD, link, out, FAULTFS_PATH_MAX - 1);
     out[n < 0 ? 0 : n] = '\0';
     return n > 0;
 }
@@ -69,19 +69,19 @@ static bool below_root(const char *path)
 }
 
 /* Resolve the path of a call to an absolute path. @return true if it is in the watched folder */
-static bool ours_at(int dir_fd, const char *path, char out[FFS_PATH_MAX])
+static bool ours_at(int dir_fd, const char *path, char out[FAULTFS_PATH_MAX])
 {
     out[0] = '\0';
     if (root_len == 0) {
         return false;
     }
     if (path[0] == '/') {
-        (void)snprintf(out, FFS_PATH_MAX, "%s", path);
+        (void)snprintf(out, FAULTFS_PATH_MAX, "%s", path);
     } else {
-        char folder[FFS_PATH_MAX];
+        char folder[FAULTFS_PATH_MAX];
         bool known = dir_fd == AT_FDCWD ? syscall(SYS_getcwd, folder, sizeof folder) > 0
                                         : fd_path(dir_fd, folder);
-        if (!known || snprintf(out, FFS_PATH_MAX, "%s/%s", folder, path) >= FFS_PATH_MAX) {
+        if (!known || snprintf(out, FAULTFS_PATH_MAX, "%s/%s", folder, path) >= FAULTFS_PATH_MAX) {
             return false;
         }
     }
@@ -99,42 +99,42 @@ static const char *leaf_of(const char *full)
     return slash == NULL ? full : slash + 1;
 }
 
-/* The object ID of the folder that contains `full`. @locks ffs_lock held */
+/* The object ID of the folder that contains `full`. @locks faultfs_lock held */
 static uint64_t parent_of(const char *full)
 {
-    char folder[FFS_PATH_MAX];
+    char folder[FAULTFS_PATH_MAX];
     struct stat st;
     (void)snprintf(folder, sizeof folder, "%.*s", (int)(leaf_of(full) - full - 1), full);
-    uint64_t id = stat(folder, &st) == 0 ? ffs_id_of(st.st_ino) : 0;
+    uint64_t id = stat(folder, &st) == 0 ? faultfs_id_of(st.st_ino) : 0;
     if (id == 0) {
-        ffs_fail("a folder that it has not seen", folder);
+        faultfs_fail("a folder that it has not seen", folder);
     }
     return id;
 }
 
-/* The object ID of a descriptor, or 0 if it is not in the watched folder. @locks ffs_lock held */
+/* The object ID of a descriptor, or 0 if it is not in the watched folder. @locks faultfs_lock held */
 static uint64_t object_of(int fd, struct stat *st)
 {
     if (root_len == 0 || fstat(fd, st) != 0 || st->st_dev != root_dev ||
         (!S_ISREG(st->st_mode) && !S_ISDIR(st->st_mode))) {
         return 0;
     }
-    uint64_t id = ffs_id_of(st->st_ino);
-    char path[FFS_PATH_MAX];
+    uint64_t id = faultfs_id_of(st->st_ino);
+    char path[FAULTFS_PATH_MAX];
     if (id == 0 && fd_path(fd, path) && below_root(path)) {
-        ffs_fail("a file that it has not seen", path);
+        faultfs_fail("a file that it has not seen", path);
     }
     return id;
 }
 
 /* Apply the rules to a call on a descriptor. @return 0 or an errno */
-static int fd_fault(enum ffs_call call, int fd, size_t *len)
+static int fd_fault(enum faultfs_call call, int fd, size_t *len)
 {
-    char path[FFS_PATH_MAX];
-    if (!ffs_control_on() || root_len == 0 || !fd_path(fd, path) || !below_root(path)) {
+    char path[FAULTFS_PATH_MAX];
+    if (!faultfs_control_on() || root_len == 0 || !fd_path(fd, path) || !below_root(path)) {
         return 0;
     }
-    return ffs_fault(call, relative(path), len);
+    return faultfs_fault(call, relative(path), len);
 }
 
 static int failed(int error)
@@ -148,41 +148,43 @@ static int failed(int error)
 static int open_noted(int dir_fd, const char *path, int flags, mode_t mode, const char *full)
 {
     struct stat st = {0};
-    struct ffs_record *record = NULL;
-    ffs_lock();
+    struct faultfs_record *record = NULL;
+    faultfs_lock();
     bool was = fstatat(dir_fd, path, &st, AT_SYMLINK_NOFOLLOW) == 0;
     if (!was && (flags & O_CREAT) != 0) {
-        record = ffs_note(FFS_CREATE, 0, parent_of(full), 0, leaf_of(full), NULL, NULL, 0, NULL);
+        record =
+            faultfs_note(FAULTFS_CREATE, 0, parent_of(full), 0, leaf_of(full), NULL, NULL, 0, NULL);
     } else if (was && (flags & O_TRUNC) != 0 && S_ISREG(st.st_mode) && st.st_size > 0) {
-        record = ffs_note(FFS_TRUNC, ffs_id_of(st.st_ino), 0, 0, NULL, NULL, NULL, 0, NULL);
+        record =
+            faultfs_note(FAULTFS_TRUNC, faultfs_id_of(st.st_ino), 0, 0, NULL, NULL, NULL, 0, NULL);
     }
     long fd = syscall(SYS_openat, dir_fd, path, flags, mode);
     int error = errno;
     if (record != NULL && fd >= 0 && !was && fstat((int)fd, &st) == 0) {
-        record->id = ffs_id_new(st.st_ino);
+        record->id = faultfs_id_new(st.st_ino);
     }
     if (record != NULL) {
-        ffs_done(record, fd < 0 ? -error : 0);
+        faultfs_done(record, fd < 0 ? -error : 0);
     }
-    ffs_unlock();
+    faultfs_unlock();
     return fd < 0 ? failed(error) : (int)fd;
 }
 
 static int open_any(int dir_fd, const char *path, int flags, mode_t mode)
 {
-    char full[FFS_PATH_MAX];
+    char full[FAULTFS_PATH_MAX];
     if (boot_id_file[0] != '\0' && strcmp(path, "/proc/sys/kernel/random/boot_id") == 0) {
         path = boot_id_file;
     }
     if (ours_at(dir_fd, path, full)) {
-        int error = ffs_fault(FFS_CALL_OPEN, relative(full), NULL);
+        int error = faultfs_fault(FAULTFS_CALL_OPEN, relative(full), NULL);
         if (error != 0) {
             return failed(error);
         }
-        if (ffs_journal_on() && (flags & O_TMPFILE) == O_TMPFILE) {
-            ffs_fail("O_TMPFILE is not modelled", full);
+        if (faultfs_journal_on() && (flags & O_TMPFILE) == O_TMPFILE) {
+            faultfs_fail("O_TMPFILE is not modelled", full);
         }
-        if (ffs_journal_on() && (flags & (O_CREAT | O_TRUNC)) != 0) {
+        if (faultfs_journal_on() && (flags & (O_CREAT | O_TRUNC)) != 0) {
             return open_noted(dir_fd, path, flags, mode, full);
         }
     }
@@ -237,7 +239,7 @@ ALIAS(__openat_2) int __openat64_2(int dir_fd, const char *path, int flags);
 
 EXPORT int close(int fd)
 {
-    int error = fd_fault(FFS_CALL_CLOSE, fd, NULL);
+    int error = fd_fault(FAULTFS_CALL_CLOSE, fd, NULL);
     int rc = (int)syscall(SYS_close, fd);
     return error != 0 ? failed(error) : rc;
 }
@@ -273,7 +275,7 @@ static ssize_t write_any(int fd, const struct iovec *iov, int count, off_t pos, 
         len += iov[i].iov_len;
     }
     size_t want = len;
-    int error = fd_fault(FFS_CALL_WRITE, fd, &want);
+    int error = fd_fault(FAULTFS_CALL_WRITE, fd, &want);
     if (error != 0) {
         return failed(error);
     }
@@ -281,24 +283,24 @@ static ssize_t write_any(int fd, const struct iovec *iov, int count, off_t pos, 
         count = iov_cut(iov, count, want, part);
         iov = part;
     }
-    if (!ffs_journal_on()) {
+    if (!faultfs_journal_on()) {
         return write_raw(fd, iov, count, pos, flags);
     }
-    ffs_lock();
+    faultfs_lock();
     uint64_t id = object_of(fd, &st);
-    struct ffs_record *record = NULL;
+    struct faultfs_record *record = NULL;
     if (id != 0) {
         bool append = (fcntl(fd, F_GETFL) & O_APPEND) != 0;
         off_t at = append ? st.st_size : pos < 0 ? lseek(fd, 0, SEEK_CUR) : pos;
-        record = ffs_note(FFS_WRITE, id, 0, (uint64_t)at, NULL, NULL, iov, count, NULL);
+        record = faultfs_note(FAULTFS_WRITE, id, 0, (uint64_t)at, NULL, NULL, iov, count, NULL);
     } else {
-        ffs_unlock(); /* a socket or a pipe may block */
+        faultfs_unlock(); /* a socket or a pipe may block */
     }
     ssize_t n = write_raw(fd, iov, count, pos, flags);
     error = errno;
     if (record != NULL) {
-        ffs_done(record, n < 0 ? -error : n);
-        ffs_unlock();
+        faultfs_done(record, n < 0 ? -error : n);
+        faultfs_unlock();
     }
     errno = error;
     return n;
@@ -337,16 +339,17 @@ ALIAS(pwritev2)
 ssize_t pwritev64v2(int fd, const struct iovec *iov, int count, off_t pos, int flags);
 
 /* Read back the bytes that the kernel copied into a file, and record them as a write.
- * @locks ffs_lock held */
+ * @locks faultfs_lock held */
 static void note_copied(int fd, uint64_t id, off_t pos, ssize_t len)
 {
     char *data = len > 0 ? malloc((size_t)len) : NULL;
     struct iovec iov = {.iov_base = data, .iov_len = len > 0 ? (size_t)len : 0};
     if (len > 0 && (data == NULL || syscall(SYS_pread64, fd, data, (size_t)len, pos) != len)) {
-        ffs_fail("copied bytes cannot be read back", "");
+        faultfs_fail("copied bytes cannot be read back", "");
     }
     if (len > 0) {
-        ffs_done(ffs_note(FFS_WRITE, id, 0, (uint64_t)pos, NULL, NULL, &iov, 1, NULL), len);
+        faultfs_done(faultfs_note(FAULTFS_WRITE, id, 0, (uint64_t)pos, NULL, NULL, &iov, 1, NULL),
+                     len);
     }
     free(data);
 }
@@ -355,20 +358,20 @@ EXPORT ssize_t copy_file_range(int from, off_t *from_pos, int to, off_t *to_pos,
                                unsigned flags)
 {
     struct stat st;
-    int error = fd_fault(FFS_CALL_READ, from, &len);
-    error = error != 0 ? error : fd_fault(FFS_CALL_WRITE, to, &len);
+    int error = fd_fault(FAULTFS_CALL_READ, from, &len);
+    error = error != 0 ? error : fd_fault(FAULTFS_CALL_WRITE, to, &len);
     if (error != 0) {
         return failed(error);
     }
-    ffs_lock();
-    uint64_t id = ffs_journal_on() ? object_of(to, &st) : 0;
+    faultfs_lock();
+    uint64_t id = faultfs_journal_on() ? object_of(to, &st) : 0;
     off_t pos = to_pos != NULL ? *to_pos : lseek(to, 0, SEEK_CUR);
     ssize_t n = syscall(SYS_copy_file_range, from, from_pos, to, to_pos, len, flags);
     error = errno;
     if (id != 0) {
         note_copied(to, id, pos, n);
     }
-    ffs_unlock();
+    faultfs_unlock();
     errno = error;
     return n;
 }
@@ -376,21 +379,21 @@ EXPORT ssize_t copy_file_range(int from, off_t *from_pos, int to, off_t *to_pos,
 EXPORT ssize_t sendfile(int to, int from, off_t *pos, size_t len)
 {
     struct stat st;
-    int error = fd_fault(FFS_CALL_READ, from, &len);
+    int error = fd_fault(FAULTFS_CALL_READ, from, &len);
     if (error != 0) {
         return failed(error);
     }
-    ffs_lock();
-    uint64_t id = ffs_journal_on() ? object_of(to, &st) : 0;
+    faultfs_lock();
+    uint64_t id = faultfs_journal_on() ? object_of(to, &st) : 0;
     off_t at = id != 0 ? lseek(to, 0, SEEK_CUR) : 0;
     if (id == 0) {
-        ffs_unlock(); /* a write to a socket may block */
+        faultfs_unlock(); /* a write to a socket may block */
     }
     ssize_t n = syscall(SYS_sendfile, to, from, pos, len);
     error = errno;
     if (id != 0) {
         note_copied(to, id, at, n);
-        ffs_unlock();
+        faultfs_unlock();
     }
     errno = error;
     return n;
@@ -402,28 +405,29 @@ ALIAS(sendfile) ssize_t sendfile64(int to, int from, off_t *pos, size_t len);
 EXPORT int ftruncate(int fd, off_t size)
 {
     struct stat st;
-    int error = fd_fault(FFS_CALL_TRUNC, fd, NULL);
+    int error = fd_fault(FAULTFS_CALL_TRUNC, fd, NULL);
     if (error != 0) {
         return failed(error);
     }
-    ffs_lock();
-    uint64_t id = ffs_journal_on() ? object_of(fd, &st) : 0;
-    struct ffs_record *record =
-        id == 0 ? NULL : ffs_note(FFS_TRUNC, id, 0, (uint64_t)size, NULL, NULL, NULL, 0, NULL);
+    faultfs_lock();
+    uint64_t id = faultfs_journal_on() ? object_of(fd, &st) : 0;
+    struct faultfs_record *record =
+        id == 0 ? NULL
+                : faultfs_note(FAULTFS_TRUNC, id, 0, (uint64_t)size, NULL, NULL, NULL, 0, NULL);
     long rc = syscall(SYS_ftruncate, fd, size);
     error = errno;
     if (record != NULL) {
-        ffs_done(record, rc < 0 ? -error : 0);
+        faultfs_done(record, rc < 0 ? -error : 0);
     }
-    ffs_unlock();
+    faultfs_unlock();
     return rc < 0 ? failed(error) : 0;
 }
 
 EXPORT int truncate(const char *path, off_t size)
 {
-    char full[FFS_PATH_MAX];
-    if (ffs_journal_on() && ours_at(AT_FDCWD, path, full)) {
-        ffs_fail("truncate by name is not modelled", full);
+    char full[FAULTFS_PATH_MAX];
+    if (faultfs_journal_on() && ours_at(AT_FDCWD, path, full)) {
+        faultfs_fail("truncate by name is not modelled", full);
     }
     return (int)syscall(SYS_truncate, path, size);
 }
@@ -431,35 +435,36 @@ EXPORT int truncate(const char *path, off_t size)
 EXPORT int fallocate(int fd, int mode, off_t pos, off_t len)
 {
     struct stat st;
-    int error = fd_fault(FFS_CALL_FALLOC, fd, NULL);
+    int error = fd_fault(FAULTFS_CALL_FALLOC, fd, NULL);
     if (error != 0) {
         return failed(error);
     }
-    ffs_lock();
-    uint64_t id = ffs_journal_on() ? object_of(fd, &st) : 0;
+    faultfs_lock();
+    uint64_t id = faultfs_journal_on() ? object_of(fd, &st) : 0;
     if (id != 0 && mode != FALLOC_FL_KEEP_SIZE) {
-        ffs_fail("only fallocate with KEEP_SIZE is modelled", "");
+        faultfs_fail("only fallocate with KEEP_SIZE is modelled", "");
     }
-    struct ffs_record *record =
-        id == 0 ? NULL
-                : ffs_note(FFS_FALLOC, id, (uint64_t)len, (uint64_t)pos, NULL, NULL, NULL, 0, NULL);
+    struct faultfs_record *record = id == 0
+                                        ? NULL
+                                        : faultfs_note(FAULTFS_FALLOC, id, (uint64_t)len,
+                                                       (uint64_t)pos, NULL, NULL, NULL, 0, NULL);
     long rc = syscall(SYS_fallocate, fd, mode, pos, len);
     error = errno;
     if (record != NULL) {
-        ffs_done(record, rc < 0 ? -error : 0);
+        faultfs_done(record, rc < 0 ? -error : 0);
     }
-    ffs_unlock();
+    faultfs_unlock();
     return rc < 0 ? failed(error) : 0;
 }
 
 EXPORT int posix_fallocate(int fd, off_t pos, off_t len)
 {
     struct stat st;
-    ffs_lock();
-    if (ffs_journal_on() && object_of(fd, &st) != 0) {
-        ffs_fail("posix_fallocate is not modelled", "");
+    faultfs_lock();
+    if (faultfs_journal_on() && object_of(fd, &st) != 0) {
+        faultfs_fail("posix_fallocate is not modelled", "");
     }
-    ffs_unlock();
+    faultfs_unlock();
     return syscall(SYS_fallocate, fd, 0, pos, len) < 0 ? errno : 0;
 }
 
@@ -475,20 +480,20 @@ static int sync_any(int fd, long number)
     struct stat st;
     uint64_t begun = 0;
     int error = 0;
-    ffs_lock();
-    uint64_t id = ffs_journal_on() ? object_of(fd, &st) : 0;
+    faultfs_lock();
+    uint64_t id = faultfs_journal_on() ? object_of(fd, &st) : 0;
     if (id != 0) {
-        ffs_done(ffs_note(FFS_SYNC, id, 0, 0, NULL, NULL, NULL, 0, &begun), 0);
+        faultfs_done(faultfs_note(FAULTFS_SYNC, id, 0, 0, NULL, NULL, NULL, 0, &begun), 0);
     }
-    ffs_unlock();
-    error = fd_fault(FFS_CALL_SYNC, fd, NULL);
+    faultfs_unlock();
+    error = fd_fault(FAULTFS_CALL_SYNC, fd, NULL);
     if (error == 0 && !(nosync && id != 0) && syscall(number, fd) != 0) {
         error = errno;
     }
     if (id != 0) {
-        ffs_lock();
-        ffs_done(ffs_note(FFS_SYNCED, id, begun, 0, NULL, NULL, NULL, 0, NULL), -error);
-        ffs_unlock();
+        faultfs_lock();
+        faultfs_done(faultfs_note(FAULTFS_SYNCED, id, begun, 0, NULL, NULL, NULL, 0, NULL), -error);
+        faultfs_unlock();
     }
     return error != 0 ? failed(error) : 0;
 }
@@ -506,15 +511,15 @@ EXPORT int fdatasync(int fd)
 /* This call only starts writeback and does not guarantee durability, so it is not recorded. */
 EXPORT int sync_file_range(int fd, off_t pos, off_t len, unsigned flags)
 {
-    int error = fd_fault(FFS_CALL_SYNC, fd, NULL);
+    int error = fd_fault(FAULTFS_CALL_SYNC, fd, NULL);
     return error != 0 ? failed(error) : (int)syscall(SYS_sync_file_range, fd, pos, len, flags);
 }
 ALIAS(sync_file_range) int sync_file_range64(int fd, off_t pos, off_t len, unsigned flags);
 
 EXPORT int syncfs(int fd)
 {
-    if (ffs_journal_on()) {
-        ffs_fail("syncfs is not modelled", "");
+    if (faultfs_journal_on()) {
+        faultfs_fail("syncfs is not modelled", "");
     }
     return (int)syscall(SYS_syncfs, fd);
 }
@@ -528,35 +533,35 @@ EXPORT int msync(void *at, size_t len, int flags)
 
 static int rename_any(int from_dir, const char *from, int to_dir, const char *to, unsigned flags)
 {
-    char full[FFS_PATH_MAX], target[FFS_PATH_MAX];
+    char full[FAULTFS_PATH_MAX], target[FAULTFS_PATH_MAX];
     struct stat st = {0};
     bool ours = ours_at(from_dir, from, full);
-    if (ours_at(to_dir, to, target) != ours && ffs_journal_on()) {
-        ffs_fail("a rename into or out of the folder is not modelled", ours ? full : target);
+    if (ours_at(to_dir, to, target) != ours && faultfs_journal_on()) {
+        faultfs_fail("a rename into or out of the folder is not modelled", ours ? full : target);
     }
-    int error = ours ? ffs_fault(FFS_CALL_RENAME, relative(full), NULL) : 0;
+    int error = ours ? faultfs_fault(FAULTFS_CALL_RENAME, relative(full), NULL) : 0;
     if (error != 0) {
         return failed(error);
     }
-    if (!ours || !ffs_journal_on()) {
+    if (!ours || !faultfs_journal_on()) {
         return (int)syscall(SYS_renameat2, from_dir, from, to_dir, to, flags);
     }
-    ffs_lock();
+    faultfs_lock();
     uint64_t folder = parent_of(full);
     if (flags != 0 || parent_of(target) != folder) {
-        ffs_fail("only a plain rename within a folder is modelled", full);
+        faultfs_fail("only a plain rename within a folder is modelled", full);
     }
-    struct ffs_record *record = NULL;
+    struct faultfs_record *record = NULL;
     if (fstatat(from_dir, from, &st, AT_SYMLINK_NOFOLLOW) == 0) {
-        record = ffs_note(FFS_RENAME, ffs_id_of(st.st_ino), folder, 0, leaf_of(full),
-                          leaf_of(target), NULL, 0, NULL);
+        record = faultfs_note(FAULTFS_RENAME, faultfs_id_of(st.st_ino), folder, 0, leaf_of(full),
+                              leaf_of(target), NULL, 0, NULL);
     }
     long rc = syscall(SYS_renameat2, from_dir, from, to_dir, to, flags);
     error = errno;
     if (record != NULL) {
-        ffs_done(record, rc < 0 ? -error : 0);
+        faultfs_done(record, rc < 0 ? -error : 0);
     }
-    ffs_unlock();
+    faultfs_unlock();
     return rc < 0 ? failed(error) : 0;
 }
 
@@ -577,29 +582,29 @@ EXPORT int renameat2(int from_dir, const char *from, int to_dir, const char *to,
 
 static int unlink_any(int dir_fd, const char *path, int flags)
 {
-    char full[FFS_PATH_MAX];
+    char full[FAULTFS_PATH_MAX];
     struct stat st = {0};
     bool ours = ours_at(dir_fd, path, full);
-    int error = ours ? ffs_fault(FFS_CALL_UNLINK, relative(full), NULL) : 0;
+    int error = ours ? faultfs_fault(FAULTFS_CALL_UNLINK, relative(full), NULL) : 0;
     if (error != 0) {
         return failed(error);
     }
-    if (!ours || !ffs_journal_on()) {
+    if (!ours || !faultfs_journal_on()) {
         return (int)syscall(SYS_unlinkat, dir_fd, path, flags);
     }
-    ffs_lock();
-    struct ffs_record *record = NULL;
+    faultfs_lock();
+    struct faultfs_record *record = NULL;
     if (fstatat(dir_fd, path, &st, AT_SYMLINK_NOFOLLOW) == 0) {
-        record =
-            ffs_note((flags & AT_REMOVEDIR) != 0 ? FFS_RMDIR : FFS_UNLINK, ffs_id_of(st.st_ino),
-                     parent_of(full), 0, leaf_of(full), NULL, NULL, 0, NULL);
+        record = faultfs_note((flags & AT_REMOVEDIR) != 0 ? FAULTFS_RMDIR : FAULTFS_UNLINK,
+                              faultfs_id_of(st.st_ino), parent_of(full), 0, leaf_of(full), NULL,
+                              NULL, 0, NULL);
     }
     long rc = syscall(SYS_unlinkat, dir_fd, path, flags);
     error = errno;
     if (record != NULL) {
-        ffs_done(record, rc < 0 ? -error : 0);
+        faultfs_done(record, rc < 0 ? -error : 0);
     }
-    ffs_unlock();
+    faultfs_unlock();
     return rc < 0 ? failed(error) : 0;
 }
 
@@ -620,32 +625,33 @@ EXPORT int rmdir(const char *path)
 
 EXPORT int mkdirat(int dir_fd, const char *path, mode_t mode)
 {
-    char full[FFS_PATH_MAX];
+    char full[FAULTFS_PATH_MAX];
     struct stat st = {0};
     bool ours = ours_at(dir_fd, path, full);
-    int error = ours ? ffs_fault(FFS_CALL_MKDIR, relative(full), NULL) : 0;
+    int error = ours ? faultfs_fault(FAULTFS_CALL_MKDIR, relative(full), NULL) : 0;
     if (error != 0) {
         return failed(error);
     }
-    if (!ours || !ffs_journal_on()) {
+    if (!ours || !faultfs_journal_on()) {
         return (int)syscall(SYS_mkdirat, dir_fd, path, mode);
     }
-    ffs_lock();
+    faultfs_lock();
     bool is_root = strcmp(full, root) == 0, was = fstatat(dir_fd, path, &st, 0) == 0;
-    struct ffs_record *record =
+    struct faultfs_record *record =
         was ? NULL
-            : ffs_note(is_root ? FFS_INIT_DIR : FFS_MKDIR, 0, is_root ? 0 : parent_of(full), 0,
-                       is_root ? "" : leaf_of(full), NULL, NULL, 0, NULL);
+            : faultfs_note(is_root ? FAULTFS_INIT_DIR : FAULTFS_MKDIR, 0,
+                           is_root ? 0 : parent_of(full), 0, is_root ? "" : leaf_of(full), NULL,
+                           NULL, 0, NULL);
     long rc = syscall(SYS_mkdirat, dir_fd, path, mode);
     error = errno;
     if (record != NULL) {
         if (rc == 0 && stat(full, &st) == 0) {
             root_dev = st.st_dev;
-            record->id = ffs_id_new(st.st_ino);
+            record->id = faultfs_id_new(st.st_ino);
         }
-        ffs_done(record, rc < 0 ? -error : 0);
+        faultfs_done(record, rc < 0 ? -error : 0);
     }
-    ffs_unlock();
+    faultfs_unlock();
     return rc < 0 ? failed(error) : 0;
 }
 
@@ -656,9 +662,9 @@ EXPORT int mkdir(const char *path, mode_t mode)
 
 EXPORT int linkat(int from_dir, const char *from, int to_dir, const char *to, int flags)
 {
-    char full[FFS_PATH_MAX];
-    if (ffs_journal_on() && ours_at(to_dir, to, full)) {
-        ffs_fail("links are not modelled", full);
+    char full[FAULTFS_PATH_MAX];
+    if (faultfs_journal_on() && ours_at(to_dir, to, full)) {
+        faultfs_fail("links are not modelled", full);
     }
     return (int)syscall(SYS_linkat, from_dir, from, to_dir, to, flags);
 }
@@ -672,13 +678,13 @@ EXPORT int link(const char *from, const char *to)
 
 EXPORT ssize_t read(int fd, void *buf, size_t len)
 {
-    int error = fd_fault(FFS_CALL_READ, fd, &len);
+    int error = fd_fault(FAULTFS_CALL_READ, fd, &len);
     return error != 0 ? failed(error) : syscall(SYS_read, fd, buf, len);
 }
 
 EXPORT ssize_t pread(int fd, void *buf, size_t len, off_t pos)
 {
-    int error = fd_fault(FFS_CALL_READ, fd, &len);
+    int error = fd_fault(FAULTFS_CALL_READ, fd, &len);
     return error != 0 ? failed(error) : syscall(SYS_pread64, fd, buf, len, pos);
 }
 
@@ -690,7 +696,7 @@ EXPORT ssize_t preadv2(int fd, const struct iovec *iov, int count, off_t pos, in
         len += iov[i].iov_len;
     }
     size_t want = len;
-    int error = fd_fault(FFS_CALL_READ, fd, &want);
+    int error = fd_fault(FAULTFS_CALL_READ, fd, &want);
     if (error != 0) {
         return failed(error);
     }
@@ -728,17 +734,17 @@ EXPORT void *mmap(void *at, size_t len, int prot, int flags, int fd, off_t pos)
 {
     struct stat st;
     if (fd >= 0 && (flags & MAP_ANONYMOUS) == 0) {
-        int error = fd_fault(FFS_CALL_MMAP, fd, NULL);
+        int error = fd_fault(FAULTFS_CALL_MMAP, fd, NULL);
         if (error != 0) {
             errno = error;
             return MAP_FAILED;
         }
-        if (ffs_journal_on() && (prot & PROT_WRITE) != 0 && (flags & MAP_TYPE) != MAP_PRIVATE) {
-            ffs_lock();
+        if (faultfs_journal_on() && (prot & PROT_WRITE) != 0 && (flags & MAP_TYPE) != MAP_PRIVATE) {
+            faultfs_lock();
             if (object_of(fd, &st) != 0) {
-                ffs_fail("a shared writable map is not modelled", "");
+                faultfs_fail("a shared writable map is not modelled", "");
             }
-            ffs_unlock();
+            faultfs_unlock();
         }
     }
     return (void *)syscall(SYS_mmap, at, len, prot, flags, fd,
@@ -748,7 +754,7 @@ ALIAS(mmap) void *mmap64(void *at, size_t len, int prot, int flags, int fd, off_
 
 EXPORT int madvise(void *at, size_t len, int advice)
 {
-    int error = advice == MADV_POPULATE_READ ? ffs_fault(FFS_CALL_ADVISE, "", NULL) : 0;
+    int error = advice == MADV_POPULATE_READ ? faultfs_fault(FAULTFS_CALL_ADVISE, "", NULL) : 0;
     return error != 0 ? failed(error) : (int)syscall(SYS_madvise, at, len, advice);
 }
 
@@ -759,22 +765,22 @@ static void scan(const char *path, uint64_t id)
 {
     DIR *dir = opendir(path);
     if (dir == NULL) {
-        ffs_fail("a folder that cannot be listed", path);
+        faultfs_fail("a folder that cannot be listed", path);
     }
     const struct dirent *entry;
     while ((entry = readdir(dir)) != NULL) {
-        char full[FFS_PATH_MAX];
+        char full[FAULTFS_PATH_MAX];
         struct stat st;
         if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0 ||
-            snprintf(full, sizeof full, "%s/%s", path, entry->d_name) >= FFS_PATH_MAX ||
+            snprintf(full, sizeof full, "%s/%s", path, entry->d_name) >= FAULTFS_PATH_MAX ||
             lstat(full, &st) != 0) {
             continue;
         }
-        uint64_t child = ffs_id_new(st.st_ino);
+        uint64_t child = faultfs_id_new(st.st_ino);
         uint64_t allocated = (uint64_t)st.st_blocks * 512u;
-        ffs_done(ffs_note(S_ISDIR(st.st_mode) ? FFS_INIT_DIR : FFS_INIT_FILE, child, id, allocated,
-                          entry->d_name, NULL, NULL, 0, NULL),
-                 0);
+        faultfs_done(faultfs_note(S_ISDIR(st.st_mode) ? FAULTFS_INIT_DIR : FAULTFS_INIT_FILE, child,
+                                  id, allocated, entry->d_name, NULL, NULL, 0, NULL),
+                     0);
         if (S_ISDIR(st.st_mode)) {
             scan(full, child);
         }
@@ -794,20 +800,20 @@ __attribute__((constructor)) static void begin(void)
     if (folder == NULL) {
         return;
     }
-    if (control != NULL && !ffs_control_open(control)) {
-        ffs_fail("its control file cannot be used", control);
+    if (control != NULL && !faultfs_control_open(control)) {
+        faultfs_fail("its control file cannot be used", control);
     }
-    if (journal != NULL && !ffs_journal_open(journal)) {
-        ffs_fail("its journal cannot be used", journal);
+    if (journal != NULL && !faultfs_journal_open(journal)) {
+        faultfs_fail("its journal cannot be used", journal);
     }
     (void)snprintf(root, sizeof root, "%s", folder);
     if (journal != NULL && stat(root, &st) == 0) {
-        ffs_lock();
+        faultfs_lock();
         root_dev = st.st_dev;
-        uint64_t id = ffs_id_new(st.st_ino);
-        ffs_done(ffs_note(FFS_INIT_DIR, id, 0, 0, "", NULL, NULL, 0, NULL), 0);
+        uint64_t id = faultfs_id_new(st.st_ino);
+        faultfs_done(faultfs_note(FAULTFS_INIT_DIR, id, 0, 0, "", NULL, NULL, 0, NULL), 0);
         scan(root, id);
-        ffs_unlock();
+        faultfs_unlock();
     }
     root_len = strlen(root);
     (void)unsetenv("LD_PRELOAD"); /* child processes do not load faultfs */

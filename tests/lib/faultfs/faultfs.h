@@ -12,32 +12,32 @@
 #include <sys/types.h>
 #include <sys/uio.h>
 
-#define FFS_JOURNAL_MAGIC UINT64_C(0x314c4e524a534646) /* "FFSJRNL1" */
-#define FFS_CONTROL_MAGIC UINT64_C(0x314c52544353464f)
-#define FFS_PATH_MAX      4352
+#define FAULTFS_JOURNAL_MAGIC UINT64_C(0x314c4e524a534646) /* "FFSJRNL1" */
+#define FAULTFS_CONTROL_MAGIC UINT64_C(0x314c52544353464f)
+#define FAULTFS_PATH_MAX      4352
 
 /* ---- journal.c: records every change of the folder in a mapped file -------------------------- */
 
-enum ffs_op {
-    FFS_INIT_DIR = 1,  /* existed at startup: id, other = parent folder, name */
-    FFS_INIT_FILE = 2, /* the same, and pos = the bytes that are allocated for it */
-    FFS_CREATE = 3,    /* id, other = folder, name */
-    FFS_MKDIR = 4,     /* id, other = folder, name */
-    FFS_UNLINK = 5,    /* id, other = folder, name */
-    FFS_RMDIR = 6,     /* id, other = folder, name */
-    FFS_RENAME = 7,    /* id, other = folder, name -> name2 */
-    FFS_WRITE = 8,     /* id, pos, data; result = bytes written */
-    FFS_TRUNC = 9,     /* id, pos = new size */
-    FFS_FALLOC = 10,   /* id, pos, other = length */
-    FFS_SYNC = 11,     /* id; marks the start of a sync */
-    /* The end of a sync: id, other = number of its FFS_SYNC record; result = 0, or a negative errno
+enum faultfs_op {
+    FAULTFS_INIT_DIR = 1,  /* existed at startup: id, other = parent folder, name */
+    FAULTFS_INIT_FILE = 2, /* the same, and pos = the bytes that are allocated for it */
+    FAULTFS_CREATE = 3,    /* id, other = folder, name */
+    FAULTFS_MKDIR = 4,     /* id, other = folder, name */
+    FAULTFS_UNLINK = 5,    /* id, other = folder, name */
+    FAULTFS_RMDIR = 6,     /* id, other = folder, name */
+    FAULTFS_RENAME = 7,    /* id, other = folder, name -> name2 */
+    FAULTFS_WRITE = 8,     /* id, pos, data; result = bytes written */
+    FAULTFS_TRUNC = 9,     /* id, pos = new size */
+    FAULTFS_FALLOC = 10,   /* id, pos, other = length */
+    FAULTFS_SYNC = 11,     /* id; marks the start of a sync */
+    /* The end of a sync: id, other = number of its FAULTFS_SYNC record; result = 0, or a negative errno
      * if the data was dropped. */
-    FFS_SYNCED = 12
+    FAULTFS_SYNCED = 12
 };
 
-enum ffs_state { FFS_INTENT = 0, FFS_DONE = 1 };
+enum faultfs_state { FAULTFS_INTENT = 0, FAULTFS_DONE = 1 };
 
-struct ffs_record {
+struct faultfs_record {
     uint32_t len; /* length of the whole record, a multiple of 8 */
     uint8_t op, state;
     uint16_t name_len;
@@ -48,53 +48,54 @@ struct ffs_record {
     uint16_t name2_len, unused;
 };
 
-struct ffs_journal {
+struct faultfs_journal {
     uint64_t magic, capacity;
     _Atomic uint64_t used;  /* bytes in use, including this header */
     _Atomic uint64_t count; /* number of records */
 };
 
-bool ffs_journal_open(const char *path);
-bool ffs_journal_on(void);
-void ffs_lock(void);
-void ffs_unlock(void);
-/* Append a record in the state FFS_INTENT.
+bool faultfs_journal_open(const char *path);
+bool faultfs_journal_on(void);
+void faultfs_lock(void);
+void faultfs_unlock(void);
+/* Append a record in the state FAULTFS_INTENT.
  * @return the record; its number is stored in *number
- * @locks ffs_lock held */
-struct ffs_record *ffs_note(enum ffs_op op, uint64_t id, uint64_t other, uint64_t pos,
-                            const char *name, const char *name2, const struct iovec *iov,
-                            int iov_count, uint64_t *number);
-void ffs_done(struct ffs_record *record, int64_t result);
+ * @locks faultfs_lock held */
+struct faultfs_record *faultfs_note(enum faultfs_op op, uint64_t id, uint64_t other, uint64_t pos,
+                                    const char *name, const char *name2, const struct iovec *iov,
+                                    int iov_count, uint64_t *number);
+void faultfs_done(struct faultfs_record *record, int64_t result);
 
 /* ---- objects: IDs of files and folders, by inode --------------------------------------------- */
 
-uint64_t ffs_id_new(uint64_t inode); /* Assign a new object ID to an inode. @locks ffs_lock held */
-/* The object ID of an inode, or 0 if it has none. @locks ffs_lock held */
-uint64_t ffs_id_of(uint64_t inode);
+uint64_t
+faultfs_id_new(uint64_t inode); /* Assign a new object ID to an inode. @locks faultfs_lock held */
+/* The object ID of an inode, or 0 if it has none. @locks faultfs_lock held */
+uint64_t faultfs_id_of(uint64_t inode);
 
 /* ---- rules.c: fails, shortens or delays calls ------------------------------------------------ */
 
-enum ffs_call {
-    FFS_CALL_OPEN = 1 << 0,
-    FFS_CALL_READ = 1 << 1,
-    FFS_CALL_WRITE = 1 << 2,
-    FFS_CALL_SYNC = 1 << 3,
-    FFS_CALL_MMAP = 1 << 4,
-    FFS_CALL_RENAME = 1 << 5,
-    FFS_CALL_UNLINK = 1 << 6,
-    FFS_CALL_FALLOC = 1 << 7,
-    FFS_CALL_TRUNC = 1 << 8,
-    FFS_CALL_MKDIR = 1 << 9,
-    FFS_CALL_CLOSE = 1 << 10,
-    FFS_CALL_ADVISE = 1 << 11 /* madvise: no path */
+enum faultfs_call {
+    FAULTFS_CALL_OPEN = 1 << 0,
+    FAULTFS_CALL_READ = 1 << 1,
+    FAULTFS_CALL_WRITE = 1 << 2,
+    FAULTFS_CALL_SYNC = 1 << 3,
+    FAULTFS_CALL_MMAP = 1 << 4,
+    FAULTFS_CALL_RENAME = 1 << 5,
+    FAULTFS_CALL_UNLINK = 1 << 6,
+    FAULTFS_CALL_FALLOC = 1 << 7,
+    FAULTFS_CALL_TRUNC = 1 << 8,
+    FAULTFS_CALL_MKDIR = 1 << 9,
+    FAULTFS_CALL_CLOSE = 1 << 10,
+    FAULTFS_CALL_ADVISE = 1 << 11 /* madvise: no path */
 };
 
-#define FFS_SHORT (-1) /* value of `error`: transfer only half of the bytes */
+#define FAULTFS_SHORT (-1) /* value of `error`: transfer only half of the bytes */
 
-struct ffs_rule {
+struct faultfs_rule {
     _Atomic uint32_t active;
-    uint32_t calls;       /* bits of enum ffs_call */
-    int32_t error;        /* errno, FFS_SHORT, or 0: none */
+    uint32_t calls;       /* bits of enum faultfs_call */
+    int32_t error;        /* errno, FAULTFS_SHORT, or 0: none */
     uint32_t delay_us;    /* delay before the call */
     uint32_t per_million; /* probability of the fault; 0: every matching call */
     uint32_t kill;        /* kill the process instead of failing the call */
@@ -104,23 +105,23 @@ struct ffs_rule {
     char path[128]; /* fnmatch pattern for the path relative to the root; "" matches all */
 };
 
-enum { FFS_RULES = 16 };
-struct ffs_control {
+enum { FAULTFS_RULES = 16 };
+struct faultfs_control {
     uint64_t magic, rules_count;
-    struct ffs_rule rules[FFS_RULES];
+    struct faultfs_rule rules[FAULTFS_RULES];
 };
 
-bool ffs_control_open(const char *path);
-bool ffs_control_on(void);
+bool faultfs_control_open(const char *path);
+bool faultfs_control_on(void);
 /* Apply the rules to a call.
  * @param path  relative to the root; "" if the call has no path
  * @param len  reduced if a rule asks for a short read or write
  * @return 0, or the errno with which the call must fail */
-int ffs_fault(enum ffs_call call, const char *path, size_t *len);
+int faultfs_fault(enum faultfs_call call, const char *path, size_t *len);
 
 /* ---- faultfs.c ------------------------------------------------------------------------------- */
 
 /* Print to standard error which operation faultfs cannot model, and end the process. */
-void ffs_fail(const char *what, const char *path) __attribute__((noreturn));
+void faultfs_fail(const char *what, const char *path) __attribute__((noreturn));
 
 #endif /* FAULTFS_H */

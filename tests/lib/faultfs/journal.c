@@ -20,7 +20,7 @@
 #include "faultfs.h"
 
 static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
-static struct ffs_journal *journal;
+static struct faultfs_journal *journal;
 
 /* A hash table from inode to object ID, with open addressing. An inode number may be reused after
  * its file is deleted; the new object then replaces the old one. */
@@ -33,7 +33,7 @@ static uint64_t id_last;
 
 /* Map the journal, which the test has created at its full size. Raw system calls bypass the
  * wrappers. */
-bool ffs_journal_open(const char *path)
+bool faultfs_journal_open(const char *path)
 {
     struct stat st;
     long fd = syscall(SYS_openat, AT_FDCWD, path, O_RDWR | O_CLOEXEC, 0);
@@ -46,25 +46,25 @@ bool ffs_journal_open(const char *path)
     if (map == -1) {
         return false;
     }
-    journal = (struct ffs_journal *)map;
-    journal->magic = FFS_JOURNAL_MAGIC;
+    journal = (struct faultfs_journal *)map;
+    journal->magic = FAULTFS_JOURNAL_MAGIC;
     journal->capacity = (uint64_t)st.st_size;
     atomic_store(&journal->count, 0);
     atomic_store(&journal->used, sizeof *journal);
     return true;
 }
 
-bool ffs_journal_on(void)
+bool faultfs_journal_on(void)
 {
     return journal != NULL;
 }
 
-void ffs_lock(void)
+void faultfs_lock(void)
 {
     (void)pthread_mutex_lock(&mu);
 }
 
-void ffs_unlock(void)
+void faultfs_unlock(void)
 {
     (void)pthread_mutex_unlock(&mu);
 }
@@ -76,9 +76,9 @@ static uint64_t now_ns(void)
     return (uint64_t)now.tv_sec * 1000000000u + (uint64_t)now.tv_nsec;
 }
 
-struct ffs_record *ffs_note(enum ffs_op op, uint64_t id, uint64_t other, uint64_t pos,
-                            const char *name, const char *name2, const struct iovec *iov,
-                            int iov_count, uint64_t *number)
+struct faultfs_record *faultfs_note(enum faultfs_op op, uint64_t id, uint64_t other, uint64_t pos,
+                                    const char *name, const char *name2, const struct iovec *iov,
+                                    int iov_count, uint64_t *number)
 {
     size_t name_len = name == NULL ? 0 : strlen(name),
            name2_len = name2 == NULL ? 0 : strlen(name2);
@@ -86,22 +86,23 @@ struct ffs_record *ffs_note(enum ffs_op op, uint64_t id, uint64_t other, uint64_
     for (int i = 0; i < iov_count; i++) {
         data_len += iov[i].iov_len;
     }
-    size_t len = (sizeof(struct ffs_record) + name_len + name2_len + data_len + 7u) & ~(size_t)7u;
+    size_t len =
+        (sizeof(struct faultfs_record) + name_len + name2_len + data_len + 7u) & ~(size_t)7u;
     uint64_t used = atomic_load(&journal->used);
     if (used + len > journal->capacity) {
-        ffs_fail("the journal is full", name == NULL ? "" : name);
+        faultfs_fail("the journal is full", name == NULL ? "" : name);
     }
-    struct ffs_record *record = (struct ffs_record *)((char *)journal + used);
-    *record = (struct ffs_record){.len = (uint32_t)len,
-                                  .op = (uint8_t)op,
-                                  .state = FFS_INTENT,
-                                  .name_len = (uint16_t)name_len,
-                                  .time_ns = now_ns(),
-                                  .id = id,
-                                  .other = other,
-                                  .pos = pos,
-                                  .data_len = (uint32_t)data_len,
-                                  .name2_len = (uint16_t)name2_len};
+    struct faultfs_record *record = (struct faultfs_record *)((char *)journal + used);
+    *record = (struct faultfs_record){.len = (uint32_t)len,
+                                      .op = (uint8_t)op,
+                                      .state = FAULTFS_INTENT,
+                                      .name_len = (uint16_t)name_len,
+                                      .time_ns = now_ns(),
+                                      .id = id,
+                                      .other = other,
+                                      .pos = pos,
+                                      .data_len = (uint32_t)data_len,
+                                      .name2_len = (uint16_t)name2_len};
     char *at = (char *)(record + 1);
     memcpy(at, name == NULL ? "" : name, name_len);
     at += name_len;
@@ -120,11 +121,11 @@ struct ffs_record *ffs_note(enum ffs_op op, uint64_t id, uint64_t other, uint64_
     return record;
 }
 
-void ffs_done(struct ffs_record *record, int64_t result)
+void faultfs_done(struct faultfs_record *record, int64_t result)
 {
     record->result = result;
     atomic_thread_fence(memory_order_release);
-    record->state = FFS_DONE;
+    record->state = FAULTFS_DONE;
 }
 
 /* ---- objects --------------------------------------------------------------------------------- */
@@ -138,18 +139,18 @@ static struct object *slot_of(struct object *table, size_t capacity, uint64_t in
     return &table[at];
 }
 
-uint64_t ffs_id_of(uint64_t inode)
+uint64_t faultfs_id_of(uint64_t inode)
 {
     return object_capacity == 0 ? 0 : slot_of(objects, object_capacity, inode)->id;
 }
 
-uint64_t ffs_id_new(uint64_t inode)
+uint64_t faultfs_id_new(uint64_t inode)
 {
     if (2 * (object_count + 1) > object_capacity) {
         size_t capacity = object_capacity == 0 ? 4096 : 2 * object_capacity;
         struct object *table = calloc(capacity, sizeof *table);
         if (table == NULL) {
-            ffs_fail("no memory for its table of files", "");
+            faultfs_fail("no memory for its table of files", "");
         }
         for (size_t i = 0; i < object_capacity; i++) {
             if (objects[i].id != 0) {

@@ -15,9 +15,9 @@
 
 #include "faultfs.h"
 
-static struct ffs_control *control;
+static struct faultfs_control *control;
 
-bool ffs_control_open(const char *path)
+bool faultfs_control_open(const char *path)
 {
     long fd = syscall(SYS_openat, AT_FDCWD, path, O_RDWR | O_CLOEXEC, 0);
     if (fd < 0) {
@@ -29,17 +29,17 @@ bool ffs_control_open(const char *path)
     if (map == -1) {
         return false;
     }
-    control = (struct ffs_control *)map;
-    return control->magic == FFS_CONTROL_MAGIC && control->rules_count == FFS_RULES;
+    control = (struct faultfs_control *)map;
+    return control->magic == FAULTFS_CONTROL_MAGIC && control->rules_count == FAULTFS_RULES;
 }
 
-bool ffs_control_on(void)
+bool faultfs_control_on(void)
 {
     return control != NULL;
 }
 
 /* The next random number of the rule (splitmix64). */
-static uint64_t next_random(struct ffs_rule *rule)
+static uint64_t next_random(struct faultfs_rule *rule)
 {
     uint64_t z = atomic_fetch_add(&rule->random, UINT64_C(0x9e3779b97f4a7c15)) +
                  UINT64_C(0x9e3779b97f4a7c15);
@@ -48,13 +48,13 @@ static uint64_t next_random(struct ffs_rule *rule)
     return z ^ z >> 31;
 }
 
-static bool matches(const struct ffs_rule *rule, enum ffs_call call, const char *path)
+static bool matches(const struct faultfs_rule *rule, enum faultfs_call call, const char *path)
 {
     return atomic_load(&rule->active) != 0 && (rule->calls & (uint32_t)call) != 0 &&
            (rule->path[0] == '\0' || fnmatch(rule->path, path, 0) == 0);
 }
 
-static bool hits(struct ffs_rule *rule)
+static bool hits(struct faultfs_rule *rule)
 {
     if (atomic_fetch_add(&rule->seen, 1) < rule->after ||
         (rule->per_million != 0 && next_random(rule) % 1000000u >= rule->per_million)) {
@@ -74,11 +74,11 @@ static void wait_us(uint32_t us)
     }
 }
 
-int ffs_fault(enum ffs_call call, const char *path, size_t *len)
+int faultfs_fault(enum faultfs_call call, const char *path, size_t *len)
 {
     int error = 0;
-    for (int i = 0; control != NULL && i < FFS_RULES && error == 0; i++) {
-        struct ffs_rule *rule = &control->rules[i];
+    for (int i = 0; control != NULL && i < FAULTFS_RULES && error == 0; i++) {
+        struct faultfs_rule *rule = &control->rules[i];
         if (!matches(rule, call, path) || !hits(rule)) {
             continue;
         }
@@ -88,7 +88,7 @@ int ffs_fault(enum ffs_call call, const char *path, size_t *len)
         if (rule->kill != 0) {
             (void)kill(getpid(), SIGKILL);
         }
-        if (rule->error == FFS_SHORT && len != NULL) {
+        if (rule->error == FAULTFS_SHORT && len != NULL) {
             *len = *len > 1 ? *len / 2 : *len;
         } else if (rule->error > 0) {
             error = rule->error;

@@ -11,49 +11,49 @@
 #include "streamit/broker_queues.h"
 #include "streamit/record_batch.h"
 
-#define QU_GROUP "work"
+#define SIMQUEUE_GROUP "work"
 
 enum {
-    QU_LOGS = 4,
-    QU_WORKERS = 4,
-    QU_LOCK_MS = 1000,
-    QU_EPOCHS_MAX = 256,
-    QU_OFFSETS_MAX = 1 << 13
+    SIMQUEUE_LOGS = 4,
+    SIMQUEUE_WORKERS = 4,
+    SIMQUEUE_LOCK_MS = 1000,
+    SIMQUEUE_EPOCHS_MAX = 256,
+    SIMQUEUE_OFFSETS_MAX = 1 << 13
 };
 
-/* The next log that the group reads. The first is 0, and TX_LOGS follows the last. */
-static inline enum tx_log qu_next(enum tx_log log)
+/* The next log that the group reads. The first is 0, and SIMTXN_LOGS follows the last. */
+static inline enum simtxn_log simqueue_next(enum simtxn_log log)
 {
-    return log + 1 == TX_COPIES ? TX_LATEST : log + 1;
+    return log + 1 == SIMTXN_COPIES ? SIMTXN_LATEST : log + 1;
 }
 
 /* The time in which a leader uses the state that one load has returned. It is never freed. */
-struct qu_term {
+struct simqueue_term {
     const struct sim_node *node;
-    enum tx_log log;
+    enum simtxn_log log;
     int32_t leader_epoch;
     uint64_t version;
     uint64_t loaded_us;
     bool fenced; /* a later load or a reset has been confirmed */
-    struct qu_term *older;
+    struct simqueue_term *older;
 };
 
 /* The last delivery of a record by one node. */
-struct qu_lock {
-    const struct qu_term *term;
-    const struct qu_session *holder; /* NULL after it has given the lock up */
-    int32_t count;                   /* the deliveries that count */
-    uint64_t until_us;               /* the lock lasts at least until then */
-    uint64_t backoff_until_us;       /* likewise, the backoff after a release */
-    bool ending;                     /* its accept, release or reject has no answer yet */
+struct simqueue_lock {
+    const struct simqueue_term *term;
+    const struct simqueue_session *holder; /* NULL after it has given the lock up */
+    int32_t count;                         /* the deliveries that count */
+    uint64_t until_us;                     /* the lock lasts at least until then */
+    uint64_t backoff_until_us;             /* likewise, the backoff after a release */
+    bool ending;                           /* its accept, release or reject has no answer yet */
 };
 
 /* A record that was delivered. After a loss, an offset has one for each leader epoch. */
-struct qu_record {
-    struct qu_record *next; /* at the same offset */
-    enum tx_log log;
-    struct tx_record is;
-    struct qu_lock locks[SIM_NODES_MAX];
+struct simqueue_record {
+    struct simqueue_record *next; /* at the same offset */
+    enum simtxn_log log;
+    struct simtxn_record is;
+    struct simqueue_lock locks[SIM_NODES_MAX];
     uint32_t accepts, rejects; /* that came from a holder, and were not refused */
     bool exhausted;            /* its last delivery has begun */
     bool has_dead_letter;
@@ -63,43 +63,43 @@ struct qu_record {
 };
 
 /* A delivery that a worker has not acknowledged yet. */
-struct qu_held {
-    struct qu_record *record;
+struct simqueue_held {
+    struct simqueue_record *record;
     bool is_gap; /* compaction has removed the record */
     /* Only while its acknowledgement is under way. */
     enum sti_queue_ack_type type;
-    struct qu_lock lock; /* as it was when the acknowledgement arrived */
+    struct simqueue_lock lock; /* as it was when the acknowledgement arrived */
 };
 
 /* The connection of a worker to one process. It is never freed. */
-struct qu_session {
+struct simqueue_session {
     struct sti_timer hangup; /* the node notices that the connection has ended */
-    struct qu_session *next;
+    struct simqueue_session *next;
     struct sim_node *node;
     struct virtual_node *process;
-    struct sti_queue_session *opened; /* NULL before the first call, and after the close */
-    struct qu_exchange *exchange;     /* the call that the node works on, or NULL */
+    struct sti_queue_session *opened;   /* NULL before the first call, and after the close */
+    struct simqueue_exchange *exchange; /* the call that the node works on, or NULL */
     uint64_t connection;
-    bool ended, reads[TX_LOGS];
-    struct qu_held *held; /* by log and offset */
+    bool ended, reads[SIMTXN_LOGS];
+    struct simqueue_held *held; /* by log and offset */
     size_t held_count;
 };
 
-struct qu_log {
+struct simqueue_log {
     uint8_t topic_id[16];
-    struct qu_record *records[QU_OFFSETS_MAX];
-    bool deleted[QU_OFFSETS_MAX];  /* it was below the log start when a leader finished it */
-    bool finished[QU_OFFSETS_MAX]; /* in the last stored state */
-    bool emptied[QU_OFFSETS_MAX];  /* compaction has emptied its batch on a leader */
+    struct simqueue_record *records[SIMQUEUE_OFFSETS_MAX];
+    bool deleted[SIMQUEUE_OFFSETS_MAX];  /* it was below the log start when a leader finished it */
+    bool finished[SIMQUEUE_OFFSETS_MAX]; /* in the last stored state */
+    bool emptied[SIMQUEUE_OFFSETS_MAX];  /* compaction has emptied its batch on a leader */
     /* For each leader epoch: 1 + the lowest offset at which a later one has begun; 0: none has. */
-    int64_t superseded[QU_EPOCHS_MAX];
+    int64_t superseded[SIMQUEUE_EPOCHS_MAX];
     bool was_reset;
     int64_t end;                   /* no record from here on was delivered */
     int64_t start;                 /* of the last reset; else 0 */
     int64_t assigned_ms;           /* when a worker first got it; 0: not yet */
     uint32_t assigned_transaction; /* those with higher numbers have begun later */
     int64_t assigned_start;
-    struct qu_term *terms; /* the newest first */
+    struct simqueue_term *terms; /* the newest first */
 };
 
 struct sim_queues {
@@ -113,67 +113,72 @@ struct sim_queues {
     unsigned absent; /* the workers that have done so */
     bool produces;
     const char *problem; /* what the administrator waits for; NULL when it is done */
-    struct qu_session *sessions;
+    struct simqueue_session *sessions;
     const struct virtual_node *stopped[SIM_NODES_MAX]; /* a process that takes no more calls */
-    struct qu_log logs[TX_LOGS];
+    struct simqueue_log logs[SIMTXN_LOGS];
 };
 
 /* True with probability 1 / `odds`, until the last fault. */
-static inline bool qu_misbehaves(const struct sim *sim, uint64_t odds)
+static inline bool simqueue_misbehaves(const struct sim *sim, uint64_t odds)
 {
     return !sim->queues->finish && sim_chance(sim, odds);
 }
 
-static inline enum tx_log qu_random_log(const struct sim *sim)
+static inline enum simtxn_log simqueue_random_log(const struct sim *sim)
 {
-    static const enum tx_log logs[QU_LOGS] = {TX_ORDERS, TX_ORDERS + 1, TX_LATEST, TX_RECENT};
-    return logs[sim_random(sim, QU_LOGS)];
+    static const enum simtxn_log logs[SIMQUEUE_LOGS] = {SIMTXN_ORDERS, SIMTXN_ORDERS + 1,
+                                                        SIMTXN_LATEST, SIMTXN_RECENT};
+    return logs[sim_random(sim, SIMQUEUE_LOGS)];
 }
 
 /* ---- between.c */
 
 /* Report the calls of all leaders to the history of this simulation, and disturb them. */
-void qu_observe(struct sim *sim);
+void simqueue_observe(struct sim *sim);
 
 /* ---- workers.c */
 
 /* The life of a worker. It does not return. */
-void qu_worker_run(struct tx_link *link);
+void simqueue_worker_run(struct simtxn_link *link);
 /* A worker with old metadata: until the last fault, it calls each leader that was just deposed. */
-void qu_straggler_run(struct tx_link *link);
+void simqueue_straggler_run(struct simtxn_link *link);
 
 /* ---- records.c: the history of each record, and its checks */
 
 /* The log with this topic id and partition. */
-enum tx_log qu_log_of(const struct sim *sim, const uint8_t topic_id[16], int32_t partition);
+enum simtxn_log simqueue_log_of(const struct sim *sim, const uint8_t topic_id[16],
+                                int32_t partition);
 /* Check a lock of a call that arrived at `asked_us`. `is` has a value unless it is a gap. */
-struct qu_record *qu_history_delivered(const struct qu_session *session, enum tx_log log,
-                                       const struct tx_record *is, int32_t count,
-                                       uint64_t asked_us);
+struct simqueue_record *simqueue_history_delivered(const struct simqueue_session *session,
+                                                   enum simtxn_log log,
+                                                   const struct simtxn_record *is, int32_t count,
+                                                   uint64_t asked_us);
 /* Record that a delivery is given back with queue_return. */
-void qu_history_returned(const struct qu_session *session, struct qu_record *record);
+void simqueue_history_returned(const struct simqueue_session *session,
+                               struct simqueue_record *record);
 /* Record that an acknowledgement arrives at its node. */
-void qu_history_acknowledges(const struct qu_session *session, struct qu_held *held);
+void simqueue_history_acknowledges(const struct simqueue_session *session,
+                                   struct simqueue_held *held);
 /* Check the answer to an acknowledgement that arrived at `asked_us`. */
-void qu_history_acknowledged(const struct qu_session *session, const struct qu_held *held,
-                             int status, uint64_t asked_us);
+void simqueue_history_acknowledged(const struct simqueue_session *session,
+                                   const struct simqueue_held *held, int status, uint64_t asked_us);
 /* Record that a load, which was sent at `asked_us`, has succeeded. */
-void qu_history_loaded(const struct sim_node *node, const struct grp_queue_store *call,
-                       uint64_t asked_us);
+void simqueue_history_loaded(const struct sim_node *node, const struct group_queue_store *call,
+                             uint64_t asked_us);
 /* Check a state that a leader wants to store. @return the term of that leader */
-const struct qu_term *qu_history_writes(const struct sim_node *node,
-                                        const struct grp_queue_store *call);
+const struct simqueue_term *simqueue_history_writes(const struct sim_node *node,
+                                                    const struct group_queue_store *call);
 /* Check a state that the coordinator has stored, after a call at `asked_us`. */
-void qu_history_stored(const struct qu_term *term, const struct grp_queue_state *state,
-                       uint64_t asked_us);
+void simqueue_history_stored(const struct simqueue_term *term,
+                             const struct group_queue_state *state, uint64_t asked_us);
 /* Forget all deliveries from a log, which is about to start again at `start`. */
-void qu_history_reset(struct sim *sim, enum tx_log log, int64_t start);
+void simqueue_history_reset(struct sim *sim, enum simtxn_log log, int64_t start);
 /* Record that a load or a reset, which was sent at `asked_us`, has ended all earlier terms. */
-void qu_history_fence(struct sim *sim, enum tx_log log, uint64_t asked_us);
+void simqueue_history_fence(struct sim *sim, enum simtxn_log log, uint64_t asked_us);
 /* Check a record of the dead-letter topic. */
-void qu_history_dead_letter(struct sim *sim, const struct sti_record *letter);
+void simqueue_history_dead_letter(struct sim *sim, const struct sti_record *letter);
 /* After the queue has drained: check that a committed record was accepted, or has another end.
  * Its leader epoch may be -1 for "any". @return true if it must be counted as dead */
-bool qu_history_check(struct sim *sim, enum tx_log log, const struct tx_record *is);
+bool simqueue_history_check(struct sim *sim, enum simtxn_log log, const struct simtxn_record *is);
 
 #endif /* STREAMIT_TESTS_SIM_QUEUES_H */

@@ -15,14 +15,15 @@
 enum { DOOMED = 1000, FINISHED = 2000, HEADER_SIZE = 160 };
 
 #define FAIL(sim, log, offset, format, ...)                                                        \
-    sim_fail(sim, "%s-%d@%lld " format, tx_partitions[log].topic, (int)tx_partitions[log].index,   \
-             (long long)(offset), __VA_ARGS__)
+    sim_fail(sim, "%s-%d@%lld " format, simtxn_partitions[log].topic,                              \
+             (int)simtxn_partitions[log].index, (long long)(offset), __VA_ARGS__)
 
-enum tx_log qu_log_of(const struct sim *sim, const uint8_t topic_id[16], int32_t partition)
+enum simtxn_log simqueue_log_of(const struct sim *sim, const uint8_t topic_id[16],
+                                int32_t partition)
 {
-    for (enum tx_log log = 0; log < TX_LOGS; log = qu_next(log)) {
+    for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         if (memcmp(sim->queues->logs[log].topic_id, topic_id, 16) == 0 &&
-            tx_partitions[log].index == partition) {
+            simtxn_partitions[log].index == partition) {
             return log;
         }
     }
@@ -37,12 +38,13 @@ static bool may_lose_tail(const struct sim *sim)
 void sim_queues_epoch_seen(struct sim *sim, const char *topic, int32_t partition,
                            int32_t leader_epoch, int64_t offset)
 {
-    for (enum tx_log log = 0; log < TX_LOGS; log = qu_next(log)) {
+    for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         int64_t *superseded = sim->queues->logs[log].superseded;
-        if (tx_partitions[log].index != partition || strcmp(tx_partitions[log].topic, topic) != 0) {
+        if (simtxn_partitions[log].index != partition ||
+            strcmp(simtxn_partitions[log].topic, topic) != 0) {
             continue;
         }
-        if (leader_epoch >= QU_EPOCHS_MAX) {
+        if (leader_epoch >= SIMQUEUE_EPOCHS_MAX) {
             FAIL(sim, log, offset, "has leader epoch %d", (int)leader_epoch);
         }
         for (int32_t epoch = 0; epoch < leader_epoch; epoch++) {
@@ -54,7 +56,7 @@ void sim_queues_epoch_seen(struct sim *sim, const char *topic, int32_t partition
 }
 
 /* True if a later leader has lacked a record. Another unclean election may bring it back. */
-static bool is_lost(const struct sim *sim, enum tx_log log, const struct tx_record *is)
+static bool is_lost(const struct sim *sim, enum simtxn_log log, const struct simtxn_record *is)
 {
     int64_t superseded =
         is->leader_epoch < 0 ? 0 : sim->queues->logs[log].superseded[is->leader_epoch];
@@ -62,29 +64,29 @@ static bool is_lost(const struct sim *sim, enum tx_log log, const struct tx_reco
 }
 
 /* The newest term of a node, or NULL. */
-static const struct qu_term *term_of(const struct sim_node *node, enum tx_log log)
+static const struct simqueue_term *term_of(const struct sim_node *node, enum simtxn_log log)
 {
-    const struct qu_term *term = node->sim->queues->logs[log].terms;
+    const struct simqueue_term *term = node->sim->queues->logs[log].terms;
     while (term != NULL && term->node != node) {
         term = term->older;
     }
     return term;
 }
 
-static struct qu_record *record_find(const struct sim *sim, enum tx_log log,
-                                     const struct tx_record *is)
+static struct simqueue_record *record_find(const struct sim *sim, enum simtxn_log log,
+                                           const struct simtxn_record *is)
 {
-    if (is->offset < 0 || is->offset >= QU_OFFSETS_MAX) {
-        FAIL(sim, log, is->offset, "is not among the first %d offsets", QU_OFFSETS_MAX);
+    if (is->offset < 0 || is->offset >= SIMQUEUE_OFFSETS_MAX) {
+        FAIL(sim, log, is->offset, "is not among the first %d offsets", SIMQUEUE_OFFSETS_MAX);
     }
-    struct qu_record *record = sim->queues->logs[log].records[is->offset];
+    struct simqueue_record *record = sim->queues->logs[log].records[is->offset];
     while (record != NULL && is->leader_epoch >= 0 && record->is.leader_epoch != is->leader_epoch) {
         record = record->next;
     }
     return record;
 }
 
-static void confirm(const struct qu_term *term, struct qu_record *record, int32_t count)
+static void confirm(const struct simqueue_term *term, struct simqueue_record *record, int32_t count)
 {
     const struct sim *sim = term->node->sim;
     if (count > record->stored_count && !sim->loses_offsets) {
@@ -97,8 +99,8 @@ static void confirm(const struct qu_term *term, struct qu_record *record, int32_
 /* ---- deliveries ------------------------------------------------------------------------------ */
 
 /* Compare a delivery with the last one in the same term. */
-static void check_redelivery(struct sim *sim, const struct qu_record *record,
-                             const struct qu_lock *last, int32_t count)
+static void check_redelivery(struct sim *sim, const struct simqueue_record *record,
+                             const struct simqueue_lock *last, int32_t count)
 {
     uint64_t now_us = sti_now_us(sim->host);
     int node_id = (int)last->term->node->id;
@@ -119,17 +121,20 @@ static void check_redelivery(struct sim *sim, const struct qu_record *record,
     sim->reached[SIM_BACKOFFS] += last->backoff_until_us != 0;
 }
 
-struct qu_record *qu_history_delivered(const struct qu_session *session, enum tx_log log,
-                                       const struct tx_record *is, int32_t count, uint64_t asked_us)
+struct simqueue_record *simqueue_history_delivered(const struct simqueue_session *session,
+                                                   enum simtxn_log log,
+                                                   const struct simtxn_record *is, int32_t count,
+                                                   uint64_t asked_us)
 {
     struct sim *sim = session->node->sim;
-    struct qu_log *known = &sim->queues->logs[log];
-    const struct qu_term *term = term_of(session->node, log);
-    struct qu_record *record = record_find(sim, log, is);
+    struct simqueue_log *known = &sim->queues->logs[log];
+    const struct simqueue_term *term = term_of(session->node, log);
+    struct simqueue_record *record = record_find(sim, log, is);
     int node_id = (int)session->node->id;
     if (record == NULL) {
         record = sim_alloc(sizeof *record);
-        *record = (struct qu_record){.next = known->records[is->offset], .log = log, .is = *is};
+        *record =
+            (struct simqueue_record){.next = known->records[is->offset], .log = log, .is = *is};
         known->records[is->offset] = record;
         known->end = is->offset < known->end ? known->end : is->offset + 1;
         sim->reached[SIM_REUSED_OFFSETS] += record->next != NULL;
@@ -144,23 +149,24 @@ struct qu_record *qu_history_delivered(const struct qu_session *session, enum tx
              (int)count, node_id, record->stored_count >= DOOMED ? "its end" : "that count",
              (double)record->stored_us / 1e6);
     }
-    struct qu_lock *lock = &record->locks[node_id - 1];
+    struct simqueue_lock *lock = &record->locks[node_id - 1];
     if (lock->term == term) {
         check_redelivery(sim, record, lock, count);
     }
-    *lock = (struct qu_lock){.term = term,
-                             .holder = session,
-                             .count = count,
-                             .until_us = asked_us + QU_LOCK_MS * UINT64_C(1000)};
+    *lock = (struct simqueue_lock){.term = term,
+                                   .holder = session,
+                                   .count = count,
+                                   .until_us = asked_us + SIMQUEUE_LOCK_MS * UINT64_C(1000)};
     record->exhausted = record->exhausted || count == (int32_t)sim->queues->count_limit;
     sim->reached[SIM_DELIVERIES]++;
     sim->reached[SIM_DEPOSED_DELIVERIES] += term->fenced;
     return record;
 }
 
-void qu_history_returned(const struct qu_session *session, struct qu_record *record)
+void simqueue_history_returned(const struct simqueue_session *session,
+                               struct simqueue_record *record)
 {
-    struct qu_lock *lock = &record->locks[session->node->id - 1];
+    struct simqueue_lock *lock = &record->locks[session->node->id - 1];
     lock->holder = NULL;
     lock->count--;
     session->node->sim->reached[SIM_RETURNS]++;
@@ -168,15 +174,16 @@ void qu_history_returned(const struct qu_session *session, struct qu_record *rec
 
 /* ---- acknowledgements ------------------------------------------------------------------------ */
 
-static bool finishes(const struct qu_held *held)
+static bool finishes(const struct simqueue_held *held)
 {
     return held->type == STI_QUEUE_ACCEPT || held->type == STI_QUEUE_GAP;
 }
 
-void qu_history_acknowledges(const struct qu_session *session, struct qu_held *held)
+void simqueue_history_acknowledges(const struct simqueue_session *session,
+                                   struct simqueue_held *held)
 {
-    struct qu_record *record = held->record;
-    struct qu_lock *lock = &record->locks[session->node->id - 1];
+    struct simqueue_record *record = held->record;
+    struct simqueue_lock *lock = &record->locks[session->node->id - 1];
     held->lock = *lock;
     if (lock->holder == session) {
         lock->ending = held->type != STI_QUEUE_RENEW;
@@ -186,27 +193,27 @@ void qu_history_acknowledges(const struct qu_session *session, struct qu_held *h
 }
 
 /* Apply the answer to an acknowledgement to the lock that its session still has. */
-static void lock_answered(const struct sim *sim, struct qu_lock *lock, enum sti_queue_ack_type type,
-                          int status, uint64_t asked_us)
+static void lock_answered(const struct sim *sim, struct simqueue_lock *lock,
+                          enum sti_queue_ack_type type, int status, uint64_t asked_us)
 {
     uint64_t backoff_us = sim->queues->backoff_ms * UINT64_C(1000);
     if (status == STI_E_PRECONDITION) {
         lock->ending = false;
     } else if (status == STI_OK && type == STI_QUEUE_RENEW) {
-        lock->until_us = asked_us + QU_LOCK_MS * UINT64_C(1000);
+        lock->until_us = asked_us + SIMQUEUE_LOCK_MS * UINT64_C(1000);
     } else if (status == STI_OK) {
         lock->holder = NULL;
         lock->backoff_until_us = backoff_us == 0 ? 0 : asked_us + (backoff_us << (lock->count - 1));
     }
 }
 
-void qu_history_acknowledged(const struct qu_session *session, const struct qu_held *held,
-                             int status, uint64_t asked_us)
+void simqueue_history_acknowledged(const struct simqueue_session *session,
+                                   const struct simqueue_held *held, int status, uint64_t asked_us)
 {
     struct sim *sim = session->node->sim;
-    struct qu_record *record = held->record;
-    struct qu_lock *lock = &record->locks[session->node->id - 1];
-    const struct qu_term *term = term_of(session->node, record->log);
+    struct simqueue_record *record = held->record;
+    struct simqueue_lock *lock = &record->locks[session->node->id - 1];
+    const struct simqueue_term *term = term_of(session->node, record->log);
     bool was_holder = held->lock.holder == session;
     if (lock->holder == session) {
         lock_answered(sim, lock, held->type, status, asked_us);
@@ -236,25 +243,25 @@ void qu_history_acknowledged(const struct qu_session *session, const struct qu_h
 
 /* ---- the stored state ------------------------------------------------------------------------ */
 
-static int32_t count_in(const struct grp_queue_state *state, int64_t offset)
+static int32_t count_in(const struct group_queue_state *state, int64_t offset)
 {
     for (uint32_t i = 0; i < state->range_count && state->ranges[i].first <= offset; i++) {
-        const struct grp_queue_range *range = &state->ranges[i];
+        const struct group_queue_range *range = &state->ranges[i];
         if (offset <= range->last) {
-            return range->fate == GRP_QUEUE_DELIVER ? range->delivery_count : DOOMED;
+            return range->fate == GROUP_QUEUE_DELIVER ? range->delivery_count : DOOMED;
         }
     }
     return offset < state->end ? FINISHED : 0;
 }
 
 /* Check that a state of the coordinator has all that was confirmed before `asked_us`. */
-static void check_counts(const struct qu_term *term, const struct grp_queue_state *state,
+static void check_counts(const struct simqueue_term *term, const struct group_queue_state *state,
                          uint64_t asked_us)
 {
     const struct sim *sim = term->node->sim;
-    const struct qu_log *known = &sim->queues->logs[term->log];
+    const struct simqueue_log *known = &sim->queues->logs[term->log];
     for (int64_t offset = 0; offset < known->end; offset++) {
-        for (const struct qu_record *r = known->records[offset]; r != NULL; r = r->next) {
+        for (const struct simqueue_record *r = known->records[offset]; r != NULL; r = r->next) {
             if (!is_lost(sim, term->log, &r->is) && r->stored_us < asked_us &&
                 count_in(state, offset) < r->stored_count) {
                 FAIL(sim, term->log, offset,
@@ -282,63 +289,66 @@ static bool is_emptied(const struct sim_node *node, int64_t offset)
 }
 
 /* All zero if the node lacks the partition. */
-static struct brk_partition_snapshot snapshot_of(const struct sim_node *node, enum tx_log log)
+static struct broker_partition_snapshot snapshot_of(const struct sim_node *node,
+                                                    enum simtxn_log log)
 {
-    struct brk_partition *part = tx_partition_of(node, tx_partitions[log]);
-    struct brk_partition_snapshot snapshot = {0};
+    struct broker_partition *part = simtxn_partition_of(node, simtxn_partitions[log]);
+    struct broker_partition_snapshot snapshot = {0};
     if (part != NULL) {
-        snapshot = brk_partition_snapshot(part);
-        brk_partition_unref(part);
+        snapshot = broker_partition_snapshot(part);
+        broker_partition_unref(part);
     }
     return snapshot;
 }
 
-void qu_history_loaded(const struct sim_node *node, const struct grp_queue_store *call,
-                       uint64_t asked_us)
+void simqueue_history_loaded(const struct sim_node *node, const struct group_queue_store *call,
+                             uint64_t asked_us)
 {
     struct sim *sim = node->sim;
-    enum tx_log log = qu_log_of(sim, call->topic_id, call->partition);
-    struct qu_term *term = sim_alloc(sizeof *term);
-    *term = (struct qu_term){.node = node,
-                             .log = log,
-                             .leader_epoch = call->leader_epoch,
-                             .version = call->version,
-                             .loaded_us = sti_now_us(sim->host),
-                             .older = sim->queues->logs[log].terms};
+    enum simtxn_log log = simqueue_log_of(sim, call->topic_id, call->partition);
+    struct simqueue_term *term = sim_alloc(sizeof *term);
+    *term = (struct simqueue_term){.node = node,
+                                   .log = log,
+                                   .leader_epoch = call->leader_epoch,
+                                   .version = call->version,
+                                   .loaded_us = sti_now_us(sim->host),
+                                   .older = sim->queues->logs[log].terms};
     sim->queues->logs[log].terms = term;
-    for (struct qu_term *old = term->older; old != NULL && !sim->loses_offsets; old = old->older) {
+    for (struct simqueue_term *old = term->older; old != NULL && !sim->loses_offsets;
+         old = old->older) {
         if (old->version == term->version ||
             (old->loaded_us < asked_us && old->leader_epoch > term->leader_epoch)) {
             FAIL(sim, log, call->state.end, "is loaded by node %d with an old epoch or version",
                  (int)node->id);
         }
     }
-    qu_history_fence(sim, log, asked_us);
+    simqueue_history_fence(sim, log, asked_us);
     check_counts(term, &call->state, asked_us);
-    const struct brk_partition_snapshot now = snapshot_of(node, log);
+    const struct broker_partition_snapshot now = snapshot_of(node, log);
     if (now.leads && now.readable) { /* the epoch may have no records */
-        sim_queues_epoch_seen(sim, tx_partitions[log].topic, call->partition, now.leader_epoch,
+        sim_queues_epoch_seen(sim, simtxn_partitions[log].topic, call->partition, now.leader_epoch,
                               now.written_end);
     }
     sim->reached[SIM_LOADS]++;
 }
 
-const struct qu_term *qu_history_writes(const struct sim_node *node,
-                                        const struct grp_queue_store *call)
+const struct simqueue_term *simqueue_history_writes(const struct sim_node *node,
+                                                    const struct group_queue_store *call)
 {
     struct sim *sim = node->sim;
-    enum tx_log log = qu_log_of(sim, call->topic_id, call->partition);
-    struct qu_log *known = &sim->queues->logs[log];
-    const struct grp_queue_state *state = &call->state;
-    const struct qu_term *term = known->terms;
-    int64_t unfinished = 0, log_start = log == TX_RECENT ? snapshot_of(node, log).log_start : 0;
+    enum simtxn_log log = simqueue_log_of(sim, call->topic_id, call->partition);
+    struct simqueue_log *known = &sim->queues->logs[log];
+    const struct group_queue_state *state = &call->state;
+    const struct simqueue_term *term = known->terms;
+    int64_t unfinished = 0, log_start = log == SIMTXN_RECENT ? snapshot_of(node, log).log_start : 0;
     while (term != NULL && (term->node != node || term->version != call->version)) {
         term = term->older;
     }
     for (uint32_t i = 0; i < state->range_count; i++) {
         unfinished += state->ranges[i].last - state->ranges[i].first + 1;
     }
-    if (term == NULL || state->end > QU_OFFSETS_MAX || unfinished > sim->queues->unfinished_max) {
+    if (term == NULL || state->end > SIMQUEUE_OFFSETS_MAX ||
+        unfinished > sim->queues->unfinished_max) {
         FAIL(sim, log, state->end, "ends a state of node %d with %lld unfinished records%s",
              (int)node->id, (long long)unfinished, term == NULL ? ", which it has not loaded" : "");
     }
@@ -349,11 +359,11 @@ const struct qu_term *qu_history_writes(const struct sim_node *node,
             (!known->finished[offset] || known->was_reset || may_lose_tail(sim))) {
             known->deleted[offset] = true;
         }
-        if (count == FINISHED && log == TX_LATEST && !known->emptied[offset]) {
+        if (count == FINISHED && log == SIMTXN_LATEST && !known->emptied[offset]) {
             known->emptied[offset] = is_emptied(node, offset);
         }
-        for (const struct qu_record *r = known->records[offset]; r != NULL; r = r->next) {
-            const struct qu_lock *lock = &r->locks[node->id - 1];
+        for (const struct simqueue_record *r = known->records[offset]; r != NULL; r = r->next) {
+            const struct simqueue_lock *lock = &r->locks[node->id - 1];
             if (lock->term == term && count < lock->count - 1) {
                 FAIL(sim, log, offset, "has had %d deliveries, and node %d stores %d",
                      (int)lock->count, (int)node->id, (int)count);
@@ -363,15 +373,15 @@ const struct qu_term *qu_history_writes(const struct sim_node *node,
     return term;
 }
 
-void qu_history_stored(const struct qu_term *term, const struct grp_queue_state *state,
-                       uint64_t asked_us)
+void simqueue_history_stored(const struct simqueue_term *term,
+                             const struct group_queue_state *state, uint64_t asked_us)
 {
-    struct qu_log *known = &term->node->sim->queues->logs[term->log];
+    struct simqueue_log *known = &term->node->sim->queues->logs[term->log];
     check_counts(term, state, asked_us);
     for (int64_t offset = 0; offset < state->end; offset++) {
         int32_t count = count_in(state, offset);
         known->finished[offset] = count == FINISHED;
-        for (struct qu_record *r = known->records[offset]; r != NULL; r = r->next) {
+        for (struct simqueue_record *r = known->records[offset]; r != NULL; r = r->next) {
             if (r->locks[term->node->id - 1].term == term) {
                 confirm(term, r, count);
             }
@@ -379,17 +389,18 @@ void qu_history_stored(const struct qu_term *term, const struct grp_queue_state 
     }
 }
 
-void qu_history_reset(struct sim *sim, enum tx_log log, int64_t start)
+void simqueue_history_reset(struct sim *sim, enum simtxn_log log, int64_t start)
 {
-    struct qu_log *known = &sim->queues->logs[log];
+    struct simqueue_log *known = &sim->queues->logs[log];
     memset(known->records, 0, sizeof known->records);
     known->was_reset = true;
     known->start = start;
 }
 
-void qu_history_fence(struct sim *sim, enum tx_log log, uint64_t asked_us)
+void simqueue_history_fence(struct sim *sim, enum simtxn_log log, uint64_t asked_us)
 {
-    for (struct qu_term *term = sim->queues->logs[log].terms; term != NULL; term = term->older) {
+    for (struct simqueue_term *term = sim->queues->logs[log].terms; term != NULL;
+         term = term->older) {
         term->fenced = term->fenced || (term->loaded_us < asked_us && !sim->loses_offsets);
     }
 }
@@ -414,13 +425,13 @@ static const char *header_of(const struct sim *sim, const struct sti_record *let
     sim_fail(sim, "the dead letter at %lld has no header %s", (long long)letter->offset, wanted);
 }
 
-static bool is_doomed(const struct qu_record *record)
+static bool is_doomed(const struct simqueue_record *record)
 {
     return record->rejects > 0 || record->exhausted;
 }
 
 static bool has_right_value(const struct sim *sim, const struct sti_record *letter,
-                            const struct qu_record *record)
+                            const struct simqueue_record *record)
 {
     char text[HEADER_SIZE];
     if (!sim->queues->copies_records) {
@@ -428,26 +439,27 @@ static bool has_right_value(const struct sim *sim, const struct sti_record *lett
     }
     if (letter->value == NULL) { /* it must say why; the other logs keep all records */
         return strstr(header_of(sim, letter, "__dlq.errors.message", text),
-                      record->log >= TX_LATEST ? "not copied" : "corrupted") != NULL;
+                      record->log >= SIMTXN_LATEST ? "not copied" : "corrupted") != NULL;
     }
     bool was_gap = record->is.timestamp_ms == 0; /* on another replica */
     return was_gap || memcmp(letter->value, &record->is.value, sizeof record->is.value) == 0;
 }
 
-void qu_history_dead_letter(struct sim *sim, const struct sti_record *letter)
+void simqueue_history_dead_letter(struct sim *sim, const struct sti_record *letter)
 {
     char text[HEADER_SIZE];
-    const struct tx_record any = {
+    const struct simtxn_record any = {
         .offset = strtoll(header_of(sim, letter, "__dlq.errors.offset", text), NULL, 10),
         .leader_epoch = -1};
     long partition = strtol(header_of(sim, letter, "__dlq.errors.partition", text), NULL, 10);
     const char *topic = header_of(sim, letter, "__dlq.errors.topic", text);
     bool has_cause = false;
-    for (enum tx_log log = 0; log < TX_LOGS; log = qu_next(log)) {
-        if (strcmp(tx_partitions[log].topic, topic) != 0 || tx_partitions[log].index != partition) {
+    for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
+        if (strcmp(simtxn_partitions[log].topic, topic) != 0 ||
+            simtxn_partitions[log].index != partition) {
             continue;
         }
-        for (struct qu_record *r = record_find(sim, log, &any); r != NULL; r = r->next) {
+        for (struct simqueue_record *r = record_find(sim, log, &any); r != NULL; r = r->next) {
             if (is_doomed(r) && has_right_value(sim, letter, r)) {
                 has_cause = r->has_dead_letter = true;
             }
@@ -460,10 +472,10 @@ void qu_history_dead_letter(struct sim *sim, const struct sti_record *letter)
     sim->reached[SIM_DEAD_LETTERS]++;
 }
 
-bool qu_history_check(struct sim *sim, enum tx_log log, const struct tx_record *is)
+bool simqueue_history_check(struct sim *sim, enum simtxn_log log, const struct simtxn_record *is)
 {
     const struct sim_queues *queues = sim->queues;
-    const struct qu_record *record = record_find(sim, log, is);
+    const struct simqueue_record *record = record_find(sim, log, is);
     if ((record != NULL && record->accepts > 0) || queues->logs[log].emptied[is->offset]) {
         return false;
     }

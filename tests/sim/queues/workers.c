@@ -27,26 +27,26 @@ enum {
 };
 
 struct worker {
-    struct tx_link *link;
+    struct simtxn_link *link;
     int32_t member_epoch;
     uint64_t heartbeat_us; /* when the next one is due */
-    struct qu_session *sessions[SIM_NODES_MAX];
+    struct simqueue_session *sessions[SIM_NODES_MAX];
 };
 
-/* One queue_call. It is the `more` of a struct tx_call. */
-struct qu_exchange {
+/* One queue_call. It is the `more` of a struct simtxn_call. */
+struct simqueue_exchange {
     struct sti_queue_call args;
-    struct qu_session *session;
-    struct sti_queue_row rows[TX_LOGS], *listed[TX_LOGS];
-    int32_t hints[TX_LOGS]; /* after an error: the leader, or -1; else 0 */
+    struct simqueue_session *session;
+    struct sti_queue_row rows[SIMTXN_LOGS], *listed[SIMTXN_LOGS];
+    int32_t hints[SIMTXN_LOGS]; /* after an error: the leader, or -1; else 0 */
     size_t count;
-    struct qu_held *sent; /* behind `acks` */
+    struct simqueue_held *sent; /* behind `acks` */
     struct sti_queue_ack acks[];
 };
 
 /* ---- sessions, on their node ----------------------------------------------------------------- */
 
-static void session_end(struct qu_session *session)
+static void session_end(struct simqueue_session *session)
 {
     struct sti_queue_session *opened = session->opened;
     session->ended = true;
@@ -60,28 +60,29 @@ static void session_end(struct qu_session *session)
 
 static void on_hangup(struct sti_task *task)
 {
-    session_end(STI_CONTAINER_OF(task, struct qu_session, hangup.task));
+    session_end(STI_CONTAINER_OF(task, struct simqueue_session, hangup.task));
 }
 
 void sim_queues_disconnect(const struct sim_node *node)
 {
     struct sim_queues *queues = node->sim->queues;
     queues->stopped[node->id - 1] = node->process;
-    for (struct qu_session *session = queues->sessions; session != NULL; session = session->next) {
+    for (struct simqueue_session *session = queues->sessions; session != NULL;
+         session = session->next) {
         while (session->process == node->process && session->opened != NULL) {
             session_end(session);
-            tx_sleep(node->sim, THINK_US_MAX);
+            simtxn_sleep(node->sim, THINK_US_MAX);
         }
     }
 }
 
-static int64_t order_of(const struct qu_record *record)
+static int64_t order_of(const struct simqueue_record *record)
 {
-    return (int64_t)record->log * QU_OFFSETS_MAX + record->is.offset;
+    return (int64_t)record->log * SIMQUEUE_OFFSETS_MAX + record->is.offset;
 }
 
 /* Add a delivery to a session, in place of an earlier one of its offset. */
-static void hold(struct qu_session *session, struct qu_held held)
+static void hold(struct simqueue_session *session, struct simqueue_held held)
 {
     size_t at = 0;
     while (at < session->held_count && order_of(session->held[at].record) < order_of(held.record)) {
@@ -99,10 +100,10 @@ static void hold(struct qu_session *session, struct qu_held held)
 }
 
 /* Find a locked offset in a response, and check that it is committed. @return false for a gap */
-static bool record_read(struct sim *sim, enum tx_log log, const struct sti_fetch_row *row,
-                        struct tx_record *is)
+static bool record_read(struct sim *sim, enum simtxn_log log, const struct sti_fetch_row *row,
+                        struct simtxn_record *is)
 {
-    struct tx_range range = {.from = is->offset, .to = is->offset + 1};
+    struct simtxn_range range = {.from = is->offset, .to = is->offset + 1};
     struct sti_batch_header header;
     for (const struct sti_slice *s = row->slices; s < row->slices + row->slice_count; s++) {
         for (size_t at = 0; at < s->len; at += (size_t)header.total_len) {
@@ -112,42 +113,42 @@ static bool record_read(struct sim *sim, enum tx_log log, const struct sti_fetch
             if (header.base_offset <= is->offset && is->offset <= sti_batch_last_offset(&header) &&
                 (header.attributes & STI_BATCH_CONTROL) == 0 && header.record_count > 0) {
                 is->leader_epoch = header.leader_epoch;
-                tx_range_add(sim, &range, s->data + at, s->len - at);
+                simtxn_range_add(sim, &range, s->data + at, s->len - at);
             }
         }
     }
     bool found = range.count > 0 && range.records[0].offset == is->offset;
-    if (is->leader_epoch < 0 || (!found && log != TX_LATEST)) {
+    if (is->leader_epoch < 0 || (!found && log != SIMTXN_LATEST)) {
         sim_fail(sim, "%s-%d@%lld is locked, and the response has no such record",
-                 tx_partitions[log].topic, (int)row->partition, (long long)is->offset);
+                 simtxn_partitions[log].topic, (int)row->partition, (long long)is->offset);
     }
     *is = found ? range.records[0] : *is;
     range.count = found;
-    tx_history_read(sim, log, &range, "a delivery");
+    simtxn_history_read(sim, log, &range, "a delivery");
     free(range.records);
     return found;
 }
 
 /* Check the locks of one partition, and hold or return them. @return their number */
-static int64_t delivery_take(struct tx_call *call, uint32_t index)
+static int64_t delivery_take(struct simtxn_call *call, uint32_t index)
 {
     struct sim *sim = call->sim;
-    struct qu_exchange *x = call->more;
+    struct simqueue_exchange *x = call->more;
     const struct sti_fetch_row *row = x->args.fetched[index];
     const struct sti_queue_delivery *delivery = &x->args.deliveries[index];
-    enum tx_log log = qu_log_of(sim, row->topic_id, row->partition);
-    bool returns = x->session->ended || qu_misbehaves(sim, RETURN_ODDS);
+    enum simtxn_log log = simqueue_log_of(sim, row->topic_id, row->partition);
+    bool returns = x->session->ended || simqueue_misbehaves(sim, RETURN_ODDS);
     int64_t count = 0;
     if (row->status != STI_OK) {
         sim_note(sim, "%s: node %d: %s-%d: %s %s", call->request.client_id, (int)call->node->id,
-                 tx_partitions[log].topic, (int)row->partition, sti_status_name(row->status),
+                 simtxn_partitions[log].topic, (int)row->partition, sti_status_name(row->status),
                  row->err.msg);
         x->hints[log] = row->leader_hint > 0 ? row->leader_hint : -1;
     }
     for (uint32_t i = 0; i < delivery->lock_count; i++) {
         const struct sti_queue_lock *lock = &delivery->locks[i];
         sim_note(sim, "%s: node %d locks %s-%d@%lld to %lld, delivery %d%s",
-                 call->request.client_id, (int)call->node->id, tx_partitions[log].topic,
+                 call->request.client_id, (int)call->node->id, simtxn_partitions[log].topic,
                  (int)row->partition, (long long)lock->first, (long long)lock->last,
                  (int)lock->delivery_count, returns ? ", returned" : "");
         if (lock->delivery_count >= (int32_t)sim->queues->count_limit &&
@@ -155,12 +156,12 @@ static int64_t delivery_take(struct tx_call *call, uint32_t index)
             sim_fail(sim, "delivery %d of a record is not alone", (int)lock->delivery_count);
         }
         for (int64_t offset = lock->first; offset <= lock->last; offset++, count++) {
-            struct tx_record is = {.offset = offset, .leader_epoch = -1};
-            struct qu_held held = {.is_gap = !record_read(sim, log, row, &is)};
-            held.record = qu_history_delivered(x->session, log, &is, lock->delivery_count,
-                                               call->request.received_us);
+            struct simtxn_record is = {.offset = offset, .leader_epoch = -1};
+            struct simqueue_held held = {.is_gap = !record_read(sim, log, row, &is)};
+            held.record = simqueue_history_delivered(x->session, log, &is, lock->delivery_count,
+                                                     call->request.received_us);
             if (returns) {
-                qu_history_returned(x->session, held.record);
+                simqueue_history_returned(x->session, held.record);
             } else {
                 hold(x->session, held);
             }
@@ -177,17 +178,17 @@ static int64_t delivery_take(struct tx_call *call, uint32_t index)
 
 static void exchange_done(struct sti_queue_call *args)
 {
-    struct tx_call *call = args->user;
-    struct qu_exchange *x = call->more;
+    struct simtxn_call *call = args->user;
+    struct simqueue_exchange *x = call->more;
     int64_t count = 0;
-    for (const struct qu_held *held = x->sent; held < x->sent + x->count; held++) {
-        enum tx_log log = held->record->log;
+    for (const struct simqueue_held *held = x->sent; held < x->sent + x->count; held++) {
+        enum simtxn_log log = held->record->log;
         int status = args->status == STI_OK ? x->rows[log].status : STI_E_PRECONDITION;
         sim_note(call->sim, "%s: node %d answers type %d for %s-%d@%lld: %s",
                  call->request.client_id, (int)call->node->id, (int)held->type,
-                 tx_partitions[log].topic, (int)tx_partitions[log].index,
+                 simtxn_partitions[log].topic, (int)simtxn_partitions[log].index,
                  (long long)held->record->is.offset, sti_status_name(status));
-        qu_history_acknowledged(x->session, held, status, call->request.received_us);
+        simqueue_history_acknowledged(x->session, held, status, call->request.received_us);
         if (status == STI_OK ? held->type == STI_QUEUE_RENEW : status == STI_E_TIMED_OUT) {
             hold(x->session, *held);
         }
@@ -204,25 +205,26 @@ static void exchange_done(struct sti_queue_call *args)
     if (x->session->ended) {
         session_end(x->session);
     }
-    tx_call_answer(call, args->status, -1, &args->err);
+    simtxn_call_answer(call, args->status, -1, &args->err);
 }
 
-static int exchange_send(struct tx_call *call, void *broker)
+static int exchange_send(struct simtxn_call *call, void *broker)
 {
-    struct qu_exchange *x = call->more;
-    struct qu_session *session = x->session;
+    struct simqueue_exchange *x = call->more;
+    struct simqueue_session *session = x->session;
     int rc = STI_OK;
     if (session->ended || call->sim->queues->stopped[call->node->id - 1] == session->process) {
         return STI_E_CONNECTION_LOST;
     }
     if (session->opened == NULL) {
-        rc = sim_broker->queue_open(broker, &call->request, QU_GROUP, &session->opened, &call->err);
+        rc = sim_broker->queue_open(broker, &call->request, SIMQUEUE_GROUP, &session->opened,
+                                    &call->err);
     }
     if (rc != STI_OK) {
         return rc;
     }
     for (size_t i = 0; i < x->count; i++) {
-        qu_history_acknowledges(session, &x->sent[i]);
+        simqueue_history_acknowledges(session, &x->sent[i]);
     }
     session->exchange = x;
     x->args.session = session->opened;
@@ -236,17 +238,17 @@ static int exchange_send(struct tx_call *call, void *broker)
 
 /* ---- records --------------------------------------------------------------------------------- */
 
-static struct qu_session *session_get(struct worker *w, struct sim_node *node)
+static struct simqueue_session *session_get(struct worker *w, struct sim_node *node)
 {
     struct sim_queues *queues = node->sim->queues;
-    struct qu_session **session = &w->sessions[node->id - 1];
+    struct simqueue_session **session = &w->sessions[node->id - 1];
     if (*session == NULL || (*session)->process != node->process) {
         *session = sim_alloc(sizeof **session);
-        **session = (struct qu_session){.hangup.task.run = on_hangup,
-                                        .next = queues->sessions,
-                                        .node = node,
-                                        .process = node->process,
-                                        .connection = w->link->connection};
+        **session = (struct simqueue_session){.hangup.task.run = on_hangup,
+                                              .next = queues->sessions,
+                                              .node = node,
+                                              .process = node->process,
+                                              .connection = w->link->connection};
         queues->sessions = *session;
     }
     return *session;
@@ -254,7 +256,7 @@ static struct qu_session *session_get(struct worker *w, struct sim_node *node)
 
 static void hang_up(struct worker *w, const struct sim_node *node)
 {
-    struct qu_session *session = w->sessions[node->id - 1];
+    struct simqueue_session *session = w->sessions[node->id - 1];
     if (session != NULL && session->process != NULL && session->process == node->process) {
         const struct sti_host *host = virtual_node_host(session->process, "clients");
         host->timer_arm(host->ctx, &session->hangup,
@@ -264,10 +266,10 @@ static void hang_up(struct worker *w, const struct sim_node *node)
 }
 
 /* Return a record of a session that another one has locked since, or NULL. */
-static const struct qu_record *taken_from(const struct qu_session *session)
+static const struct simqueue_record *taken_from(const struct simqueue_session *session)
 {
     for (size_t i = 0; i < session->held_count; i++) {
-        const struct qu_lock *lock = &session->held[i].record->locks[session->node->id - 1];
+        const struct simqueue_lock *lock = &session->held[i].record->locks[session->node->id - 1];
         if (lock->holder != NULL && lock->holder != session && !lock->ending) {
             return session->held[i].record;
         }
@@ -280,7 +282,7 @@ static void stall(const struct worker *w)
 {
     const struct sim *sim = w->link->sim;
     uint64_t until_us = sti_now_us(sim->host) + sim_random(sim, PAUSE_US_MAX);
-    for (; sti_now_us(sim->host) < until_us; tx_sleep(sim, THINK_US_MAX)) {
+    for (; sti_now_us(sim->host) < until_us; simtxn_sleep(sim, THINK_US_MAX)) {
         for (int32_t i = 0; i < sim->node_count; i++) {
             if (w->sessions[i] != NULL && taken_from(w->sessions[i]) != NULL) {
                 return;
@@ -290,29 +292,30 @@ static void stall(const struct worker *w)
 }
 
 /* Choose the acknowledgement of a record. @return false if the worker keeps it for now */
-static bool decide(const struct sim *sim, struct qu_held *held)
+static bool decide(const struct sim *sim, struct simqueue_held *held)
 {
     bool poisoned = !sim->queues->finish && held->record->is.offset % POISON_ODDS == 1;
-    held->type = held->is_gap                         ? STI_QUEUE_GAP
-                 : poisoned || qu_misbehaves(sim, 10) ? STI_QUEUE_RELEASE
-                 : qu_misbehaves(sim, 25)             ? STI_QUEUE_REJECT
-                 : qu_misbehaves(sim, 15)             ? STI_QUEUE_RENEW
-                                                      : STI_QUEUE_ACCEPT;
-    return !qu_misbehaves(sim, 15);
+    held->type = held->is_gap                               ? STI_QUEUE_GAP
+                 : poisoned || simqueue_misbehaves(sim, 10) ? STI_QUEUE_RELEASE
+                 : simqueue_misbehaves(sim, 25)             ? STI_QUEUE_REJECT
+                 : simqueue_misbehaves(sim, 15)             ? STI_QUEUE_RENEW
+                                                            : STI_QUEUE_ACCEPT;
+    return !simqueue_misbehaves(sim, 15);
 }
 
 /* Move the records that the worker acknowledges now from its session to a new exchange. */
-static struct qu_exchange *exchange_new(const struct sim *sim, struct qu_session *session)
+static struct simqueue_exchange *exchange_new(const struct sim *sim,
+                                              struct simqueue_session *session)
 {
     size_t room = session->held_count, ack_count = 0;
-    struct qu_exchange *x = sim_alloc(sizeof *x + room * (sizeof *x->acks + sizeof *x->sent));
+    struct simqueue_exchange *x = sim_alloc(sizeof *x + room * (sizeof *x->acks + sizeof *x->sent));
     /* Such a record is released alone, so that no other one causes the refusal. */
-    const struct qu_record *taken = qu_misbehaves(sim, 2) ? taken_from(session) : NULL;
+    const struct simqueue_record *taken = simqueue_misbehaves(sim, 2) ? taken_from(session) : NULL;
     x->session = session;
-    x->sent = (struct qu_held *)(void *)&x->acks[room];
+    x->sent = (struct simqueue_held *)(void *)&x->acks[room];
     session->held_count = 0;
     for (size_t i = 0; i < room; i++) {
-        struct qu_held held = session->held[i];
+        struct simqueue_held held = session->held[i];
         struct sti_queue_row *row = &x->rows[held.record->log];
         int64_t offset = held.record->is.offset;
         held.type = STI_QUEUE_RELEASE;
@@ -334,13 +337,13 @@ static struct qu_exchange *exchange_new(const struct sim *sim, struct qu_session
 }
 
 /* Acknowledge and fetch at the presumed leader of a log. @return true if it holds records there */
-static bool exchange(struct worker *w, enum tx_log wanted)
+static bool exchange(struct worker *w, enum simtxn_log wanted)
 {
-    struct tx_link *link = w->link;
+    struct simtxn_link *link = w->link;
     struct sim *sim = link->sim;
-    struct tx_call *call = tx_call_new(link, wanted, exchange_send);
-    struct qu_session *session = session_get(w, call->node);
-    struct qu_exchange *x = call->more = exchange_new(sim, session);
+    struct simtxn_call *call = simtxn_call_new(link, wanted, exchange_send);
+    struct simqueue_session *session = session_get(w, call->node);
+    struct simqueue_exchange *x = call->more = exchange_new(sim, session);
     call->request.connection = session->connection;
     x->args = (struct sti_queue_call){.struct_size = sizeof x->args,
                                       .request = &call->request,
@@ -351,11 +354,11 @@ static bool exchange(struct worker *w, enum tx_log wanted)
     x->args.max_records = (uint32_t)sim_random(sim, RECORDS_MAX + 1);
     x->args.max_bytes = 1 + (uint32_t)sim_random(sim, BYTES_MAX);
     x->args.max_wait_ms = sim_chance(sim, 4) ? 0 : (uint32_t)sim_random(sim, WAIT_MS_MAX);
-    for (enum tx_log log = 0; log < TX_LOGS; log = qu_next(log)) {
+    for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         struct sti_queue_row *row = &x->rows[log];
         bool reads = link->targets[log] == link->targets[wanted];
         row->struct_size = sizeof *row;
-        row->partition = tx_partitions[log].index;
+        row->partition = simtxn_partitions[log].index;
         memcpy(row->topic_id, sim->queues->logs[log].topic_id, sizeof row->topic_id);
         if (reads != session->reads[log]) {
             row->flags = reads ? STI_QUEUE_ROW_ADD : STI_QUEUE_ROW_FORGET;
@@ -365,17 +368,17 @@ static bool exchange(struct worker *w, enum tx_log wanted)
             x->listed[x->args.row_count++] = row;
         }
     }
-    link->breaks = qu_misbehaves(sim, BREAK_ODDS);
-    if (tx_call_run(link) != STI_OK) {
+    link->breaks = simqueue_misbehaves(sim, BREAK_ODDS);
+    if (simtxn_call_run(link) != STI_OK) {
         hang_up(w, session->node);
         return false;
     }
-    for (enum tx_log log = 0; log < TX_LOGS; log = qu_next(log)) {
+    for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         if (x->hints[log] != 0) {
             link->targets[log] = x->hints[log] > 0
                                      ? (unsigned)x->hints[log] - 1
                                      : (unsigned)sim_random(sim, (uint64_t)sim->node_count);
-            tx_sleep(sim, THINK_US_MAX);
+            simtxn_sleep(sim, THINK_US_MAX);
         }
     }
     return session->held_count > 0;
@@ -385,22 +388,23 @@ static bool exchange(struct worker *w, enum tx_log wanted)
 
 static void heartbeat_done(struct sti_group_poll *args)
 {
-    struct tx_call *call = args->user;
+    struct simtxn_call *call = args->user;
     struct sim_queues *queues = call->sim->queues;
     queues->joined = queues->joined || args->status == STI_OK;
     for (uint32_t i = 0; args->status == STI_OK && i < args->assigned_count; i++) {
         const struct sti_group_row *row = args->assigned[i];
-        struct qu_log *known = &queues->logs[qu_log_of(call->sim, row->topic_id, row->partition)];
+        struct simqueue_log *known =
+            &queues->logs[simqueue_log_of(call->sim, row->topic_id, row->partition)];
         if (known->assigned_ms == 0) {
             known->assigned_ms = sti_now_ms(call->sim->host);
             known->assigned_start = row->offset;
-            known->assigned_transaction = tx_history_begin(call->sim);
+            known->assigned_transaction = simtxn_history_begin(call->sim);
         }
     }
-    tx_call_answer(call, args->status, args->leader_hint, &args->err);
+    simtxn_call_answer(call, args->status, args->leader_hint, &args->err);
 }
 
-static int heartbeat_send(struct tx_call *call, void *broker)
+static int heartbeat_send(struct simtxn_call *call, void *broker)
 {
     return sim_broker->group_poll(broker, &call->poll.args, &call->err);
 }
@@ -408,14 +412,14 @@ static int heartbeat_send(struct tx_call *call, void *broker)
 static int heartbeat(struct worker *w, int32_t epoch)
 {
     static const char *const topics[] = {SIM_TOPIC, SIM_LATEST, SIM_RECENT};
-    struct tx_call *call = tx_call_new(w->link, TX_TO_GROUP, heartbeat_send);
+    struct simtxn_call *call = simtxn_call_new(w->link, SIMTXN_TO_GROUP, heartbeat_send);
     struct sti_group_heartbeat *beat = call->more = sim_alloc(sizeof *beat);
     *beat = (struct sti_group_heartbeat){.struct_size = sizeof *beat, .flags = STI_HEARTBEAT_QUEUE};
     call->poll.args =
         (struct sti_group_poll){.struct_size = sizeof call->poll.args,
                                 .member_epoch = epoch,
                                 .request = &call->request,
-                                .group = QU_GROUP,
+                                .group = SIMQUEUE_GROUP,
                                 .member_id = w->link->name,
                                 .instance_id = "",
                                 .topics = epoch == 0 ? topics : NULL,
@@ -423,7 +427,7 @@ static int heartbeat(struct worker *w, int32_t epoch)
                                 .heartbeat = beat,
                                 .done = heartbeat_done,
                                 .user = call};
-    int rc = tx_call_run(w->link);
+    int rc = simtxn_call_run(w->link);
     if (rc == STI_OK) {
         w->member_epoch = epoch == STI_MEMBER_LEAVES ? 0 : call->poll.args.epoch;
     } else if (rc == STI_E_UNKNOWN_MEMBER || rc == STI_E_UNKNOWN_EPOCH || rc == STI_E_STALE_EPOCH ||
@@ -439,7 +443,7 @@ static void join(struct worker *w)
 {
     while (heartbeat(w, 0) != STI_OK) {
     }
-    tx_sleep(w->link->sim, IDLE_US_MAX);
+    simtxn_sleep(w->link->sim, IDLE_US_MAX);
 }
 
 /* Leave the group until the administrator has reset it. The sessions stay open. */
@@ -455,19 +459,20 @@ static void stay_away(struct worker *w)
     }
     sim->queues->absent++;
     while (sim->queues->dismissed) {
-        tx_sleep(sim, IDLE_US_MAX);
+        simtxn_sleep(sim, IDLE_US_MAX);
     }
     join(w);
 }
 
-void qu_straggler_run(struct tx_link *link)
+void simqueue_straggler_run(struct simtxn_link *link)
 {
     struct sim *sim = link->sim;
     struct worker w = {.link = link};
-    const struct qu_term *seen[TX_LOGS] = {NULL};
-    for (; !sim->queues->finish; tx_sleep(sim, THINK_US_MAX)) {
-        for (enum tx_log log = 0; log < TX_LOGS; log = qu_next(log)) {
-            const struct qu_term *old = seen[log], *term = seen[log] = sim->queues->logs[log].terms;
+    const struct simqueue_term *seen[SIMTXN_LOGS] = {NULL};
+    for (; !sim->queues->finish; simtxn_sleep(sim, THINK_US_MAX)) {
+        for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
+            const struct simqueue_term *old = seen[log],
+                                       *term = seen[log] = sim->queues->logs[log].terms;
             if (old != NULL && old->node != term->node) {
                 link->targets[log] = (unsigned)old->node->id - 1;
                 if (exchange(&w, log)) {
@@ -479,13 +484,13 @@ void qu_straggler_run(struct tx_link *link)
     }
 }
 
-void qu_worker_run(struct tx_link *link)
+void simqueue_worker_run(struct simtxn_link *link)
 {
     struct sim *sim = link->sim;
     struct worker w = {.link = link};
-    tx_sleep(sim, PAUSE_US_MAX);
+    simtxn_sleep(sim, PAUSE_US_MAX);
     join(&w);
-    for (enum tx_log log = TX_ORDERS;; tx_sleep(sim, THINK_US_MAX)) {
+    for (enum simtxn_log log = SIMTXN_ORDERS;; simtxn_sleep(sim, THINK_US_MAX)) {
         if (sim->queues->dismissed) {
             stay_away(&w);
         }
@@ -495,10 +500,10 @@ void qu_worker_run(struct tx_link *link)
                 sti_now_us(sim->host) + sim_random(sim, HEARTBEAT_US_MAX / (answered ? 1u : 4u));
         }
         if (!exchange(&w, log) || sim_chance(sim, WANDER_ODDS)) {
-            log = qu_random_log(sim);
-        } else if (qu_misbehaves(sim, PAUSE_ODDS)) {
+            log = simqueue_random_log(sim);
+        } else if (simqueue_misbehaves(sim, PAUSE_ODDS)) {
             stall(&w);
-        } else if (qu_misbehaves(sim, CRASH_ODDS)) {
+        } else if (simqueue_misbehaves(sim, CRASH_ODDS)) {
             for (int32_t i = 0; i < sim->node_count; i++) {
                 hang_up(&w, &sim->nodes[i]);
             }

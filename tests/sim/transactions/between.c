@@ -38,7 +38,7 @@ static void on_lag(struct sti_task *task)
                          until_us + 1);
 }
 
-void tx_disturb(const struct sim *sim)
+void simtxn_disturb(const struct sim *sim)
 {
     static struct sti_timer lag = {.task.run = on_lag};
     disturbed = sim;
@@ -56,7 +56,7 @@ static void arm(const struct broker *broker, struct sti_timer *timer, uint64_t m
 struct late_answer {
     struct sti_timer timer;
     struct broker *broker;
-    struct brk_verification copy, *question;
+    struct broker_verification copy, *question;
 };
 
 static void answer_arrives(struct sti_task *task)
@@ -68,13 +68,13 @@ static void answer_arrives(struct sti_task *task)
     free(late);
 }
 
-static void answer_leaves(struct brk_verification *copy)
+static void answer_leaves(struct broker_verification *copy)
 {
     struct late_answer *late = STI_CONTAINER_OF(copy, struct late_answer, copy);
     arm(late->broker, &late->timer, ANSWER_US_MAX);
 }
 
-SIM_WRAP(void, brk_transactions_ask, struct broker *broker, struct brk_verification *question)
+SIM_WRAP(void, broker_transactions_ask, struct broker *broker, struct broker_verification *question)
 {
     if (disturbed != NULL && sim_chance(disturbed, LATE_ODDS)) {
         struct late_answer *late = sim_alloc(sizeof *late);
@@ -85,7 +85,7 @@ SIM_WRAP(void, brk_transactions_ask, struct broker *broker, struct brk_verificat
         question = &late->copy;
         question->done = answer_leaves;
     }
-    __real_brk_transactions_ask(broker, question);
+    __real_broker_transactions_ask(broker, question);
 }
 
 struct late_markers {
@@ -111,18 +111,18 @@ static void markers_leave(struct sti_task *task)
     struct late_markers *late = STI_CONTAINER_OF(task, struct late_markers, timer.task);
     late->call = (struct sti_peer_call){.struct_size = sizeof late->call,
                                         .timeout_ms = TIMEOUT_MS,
-                                        .service = BRK_CLUSTER_SERVICE,
+                                        .service = BROKER_CLUSTER_SERVICE,
                                         .method = "markers",
                                         .request = &late->request,
                                         .request_count = 1,
                                         .done = markers_done};
     if (disturbed->nodes[late->broker->host->node->node_id - 1].stopping ||
-        brk_query_call(late->broker, late->node_id, &late->call) != STI_OK) {
+        broker_query_call(late->broker, late->node_id, &late->call) != STI_OK) {
         markers_done(&late->call, STI_E_UNAVAILABLE, NULL);
     }
 }
 
-SIM_WRAP(int, brk_query_call, struct broker *broker, int32_t node_id, struct sti_peer_call *call)
+SIM_WRAP(int, broker_query_call, struct broker *broker, int32_t node_id, struct sti_peer_call *call)
 {
     if (disturbed != NULL && strcmp(call->method, "markers") == 0 &&
         sim_chance(disturbed, LATE_ODDS)) {
@@ -136,5 +136,5 @@ SIM_WRAP(int, brk_query_call, struct broker *broker, int32_t node_id, struct sti
         late->request = sti_slice_borrow(late->bytes, len);
         arm(broker, &late->timer, MARKERS_US_MAX);
     }
-    return __real_brk_query_call(broker, node_id, call);
+    return __real_broker_query_call(broker, node_id, call);
 }

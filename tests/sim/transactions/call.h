@@ -4,15 +4,15 @@
 
 #include "txn.h"
 
-enum { TX_SETTINGS_MAX = 8 };
+enum { SIMTXN_SETTINGS_MAX = 8 };
 
 /* A call. It is freed by the next call of its link or, if it was abandoned, by its answer. */
-struct tx_call {
+struct simtxn_call {
     struct sti_timer go, back;
     struct sim *sim;
     struct sim_node *node;
-    struct tx_link *link; /* NULL if it was abandoned */
-    int (*send)(struct tx_call *call, void *broker);
+    struct simtxn_link *link; /* NULL if it was abandoned */
+    int (*send)(struct simtxn_call *call, void *broker);
     unsigned destination;
     bool answered;
     int status;
@@ -20,15 +20,15 @@ struct tx_call {
     struct sti_err err;
     struct sti_request request;
     struct sti_transaction producer;
-    struct tx_member member;
-    struct tx_fetched fetched;
+    struct simtxn_member member;
+    struct simtxn_fetched fetched;
     struct sti_batch_builder *builder;
     void *more; /* other arguments, which are freed with the call */
     union {
         struct {
             struct sti_topic_change args;
-            struct sti_config_entry entries[TX_SETTINGS_MAX];
-            const struct sti_config_entry *config[TX_SETTINGS_MAX + SIM_TIER_SETTINGS];
+            struct sti_config_entry entries[SIMTXN_SETTINGS_MAX];
+            const struct sti_config_entry *config[SIMTXN_SETTINGS_MAX + SIM_TIER_SETTINGS];
         } topic;
         struct {
             struct sti_transaction_call args;
@@ -49,8 +49,8 @@ struct tx_call {
         } deletion;
         struct {
             struct sti_group_poll args;
-            struct sti_group_row owned[TX_INPUTS];
-            const struct sti_group_row *rows[TX_INPUTS];
+            struct sti_group_row owned[SIMTXN_INPUTS];
+            const struct sti_group_row *rows[SIMTXN_INPUTS];
         } poll;
         struct {
             struct sti_group_call args;
@@ -59,14 +59,14 @@ struct tx_call {
     };
 };
 
-/* Begin the next call of a link. `send` runs on the node. If it returns STI_OK, tx_call_answer must
- * follow. @param destination  a log, or TX_TO_* */
-struct tx_call *tx_call_new(struct tx_link *link, unsigned destination,
-                            int (*send)(struct tx_call *call, void *broker));
+/* Begin the next call of a link. `send` runs on the node. If it returns STI_OK, simtxn_call_answer must
+ * follow. @param destination  a log, or SIMTXN_TO_* */
+struct simtxn_call *simtxn_call_new(struct simtxn_link *link, unsigned destination,
+                                    int (*send)(struct simtxn_call *call, void *broker));
 /* Send the call of a link, and wait. After an error, choose the next node and pause. */
-int tx_call_run(struct tx_link *link);
+int simtxn_call_run(struct simtxn_link *link);
 /* Send the answer back to the client. `err` may be NULL. */
-void tx_call_answer(struct tx_call *call, int status, int32_t leader_hint,
-                    const struct sti_err *err);
+void simtxn_call_answer(struct simtxn_call *call, int status, int32_t leader_hint,
+                        const struct sti_err *err);
 
 #endif /* STREAMIT_TESTS_SIM_CALL_H */

@@ -27,9 +27,9 @@ enum {
     PADDED_BYTES = 600 /* of a value in the logs that need many segments */
 };
 
-const struct tx_partition tx_partitions[TX_LOGS] = {{SIM_TOPIC, 0},  {SIM_TOPIC, 1},
-                                                    {SIM_COPIES, 0}, {SIM_COPIES, 1},
-                                                    {SIM_LATEST, 0}, {SIM_RECENT, 0}};
+const struct simtxn_partition simtxn_partitions[SIMTXN_LOGS] = {{SIM_TOPIC, 0},  {SIM_TOPIC, 1},
+                                                                {SIM_COPIES, 0}, {SIM_COPIES, 1},
+                                                                {SIM_LATEST, 0}, {SIM_RECENT, 0}};
 
 static uint64_t connections;
 
@@ -40,7 +40,7 @@ static void arm(const struct sti_host *host, struct sti_timer *timer, uint64_t u
     host->timer_arm(host->ctx, timer, sti_now_us(host) + us);
 }
 
-static void call_free(struct tx_call *call)
+static void call_free(struct simtxn_call *call)
 {
     if (call != NULL) {
         sti_batch_builder_free(call->builder);
@@ -50,8 +50,8 @@ static void call_free(struct tx_call *call)
     }
 }
 
-void tx_call_answer(struct tx_call *call, int status, int32_t leader_hint,
-                    const struct sti_err *err)
+void simtxn_call_answer(struct simtxn_call *call, int status, int32_t leader_hint,
+                        const struct sti_err *err)
 {
     call->status = status;
     call->leader_hint = leader_hint;
@@ -64,17 +64,17 @@ void tx_call_answer(struct tx_call *call, int status, int32_t leader_hint,
 /* @thread a task of the node */
 static void on_go(struct sti_task *task)
 {
-    struct tx_call *call = STI_CONTAINER_OF(task, struct tx_call, go.task);
+    struct simtxn_call *call = STI_CONTAINER_OF(task, struct simtxn_call, go.task);
     call->request.received_us = sti_now_us(call->sim->host);
     int rc = call->node->broker == NULL ? STI_E_UNAVAILABLE : call->send(call, call->node->broker);
     if (rc != STI_OK) {
-        tx_call_answer(call, rc, -1, NULL);
+        simtxn_call_answer(call, rc, -1, NULL);
     }
 }
 
 static void on_back(struct sti_task *task)
 {
-    struct tx_call *call = STI_CONTAINER_OF(task, struct tx_call, back.task);
+    struct simtxn_call *call = STI_CONTAINER_OF(task, struct simtxn_call, back.task);
     if (call->link == NULL) {
         sim_note(call->sim, "node %d answers the abandoned connection %llu: %s",
                  (int)call->node->id, (unsigned long long)call->request.connection,
@@ -89,14 +89,14 @@ static void on_back(struct sti_task *task)
 
 static void on_timeout(struct sti_task *task)
 {
-    pthread_cond_signal(&STI_CONTAINER_OF(task, struct tx_link, timer.task)->answered);
+    pthread_cond_signal(&STI_CONTAINER_OF(task, struct simtxn_link, timer.task)->answered);
 }
 
-struct tx_call *tx_call_new(struct tx_link *link, unsigned destination,
-                            int (*send)(struct tx_call *call, void *broker))
+struct simtxn_call *simtxn_call_new(struct simtxn_link *link, unsigned destination,
+                                    int (*send)(struct simtxn_call *call, void *broker))
 {
     call_free(link->call);
-    struct tx_call *call = link->call = sim_alloc(sizeof *call);
+    struct simtxn_call *call = link->call = sim_alloc(sizeof *call);
     call->sim = link->sim;
     call->node = &link->sim->nodes[link->targets[destination]];
     call->link = link;
@@ -114,7 +114,7 @@ struct tx_call *tx_call_new(struct tx_link *link, unsigned destination,
     return call;
 }
 
-static void abandon(struct tx_link *link)
+static void abandon(struct simtxn_link *link)
 {
     sim_note(link->sim, "%s abandons connection %llu to node %d", link->name,
              (unsigned long long)link->connection, (int)link->call->node->id);
@@ -124,10 +124,10 @@ static void abandon(struct tx_link *link)
 }
 
 /* Wait for the answer, the timeout, or the end of the node's process. */
-static void await_answer(struct tx_link *link)
+static void await_answer(struct simtxn_link *link)
 {
     const struct sti_host *host = link->sim->host;
-    const struct tx_call *call = link->call;
+    const struct simtxn_call *call = link->call;
     const struct virtual_node *process = call->node->process;
     pthread_mutex_lock(&link->mu);
     for (int i = 0; i < PATIENCE_STEPS && !call->answered && call->node->process == process; i++) {
@@ -138,14 +138,14 @@ static void await_answer(struct tx_link *link)
     pthread_mutex_unlock(&link->mu);
 }
 
-int tx_call_run(struct tx_link *link)
+int simtxn_call_run(struct simtxn_link *link)
 {
     struct sim *sim = link->sim;
-    struct tx_call *call = link->call;
+    struct simtxn_call *call = link->call;
     unsigned *target = &link->targets[call->destination];
     bool breaks = link->breaks && sim_chance(sim, BREAK_ODDS);
     if (call->node->process == NULL) {
-        tx_call_answer(call, STI_E_UNAVAILABLE, -1, NULL); /* connection refused */
+        simtxn_call_answer(call, STI_E_UNAVAILABLE, -1, NULL); /* connection refused */
     } else {
         arm(virtual_node_host(call->node->process, "clients"), &call->go,
             sim_random(sim, breaks && sim_chance(sim, 2) ? LATE_US_MAX : WAY_US_MAX));
@@ -154,7 +154,7 @@ int tx_call_run(struct tx_link *link)
         *target =
             sim_chance(sim, 2) ? *target : (unsigned)sim_random(sim, (uint64_t)sim->node_count);
         abandon(link);
-        tx_sleep(sim, NOTICE_US_MAX);
+        simtxn_sleep(sim, NOTICE_US_MAX);
         return STI_E_CONNECTION_LOST;
     }
     await_answer(link);
@@ -170,18 +170,19 @@ int tx_call_run(struct tx_link *link)
     }
     sim_note(sim, "%s: node %d: %s %s", link->name, (int)call->node->id,
              sti_status_name(call->status), call->err.msg);
-    bool is_validated = sim->validated && call->builder != NULL && call->destination < TX_COPIES;
+    bool is_validated =
+        sim->validated && call->builder != NULL && call->destination < SIMTXN_COPIES;
     if ((call->status == STI_E_INVALID_ARGUMENT && !is_validated) ||
         call->status == STI_E_CORRUPT_BATCH || call->status == STI_E_UNSUPPORTED ||
         call->status == STI_E_INTERNAL) {
         sim_fail(sim, "node %d refuses a call of %s: %s", (int)call->node->id, link->name,
                  call->err.msg);
     }
-    tx_sleep(sim, call->leader_hint > 0 ? BACKOFF_US_MAX / 5 : BACKOFF_US_MAX);
+    simtxn_sleep(sim, call->leader_hint > 0 ? BACKOFF_US_MAX / 5 : BACKOFF_US_MAX);
     return call->status;
 }
 
-void tx_link_init(struct tx_link *link, struct sim *sim, const char *role, unsigned number)
+void simtxn_link_init(struct simtxn_link *link, struct sim *sim, const char *role, unsigned number)
 {
     link->sim = sim;
     link->rack = sim_rack_of(sim, number);
@@ -192,7 +193,7 @@ void tx_link_init(struct tx_link *link, struct sim *sim, const char *role, unsig
     pthread_cond_init(&link->answered, NULL);
 }
 
-void tx_sleep(const struct sim *sim, uint64_t max_us)
+void simtxn_sleep(const struct sim *sim, uint64_t max_us)
 {
     uint64_t us = 1 + sim_random(sim, max_us);
     const struct timespec time = {.tv_sec = (time_t)(us / 1000000),
@@ -204,19 +205,19 @@ void tx_sleep(const struct sim *sim, uint64_t max_us)
 
 static void topic_done(struct sti_topic_change *args)
 {
-    tx_call_answer(args->user, args->status == STI_E_ALREADY_EXISTS ? STI_OK : args->status, -1,
-                   &args->err);
+    simtxn_call_answer(args->user, args->status == STI_E_ALREADY_EXISTS ? STI_OK : args->status, -1,
+                       &args->err);
 }
 
-static int topic_send(struct tx_call *call, void *broker)
+static int topic_send(struct simtxn_call *call, void *broker)
 {
     return sim_broker->create_topic(broker, &call->topic.args, &call->err);
 }
 
-int tx_create_topic(struct tx_link *link, const char *topic, int32_t partitions,
-                    const char *const *config)
+int simtxn_create_topic(struct simtxn_link *link, const char *topic, int32_t partitions,
+                        const char *const *config)
 {
-    struct tx_call *call = tx_call_new(link, TX_ORDERS, topic_send);
+    struct simtxn_call *call = simtxn_call_new(link, SIMTXN_ORDERS, topic_send);
     uint32_t count = 0;
     for (; *config != NULL; config += 2, count++) {
         call->topic.entries[count] =
@@ -239,23 +240,23 @@ int tx_create_topic(struct tx_link *link, const char *topic, int32_t partitions,
                                                  .timeout_ms = TIMEOUT_MS,
                                                  .done = topic_done,
                                                  .user = call};
-    return tx_call_run(link);
+    return simtxn_call_run(link);
 }
 
 static void deletion_done(struct sti_list_offsets *args)
 {
-    tx_call_answer(args->user, args->rows[0]->status, -1, &args->rows[0]->err);
+    simtxn_call_answer(args->user, args->rows[0]->status, -1, &args->rows[0]->err);
 }
 
-static int deletion_send(struct tx_call *call, void *broker)
+static int deletion_send(struct simtxn_call *call, void *broker)
 {
     call->request.deadline_us = call->request.received_us + TIMEOUT_MS * UINT64_C(1000);
     return sim_broker->delete_records(broker, &call->deletion.args, &call->err);
 }
 
-int tx_delete(struct tx_link *link)
+int simtxn_delete(struct simtxn_link *link)
 {
-    struct tx_call *call = tx_call_new(link, TX_RECENT, deletion_send);
+    struct simtxn_call *call = simtxn_call_new(link, SIMTXN_RECENT, deletion_send);
     call->deletion.rows[0] = &call->deletion.row;
     call->deletion.row = (struct sti_list_offsets_row){
         .struct_size = sizeof call->deletion.row, .topic = SIM_RECENT, .offset = STI_OFFSET_LATEST};
@@ -265,7 +266,7 @@ int tx_delete(struct tx_link *link)
                                                     .rows = call->deletion.rows,
                                                     .done = deletion_done,
                                                     .user = call};
-    return tx_call_run(link);
+    return simtxn_call_run(link);
 }
 
 /* ---- producers ------------------------------------------------------------------------------- */
@@ -273,19 +274,19 @@ int tx_delete(struct tx_link *link)
 static void transaction_done(struct sti_transaction_call *args)
 {
     bool added = args->status != STI_OK || args->row_count == 0 || args->rows[0]->status == STI_OK;
-    tx_call_answer(args->user, added ? args->status : args->rows[0]->status, args->leader_hint,
-                   &args->err);
+    simtxn_call_answer(args->user, added ? args->status : args->rows[0]->status, args->leader_hint,
+                       &args->err);
 }
 
-static int transaction_send(struct tx_call *call, void *broker)
+static int transaction_send(struct simtxn_call *call, void *broker)
 {
     return sim_broker->transaction(broker, &call->transaction.args, &call->err);
 }
 
-int tx_coordinate(struct tx_link *link, int operation, struct sti_transaction *producer,
-                  uint32_t argument)
+int simtxn_coordinate(struct simtxn_link *link, int operation, struct sti_transaction *producer,
+                      uint32_t argument)
 {
-    struct tx_call *call = tx_call_new(link, TX_TO_COORDINATOR, transaction_send);
+    struct simtxn_call *call = simtxn_call_new(link, SIMTXN_TO_COORDINATOR, transaction_send);
     struct sti_transaction_call *args = &call->transaction.args;
     *args = (struct sti_transaction_call){.struct_size = sizeof *args,
                                           .operation = operation,
@@ -293,7 +294,7 @@ int tx_coordinate(struct tx_link *link, int operation, struct sti_transaction *p
                                           .transaction = *producer,
                                           .rows = call->transaction.rows,
                                           .timeout_ms = argument,
-                                          .group = TX_GROUP,
+                                          .group = SIMTXN_GROUP,
                                           .commit = argument == 1,
                                           .done = transaction_done,
                                           .user = call};
@@ -301,13 +302,13 @@ int tx_coordinate(struct tx_link *link, int operation, struct sti_transaction *p
         call->transaction.rows[args->row_count++] = &call->transaction.row;
         call->transaction.row =
             (struct sti_transaction_row){.struct_size = sizeof call->transaction.row,
-                                         .partition = tx_partitions[argument].index,
-                                         .topic = tx_partitions[argument].topic};
+                                         .partition = simtxn_partitions[argument].index,
+                                         .topic = simtxn_partitions[argument].topic};
     }
     sim_note(link->sim, "%s asks node %d: operation %d (%u) of %s, producer %lld, epoch %d",
              link->name, (int)call->node->id, operation, argument, producer->id,
              (long long)producer->producer_id, (int)producer->epoch);
-    int rc = tx_call_run(link);
+    int rc = simtxn_call_run(link);
     if (rc == STI_OK && (operation == STI_TRANSACTION_INIT || operation == STI_TRANSACTION_END)) {
         producer->producer_id = args->producer_id;
         producer->epoch = args->epoch;
@@ -318,17 +319,17 @@ int tx_coordinate(struct tx_link *link, int operation, struct sti_transaction *p
 static void produce_done(struct sti_produce *args)
 {
     const struct sti_produce_row *row = args->rows[0];
-    tx_call_answer(args->user, row->status == STI_E_IDEMPOTENT_REPLAY ? STI_OK : row->status,
-                   row->leader_hint, &row->err);
+    simtxn_call_answer(args->user, row->status == STI_E_IDEMPOTENT_REPLAY ? STI_OK : row->status,
+                       row->leader_hint, &row->err);
 }
 
-static int produce_send(struct tx_call *call, void *broker)
+static int produce_send(struct simtxn_call *call, void *broker)
 {
     return sim_broker->produce(broker, &call->produce.args, &call->err);
 }
 
-static struct sti_slice batch_make(struct tx_call *call, int32_t sequence,
-                                   const struct tx_value *values, uint32_t count)
+static struct sti_slice batch_make(struct simtxn_call *call, int32_t sequence,
+                                   const struct simtxn_value *values, uint32_t count)
 {
     uint8_t value[PADDED_BYTES] = {0};
     const uint8_t *data = NULL;
@@ -338,7 +339,7 @@ static struct sti_slice batch_make(struct tx_call *call, int32_t sequence,
         memcpy(value, &values[i], sizeof *values);
         rc = sti_batch_builder_append(
             call->builder, sti_now_ms(call->sim->host), &values[i].key, sizeof values[i].key, value,
-            call->destination >= TX_LATEST ? sizeof value : sizeof *values, NULL, 0, NULL);
+            call->destination >= SIMTXN_LATEST ? sizeof value : sizeof *values, NULL, 0, NULL);
     }
     if (rc == STI_OK) {
         sti_batch_builder_producer(call->builder, call->producer.producer_id, call->producer.epoch,
@@ -353,18 +354,19 @@ static struct sti_slice batch_make(struct tx_call *call, int32_t sequence,
     return sti_slice_borrow(data, len);
 }
 
-int tx_produce(struct tx_link *link, const struct sti_transaction *producer, enum tx_log log,
-               int32_t sequence, const struct tx_value *values, uint32_t count)
+int simtxn_produce(struct simtxn_link *link, const struct sti_transaction *producer,
+                   enum simtxn_log log, int32_t sequence, const struct simtxn_value *values,
+                   uint32_t count)
 {
-    struct tx_call *call = tx_call_new(link, log, produce_send);
+    struct simtxn_call *call = simtxn_call_new(link, log, produce_send);
     struct sti_produce_row *row = call->produce.rows[0] = &call->produce.row;
     call->producer =
         producer != NULL ? *producer : (struct sti_transaction){.producer_id = -1, .epoch = -1};
     bool old = (call->producer.flags & STI_TRANSACTION_EXPLICIT) != 0;
     call->produce.slice = batch_make(call, sequence, values, count);
     *row = (struct sti_produce_row){.struct_size = sizeof *row,
-                                    .partition = tx_partitions[log].index,
-                                    .topic = tx_partitions[log].topic,
+                                    .partition = simtxn_partitions[log].index,
+                                    .topic = simtxn_partitions[log].topic,
                                     .slices = &call->produce.slice,
                                     .slice_count = 1,
                                     .flags = old ? STI_PRODUCE_ANY_SEQUENCE : 0};
@@ -378,19 +380,20 @@ int tx_produce(struct tx_link *link, const struct sti_transaction *producer, enu
                              .done = produce_done,
                              .user = call,
                              .transaction = producer != NULL ? &call->producer : NULL};
-    int rc = tx_call_run(link);
+    int rc = simtxn_call_run(link);
     if (rc == STI_OK && producer != NULL) {
         sim_note(link->sim, "%s: node %d has %s-%d@%lld+%u of transaction %u", link->name,
                  (int)call->node->id, row->topic, (int)row->partition, (long long)row->base_offset,
                  count, values[0].transaction);
-        tx_history_acknowledged(link->sim, log, row->base_offset, row->leader_epoch, values, count);
+        simtxn_history_acknowledged(link->sim, log, row->base_offset, row->leader_epoch, values,
+                                    count);
     }
     return rc;
 }
 
 /* ---- readers --------------------------------------------------------------------------------- */
 
-static void take_committed(struct tx_call *call, const struct sti_slice *slice)
+static void take_committed(struct simtxn_call *call, const struct sti_slice *slice)
 {
     struct sti_batch_header header;
     size_t count;
@@ -400,59 +403,59 @@ static void take_committed(struct tx_call *call, const struct sti_slice *slice)
             sim_fail(call->sim, "node %d sends a broken batch", (int)call->node->id);
         }
         if (sti_batch_is_visible(&header, aborted, count)) {
-            tx_range_add(call->sim, &call->fetched.range, slice->data + at, slice->len - at);
+            simtxn_range_add(call->sim, &call->fetched.range, slice->data + at, slice->len - at);
         }
     }
 }
 
 static void fetch_done(struct sti_fetch *args)
 {
-    struct tx_call *call = args->user;
+    struct simtxn_call *call = args->user;
     const struct sti_fetch_row *row = args->rows[0];
-    enum tx_log log = (enum tx_log)call->destination;
+    enum simtxn_log log = (enum simtxn_log)call->destination;
     char source[32];
-    call->fetched = (struct tx_fetched){.range = {.from = row->offset, .to = row->offset},
-                                        .next = {row->offset, row->last_epoch},
-                                        .log_start = row->log_start,
-                                        .last_stable = row->last_stable,
-                                        .high_watermark = row->high_watermark,
-                                        .leader_epoch = row->current_leader_epoch};
+    call->fetched = (struct simtxn_fetched){.range = {.from = row->offset, .to = row->offset},
+                                            .next = {row->offset, row->last_epoch},
+                                            .log_start = row->log_start,
+                                            .last_stable = row->last_stable,
+                                            .high_watermark = row->high_watermark,
+                                            .leader_epoch = row->current_leader_epoch};
     for (uint32_t i = 0; i < row->slice_count; i++) {
         take_committed(call, &row->slices[i]);
         call->fetched.range.to = row->next_offset;
-        call->fetched.next = (struct tx_position){row->next_offset, row->next_last_epoch};
+        call->fetched.next = (struct simtxn_position){row->next_offset, row->next_last_epoch};
     }
     if (sim_racks_check(call->node, row)) {
         call->fetched.last_stable = -1; /* it may be below that of the leader */
     }
     sti_fetch_release(args);
     if (row->status == STI_OK && row->diverging_offset >= 0) {
-        call->fetched.next = (struct tx_position){row->diverging_offset, row->diverging_epoch};
+        call->fetched.next = (struct simtxn_position){row->diverging_offset, row->diverging_epoch};
     } else if (row->status == STI_E_OFFSET_OUT_OF_RANGE) {
-        call->fetched.next = (struct tx_position){row->log_start, -1};
+        call->fetched.next = (struct simtxn_position){row->log_start, -1};
     }
     (void)snprintf(source, sizeof source, "a fetch from node %d", (int)call->node->id);
-    tx_history_read(call->sim, log, &call->fetched.range, source);
-    tx_history_stable(call->sim, log, row->last_stable, "the last stable offset");
-    tx_history_stable(call->sim, log, row->log_start, "the log start");
-    tx_call_answer(call, row->status == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : row->status,
-                   row->leader_hint, &row->err);
+    simtxn_history_read(call->sim, log, &call->fetched.range, source);
+    simtxn_history_stable(call->sim, log, row->last_stable, "the last stable offset");
+    simtxn_history_stable(call->sim, log, row->log_start, "the log start");
+    simtxn_call_answer(call, row->status == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : row->status,
+                       row->leader_hint, &row->err);
 }
 
-static int fetch_send(struct tx_call *call, void *broker)
+static int fetch_send(struct simtxn_call *call, void *broker)
 {
     return sim_broker->fetch(broker, &call->fetch.args, &call->err);
 }
 
-int tx_fetch(struct tx_link *link, enum tx_log log, struct tx_position at,
-             const struct tx_fetched **out)
+int simtxn_fetch(struct simtxn_link *link, enum simtxn_log log, struct simtxn_position at,
+                 const struct simtxn_fetched **out)
 {
-    struct tx_call *call = tx_call_new(link, log, fetch_send);
+    struct simtxn_call *call = simtxn_call_new(link, log, fetch_send);
     uint32_t bytes = 1 + (uint32_t)sim_random(link->sim, FETCH_BYTES_MAX);
     call->fetch.rows[0] = &call->fetch.row;
     call->fetch.row = (struct sti_fetch_row){.struct_size = sizeof call->fetch.row,
-                                             .partition = tx_partitions[log].index,
-                                             .topic = tx_partitions[log].topic,
+                                             .partition = simtxn_partitions[log].index,
+                                             .topic = simtxn_partitions[log].topic,
                                              .offset = at.offset < 0 ? 0 : at.offset,
                                              .max_bytes = bytes,
                                              .leader_epoch = -1,
@@ -470,7 +473,7 @@ int tx_fetch(struct tx_link *link, enum tx_log log, struct tx_position at,
                                           .done = fetch_done,
                                           .user = call};
     *out = &call->fetched;
-    int rc = tx_call_run(link);
+    int rc = simtxn_call_run(link);
     if (rc == STI_OK && call->fetch.row.preferred_replica > 0) {
         link->targets[log] = (unsigned)call->fetch.row.preferred_replica - 1;
     }
@@ -481,32 +484,33 @@ int tx_fetch(struct tx_link *link, enum tx_log log, struct tx_position at,
 
 static void poll_done(struct sti_group_poll *args)
 {
-    struct tx_call *call = args->user;
-    struct tx_member member = {.epoch = args->epoch, .unchanged = args->unchanged};
+    struct simtxn_call *call = args->user;
+    struct simtxn_member member = {.epoch = args->epoch, .unchanged = args->unchanged};
     if (args->status == STI_OK) {
         (void)snprintf(member.id, sizeof member.id, "%s", args->member);
         for (uint32_t i = 0; i < args->assigned_count; i++) {
             const struct sti_group_row *row = args->assigned[i];
             member.reads[row->partition] = true;
-            member.positions[row->partition] = (struct tx_position){row->offset, row->last_epoch};
+            member.positions[row->partition] =
+                (struct simtxn_position){row->offset, row->last_epoch};
         }
         call->member = member;
     }
-    tx_call_answer(call, args->status, args->leader_hint, &args->err);
+    simtxn_call_answer(call, args->status, args->leader_hint, &args->err);
 }
 
-static int poll_send(struct tx_call *call, void *broker)
+static int poll_send(struct simtxn_call *call, void *broker)
 {
     return sim_broker->group_poll(broker, &call->poll.args, &call->err);
 }
 
-int tx_poll(struct tx_link *link, struct tx_member *member)
+int simtxn_poll(struct simtxn_link *link, struct simtxn_member *member)
 {
     static const char *const topics[] = {SIM_TOPIC};
-    struct tx_call *call = tx_call_new(link, TX_TO_GROUP, poll_send);
+    struct simtxn_call *call = simtxn_call_new(link, SIMTXN_TO_GROUP, poll_send);
     uint32_t count = 0;
     call->member = *member;
-    for (int32_t p = 0; p < TX_INPUTS; p++) {
+    for (int32_t p = 0; p < SIMTXN_INPUTS; p++) {
         call->poll.owned[p] = (struct sti_group_row){
             .struct_size = sizeof call->poll.owned[p], .topic = SIM_TOPIC, .partition = p};
         if (member->reads[p]) {
@@ -517,7 +521,7 @@ int tx_poll(struct tx_link *link, struct tx_member *member)
         (struct sti_group_poll){.struct_size = sizeof call->poll.args,
                                 .member_epoch = member->epoch,
                                 .request = &call->request,
-                                .group = TX_GROUP,
+                                .group = SIMTXN_GROUP,
                                 .member_id = call->member.id,
                                 .instance_id = "",
                                 .topics = topics,
@@ -528,7 +532,7 @@ int tx_poll(struct tx_link *link, struct tx_member *member)
                                 .start = {.offset = -1, .timestamp_ms = STI_OFFSET_EARLIEST},
                                 .done = poll_done,
                                 .user = call};
-    int rc = tx_call_run(link);
+    int rc = simtxn_call_run(link);
     if (rc == STI_OK) {
         *member = call->member;
     }
@@ -537,25 +541,25 @@ int tx_poll(struct tx_link *link, struct tx_member *member)
 
 static void offsets_done(struct sti_group_call *args)
 {
-    tx_call_answer(args->user, args->status == STI_OK ? args->rows[0]->status : args->status,
-                   args->leader_hint, &args->err);
+    simtxn_call_answer(args->user, args->status == STI_OK ? args->rows[0]->status : args->status,
+                       args->leader_hint, &args->err);
 }
 
-static int offsets_send(struct tx_call *call, void *broker)
+static int offsets_send(struct simtxn_call *call, void *broker)
 {
     return sim_broker->group_call(broker, &call->offsets.args, &call->err);
 }
 
-static struct tx_call *offsets_new(struct tx_link *link, int operation, int32_t partition)
+static struct simtxn_call *offsets_new(struct simtxn_link *link, int operation, int32_t partition)
 {
-    struct tx_call *call = tx_call_new(link, TX_TO_GROUP, offsets_send);
+    struct simtxn_call *call = simtxn_call_new(link, SIMTXN_TO_GROUP, offsets_send);
     call->offsets.rows[0] = &call->offsets.row;
     call->offsets.row = (struct sti_group_row){
         .struct_size = sizeof call->offsets.row, .topic = SIM_TOPIC, .partition = partition};
     call->offsets.args = (struct sti_group_call){.struct_size = sizeof call->offsets.args,
                                                  .operation = operation,
                                                  .request = &call->request,
-                                                 .group = TX_GROUP,
+                                                 .group = SIMTXN_GROUP,
                                                  .member_id = call->member.id,
                                                  .rows = call->offsets.rows,
                                                  .row_count = 1,
@@ -564,10 +568,11 @@ static struct tx_call *offsets_new(struct tx_link *link, int operation, int32_t 
     return call;
 }
 
-int tx_commit_offset(struct tx_link *link, const struct sti_transaction *producer,
-                     const struct tx_member *member, int32_t partition, struct tx_position at)
+int simtxn_commit_offset(struct simtxn_link *link, const struct sti_transaction *producer,
+                         const struct simtxn_member *member, int32_t partition,
+                         struct simtxn_position at)
 {
-    struct tx_call *call = offsets_new(link, STI_GROUP_COMMIT, partition);
+    struct simtxn_call *call = offsets_new(link, STI_GROUP_COMMIT, partition);
     call->producer = *producer;
     if ((producer->flags & STI_TRANSACTION_EXPLICIT) != 0) {
         call->producer.flags |= STI_TRANSACTION_SAME_CONNECTION;
@@ -579,17 +584,17 @@ int tx_commit_offset(struct tx_link *link, const struct sti_transaction *produce
     call->offsets.args.transaction = &call->producer;
     sim_note(link->sim, "%s sends node %d the offset %lld of partition %d", link->name,
              (int)call->node->id, (long long)at.offset, (int)partition);
-    return tx_call_run(link);
+    return simtxn_call_run(link);
 }
 
-int tx_read_offset(struct tx_link *link, int32_t partition, struct tx_position *out)
+int simtxn_read_offset(struct simtxn_link *link, int32_t partition, struct simtxn_position *out)
 {
-    struct tx_call *call = offsets_new(link, STI_GROUP_OFFSETS, partition);
+    struct simtxn_call *call = offsets_new(link, STI_GROUP_OFFSETS, partition);
     call->offsets.args.flags =
         sim_chance(link->sim, 2) ? STI_GROUP_AWAIT_STABLE : STI_GROUP_REQUIRE_STABLE;
-    int rc = tx_call_run(link);
+    int rc = simtxn_call_run(link);
     if (rc == STI_OK) {
-        *out = (struct tx_position){call->offsets.row.offset, call->offsets.row.last_epoch};
+        *out = (struct simtxn_position){call->offsets.row.offset, call->offsets.row.last_epoch};
     }
     return rc;
 }

@@ -40,33 +40,33 @@ struct client {
     void (*run)(struct client *client);
     struct sim *sim;
     unsigned number;
-    struct tx_link link;
+    struct simtxn_link link;
     bool done; /* for a reader: its last pass over a tiered log has begun */
     /* readers only */
     bool hurries;
     int64_t read_end; /* of that pass */
     /* producers only */
     struct sti_transaction producer;
-    int32_t sequences[TX_LOGS];
+    int32_t sequences[SIMTXN_LOGS];
     bool must_init;
     uint32_t transaction, serial;
     bool impatient; /* it gives this transaction up after any error */
-    bool added[TX_LOGS];
+    bool added[SIMTXN_LOGS];
 };
 
 /* A member of the group. One task polls, and the other copies. */
 struct copier {
     struct client copies, polls;
-    struct tx_member member;
+    struct simtxn_member member;
     int32_t busy;  /* the partition that it is copying, and does not release; or -1 */
     unsigned life; /* grows when it loses its membership */
     bool frozen;   /* it does not poll */
 };
 
-struct tx_clients {
-    struct client operator, writers[WRITERS], readers[TX_LOGS];
+struct simtxn_clients {
+    struct client operator, writers[WRITERS], readers[SIMTXN_LOGS];
     struct copier copiers[COPIERS];
-    int64_t copied[TX_INPUTS]; /* an offset at which a copier has found nothing to copy */
+    int64_t copied[SIMTXN_INPUTS]; /* an offset at which a copier has found nothing to copy */
     bool created, finish;
 };
 
@@ -75,7 +75,7 @@ static const char *const ids[] = {"w0", "w1", "w2", "c0", "c1"};
 /* True with probability 1 / `odds`, while the clients misbehave. */
 static bool misbehaves(const struct client *c, uint64_t odds)
 {
-    return !c->sim->tx_clients->finish && sim_chance(c->sim, odds);
+    return !c->sim->simtxn_clients->finish && sim_chance(c->sim, odds);
 }
 
 /* ---- producers ------------------------------------------------------------------------------- */
@@ -109,13 +109,13 @@ static void init(struct client *c)
     while (c->must_init) {
         uint32_t timeout_ms =
             TIMEOUT_MS_MIN + (uint32_t)sim_random(c->sim, TIMEOUT_MS_MAX - TIMEOUT_MS_MIN);
-        int rc = tx_coordinate(&c->link, STI_TRANSACTION_INIT, &c->producer, timeout_ms);
+        int rc = simtxn_coordinate(&c->link, STI_TRANSACTION_INIT, &c->producer, timeout_ms);
         if (rc == STI_OK) {
             memset(c->sequences, 0, sizeof c->sequences);
             c->must_init = false;
         } else if (!is_retriable(rc)) {
             crash(c);
-            tx_sleep(c->sim, THINK_US_MAX);
+            simtxn_sleep(c->sim, THINK_US_MAX);
         }
     }
 }
@@ -123,7 +123,7 @@ static void init(struct client *c)
 static void begin(struct client *c)
 {
     init(c);
-    c->transaction = tx_history_begin(c->sim);
+    c->transaction = simtxn_history_begin(c->sim);
     c->serial = 0;
     c->impatient = misbehaves(c, IMPATIENT_ODDS);
     memset(c->added, 0, sizeof c->added);
@@ -132,15 +132,17 @@ static void begin(struct client *c)
 }
 
 /* In the old protocol, add a log or the group to the transaction. */
-static int add(struct client *c, int operation, enum tx_log log)
+static int add(struct client *c, int operation, enum simtxn_log log)
 {
     int rc = STI_OK;
-    while (is_old(c) && retries(c, rc = tx_coordinate(&c->link, operation, &c->producer, log))) {
+    while (is_old(c) &&
+           retries(c, rc = simtxn_coordinate(&c->link, operation, &c->producer, log))) {
     }
     return rc;
 }
 
-static int send_batch(struct client *c, enum tx_log log, struct tx_value *values, uint32_t count)
+static int send_batch(struct client *c, enum simtxn_log log, struct simtxn_value *values,
+                      uint32_t count)
 {
     int rc = c->added[log] ? STI_OK : add(c, STI_TRANSACTION_ADD, log);
     bool breaks = c->link.breaks;
@@ -155,7 +157,7 @@ static int send_batch(struct client *c, enum tx_log log, struct tx_value *values
     /* After an eviction, a duplicate of the old protocol can be stored in a later transaction. */
     c->link.breaks = breaks && !(is_old(c) && c->sim->tight);
     do {
-        rc = tx_produce(&c->link, &c->producer, log, c->sequences[log], values, count);
+        rc = simtxn_produce(&c->link, &c->producer, log, c->sequences[log], values, count);
     } while (retries(c, rc));
     c->link.breaks = breaks;
     /* In a cluster, a leader that was replaced may lack the last batches. */
@@ -164,7 +166,7 @@ static int send_batch(struct client *c, enum tx_log log, struct tx_value *values
     }
     c->sequences[log] += (int32_t)count;
     if (misbehaves(c, STALL_ODDS)) {
-        tx_sleep(c->sim, STALL_US_MAX);
+        simtxn_sleep(c->sim, STALL_US_MAX);
     }
     return rc;
 }
@@ -183,16 +185,16 @@ static bool end(struct client *c, int status, bool commit)
         return false;
     }
     if (commit) {
-        tx_history_commits(c->sim, c->transaction);
+        simtxn_history_commits(c->sim, c->transaction);
     }
     do {
-        rc = tx_coordinate(&c->link, STI_TRANSACTION_END, &c->producer, commit);
+        rc = simtxn_coordinate(&c->link, STI_TRANSACTION_END, &c->producer, commit);
         attempts++;
     } while (retries(c, rc));
     /* A commit that is FENCED may have succeeded in an earlier attempt. */
     if (rc == STI_OK || rc == STI_E_MUST_ABORT || (rc == STI_E_FENCED && attempts == 1)) {
-        tx_history_told(c->sim, c->transaction,
-                        commit && rc == STI_OK ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT);
+        simtxn_history_told(c->sim, c->transaction,
+                            commit && rc == STI_OK ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT);
     }
     if (!c->sim->loses && (rc == STI_E_MUST_ABORT || rc == STI_E_NO_TRANSACTION)) {
         sim_fail(c->sim, "%s cannot end transaction %u: %s", c->link.name, c->transaction,
@@ -209,16 +211,18 @@ static bool end(struct client *c, int status, bool commit)
 
 static bool write_transaction(struct client *c)
 {
-    static const enum tx_log logs[] = {TX_ORDERS, TX_ORDERS + 1, TX_LATEST, TX_LATEST, TX_RECENT};
+    static const enum simtxn_log logs[] = {SIMTXN_ORDERS, SIMTXN_ORDERS + 1, SIMTXN_LATEST,
+                                           SIMTXN_LATEST, SIMTXN_RECENT};
     uint64_t batches = 1 + sim_random(c->sim, BATCHES_MAX);
     int rc = STI_OK;
     begin(c);
     for (uint64_t i = 0; rc == STI_OK && i < batches; i++) {
-        struct tx_value values[RECORDS_MAX] = {{0}};
+        struct simtxn_value values[RECORDS_MAX] = {{0}};
         for (int k = 0; k < RECORDS_MAX; k++) { /* some keys are rare */
             values[k].key = (uint16_t)sim_random(c->sim, 1 + sim_random(c->sim, KEYS));
         }
-        enum tx_log log = logs[sim_random(c->sim, i == 0 ? TX_INPUTS : sizeof logs / sizeof *logs)];
+        enum simtxn_log log =
+            logs[sim_random(c->sim, i == 0 ? SIMTXN_INPUTS : sizeof logs / sizeof *logs)];
         rc = send_batch(c, log, values, 1 + (uint32_t)sim_random(c->sim, RECORDS_MAX));
     }
     return end(c, rc, !misbehaves(c, ABORT_ODDS));
@@ -230,30 +234,30 @@ static void writer_run(struct client *c)
     c->producer.id = ids[c->number];
     crash(c);
     while (!c->done) {
-        bool last = c->sim->tx_clients->finish;
+        bool last = c->sim->simtxn_clients->finish;
         c->link.breaks = !last;
         c->done = write_transaction(c) && last;
-        tx_sleep(c->sim, c->sim->queues != NULL  ? 5 * THINK_US_MAX
-                         : sim_chance(c->sim, 2) ? THINK_US_MAX
-                                                 : 1);
+        simtxn_sleep(c->sim, c->sim->queues != NULL  ? 5 * THINK_US_MAX
+                             : sim_chance(c->sim, 2) ? THINK_US_MAX
+                                                     : 1);
     }
 }
 
 /* The zombie leaves its last transaction open, under an id that nobody else uses. */
 static void zombie_run(struct client *c)
 {
-    struct tx_value value = {0};
+    struct simtxn_value value = {0};
     c->link.breaks = true;
-    while (!c->sim->tx_clients->finish) {
+    while (!c->sim->simtxn_clients->finish) {
         c->producer.id = ids[sim_random(c->sim, sizeof ids / sizeof *ids)];
         crash(c);
         (void)write_transaction(c);
-        tx_sleep(c->sim, STALL_US_MAX);
+        simtxn_sleep(c->sim, STALL_US_MAX);
     }
     c->producer.id = "dead";
     crash(c);
     begin(c);
-    (void)send_batch(c, TX_ORDERS, &value, 1);
+    (void)send_batch(c, SIMTXN_ORDERS, &value, 1);
     c->done = true;
 }
 
@@ -261,7 +265,7 @@ static void zombie_run(struct client *c)
 
 static void leave(struct copier *copier)
 {
-    copier->member = (struct tx_member){.epoch = 0};
+    copier->member = (struct simtxn_member){.epoch = 0};
     copier->busy = -1;
     copier->life++;
 }
@@ -269,17 +273,17 @@ static void leave(struct copier *copier)
 static void polls_run(struct client *c)
 {
     struct copier *copier = STI_CONTAINER_OF(c, struct copier, polls);
-    for (struct tx_member *member = &copier->member;;) {
-        struct tx_member answer = *member;
+    for (struct simtxn_member *member = &copier->member;;) {
+        struct simtxn_member answer = *member;
         unsigned life = copier->life;
         if (copier->frozen) {
-            tx_sleep(c->sim, THINK_US_MAX);
+            simtxn_sleep(c->sim, THINK_US_MAX);
             continue;
         }
         if (copier->busy >= 0) {
             answer.reads[copier->busy] = true;
         }
-        int rc = tx_poll(&c->link, &answer);
+        int rc = simtxn_poll(&c->link, &answer);
         if (rc == STI_E_UNKNOWN_MEMBER && life == copier->life) {
             leave(copier);
         }
@@ -288,7 +292,7 @@ static void polls_run(struct client *c)
         }
         memcpy(member->id, answer.id, sizeof member->id);
         member->epoch = answer.epoch;
-        for (int32_t p = 0; p < TX_INPUTS && !answer.unchanged; p++) {
+        for (int32_t p = 0; p < SIMTXN_INPUTS && !answer.unchanged; p++) {
             if (answer.reads[p] && !member->reads[p] && copier->busy != p) {
                 sim_note(c->sim, "%s has partition %d from offset %lld on", c->link.name, (int)p,
                          (long long)answer.positions[p].offset);
@@ -300,50 +304,50 @@ static void polls_run(struct client *c)
 }
 
 /* Copy some records in one transaction. @return true if it is known as committed */
-static bool copy_records(struct copier *copier, const struct tx_member *member, int32_t p,
-                         const struct tx_fetched *fetched, struct tx_position *next)
+static bool copy_records(struct copier *copier, const struct simtxn_member *member, int32_t p,
+                         const struct simtxn_fetched *fetched, struct simtxn_position *next)
 {
     struct client *c = &copier->copies;
     uint32_t count = (uint32_t)fetched->range.count;
     *next = fetched->next;
-    struct tx_value *all = sim_alloc(count * sizeof *all);
+    struct simtxn_value *all = sim_alloc(count * sizeof *all);
     for (uint32_t i = 0; i < count; i++) {
-        all[i] = (struct tx_value){.source = (uint32_t)fetched->range.records[i].offset,
-                                   .source_log = (uint16_t)p};
+        all[i] = (struct simtxn_value){.source = (uint32_t)fetched->range.records[i].offset,
+                                       .source_log = (uint16_t)p};
     }
     begin(c);
     uint32_t first = 1 + (uint32_t)sim_random(c->sim, count);
-    int rc = send_batch(c, TX_COPIES, all, first);
+    int rc = send_batch(c, SIMTXN_COPIES, all, first);
     if (rc == STI_OK && first < count) {
-        rc = send_batch(c, TX_COPIES + 1, all + first, count - first);
+        rc = send_batch(c, SIMTXN_COPIES + 1, all + first, count - first);
     }
     free(all);
     if (rc == STI_OK && (rc = add(c, STI_TRANSACTION_ADD_GROUP, 0)) == STI_OK) {
         do {
-            rc = tx_commit_offset(&c->link, &c->producer, member, p, *next);
+            rc = simtxn_commit_offset(&c->link, &c->producer, member, p, *next);
         } while (retries(c, rc));
     }
     if (misbehaves(c, FREEZE_ODDS)) { /* the group continues without it */
         copier->frozen = true;
-        tx_sleep(c->sim, STALL_US_MAX);
+        simtxn_sleep(c->sim, STALL_US_MAX);
         copier->frozen = false;
     }
     return end(c, rc, !misbehaves(c, 2 * ABORT_ODDS));
 }
 
 /* Copy from one partition. @return the next position; its offset is -1 after a failure */
-static struct tx_position copy_partition(struct copier *copier, int32_t p)
+static struct simtxn_position copy_partition(struct copier *copier, int32_t p)
 {
     struct client *c = &copier->copies;
-    const struct tx_member member = copier->member;
-    struct tx_position at = member.positions[p];
-    const struct tx_fetched *fetched;
-    if ((at.offset < 0 && tx_read_offset(&c->link, p, &at) != STI_OK) ||
-        tx_fetch(&c->link, (enum tx_log)(TX_ORDERS + p), at, &fetched) != STI_OK) {
+    const struct simtxn_member member = copier->member;
+    struct simtxn_position at = member.positions[p];
+    const struct simtxn_fetched *fetched;
+    if ((at.offset < 0 && simtxn_read_offset(&c->link, p, &at) != STI_OK) ||
+        simtxn_fetch(&c->link, (enum simtxn_log)(SIMTXN_ORDERS + p), at, &fetched) != STI_OK) {
         return at;
     }
     if (fetched->range.count == 0) {
-        c->sim->tx_clients->copied[p] = fetched->next.offset;
+        c->sim->simtxn_clients->copied[p] = fetched->next.offset;
         return fetched->next;
     }
     if (!copy_records(copier, &member, p, fetched, &at)) {
@@ -359,18 +363,18 @@ static void copies_run(struct client *c)
     c->producer.id = ids[WRITERS - 1 + c->number];
     crash(c);
     for (;;) {
-        int32_t p = (int32_t)sim_random(c->sim, TX_INPUTS);
+        int32_t p = (int32_t)sim_random(c->sim, SIMTXN_INPUTS);
         unsigned life = copier->life;
-        c->link.breaks = !c->sim->tx_clients->finish;
+        c->link.breaks = !c->sim->simtxn_clients->finish;
         if (copier->member.reads[p]) {
             copier->busy = p;
-            struct tx_position next = copy_partition(copier, p);
+            struct simtxn_position next = copy_partition(copier, p);
             copier->busy = -1;
             if (life == copier->life) {
                 copier->member.positions[p] = next;
             }
         }
-        tx_sleep(c->sim, THINK_US_MAX);
+        simtxn_sleep(c->sim, THINK_US_MAX);
     }
 }
 
@@ -379,16 +383,16 @@ static void copies_run(struct client *c)
 static void reader_run(struct client *c)
 {
     struct sim *sim = c->sim;
-    struct tx_fetched last = {.next.last_epoch = -1};
-    struct tx_position at = last.next;
-    for (const struct tx_fetched *fetched;; tx_sleep(sim, c->hurries ? 1 : THINK_US_MAX)) {
+    struct simtxn_fetched last = {.next.last_epoch = -1};
+    struct simtxn_position at = last.next;
+    for (const struct simtxn_fetched *fetched;; simtxn_sleep(sim, c->hurries ? 1 : THINK_US_MAX)) {
         /* The check of the replicas does not see the records that only the store has. */
-        if (sim->tx_clients->finish && !c->done &&
-            sim_is_tiered(sim, tx_partitions[c->number].topic)) {
+        if (sim->simtxn_clients->finish && !c->done &&
+            sim_is_tiered(sim, simtxn_partitions[c->number].topic)) {
             c->done = true;
-            at = (struct tx_position){0, -1};
+            at = (struct simtxn_position){0, -1};
         }
-        if (tx_fetch(&c->link, (enum tx_log)c->number, at, &fetched) != STI_OK) {
+        if (simtxn_fetch(&c->link, (enum simtxn_log)c->number, at, &fetched) != STI_OK) {
             continue;
         }
         /* A power failure of the only node may lose markers that were not acknowledged. */
@@ -404,7 +408,7 @@ static void reader_run(struct client *c)
         at = fetched->next;
         c->read_end = c->done ? at.offset : 0;
         if (misbehaves(c, REWIND_ODDS)) {
-            at = (struct tx_position){(int64_t)sim_random(sim, (uint64_t)at.offset + 1), -1};
+            at = (struct simtxn_position){(int64_t)sim_random(sim, (uint64_t)at.offset + 1), -1};
         }
     }
 }
@@ -428,24 +432,25 @@ static void create_topics(struct client *c)
                                   "onroll",  NULL};
     const char *const recent[] = {COMMON, "retention.bytes", "1", flush, "onroll", NULL};
 #undef COMMON
-    while (tx_create_topic(&c->link, SIM_TOPIC, TX_INPUTS, plain) != STI_OK ||
-           tx_create_topic(&c->link, SIM_COPIES, TX_LATEST - TX_COPIES,
-                           sim->queues != NULL ? dead_letters : plain) != STI_OK ||
-           tx_create_topic(&c->link, SIM_LATEST, 1, latest) != STI_OK ||
-           tx_create_topic(&c->link, SIM_RECENT, 1, recent) != STI_OK) {
+    while (simtxn_create_topic(&c->link, SIM_TOPIC, SIMTXN_INPUTS, plain) != STI_OK ||
+           simtxn_create_topic(&c->link, SIM_COPIES, SIMTXN_LATEST - SIMTXN_COPIES,
+                               sim->queues != NULL ? dead_letters : plain) != STI_OK ||
+           simtxn_create_topic(&c->link, SIM_LATEST, 1, latest) != STI_OK ||
+           simtxn_create_topic(&c->link, SIM_RECENT, 1, recent) != STI_OK) {
     }
 }
 
 static void operator_run(struct client *c)
 {
-    struct tx_clients *clients = c->sim->tx_clients;
+    struct simtxn_clients *clients = c->sim->simtxn_clients;
     create_topics(c);
     clients->created = true;
     while (!clients->finish) {
         struct sti_transaction victim = {.id = ids[sim_random(c->sim, sizeof ids / sizeof *ids)]};
-        tx_sleep(c->sim, STALL_US_MAX / 2);
-        (void)(sim_chance(c->sim, 2) ? tx_delete(&c->link)
-                                     : tx_coordinate(&c->link, STI_TRANSACTION_ABORT, &victim, 0));
+        simtxn_sleep(c->sim, STALL_US_MAX / 2);
+        (void)(sim_chance(c->sim, 2)
+                   ? simtxn_delete(&c->link)
+                   : simtxn_coordinate(&c->link, STI_TRANSACTION_ABORT, &victim, 0));
     }
 }
 
@@ -461,7 +466,7 @@ static void start(struct sim *sim, struct client *c, const char *role, unsigned 
                   void (*run)(struct client *client))
 {
     *c = (struct client){.task.run = on_start, .run = run, .sim = sim, .number = number};
-    tx_link_init(&c->link, sim, role, number);
+    simtxn_link_init(&c->link, sim, role, number);
     sim->host->post(sim->host->ctx, &c->task);
 }
 
@@ -472,13 +477,13 @@ static unsigned writer_count(const struct sim *sim)
 
 void sim_transactions_start(struct sim *sim)
 {
-    struct tx_clients *clients = sim->tx_clients = sim_alloc(sizeof *clients);
-    tx_history_init(sim);
-    tx_disturb(sim);
+    struct simtxn_clients *clients = sim->simtxn_clients = sim_alloc(sizeof *clients);
+    simtxn_history_init(sim);
+    simtxn_disturb(sim);
     start(sim, &clients->operator, "operator", 0, operator_run);
     for (int i = 0; !clients->created; i++) {
-        if (i == TX_CREATE_S * 100) {
-            sim_fail(sim, "the topics could not be created within %d s", TX_CREATE_S);
+        if (i == SIMTXN_CREATE_S * 100) {
+            sim_fail(sim, "the topics could not be created within %d s", SIMTXN_CREATE_S);
         }
         virtual_host_run(sim->vh, 10000);
     }
@@ -489,7 +494,7 @@ void sim_transactions_start(struct sim *sim)
         sim_queues_start(sim);
         return;
     }
-    for (unsigned i = 0; i < TX_LOGS; i++) {
+    for (unsigned i = 0; i < SIMTXN_LOGS; i++) {
         start(sim, &clients->readers[i], "reader", i, reader_run);
     }
     for (unsigned i = 0; i < COPIERS; i++) {
@@ -501,16 +506,16 @@ void sim_transactions_start(struct sim *sim)
 
 void sim_transactions_finish(struct sim *sim)
 {
-    sim->tx_clients->finish = true;
+    sim->simtxn_clients->finish = true;
     if (sim->queues != NULL) {
         sim_queues_finish(sim);
     }
 }
 
-bool tx_writers_done(const struct sim *sim)
+bool simtxn_writers_done(const struct sim *sim)
 {
     for (unsigned i = 0; i < writer_count(sim); i++) {
-        if (!sim->tx_clients->writers[i].done) {
+        if (!sim->simtxn_clients->writers[i].done) {
             return false;
         }
     }
@@ -519,18 +524,18 @@ bool tx_writers_done(const struct sim *sim)
 
 const char *sim_transactions_problem(const struct sim *sim, bool tell)
 {
-    const struct tx_clients *clients = sim->tx_clients;
-    if (!tx_writers_done(sim)) {
+    const struct simtxn_clients *clients = sim->simtxn_clients;
+    if (!simtxn_writers_done(sim)) {
         return "a producer cannot commit";
     }
-    if (!tx_replicas_settled(sim, tell)) {
+    if (!simtxn_replicas_settled(sim, tell)) {
         return "a transaction is open, or the replicas differ";
     }
     if (sim->queues != NULL) {
         return sim_queues_problem(sim);
     }
-    for (int32_t p = 0; p < TX_INPUTS; p++) {
-        if (clients->copied[p] != tx_replicas_end(sim, (enum tx_log)(TX_ORDERS + p))) {
+    for (int32_t p = 0; p < SIMTXN_INPUTS; p++) {
+        if (clients->copied[p] != simtxn_replicas_end(sim, (enum simtxn_log)(SIMTXN_ORDERS + p))) {
             return "the group has not copied all records";
         }
         if (sim->tiered && clients->readers[p].read_end != clients->copied[p]) {
@@ -542,9 +547,9 @@ const char *sim_transactions_problem(const struct sim *sim, bool tell)
 
 int64_t sim_transactions_check(struct sim *sim)
 {
-    tx_replicas_check(sim);
+    simtxn_replicas_check(sim);
     if (sim->queues == NULL) {
-        tx_history_check_copies(sim);
+        simtxn_history_check_copies(sim);
     }
-    return tx_history_count(sim, STI_OUTCOME_COMMIT);
+    return simtxn_history_count(sim, STI_OUTCOME_COMMIT);
 }

@@ -22,28 +22,28 @@ enum { TRANSACTIONS_MAX = 1 << 15, OFFSETS_MAX = 1 << 16 };
 struct transaction {
     bool commits; /* its producer has tried to commit it */
     enum sti_outcome outcome;
-    bool wrote[TX_LOGS];
-    int32_t first_epochs[TX_LOGS]; /* the leader epoch of its first batch in each log */
+    bool wrote[SIMTXN_LOGS];
+    int32_t first_epochs[SIMTXN_LOGS]; /* the leader epoch of its first batch in each log */
 };
 
 struct log {
-    struct tx_value values[OFFSETS_MAX]; /* the acknowledged records; all zero: none */
+    struct simtxn_value values[OFFSETS_MAX]; /* the acknowledged records; all zero: none */
     int64_t end;
-    int64_t stable; /* tx_history_stable has seen the offsets below it */
+    int64_t stable; /* simtxn_history_stable has seen the offsets below it */
 };
 
-struct tx_history {
+struct simtxn_history {
     struct transaction transactions[TRANSACTIONS_MAX];
     uint32_t count;
-    struct log logs[TX_LOGS];
+    struct log logs[SIMTXN_LOGS];
 };
 
-void tx_history_init(struct sim *sim)
+void simtxn_history_init(struct sim *sim)
 {
     sim->outcomes = sim_alloc(sizeof *sim->outcomes);
 }
 
-uint32_t tx_history_begin(struct sim *sim)
+uint32_t simtxn_history_begin(struct sim *sim)
 {
     if (++sim->outcomes->count == TRANSACTIONS_MAX) {
         sim_fail(sim, "the clients have begun %d transactions", TRANSACTIONS_MAX);
@@ -53,7 +53,7 @@ uint32_t tx_history_begin(struct sim *sim)
 
 /* @param log, offset  where the outcome shows; the offset is -1 if it is not in a log */
 static void conclude(struct sim *sim, uint32_t number, enum sti_outcome outcome, const char *source,
-                     enum tx_log log, int64_t offset)
+                     enum simtxn_log log, int64_t offset)
 {
     struct transaction *txn = &sim->outcomes->transactions[number];
     const char *word = outcome == STI_OUTCOME_COMMIT ? "committed" : "aborted";
@@ -65,7 +65,7 @@ static void conclude(struct sim *sim, uint32_t number, enum sti_outcome outcome,
                  txn->outcome == STI_OUTCOME_NONE    ? "open"
                  : txn->outcome == STI_OUTCOME_ABORT ? "aborted"
                                                      : "committed",
-                 word, source, tx_partitions[log].topic, (int)tx_partitions[log].index,
+                 word, source, simtxn_partitions[log].topic, (int)simtxn_partitions[log].index,
                  (long long)offset);
     }
     sim_note(sim, "transaction %u is %s by %s", number, word, source);
@@ -74,8 +74,9 @@ static void conclude(struct sim *sim, uint32_t number, enum sti_outcome outcome,
 
 /* ---- producers ------------------------------------------------------------------------------- */
 
-void tx_history_acknowledged(struct sim *sim, enum tx_log log, int64_t offset, int32_t leader_epoch,
-                             const struct tx_value *values, uint32_t count)
+void simtxn_history_acknowledged(struct sim *sim, enum simtxn_log log, int64_t offset,
+                                 int32_t leader_epoch, const struct simtxn_value *values,
+                                 uint32_t count)
 {
     struct log *known = &sim->outcomes->logs[log];
     struct transaction *txn = &sim->outcomes->transactions[values[0].transaction];
@@ -86,7 +87,8 @@ void tx_history_acknowledged(struct sim *sim, enum tx_log log, int64_t offset, i
     for (uint32_t i = 0; i < count && !sim->loses; i++, offset++) {
         if (offset < 0 || offset >= OFFSETS_MAX || known->values[offset].transaction != 0) {
             sim_fail(sim, "%s-%d: offset %lld is acknowledged twice, or not valid",
-                     tx_partitions[log].topic, (int)tx_partitions[log].index, (long long)offset);
+                     simtxn_partitions[log].topic, (int)simtxn_partitions[log].index,
+                     (long long)offset);
         }
         known->values[offset] = values[i];
         known->end = offset >= known->end ? offset + 1 : known->end;
@@ -94,13 +96,13 @@ void tx_history_acknowledged(struct sim *sim, enum tx_log log, int64_t offset, i
 }
 
 /* True if all running nodes know that a log has begun an epoch with a loss after this one. */
-static bool loss_is_known(const struct sim *sim, enum tx_log log, int32_t leader_epoch)
+static bool loss_is_known(const struct sim *sim, enum simtxn_log log, int32_t leader_epoch)
 {
     bool known = false;
     for (int32_t i = 0; i < sim->node_count; i++) {
         if (sim->nodes[i].broker != NULL) {
-            if (sim_node_loss_epoch(&sim->nodes[i], tx_partitions[log].topic,
-                                    tx_partitions[log].index) <= leader_epoch) {
+            if (sim_node_loss_epoch(&sim->nodes[i], simtxn_partitions[log].topic,
+                                    simtxn_partitions[log].index) <= leader_epoch) {
                 return false;
             }
             known = true;
@@ -109,25 +111,26 @@ static bool loss_is_known(const struct sim *sim, enum tx_log log, int32_t leader
     return known;
 }
 
-void tx_history_commits(struct sim *sim, uint32_t transaction)
+void simtxn_history_commits(struct sim *sim, uint32_t transaction)
 {
     struct transaction *txn = &sim->outcomes->transactions[transaction];
     txn->commits = true;
-    for (enum tx_log log = 0; sim->loses && log < TX_LOGS; log++) {
+    for (enum simtxn_log log = 0; sim->loses && log < SIMTXN_LOGS; log++) {
         if (txn->wrote[log] && loss_is_known(sim, log, txn->first_epochs[log])) {
             conclude(sim, transaction, STI_OUTCOME_ABORT, "a loss", log, -1);
         }
     }
 }
 
-void tx_history_told(struct sim *sim, uint32_t transaction, enum sti_outcome outcome)
+void simtxn_history_told(struct sim *sim, uint32_t transaction, enum sti_outcome outcome)
 {
     conclude(sim, transaction, outcome, "its coordinator", 0, -1);
 }
 
 /* ---- readers --------------------------------------------------------------------------------- */
 
-void tx_range_add(const struct sim *sim, struct tx_range *range, const uint8_t *batch, size_t len)
+void simtxn_range_add(const struct sim *sim, struct simtxn_range *range, const uint8_t *batch,
+                      size_t len)
 {
     struct sti_batch_iter iter = {0};
     struct sti_record record;
@@ -141,9 +144,10 @@ void tx_range_add(const struct sim *sim, struct tx_range *range, const uint8_t *
         if (range->records == NULL || record.value_len < sizeof range->records->value) {
             sim_fail(sim, "offset %lld has no record of a client", (long long)record.offset);
         }
-        range->records[range->count] = (struct tx_record){.offset = record.offset,
-                                                          .timestamp_ms = record.timestamp,
-                                                          .leader_epoch = iter.header.leader_epoch};
+        range->records[range->count] =
+            (struct simtxn_record){.offset = record.offset,
+                                   .timestamp_ms = record.timestamp,
+                                   .leader_epoch = iter.header.leader_epoch};
         memcpy(&range->records[range->count].value, record.value, sizeof range->records->value);
         range->count += record.offset >= range->from;
     }
@@ -153,7 +157,7 @@ void tx_range_add(const struct sim *sim, struct tx_range *range, const uint8_t *
     }
 }
 
-void tx_history_stable(struct sim *sim, enum tx_log log, int64_t offset, const char *source)
+void simtxn_history_stable(struct sim *sim, enum simtxn_log log, int64_t offset, const char *source)
 {
     struct log *known = &sim->outcomes->logs[log];
     for (; known->stable < offset && known->stable < known->end; known->stable++) {
@@ -165,9 +169,9 @@ void tx_history_stable(struct sim *sim, enum tx_log log, int64_t offset, const c
 }
 
 /* True if a later record, which may be committed, has the key of this one. */
-static bool may_be_replaced(const struct tx_history *history, int64_t offset)
+static bool may_be_replaced(const struct simtxn_history *history, int64_t offset)
 {
-    const struct log *known = &history->logs[TX_LATEST];
+    const struct log *known = &history->logs[SIMTXN_LATEST];
     for (int64_t later = offset + 1; later < known->end; later++) {
         const struct transaction *txn = &history->transactions[known->values[later].transaction];
         if (known->values[later].key == known->values[offset].key && txn->commits &&
@@ -178,10 +182,10 @@ static bool may_be_replaced(const struct tx_history *history, int64_t offset)
     return false;
 }
 
-static void check_visible(struct sim *sim, enum tx_log log, const struct tx_record *record,
+static void check_visible(struct sim *sim, enum simtxn_log log, const struct simtxn_record *record,
                           const char *source)
 {
-    const struct tx_value *value = &record->value;
+    const struct simtxn_value *value = &record->value;
     if (sim->queues != NULL && value->transaction == 0) {
         return;
     }
@@ -191,13 +195,13 @@ static void check_visible(struct sim *sim, enum tx_log log, const struct tx_reco
     if (!sim->loses &&
         memcmp(value, &sim->outcomes->logs[log].values[record->offset], sizeof *value) != 0) {
         sim_fail(sim, "%s has record %u of transaction %u at %s-%d@%lld, which is not its offset",
-                 source, value->serial, value->transaction, tx_partitions[log].topic,
-                 (int)tx_partitions[log].index, (long long)record->offset);
+                 source, value->serial, value->transaction, simtxn_partitions[log].topic,
+                 (int)simtxn_partitions[log].index, (long long)record->offset);
     }
 }
 
-void tx_history_read(struct sim *sim, enum tx_log log, const struct tx_range *range,
-                     const char *source)
+void simtxn_history_read(struct sim *sim, enum simtxn_log log, const struct simtxn_range *range,
+                         const char *source)
 {
     const struct log *known = &sim->outcomes->logs[log];
     size_t next = 0;
@@ -205,7 +209,7 @@ void tx_history_read(struct sim *sim, enum tx_log log, const struct tx_range *ra
         if (next < range->count && range->records[next].offset == offset) {
             check_visible(sim, log, &range->records[next++], source);
         } else if (offset < known->end && known->values[offset].transaction != 0 &&
-                   (log != TX_LATEST || !may_be_replaced(sim->outcomes, offset))) {
+                   (log != SIMTXN_LATEST || !may_be_replaced(sim->outcomes, offset))) {
             conclude(sim, known->values[offset].transaction, STI_OUTCOME_ABORT, source, log,
                      offset);
         }
@@ -218,41 +222,41 @@ void tx_history_read(struct sim *sim, enum tx_log log, const struct tx_range *ra
 
 /* ---- at the end ------------------------------------------------------------------------------ */
 
-static bool is_committed(const struct tx_history *history, const struct tx_value *value)
+static bool is_committed(const struct simtxn_history *history, const struct simtxn_value *value)
 {
     return history->transactions[value->transaction].outcome == STI_OUTCOME_COMMIT;
 }
 
-uint32_t tx_history_committed_at(const struct sim *sim, enum tx_log log, int64_t offset)
+uint32_t simtxn_history_committed_at(const struct sim *sim, enum simtxn_log log, int64_t offset)
 {
-    const struct tx_value *value = &sim->outcomes->logs[log].values[offset];
+    const struct simtxn_value *value = &sim->outcomes->logs[log].values[offset];
     return is_committed(sim->outcomes, value) ? value->transaction : 0;
 }
 
-void tx_history_check_copies(struct sim *sim)
+void simtxn_history_check_copies(struct sim *sim)
 {
-    const struct tx_history *history = sim->outcomes;
-    uint8_t(*copies)[OFFSETS_MAX] = sim_alloc(TX_INPUTS * sizeof *copies);
-    for (enum tx_log log = TX_COPIES; log < TX_LATEST; log++) {
+    const struct simtxn_history *history = sim->outcomes;
+    uint8_t(*copies)[OFFSETS_MAX] = sim_alloc(SIMTXN_INPUTS * sizeof *copies);
+    for (enum simtxn_log log = SIMTXN_COPIES; log < SIMTXN_LATEST; log++) {
         for (int64_t offset = 0; offset < history->logs[log].end; offset++) {
-            const struct tx_value *value = &history->logs[log].values[offset];
+            const struct simtxn_value *value = &history->logs[log].values[offset];
             if (is_committed(history, value)) {
                 copies[value->source_log][value->source]++;
             }
         }
     }
-    for (enum tx_log log = TX_ORDERS; log < TX_COPIES; log++) {
+    for (enum simtxn_log log = SIMTXN_ORDERS; log < SIMTXN_COPIES; log++) {
         for (int64_t offset = 0; offset < history->logs[log].end; offset++) {
             if (copies[log][offset] != is_committed(history, &history->logs[log].values[offset])) {
-                sim_fail(sim, "%s-%d@%lld was copied %u times", tx_partitions[log].topic,
-                         (int)tx_partitions[log].index, (long long)offset, copies[log][offset]);
+                sim_fail(sim, "%s-%d@%lld was copied %u times", simtxn_partitions[log].topic,
+                         (int)simtxn_partitions[log].index, (long long)offset, copies[log][offset]);
             }
         }
     }
     free(copies);
 }
 
-uint32_t tx_history_count(const struct sim *sim, enum sti_outcome outcome)
+uint32_t simtxn_history_count(const struct sim *sim, enum sti_outcome outcome)
 {
     uint32_t count = 0;
     for (uint32_t i = 1; i <= sim->outcomes->count; i++) {

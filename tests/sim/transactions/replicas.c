@@ -19,7 +19,7 @@ struct batch {
 
 struct replica {
     struct sim *sim;
-    enum tx_log log;
+    enum simtxn_log log;
     char name[64];
     struct sti_storage_partition *store;
     struct sti_storage_state state;
@@ -27,18 +27,19 @@ struct replica {
     size_t count;
 };
 
-struct brk_partition *tx_partition_of(const struct sim_node *node, struct tx_partition of)
+struct broker_partition *simtxn_partition_of(const struct sim_node *node,
+                                             struct simtxn_partition of)
 {
     static const uint8_t any[16];
-    struct brk_partition *part = NULL;
+    struct broker_partition *part = NULL;
     struct sti_err err;
     return node->broker != NULL &&
-                   brk_lookup(node->broker, of.topic, any, of.index, &part, &err) == STI_OK
+                   broker_lookup(node->broker, of.topic, any, of.index, &part, &err) == STI_OK
                ? part
                : NULL;
 }
 
-static int64_t end_of(const struct sim_node *node, struct tx_partition of)
+static int64_t end_of(const struct sim_node *node, struct simtxn_partition of)
 {
     struct sti_storage_partition *store = sim_disk_find_topic(node->disk, of.topic, of.index);
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -48,13 +49,13 @@ static int64_t end_of(const struct sim_node *node, struct tx_partition of)
     return state.written_end;
 }
 
-int64_t tx_replicas_end(const struct sim *sim, enum tx_log log)
+int64_t simtxn_replicas_end(const struct sim *sim, enum simtxn_log log)
 {
-    const struct tx_partition of = tx_partitions[log];
+    const struct simtxn_partition of = simtxn_partitions[log];
     return end_of(sim_last_replica(sim, of.topic, of.index), of);
 }
 
-static bool is_settled(const struct sim *sim, struct tx_partition of, bool tell)
+static bool is_settled(const struct sim *sim, struct simtxn_partition of, bool tell)
 {
     bool settled = true;
     for (int32_t i = 0; i < sim->node_count; i++) {
@@ -62,15 +63,15 @@ static bool is_settled(const struct sim *sim, struct tx_partition of, bool tell)
             continue;
         }
 
-        struct brk_partition *part = tx_partition_of(&sim->nodes[i], of);
+        struct broker_partition *part = simtxn_partition_of(&sim->nodes[i], of);
         int64_t end = end_of(&sim->nodes[i], of), stable = -1;
-        struct brk_partition_snapshot snapshot = {.leads = true};
+        struct broker_partition_snapshot snapshot = {.leads = true};
         uint32_t open = 0;
         if (part != NULL) {
-            snapshot = brk_partition_snapshot(part);
-            stable = brk_stable_offset_load(part);
+            snapshot = broker_partition_snapshot(part);
+            stable = broker_stable_offset_load(part);
             open = part->transactions.index.open.count;
-            brk_partition_unref(part);
+            broker_partition_unref(part);
         }
         /* A follower may get the last high watermark only with the next record. */
         settled = settled && (snapshot.leads ? stable == end : stable >= 0 && open == 0) &&
@@ -85,18 +86,19 @@ static bool is_settled(const struct sim *sim, struct tx_partition of, bool tell)
     return settled;
 }
 
-bool tx_replicas_settled(const struct sim *sim, bool tell)
+bool simtxn_replicas_settled(const struct sim *sim, bool tell)
 {
     bool settled = true;
-    for (enum tx_log log = 0; log < TX_LOGS; log++) {
-        settled = is_settled(sim, tx_partitions[log], tell) && settled;
+    for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log++) {
+        settled = is_settled(sim, simtxn_partitions[log], tell) && settled;
     }
     for (int32_t p = 0; p < SIM_OFFSETS_PARTITIONS; p++) {
-        settled = is_settled(sim, (struct tx_partition){BRK_OFFSETS_TOPIC, p}, tell) && settled;
+        settled =
+            is_settled(sim, (struct simtxn_partition){BROKER_OFFSETS_TOPIC, p}, tell) && settled;
     }
     for (int32_t p = 0; p < PRODUCER_ID_COORDINATORS; p++) {
-        settled =
-            is_settled(sim, (struct tx_partition){CAT_TRANSACTIONS_TOPIC, p}, tell) && settled;
+        settled = is_settled(sim, (struct simtxn_partition){CATALOG_TRANSACTIONS_TOPIC, p}, tell) &&
+                  settled;
     }
     return settled;
 }
@@ -158,7 +160,7 @@ static bool is_committed(const struct replica *r, size_t index)
 /* @param aborted  what the state of the replica has for the whole log */
 static void check_batches(struct replica *r, const struct buffer *aborted)
 {
-    struct tx_range range = {.from = r->state.log_start, .to = r->state.written_end};
+    struct simtxn_range range = {.from = r->state.log_start, .to = r->state.written_end};
     for (size_t i = 0; i < r->count; i++) {
         const struct batch *batch = &r->batches[i];
         if ((batch->header.attributes & STI_BATCH_CONTROL) != 0 ||
@@ -173,17 +175,17 @@ static void check_batches(struct replica *r, const struct buffer *aborted)
                      committed ? "committed" : "aborted", (long long)batch->header.base_offset);
         }
         if (committed) {
-            tx_range_add(r->sim, &range, batch->slice.data, batch->slice.len);
+            simtxn_range_add(r->sim, &range, batch->slice.data, batch->slice.len);
         }
     }
-    tx_history_read(r->sim, r->log, &range, r->name);
+    simtxn_history_read(r->sim, r->log, &range, r->name);
     free(range.records);
 }
 
 /* @return false if compaction has changed the log while it was read, so that nothing was checked */
-static bool check_replica(struct sim *sim, const struct sim_node *node, enum tx_log log)
+static bool check_replica(struct sim *sim, const struct sim_node *node, enum simtxn_log log)
 {
-    const struct tx_partition of = tx_partitions[log];
+    const struct simtxn_partition of = simtxn_partitions[log];
     if (!sim_node_is_replica(node, of.topic, of.index)) {
         return true;
     }
@@ -192,16 +194,16 @@ static bool check_replica(struct sim *sim, const struct sim_node *node, enum tx_
                         .log = log,
                         .store = sim_disk_find_topic(node->disk, of.topic, of.index),
                         .state.struct_size = sizeof r.state};
-    struct brk_partition *part = tx_partition_of(node, of);
+    struct broker_partition *part = simtxn_partition_of(node, of);
     struct buffer aborted = {0};
     uint64_t version = atomic_load(&part->transactions.version);
     (void)snprintf(r.name, sizeof r.name, "the log of node %d for %s-%d", (int)node->id, of.topic,
                    (int)of.index);
     sim_disk_storage->state(r.store, &r.state);
     read_batches(&r);
-    int rc = brk_aborted_find(part, part->log, r.state.log_start, r.state.written_end, &aborted);
+    int rc = broker_aborted_find(part, part->log, r.state.log_start, r.state.written_end, &aborted);
     bool unchanged = version == atomic_load(&part->transactions.version);
-    brk_partition_unref(part);
+    broker_partition_unref(part);
     if (unchanged && rc != STI_OK) {
         sim_fail(sim, "%s has no state of its transactions", r.name);
     }
@@ -216,10 +218,10 @@ static bool check_replica(struct sim *sim, const struct sim_node *node, enum tx_
     return unchanged;
 }
 
-void tx_replicas_check(struct sim *sim)
+void simtxn_replicas_check(struct sim *sim)
 {
-    for (enum tx_log log = 0; log < TX_LOGS; log++) {
-        bool has_dead_letters = sim->queues != NULL && log >= TX_COPIES && log < TX_LATEST;
+    for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log++) {
+        bool has_dead_letters = sim->queues != NULL && log >= SIMTXN_COPIES && log < SIMTXN_LATEST;
         for (int32_t i = 0; i < sim->node_count && !has_dead_letters; i++) {
             while (!check_replica(sim, &sim->nodes[i], log)) {
             }

@@ -17,13 +17,13 @@
 #define KEY_FIELD_10 0x52u
 #define KEY_FIELD_15 0x7au
 
-static uint64_t batches_len(const struct gsv_fetch_out *out)
+static uint64_t batches_len(const struct rpc_fetch_out *out)
 {
     return out->decoded ? 0 : sti_slices_len(out->row->slices, out->row->slice_count);
 }
 
 /* Bytes of the payload, which follows the header. */
-static uint64_t payload_len(const struct gsv_fetch_out *out)
+static uint64_t payload_len(const struct rpc_fetch_out *out)
 {
     return out->decoded ? out->records.len : batches_len(out);
 }
@@ -49,14 +49,14 @@ static size_t aborted_put(uint8_t *bytes, const struct sti_fetch_row *row)
 }
 
 /* Bytes of fields 1..10 and the head of `batches`. */
-static uint64_t body_len(const struct gsv_fetch_out *out)
+static uint64_t body_len(const struct rpc_fetch_out *out)
 {
     uint64_t len = streamit__v1__fetch_result__get_packed_size(&out->result);
     uint64_t batches = batches_len(out);
     return batches == 0 ? len : len + aborted_put(NULL, out->row) + 1 + uvarint_len(batches);
 }
 
-static size_t header_put(uint8_t *bytes, const struct gsv_fetch_out *out)
+static size_t header_put(uint8_t *bytes, const struct rpc_fetch_out *out)
 {
     size_t n = 0;
     uint64_t batches = batches_len(out);
@@ -72,7 +72,7 @@ static size_t header_put(uint8_t *bytes, const struct gsv_fetch_out *out)
 }
 
 /* Move a row's payload to `slices`. @return how many */
-static size_t payloads_take(struct gsv_fetch_out *out, struct sti_slice *slices)
+static size_t payloads_take(struct rpc_fetch_out *out, struct sti_slice *slices)
 {
     struct sti_fetch_row *row = out->row;
     size_t n = row->slice_count;
@@ -86,7 +86,7 @@ static size_t payloads_take(struct gsv_fetch_out *out, struct sti_slice *slices)
     return n;
 }
 
-struct sti_slice *gsv_fetch_encode(struct net_arena *arena, struct gsv_fetch_out *outs,
+struct sti_slice *rpc_fetch_encode(struct net_arena *arena, struct rpc_fetch_out *outs,
                                    size_t count, size_t *slice_count)
 {
     uint64_t header_len = 0;

@@ -42,8 +42,8 @@ struct layout {
 };
 
 static const struct layout layouts[] = {
-    [GSV_PRODUCE_UNARY] = {"ProduceRequest", {0, 1, 2, 3, 4, 0}, 5},
-    [GSV_PRODUCE_STREAMED] = {"ProduceStreamRequest", {1, 2, 3, 4, 5, 6}, 7}};
+    [RPC_PRODUCE_UNARY] = {"ProduceRequest", {0, 1, 2, 3, 4, 0}, 5},
+    [RPC_PRODUCE_STREAMED] = {"ProduceStreamRequest", {1, 2, 3, 4, 5, 6}, 7}};
 
 static const char *const scalar_names[SCALARS] = {
     "id", "acks", "timeout_ms", "replicas_min", "replicas_synced_min", "answered"};
@@ -61,10 +61,10 @@ static int count_rows(const struct layout *layout, const struct sti_slice *spans
     *out = 0;
     while (cur.left > 0) {
         uint32_t number, type;
-        if (!gsv_read_key(&cur, &number, &type)) {
+        if (!rpc_read_key(&cur, &number, &type)) {
             return malformed(err, layout->name, NULL);
         }
-        if (!gsv_skip_field(&cur, type)) {
+        if (!rpc_skip_field(&cur, type)) {
             return malformed(err, layout->name, number == REQUEST_PARTITIONS ? "partitions" : NULL);
         }
         *out += number == REQUEST_PARTITIONS;
@@ -76,16 +76,16 @@ static int count_rows(const struct layout *layout, const struct sti_slice *spans
  * @param skipped  counts their bytes, except those of batches */
 static void skim(struct cursor *cur, bool is_partition, uint64_t *skipped)
 {
-    while (cur->left > 0 && *skipped <= GSV_PARSE_INLINE_BYTES) {
+    while (cur->left > 0 && *skipped <= RPC_PARSE_INLINE_BYTES) {
         uint64_t before = cur->left;
         uint32_t number, type;
         struct cursor value = {.left = 0};
-        if (!gsv_read_key(cur, &number, &type)) {
+        if (!rpc_read_key(cur, &number, &type)) {
             return;
         }
-        bool nested = type == GSV_WIRE_BYTES &&
+        bool nested = type == RPC_WIRE_BYTES &&
                       number == (uint32_t)(is_partition ? PARTITION_BATCH : REQUEST_PARTITIONS);
-        if (!(nested ? gsv_read_nested(cur, &value) : gsv_skip_field(cur, type))) {
+        if (!(nested ? rpc_read_nested(cur, &value) : rpc_skip_field(cur, type))) {
             return;
         }
         *skipped += before - cur->left - value.left;
@@ -95,14 +95,14 @@ static void skim(struct cursor *cur, bool is_partition, uint64_t *skipped)
     }
 }
 
-bool gsv_produce_is_long(const struct sti_slice *spans, size_t count)
+bool rpc_produce_is_long(const struct sti_slice *spans, size_t count)
 {
     uint64_t skipped = 0;
-    if (sti_slices_len(spans, count) > GSV_PARSE_INLINE_BYTES) {
+    if (sti_slices_len(spans, count) > RPC_PARSE_INLINE_BYTES) {
         struct cursor cur = cursor_of_slices(spans, count);
         skim(&cur, false, &skipped);
     }
-    return skipped > GSV_PARSE_INLINE_BYTES;
+    return skipped > RPC_PARSE_INLINE_BYTES;
 }
 
 static int acks_of(const struct layout *layout, uint64_t value, int32_t *out, struct sti_err *err)
@@ -135,7 +135,7 @@ static int read_text(struct cursor *value, const char *field, char *to, unsigned
     }
     (void)cursor_copy(value, to, len);
     to[len] = '\0';
-    if (!gsv_text_valid((const uint8_t *)to, (size_t)len)) {
+    if (!rpc_text_valid((const uint8_t *)to, (size_t)len)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: it is not UTF-8 or holds a zero byte",
                            field);
     }
@@ -149,7 +149,7 @@ static int cut(struct sti_err *err, const char *field)
     return malformed(err, "ProducePartition", field);
 }
 
-static int read_topic_id(struct cursor *value, struct gsv_produce_row *row, struct sti_err *err)
+static int read_topic_id(struct cursor *value, struct rpc_produce_row *row, struct sti_err *err)
 {
     if (value->left != 0 && value->left != sizeof row->row.topic_id) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -162,10 +162,10 @@ static int read_topic_id(struct cursor *value, struct gsv_produce_row *row, stru
 }
 
 static int read_number(struct cursor *cur, uint32_t number, const char *name,
-                       struct gsv_produce_row *row, struct sti_err *err)
+                       struct rpc_produce_row *row, struct sti_err *err)
 {
     uint64_t value = 0;
-    if (!gsv_read_varint(cur, &value)) {
+    if (!rpc_read_varint(cur, &value)) {
         return cut(err, name);
     }
     if (number == PARTITION_BY_KEY) {
@@ -197,16 +197,16 @@ static int read_number(struct cursor *cur, uint32_t number, const char *name,
     return STI_OK;
 }
 
-static int read_producer(struct cursor *cur, struct gsv_produce_row *row, struct sti_err *err)
+static int read_producer(struct cursor *cur, struct rpc_produce_row *row, struct sti_err *err)
 {
     row->has_producer = true;
     while (cur->left > 0) {
         uint32_t number, type;
         uint64_t value = 0;
-        bool good = gsv_read_key(cur, &number, &type);
+        bool good = rpc_read_key(cur, &number, &type);
         if (!good ||
-            !(number > PRODUCER_EPOCH ? gsv_skip_field(cur, type)
-                                      : type == GSV_WIRE_VARINT && gsv_read_varint(cur, &value))) {
+            !(number > PRODUCER_EPOCH ? rpc_skip_field(cur, type)
+                                      : type == RPC_WIRE_VARINT && rpc_read_varint(cur, &value))) {
             return cut(err, "producer");
         }
         if (value > (number == PRODUCER_ID ? INT64_MAX : INT16_MAX)) {
@@ -222,7 +222,7 @@ static int read_producer(struct cursor *cur, struct gsv_produce_row *row, struct
 }
 
 /* Check that the fields of a row fit together. */
-static int check_row(const struct gsv_produce_row *row, struct sti_err *err)
+static int check_row(const struct rpc_produce_row *row, struct sti_err *err)
 {
     if (row->record_count > 0 && row->row.slice_count > 0) {
         return sti_err_set(
@@ -267,7 +267,7 @@ static const char *field_name(uint32_t number)
 
 /* Decode one partition into a row. Its batch takes the first entries of `slices`, which has
  * `slices_max`. */
-static int read_row(struct cursor *cur, struct gsv_produce_row *row, struct sti_slice *slices,
+static int read_row(struct cursor *cur, struct rpc_produce_row *row, struct sti_slice *slices,
                     size_t slices_max, struct sti_err *err)
 {
     int rc = STI_OK;
@@ -276,7 +276,7 @@ static int read_row(struct cursor *cur, struct gsv_produce_row *row, struct sti_
     while (rc == STI_OK && cur->left > 0) {
         uint32_t number, type;
         struct cursor value;
-        if (!gsv_read_key(cur, &number, &type)) {
+        if (!rpc_read_key(cur, &number, &type)) {
             return cut(err, NULL);
         }
         const char *name = field_name(number);
@@ -284,12 +284,12 @@ static int read_row(struct cursor *cur, struct gsv_produce_row *row, struct sti_
                       number == PARTITION_SEQUENCE ||
                       (number >= PARTITION_BY_KEY && number <= PARTITION_KEEP_OFFSETS);
         if (name == NULL) {
-            rc = gsv_skip_field(cur, type) ? STI_OK : cut(err, NULL);
-        } else if (type != (scalar ? GSV_WIRE_VARINT : GSV_WIRE_BYTES)) {
+            rc = rpc_skip_field(cur, type) ? STI_OK : cut(err, NULL);
+        } else if (type != (scalar ? RPC_WIRE_VARINT : RPC_WIRE_BYTES)) {
             rc = cut(err, name);
         } else if (scalar) {
             rc = read_number(cur, number, name, row, err);
-        } else if (!gsv_read_nested(cur, &value)) {
+        } else if (!rpc_read_nested(cur, &value)) {
             rc = cut(err, name);
         } else if (number == PARTITION_TOPIC) {
             rc = read_text(&value, "ProducePartition.topic", row->topic, STI_TOPIC_NAME_MAX, err);
@@ -312,7 +312,7 @@ static int read_row(struct cursor *cur, struct gsv_produce_row *row, struct sti_
 /* ---- the message ---- */
 
 static int read_scalar(const struct layout *layout, struct cursor *cur, uint32_t number,
-                       uint32_t type, struct gsv_produce *produce, struct sti_err *err)
+                       uint32_t type, struct rpc_produce *produce, struct sti_err *err)
 {
     uint64_t value = 0;
     unsigned which = 0;
@@ -320,9 +320,9 @@ static int read_scalar(const struct layout *layout, struct cursor *cur, uint32_t
         which++;
     }
     if (which == SCALARS) {
-        return gsv_skip_field(cur, type) ? STI_OK : malformed(err, layout->name, NULL);
+        return rpc_skip_field(cur, type) ? STI_OK : malformed(err, layout->name, NULL);
     }
-    if (type != GSV_WIRE_VARINT || !gsv_read_varint(cur, &value)) {
+    if (type != RPC_WIRE_VARINT || !rpc_read_varint(cur, &value)) {
         return malformed(err, layout->name, scalar_names[which]);
     }
     switch (which) {
@@ -346,21 +346,21 @@ static int read_scalar(const struct layout *layout, struct cursor *cur, uint32_t
     }
 }
 
-static int read_transaction_field(struct cursor *cur, struct gsv_transaction *to,
+static int read_transaction_field(struct cursor *cur, struct rpc_transaction *to,
                                   struct sti_err *err)
 {
     uint32_t number, type;
     uint64_t value = 0;
     struct cursor text;
-    bool good = gsv_read_key(cur, &number, &type);
+    bool good = rpc_read_key(cur, &number, &type);
     if (good && number == TRANSACTION_ID) {
-        return type == GSV_WIRE_BYTES && gsv_read_nested(cur, &text)
+        return type == RPC_WIRE_BYTES && rpc_read_nested(cur, &text)
                    ? read_text(&text, "Transaction.id", to->id, STI_TRANSACTIONAL_ID_MAX, err)
                    : malformed(err, "Transaction", "id");
     }
     if (!good || number > TRANSACTION_EPOCH) {
-        good = good && gsv_skip_field(cur, type);
-    } else if (type != GSV_WIRE_VARINT || !gsv_read_varint(cur, &value)) {
+        good = good && rpc_skip_field(cur, type);
+    } else if (type != RPC_WIRE_VARINT || !rpc_read_varint(cur, &value)) {
         good = false;
     } else if (number == TRANSACTION_PRODUCER_ID) {
         to->transaction.producer_id = (int64_t)value;
@@ -372,9 +372,9 @@ static int read_transaction_field(struct cursor *cur, struct gsv_transaction *to
 
 /* If the field is repeated, its values are merged. */
 static int read_transaction(struct net_arena *arena, struct cursor *cur,
-                            struct gsv_produce *produce, struct sti_err *err)
+                            struct rpc_produce *produce, struct sti_err *err)
 {
-    struct gsv_transaction *to = produce->transaction;
+    struct rpc_transaction *to = produce->transaction;
     int rc = STI_OK;
     if (to == NULL && (to = produce->transaction = net_arena_alloc(arena, 1, sizeof *to)) == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
@@ -387,9 +387,9 @@ static int read_transaction(struct net_arena *arena, struct cursor *cur,
     return rc;
 }
 
-static struct gsv_produce *produce_new(struct net_arena *arena, size_t row_count)
+static struct rpc_produce *produce_new(struct net_arena *arena, size_t row_count)
 {
-    struct gsv_produce *produce = net_arena_alloc(arena, 1, sizeof *produce);
+    struct rpc_produce *produce = net_arena_alloc(arena, 1, sizeof *produce);
     if (produce == NULL) {
         return NULL;
     }
@@ -418,7 +418,7 @@ static struct gsv_produce *produce_new(struct net_arena *arena, size_t row_count
 }
 
 static int read_request(struct net_arena *arena, const struct layout *layout, struct cursor *cur,
-                        struct gsv_produce *produce, struct sti_slice *slices, size_t slices_max,
+                        struct rpc_produce *produce, struct sti_slice *slices, size_t slices_max,
                         struct sti_err *err)
 {
     size_t i = 0;
@@ -426,14 +426,14 @@ static int read_request(struct net_arena *arena, const struct layout *layout, st
     while (rc == STI_OK && cur->left > 0) {
         uint32_t number, type;
         struct cursor body;
-        if (!gsv_read_key(cur, &number, &type)) {
+        if (!rpc_read_key(cur, &number, &type)) {
             return malformed(err, layout->name, NULL);
         }
         if (number != REQUEST_PARTITIONS && number != layout->transaction) {
             rc = read_scalar(layout, cur, number, type, produce, err);
             continue;
         }
-        if (type != GSV_WIRE_BYTES || !gsv_read_nested(cur, &body)) {
+        if (type != RPC_WIRE_BYTES || !rpc_read_nested(cur, &body)) {
             return malformed(err, layout->name,
                              number == REQUEST_PARTITIONS ? "partitions" : "transaction");
         }
@@ -441,7 +441,7 @@ static int read_request(struct net_arena *arena, const struct layout *layout, st
             rc = read_transaction(arena, &body, produce, err);
             continue;
         }
-        struct gsv_produce_row *row = &produce->rows[i++];
+        struct rpc_produce_row *row = &produce->rows[i++];
         rc = read_row(&body, row, slices, slices_max, err);
         produce->by_key = produce->by_key || row->by_key;
         slices += row->row.slice_count;
@@ -451,9 +451,9 @@ static int read_request(struct net_arena *arena, const struct layout *layout, st
     return rc;
 }
 
-int gsv_produce_decode(struct net_arena *arena, enum gsv_produce_kind kind,
+int rpc_produce_decode(struct net_arena *arena, enum rpc_produce_kind kind,
                        const struct sti_slice *spans, size_t count, size_t rows_max,
-                       struct gsv_produce **out, struct sti_err *err)
+                       struct rpc_produce **out, struct sti_err *err)
 {
     const struct layout *layout = &layouts[kind];
     size_t row_count;
@@ -473,11 +473,11 @@ int gsv_produce_decode(struct net_arena *arena, enum gsv_produce_kind kind,
     }
     /* The second part is for the broker's row, the order of a stream, and the result. */
     rc = net_arena_reserve(
-        arena, row_count * (sizeof(struct gsv_produce_row) + STI_PRODUCE_ROW_COST), err);
+        arena, row_count * (sizeof(struct rpc_produce_row) + STI_PRODUCE_ROW_COST), err);
     if (rc != STI_OK) {
         return rc;
     }
-    struct gsv_produce *produce = produce_new(arena, row_count);
+    struct rpc_produce *produce = produce_new(arena, row_count);
     struct sti_slice *slices = net_arena_alloc(arena, count + row_count, sizeof *slices);
     if (produce == NULL || slices == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions",

@@ -8,7 +8,7 @@
 #include "protobuf_reader.h"
 #include "streamit/broker.h"
 
-struct gsv_produce_row {
+struct rpc_produce_row {
     struct sti_produce_row row;
     char topic[STI_TOPIC_NAME_MAX + 1];
     /* The fields of this partition, among which are the records that records_encode.h turns into a batch.
@@ -23,36 +23,36 @@ struct gsv_produce_row {
     bool has_producer, by_key;
 };
 
-struct gsv_transaction {
+struct rpc_transaction {
     struct sti_transaction transaction;
     char id[STI_TRANSACTIONAL_ID_MAX + 1];
 };
 
 /* The call to the broker and everything that it points to, except the bytes of the batches. */
-struct gsv_produce {
+struct rpc_produce {
     struct sti_produce call;
     struct sti_produce_row **row_pointers;
-    struct gsv_produce_row *rows;
-    struct gsv_transaction *transaction; /* NULL: none */
+    struct rpc_produce_row *rows;
+    struct rpc_transaction *transaction; /* NULL: none */
     uint64_t id, answered;               /* of a ProduceStreamRequest */
     uint64_t record_bytes;               /* bytes of all partitions that have plain records */
     bool by_key;                         /* a row has it */
     bool slow; /* encoding the plain records is too much work for a network thread */
-    /* see gsv_produce_bind */
-    struct gsv_rpc *rpc;
+    /* see rpc_produce_bind */
+    struct rpc_call *rpc;
     void (*answer)(struct sti_produce *call);
     struct fair_task turn;
 };
 
 /* The type of the message. The two differ only in the fields before the partitions. */
-enum gsv_produce_kind { GSV_PRODUCE_UNARY, GSV_PRODUCE_STREAMED };
+enum rpc_produce_kind { RPC_PRODUCE_UNARY, RPC_PRODUCE_STREAMED };
 
 /* Parsing takes time for each field, and a field can have two bytes. This many bytes take some ms. */
-enum { GSV_PARSE_INLINE_BYTES = 256 << 10 };
+enum { RPC_PARSE_INLINE_BYTES = 256 << 10 };
 
-/* True if a message has more than GSV_PARSE_INLINE_BYTES outside of its batches, so that a network
+/* True if a message has more than RPC_PARSE_INLINE_BYTES outside of its batches, so that a network
  * thread must not decode it. This reads no more than that. */
-bool gsv_produce_is_long(const struct sti_slice *spans, size_t count);
+bool rpc_produce_is_long(const struct sti_slice *spans, size_t count);
 
 /* Decode a message that is scattered over `spans`. The rows point into the spans, which must stay
  * valid until the broker is done. Everything else is allocated from the arena. As in every proto3
@@ -61,8 +61,8 @@ bool gsv_produce_is_long(const struct sti_slice *spans, size_t count);
  * UTF-8, a topic id of another length, unknown acks or compression, records beside a batch), with
  * the field's name; STI_E_RESOURCE_EXHAUSTED (more than rows_max partitions); STI_E_THROTTLED (the
  * arena's client has no memory for the rows); STI_E_NO_MEMORY */
-int gsv_produce_decode(struct net_arena *arena, enum gsv_produce_kind kind,
+int rpc_produce_decode(struct net_arena *arena, enum rpc_produce_kind kind,
                        const struct sti_slice *spans, size_t count, size_t rows_max,
-                       struct gsv_produce **out, struct sti_err *err);
+                       struct rpc_produce **out, struct sti_err *err);
 
 #endif /* STREAMIT_GRPC_CODEC_PRODUCE_DECODE_H */

@@ -9,46 +9,46 @@ enum { DEPTH_MAX = 16 };
 
 #define FIELD_NUMBER_MAX 0x1fffffffu
 
-bool gsv_read_varint(struct cursor *cur, uint64_t *out)
+bool rpc_read_varint(struct cursor *cur, uint64_t *out)
 {
     *out = cursor_get_uvarint(cur);
     return !cur->failed;
 }
 
-bool gsv_read_key(struct cursor *cur, uint32_t *number, uint32_t *type)
+bool rpc_read_key(struct cursor *cur, uint32_t *number, uint32_t *type)
 {
     uint64_t key = cursor_get_uvarint(cur); /* 0 after a failure */
     *number = (uint32_t)(key >> 3);
     *type = (uint32_t)(key & 7u);
     return key >> 3 >= 1 && key >> 3 <= FIELD_NUMBER_MAX &&
-           (*type == GSV_WIRE_VARINT || *type == GSV_WIRE_FIXED64 || *type == GSV_WIRE_BYTES ||
-            *type == GSV_WIRE_FIXED32);
+           (*type == RPC_WIRE_VARINT || *type == RPC_WIRE_FIXED64 || *type == RPC_WIRE_BYTES ||
+            *type == RPC_WIRE_FIXED32);
 }
 
-bool gsv_read_nested(struct cursor *cur, struct cursor *value)
+bool rpc_read_nested(struct cursor *cur, struct cursor *value)
 {
     *value = cursor_split(cur, cursor_get_uvarint(cur));
     return !cur->failed;
 }
 
-bool gsv_read_bytes(struct cursor *cur, struct sti_slice *value)
+bool rpc_read_bytes(struct cursor *cur, struct sti_slice *value)
 {
     size_t len = (size_t)cursor_get_uvarint(cur);
     *value = sti_slice_borrow(cursor_get_bytes(cur, len), len);
     return !cur->failed;
 }
 
-bool gsv_skip_field(struct cursor *cur, uint32_t type)
+bool rpc_skip_field(struct cursor *cur, uint32_t type)
 {
     uint64_t value;
     switch (type) {
-    case GSV_WIRE_VARINT:
-        return gsv_read_varint(cur, &value);
-    case GSV_WIRE_FIXED64:
+    case RPC_WIRE_VARINT:
+        return rpc_read_varint(cur, &value);
+    case RPC_WIRE_FIXED64:
         return cursor_copy(cur, NULL, 8);
-    case GSV_WIRE_BYTES:
+    case RPC_WIRE_BYTES:
         return cursor_copy(cur, NULL, cursor_get_uvarint(cur));
-    case GSV_WIRE_FIXED32:
+    case RPC_WIRE_FIXED32:
         return cursor_copy(cur, NULL, 4);
     default:
         return false;
@@ -62,7 +62,7 @@ static size_t utf8_step(const uint8_t *data, size_t len)
     return data[0] < 0x80 ? data[0] != 0 : utf8_decode(data, len, &point);
 }
 
-bool gsv_text_valid(const uint8_t *data, size_t len)
+bool rpc_text_valid(const uint8_t *data, size_t len)
 {
     while (len > 0) {
         size_t n = utf8_step(data, len);
@@ -75,7 +75,7 @@ bool gsv_text_valid(const uint8_t *data, size_t len)
     return true;
 }
 
-void gsv_text_repair(uint8_t *data, size_t len)
+void rpc_text_repair(uint8_t *data, size_t len)
 {
     while (len > 0) {
         size_t n = utf8_step(data, len);
@@ -94,17 +94,17 @@ static uint32_t wire_type_of(const ProtobufCFieldDescriptor *field)
     case PROTOBUF_C_TYPE_STRING:
     case PROTOBUF_C_TYPE_BYTES:
     case PROTOBUF_C_TYPE_MESSAGE:
-        return GSV_WIRE_BYTES;
+        return RPC_WIRE_BYTES;
     case PROTOBUF_C_TYPE_FIXED64:
     case PROTOBUF_C_TYPE_SFIXED64:
     case PROTOBUF_C_TYPE_DOUBLE:
-        return GSV_WIRE_FIXED64;
+        return RPC_WIRE_FIXED64;
     case PROTOBUF_C_TYPE_FIXED32:
     case PROTOBUF_C_TYPE_SFIXED32:
     case PROTOBUF_C_TYPE_FLOAT:
-        return GSV_WIRE_FIXED32;
+        return RPC_WIRE_FIXED32;
     default:
-        return GSV_WIRE_VARINT;
+        return RPC_WIRE_VARINT;
     }
 }
 
@@ -119,7 +119,7 @@ static bool walk_message(struct walk *walk, const ProtobufCMessageDescriptor *ty
 static bool walk_value(struct walk *walk, const ProtobufCFieldDescriptor *field,
                        const struct sti_slice *value, unsigned depth)
 {
-    if (field->type == PROTOBUF_C_TYPE_STRING && !gsv_text_valid(value->data, value->len)) {
+    if (field->type == PROTOBUF_C_TYPE_STRING && !rpc_text_valid(value->data, value->len)) {
         walk->why = "a string is not UTF-8 or holds a zero byte";
         return false;
     }
@@ -140,7 +140,7 @@ static bool walk_message(struct walk *walk, const ProtobufCMessageDescriptor *ty
     }
     while (cur.left > 0) {
         uint32_t number, wire_type;
-        if (!gsv_read_key(&cur, &number, &wire_type)) {
+        if (!rpc_read_key(&cur, &number, &wire_type)) {
             return false;
         }
         if (walk->fields_left == 0) {
@@ -151,18 +151,18 @@ static bool walk_message(struct walk *walk, const ProtobufCMessageDescriptor *ty
         const ProtobufCFieldDescriptor *field =
             protobuf_c_message_descriptor_get_field(type, number);
         if (field != NULL && wire_type != wire_type_of(field) &&
-            !(field->label == PROTOBUF_C_LABEL_REPEATED && wire_type == GSV_WIRE_BYTES)) {
+            !(field->label == PROTOBUF_C_LABEL_REPEATED && wire_type == RPC_WIRE_BYTES)) {
             walk->why = "a field has the wrong wire type";
             return false;
         }
-        if (field == NULL || wire_type != GSV_WIRE_BYTES) {
-            if (!gsv_skip_field(&cur, wire_type)) {
+        if (field == NULL || wire_type != RPC_WIRE_BYTES) {
+            if (!rpc_skip_field(&cur, wire_type)) {
                 return false;
             }
             continue;
         }
         struct sti_slice value;
-        if (!gsv_read_bytes(&cur, &value) || !walk_value(walk, field, &value, depth)) {
+        if (!rpc_read_bytes(&cur, &value) || !walk_value(walk, field, &value, depth)) {
             return false;
         }
         walk->why = "it is truncated or malformed";
@@ -170,7 +170,7 @@ static bool walk_message(struct walk *walk, const ProtobufCMessageDescriptor *ty
     return true;
 }
 
-int gsv_wire_check(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len,
+int rpc_wire_check(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len,
                    size_t fields_max, struct sti_err *err)
 {
     struct walk walk = {.fields_left = fields_max};
@@ -192,7 +192,7 @@ static void pb_free(void *arg, void *pointer)
     (void)pointer;
 }
 
-ProtobufCAllocator gsv_arena_allocator(struct net_arena *arena)
+ProtobufCAllocator rpc_arena_allocator(struct net_arena *arena)
 {
     return (ProtobufCAllocator){.alloc = pb_alloc, .free = pb_free, .allocator_data = arena};
 }

@@ -32,7 +32,7 @@ static int peek_header(const struct cursor *cur, struct sti_batch_header *out, s
     return rc;
 }
 
-bool gsv_batches_compressed(const struct sti_slice *slices, size_t count)
+bool rpc_batches_compressed(const struct sti_slice *slices, size_t count)
 {
     struct sti_batch_header header = {0};
     bool compressed = false;
@@ -103,7 +103,7 @@ static void put_head(struct writer *w, unsigned key, uint64_t len)
 
 static void put_bytes(struct writer *w, unsigned number, const void *data, uint64_t len)
 {
-    put_head(w, number << 3 | GSV_WIRE_BYTES, len);
+    put_head(w, number << 3 | RPC_WIRE_BYTES, len);
     if (len > 0) {
         memcpy(w->bytes + w->len, data, (size_t)len);
         w->len += (size_t)len;
@@ -150,11 +150,11 @@ static void put_record(struct writer *w, const struct sti_record *record, size_t
         put_bytes(w, 4, record->value, record->value_len);
     }
     while (sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
-        put_head(w, 5 << 3 | GSV_WIRE_BYTES, header_len(name_len, value_len));
+        put_head(w, 5 << 3 | RPC_WIRE_BYTES, header_len(name_len, value_len));
         put_bytes(w, 1, name, name_len);
         /* A header name may be any bytes. Invalid UTF-8 in a string field would make the whole
          * message unreadable for the client. */
-        gsv_text_repair(w->bytes + w->len - name_len, name_len);
+        rpc_text_repair(w->bytes + w->len - name_len, name_len);
         if (value_len >= 0) {
             put_bytes(w, 2, value, (uint64_t)value_len);
         }
@@ -164,8 +164,8 @@ static void put_record(struct writer *w, const struct sti_record *record, size_t
 /* ---- decoding ---- */
 
 /* Decode one batch. @return STI_OK; STI_E_END if the next record does not fit; else as
- * gsv_batches_decode */
-static int decode_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch_iter *iter,
+ * rpc_batches_decode */
+static int decode_batch(struct rpc_decoding *d, struct writer *w, struct sti_batch_iter *iter,
                         const uint8_t *data, size_t len, struct sti_err *err)
 {
     struct sti_record record;
@@ -178,7 +178,7 @@ static int decode_batch(struct gsv_decoding *d, struct writer *w, struct sti_bat
     }
     if (rc == STI_E_MESSAGE_TOO_LARGE && d->small_only) {
         sti_err_clear(err);
-        return GSV_FOUND_LARGE;
+        return RPC_FOUND_LARGE;
     }
     while (rc == STI_OK && (rc = sti_batch_iter_next(iter, &record, err)) == STI_OK) {
         if (record.offset < d->offset) {
@@ -223,7 +223,7 @@ static const uint8_t *one_piece(struct cursor *cur, size_t len, uint8_t **owned)
     return *owned;
 }
 
-static int next_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch_iter *iter,
+static int next_batch(struct rpc_decoding *d, struct writer *w, struct sti_batch_iter *iter,
                       struct cursor *cur, struct sti_err *err)
 {
     struct sti_batch_header header = {0};
@@ -261,7 +261,7 @@ static int next_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch
     free(owned);
     /* After a checksum error, use the header only if its fields are consistent. */
     bool plausible = rc != STI_E_DATA_LOSS || consistent;
-    bool again = rc == GSV_FOUND_LARGE || rc == STI_E_END || rc == STI_E_NO_MEMORY ||
+    bool again = rc == RPC_FOUND_LARGE || rc == STI_E_END || rc == STI_E_NO_MEMORY ||
                  rc == STI_E_THROTTLED || rc == STI_E_CANCELLED;
     bool passed = rc == STI_OK || (w->len == 0 && !again && plausible);
     if (passed) {
@@ -270,7 +270,7 @@ static int next_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch
     return rc;
 }
 
-int gsv_batches_decode(struct gsv_decoding *d, struct sti_err *err)
+int rpc_batches_decode(struct rpc_decoding *d, struct sti_err *err)
 {
     struct writer writer = {.bytes = NULL};
     struct sti_batch_iter iter;

@@ -10,12 +10,12 @@
 #include "streamit/record_batch.h"
 
 /* True if one of the batches is compressed. It reads only headers, and stops at an invalid one. */
-bool gsv_batches_compressed(const struct sti_slice *slices, size_t count);
+bool rpc_batches_compressed(const struct sti_slice *slices, size_t count);
 
-enum { GSV_FOUND_LARGE = 1 }; /* a result: repeat the work in a turn of gsv_rpc_post_large */
+enum { RPC_FOUND_LARGE = 1 }; /* a result: repeat the work in a turn of rpc_post_large */
 
-/* The input and the result of gsv_batches_decode. */
-struct gsv_decoding {
+/* The input and the result of rpc_batches_decode. */
+struct rpc_decoding {
     const struct sti_slice *slices;
     size_t slice_count;
     int64_t offset;                    /* records before it are left out */
@@ -44,7 +44,7 @@ struct gsv_decoding {
  * @return STI_OK; STI_E_DATA_LOSS (checksum or header); STI_E_CORRUPT_BATCH (the checksum is right,
  * but the records are malformed); STI_E_MESSAGE_TOO_LARGE (it decompresses to more than
  * STI_BATCH_INFLATED_MAX); STI_E_UNSUPPORTED; STI_E_NO_MEMORY; an error of `admit`;
- * GSV_FOUND_LARGE (with `small_only`, if no record precedes the large batch) */
-int gsv_batches_decode(struct gsv_decoding *d, struct sti_err *err);
+ * RPC_FOUND_LARGE (with `small_only`, if no record precedes the large batch) */
+int rpc_batches_decode(struct rpc_decoding *d, struct sti_err *err);
 
 #endif /* STREAMIT_GRPC_CODEC_RECORDS_DECODE_H */

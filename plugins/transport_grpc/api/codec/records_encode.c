@@ -86,7 +86,7 @@ static int gather(struct encoder *enc, struct cursor *record, struct sti_slice *
 /* Read a length-delimited value from a message that is in one piece. */
 static bool read_value(struct cursor *cur, uint32_t type, struct sti_slice *out)
 {
-    return type == GSV_WIRE_BYTES && gsv_read_bytes(cur, out);
+    return type == RPC_WIRE_BYTES && rpc_read_bytes(cur, out);
 }
 
 static int read_header(const struct sti_slice *message, struct sti_record_header *out,
@@ -96,7 +96,7 @@ static int read_header(const struct sti_slice *message, struct sti_record_header
     struct cursor cur = cursor_of_slices(message, 1);
     while (cur.left > 0) {
         uint32_t number, type;
-        if (!gsv_read_key(&cur, &number, &type)) {
+        if (!rpc_read_key(&cur, &number, &type)) {
             return cut(err, "Header");
         }
         if (number == 1 && !read_value(&cur, type, &name)) {
@@ -105,11 +105,11 @@ static int read_header(const struct sti_slice *message, struct sti_record_header
         if (number == 2 && !read_value(&cur, type, &value)) {
             return cut(err, "Header.value");
         }
-        if (number > 2 && !gsv_skip_field(&cur, type)) {
+        if (number > 2 && !rpc_skip_field(&cur, type)) {
             return cut(err, "Header");
         }
     }
-    if (!gsv_text_valid(name.data, (size_t)name.len)) {
+    if (!rpc_text_valid(name.data, (size_t)name.len)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "Header.key: it is not UTF-8 or holds a zero byte");
     }
@@ -148,7 +148,7 @@ static int read_record(struct encoder *enc, const struct sti_slice *message, str
     while (rc == STI_OK && cur.left > 0) {
         uint32_t number, type;
         uint64_t value = 0;
-        if (!gsv_read_key(&cur, &number, &type)) {
+        if (!rpc_read_key(&cur, &number, &type)) {
             return cut(err, "Record");
         }
         if (number == 1) {
@@ -156,13 +156,13 @@ static int read_record(struct encoder *enc, const struct sti_slice *message, str
         } else if (number == 2) {
             rc = read_value(&cur, type, &record->value) ? STI_OK : cut(err, "Record.value");
         } else if (number == 3) {
-            bool ok = type == GSV_WIRE_VARINT && gsv_read_varint(&cur, &value);
+            bool ok = type == RPC_WIRE_VARINT && rpc_read_varint(&cur, &value);
             rc = ok ? STI_OK : cut(err, "Record.timestamp_ms");
             record->timestamp_ms = (int64_t)value;
         } else if (number == 4) {
             rc = add_header(enc, &cur, type, record, err);
         } else {
-            rc = gsv_skip_field(&cur, type) ? STI_OK : cut(err, "Record");
+            rc = rpc_skip_field(&cur, type) ? STI_OK : cut(err, "Record");
         }
     }
     return rc;
@@ -173,7 +173,7 @@ static int encode_record(struct encoder *enc, struct cursor *cur, struct sti_err
     struct sti_slice message = sti_slice_borrow("", 0);
     struct record record = {.timestamp_ms = 0};
     struct cursor bytes;
-    if (!gsv_read_nested(cur, &bytes)) {
+    if (!rpc_read_nested(cur, &bytes)) {
         return cut(err, "ProducePartition.records");
     }
     int rc = gather(enc, &bytes, &message, err);
@@ -205,7 +205,7 @@ static int encode_record(struct encoder *enc, struct cursor *cur, struct sti_err
     return rc;
 }
 
-static int encode_row(struct encoder *enc, struct gsv_produce_row *row, struct sti_slice *out,
+static int encode_row(struct encoder *enc, struct rpc_produce_row *row, struct sti_slice *out,
                       struct sti_err *err)
 {
     const struct sti_transaction *t = enc->transaction;
@@ -215,10 +215,10 @@ static int encode_row(struct encoder *enc, struct gsv_produce_row *row, struct s
     int rc = STI_OK;
     while (rc == STI_OK && cur.left > 0) {
         uint32_t number, type;
-        bool ok = gsv_read_key(&cur, &number, &type);
+        bool ok = rpc_read_key(&cur, &number, &type);
         if (ok && number == PARTITION_RECORDS) {
             rc = encode_record(enc, &cur, err);
-        } else if (!ok || !gsv_skip_field(&cur, type)) {
+        } else if (!ok || !rpc_skip_field(&cur, type)) {
             return cut(err, "ProducePartition");
         }
     }
@@ -244,7 +244,7 @@ static int encode_row(struct encoder *enc, struct gsv_produce_row *row, struct s
 }
 
 /* Move the batch of the last builder to the arena, and free the builder. */
-static int move_batch(struct net_arena *arena, struct gsv_batches *batches, struct sti_slice *batch,
+static int move_batch(struct net_arena *arena, struct rpc_batches *batches, struct sti_slice *batch,
                       struct sti_err *err)
 {
     uint8_t *copy = net_arena_alloc_raw(arena, (size_t)batch->len);
@@ -257,7 +257,7 @@ static int move_batch(struct net_arena *arena, struct gsv_batches *batches, stru
 }
 
 /* Charge the batches of a request, in addition to what is reserved for its rows. */
-static int reserve_batches(struct net_arena *arena, const struct gsv_produce *produce,
+static int reserve_batches(struct net_arena *arena, const struct rpc_produce *produce,
                            uint64_t bytes_max, struct sti_err *err)
 {
     uint64_t bytes = produce->record_bytes;
@@ -268,14 +268,14 @@ static int reserve_batches(struct net_arena *arena, const struct gsv_produce *pr
     return net_arena_reserve(arena, MIN(bytes, REQUEST_TIMES * bytes_max) + rows_bytes, err);
 }
 
-int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uint64_t bytes_max,
-                       int64_t now_ms, struct gsv_batches *batches, uint64_t *copied,
+int rpc_records_encode(struct net_arena *arena, struct rpc_produce *produce, uint64_t bytes_max,
+                       int64_t now_ms, struct rpc_batches *batches, uint64_t *copied,
                        struct sti_err *err)
 {
     struct encoder enc = {
         .bytes_max = bytes_max, .now_ms = now_ms, .transaction = produce->call.transaction};
     uint32_t rows = produce->call.row_count;
-    *batches = (struct gsv_batches){.builders = NULL};
+    *batches = (struct rpc_batches){.builders = NULL};
     *copied = 0;
     int rc = reserve_batches(arena, produce, bytes_max, err);
     if (rc != STI_OK) { /* nothing has changed, so the caller may try again */
@@ -288,7 +288,7 @@ int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uin
                            rows);
     }
     for (uint32_t i = 0; rc == STI_OK && i < rows; i++) {
-        struct gsv_produce_row *row = &produce->rows[i];
+        struct rpc_produce_row *row = &produce->rows[i];
         if (row->record_count == 0) {
             continue;
         }
@@ -307,7 +307,7 @@ int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uin
     return rc;
 }
 
-void gsv_batches_free(struct gsv_batches *batches)
+void rpc_batches_free(struct rpc_batches *batches)
 {
     for (size_t i = 0; i < batches->count; i++) {
         sti_batch_builder_free(batches->builders[i]);

@@ -5,7 +5,7 @@
 #include "produce_decode.h"
 
 /* The builders that own the batches of one request. All zero is an empty list. */
-struct gsv_batches {
+struct rpc_batches {
     struct sti_batch_builder **builders;
     size_t count;
 };
@@ -19,9 +19,9 @@ struct gsv_batches {
  * STI_E_MESSAGE_TOO_LARGE (more than bytes_max, or twice that in all rows); STI_E_THROTTLED (the
  * arena's client has no memory for the batches); STI_E_NO_MEMORY, STI_E_INTERNAL. Free `batches` in
  * any case. */
-int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uint64_t bytes_max,
-                       int64_t now_ms, struct gsv_batches *batches, uint64_t *copied,
+int rpc_records_encode(struct net_arena *arena, struct rpc_produce *produce, uint64_t bytes_max,
+                       int64_t now_ms, struct rpc_batches *batches, uint64_t *copied,
                        struct sti_err *err);
-void gsv_batches_free(struct gsv_batches *batches);
+void rpc_batches_free(struct rpc_batches *batches);
 
 #endif /* STREAMIT_GRPC_CODEC_RECORDS_ENCODE_H */

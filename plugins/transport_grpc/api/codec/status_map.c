@@ -9,10 +9,10 @@
 #include "streamit/broker.h"
 
 /* Value + 1, so that a hole in the table shows as 0. */
-#define MAP(name, grpc) [-STI_E_##name] = (uint8_t)(GSV_GRPC_##grpc + 1)
+#define MAP(name, grpc) [-STI_E_##name] = (uint8_t)(RPC_GRPC_##grpc + 1)
 
-static const uint8_t table[GSV_STATUS_NUMBER_MAX + 1] = {
-    [0] = GSV_GRPC_OK + 1,
+static const uint8_t table[RPC_STATUS_NUMBER_MAX + 1] = {
+    [0] = RPC_GRPC_OK + 1,
     MAP(UNKNOWN_TOPIC, NOT_FOUND),
     MAP(UNKNOWN_PARTITION, NOT_FOUND),
     MAP(NOT_LEADER, FAILED_PRECONDITION),
@@ -63,14 +63,14 @@ static const uint8_t table[GSV_STATUS_NUMBER_MAX + 1] = {
     MAP(UNSTABLE_OFFSET, UNAVAILABLE),
 };
 
-enum gsv_grpc_code gsv_grpc_status(int code)
+enum rpc_grpc_code rpc_grpc_status(int code)
 {
     /* INT_MIN cannot be negated as an int; as unsigned it is just another unknown code. */
     unsigned number = code < 0 ? 0u - (unsigned)code : (unsigned)code;
-    if (number > GSV_STATUS_NUMBER_MAX || table[number] == 0) {
-        return GSV_GRPC_UNKNOWN;
+    if (number > RPC_STATUS_NUMBER_MAX || table[number] == 0) {
+        return RPC_GRPC_UNKNOWN;
     }
-    return (enum gsv_grpc_code)(table[number] - 1);
+    return (enum rpc_grpc_code)(table[number] - 1);
 }
 
 static int same_code(int code, const struct sti_err *err)
@@ -78,7 +78,7 @@ static int same_code(int code, const struct sti_err *err)
     return err != NULL && err->msg[0] != '\0' && err->code == code;
 }
 
-Streamit__V1__Error *gsv_error_new(struct net_arena *arena, int code, const struct sti_err *err)
+Streamit__V1__Error *rpc_error_new(struct net_arena *arena, int code, const struct sti_err *err)
 {
     Streamit__V1__Error *out = net_arena_alloc(arena, 1, sizeof *out);
     if (out == NULL) {
@@ -94,24 +94,24 @@ Streamit__V1__Error *gsv_error_new(struct net_arena *arena, int code, const stru
         return NULL;
     }
     /* A truncated name may end inside a character. */
-    gsv_text_repair((uint8_t *)out->message, strlen(text));
+    rpc_text_repair((uint8_t *)out->message, strlen(text));
     out->retriable = (traits & STI_TRAIT_RETRIABLE) != 0;
     out->refresh = (traits & STI_TRAIT_REFRESH) != 0;
     out->outcome_unknown = (traits & STI_TRAIT_INDEFINITE) != 0;
     out->over_quota = (traits & STI_TRAIT_OVER_QUOTA) != 0;
     bool later = code == STI_E_THROTTLED || code == STI_E_UNAVAILABLE;
-    out->retry_after_ms = later ? GSV_RETRY_AFTER_MS : 0;
+    out->retry_after_ms = later ? RPC_RETRY_AFTER_MS : 0;
     return out;
 }
 
-void gsv_error_retry(Streamit__V1__Error *error, uint32_t retry_after_ms)
+void rpc_error_retry(Streamit__V1__Error *error, uint32_t retry_after_ms)
 {
     if (error != NULL && retry_after_ms > 0) {
         error->retry_after_ms = retry_after_ms;
     }
 }
 
-void gsv_error_text(char *out, size_t out_max, int code, const struct sti_err *err)
+void rpc_error_text(char *out, size_t out_max, int code, const struct sti_err *err)
 {
     const char *text = same_code(code, err) ? err->msg : sti_status_text(code);
     if (snprintf(out, out_max, "%s: %s", sti_status_name(code), text) < 0 && out_max > 0) {

@@ -27,56 +27,56 @@ enum {
 
 struct delivery {
     struct list_node node;
-    struct gsv_owned *owned;
-    struct gsv_mark end;
-    struct gsv_message *fields; /* of the response, without its id; NULL: none, or it was sent */
+    struct rpc_owned *owned;
+    struct rpc_mark end;
+    struct rpc_message *fields; /* of the response, without its id; NULL: none, or it was sent */
     uint64_t id;                /* it is processed when this response is */
     uint64_t bytes;
 };
 
-static uint32_t bytes_max(const struct gsv_consume *consume)
+static uint32_t bytes_max(const struct rpc_consume *consume)
 {
-    return consume->request->max_bytes == 0 ? GSV_STREAM_BYTES : consume->request->max_bytes;
+    return consume->request->max_bytes == 0 ? RPC_STREAM_BYTES : consume->request->max_bytes;
 }
 
-static void delivery_free(struct gsv_consume *consume, struct delivery *delivery)
+static void delivery_free(struct rpc_consume *consume, struct delivery *delivery)
 {
     list_remove(&delivery->node);
     delivery->owned->deliveries--;
     consume->held_bytes -= delivery->bytes;
     pool_give(consume->job.rpc->arena.account, sizeof *delivery);
-    gsv_message_unref(delivery->fields);
+    rpc_message_unref(delivery->fields);
     free(delivery);
 }
 
 /* ---- results of fetches ---- */
 
 /* Queue a delivery that ends at the partition's position. @param gap  NULL, or what to report */
-static void deliver(struct gsv_consume *consume, struct gsv_owned *owned,
-                    const struct gsv_reading *reading, const struct sti_err *gap)
+static void deliver(struct rpc_consume *consume, struct rpc_owned *owned,
+                    const struct rpc_reading *reading, const struct sti_err *gap)
 {
     const Streamit__V1__FetchPartition *row = &owned->position.request;
     Streamit__V1__ConsumeResponse response = STREAMIT__V1__CONSUME_RESPONSE__INIT;
     struct pool_account *account = consume->job.rpc->arena.account;
-    struct gsv_builder builder = {.slices = NULL};
-    struct gsv_message *fields = NULL;
+    struct rpc_builder builder = {.slices = NULL};
+    struct rpc_message *fields = NULL;
     bool has_message = gap != NULL || reading->records.left > 0;
     if (has_message) {
         response.topic = owned->topic;
         response.partition = row->partition;
         response.high_watermark = reading->fields->high_watermark;
-        response.gap = gap == NULL ? NULL : gsv_error_new(&builder.arena, gap->code, gap);
+        response.gap = gap == NULL ? NULL : rpc_error_new(&builder.arena, gap->code, gap);
         builder.failed = gap != NULL && response.gap == NULL;
-        gsv_put_fields(&builder, &response.base);
-        gsv_put_raw(&builder, reading->records);
-        fields = gsv_builder_finish(&builder, account);
+        rpc_put_fields(&builder, &response.base);
+        rpc_put_raw(&builder, reading->records);
+        fields = rpc_builder_finish(&builder, account);
     }
     struct delivery *delivery = has_message && fields == NULL ? NULL : malloc(sizeof *delivery);
     if (delivery == NULL) {
         struct sti_err err;
         (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a response");
-        gsv_message_unref(fields);
-        gsv_consume_end(consume, &err);
+        rpc_message_unref(fields);
+        rpc_consume_end(consume, &err);
         return;
     }
     *delivery = (struct delivery){.owned = owned,
@@ -89,11 +89,11 @@ static void deliver(struct gsv_consume *consume, struct gsv_owned *owned,
     list_push_back(&consume->unsent, &delivery->node);
 }
 
-static void on_result(struct gsv_reader *reader, struct gsv_position *position,
-                      const struct gsv_reading *reading)
+static void on_result(struct rpc_reader *reader, struct rpc_position *position,
+                      const struct rpc_reading *reading)
 {
-    struct gsv_consume *consume = STI_CONTAINER_OF(reader, struct gsv_consume, reader);
-    struct gsv_owned *owned = (struct gsv_owned *)(void *)position;
+    struct rpc_consume *consume = STI_CONTAINER_OF(reader, struct rpc_consume, reader);
+    struct rpc_owned *owned = (struct rpc_owned *)(void *)position;
     const Streamit__V1__FetchResult *result = reading->fields;
     const struct sti_err *err = &reading->row->err;
     struct sti_err gap;
@@ -112,21 +112,21 @@ static void on_result(struct gsv_reader *reader, struct gsv_position *position,
         int64_t nearest = position->request.offset < result->log_start ? result->log_start
                                                                        : result->high_watermark;
         if (nearest >= 0) {
-            gsv_owned_seek(owned, (struct gsv_mark){nearest, -1});
+            rpc_owned_seek(owned, (struct rpc_mark){nearest, -1});
             deliver(consume, owned, reading, err);
         }
     } else if (err->code == STI_E_UNKNOWN_TOPIC || err->code == STI_E_UNKNOWN_PARTITION) {
         /* The topic is new or was deleted. In that case the coordinator revokes the partition. */
-        position->not_before_us = gsv_job_now_us(&consume->job) + MISSING_TOPIC_US;
+        position->not_before_us = rpc_job_now_us(&consume->job) + MISSING_TOPIC_US;
     } else if (err->code != STI_OK && (err->traits & STI_TRAIT_RETRIABLE) == 0) {
-        gsv_consume_end(consume, err);
+        rpc_consume_end(consume, err);
     }
 }
 
 /* ---- the client ---- */
 
 /* Adapt the size of fetches to a client that has processed `bytes` in `took_us`. */
-static void adapt(struct gsv_consume *consume, uint64_t bytes, uint64_t took_us)
+static void adapt(struct rpc_consume *consume, uint64_t bytes, uint64_t took_us)
 {
     uint32_t *limit = &consume->reader.request.max_bytes;
     uint64_t wanted =
@@ -137,7 +137,7 @@ static void adapt(struct gsv_consume *consume, uint64_t bytes, uint64_t took_us)
 }
 
 /* Finish the deliveries up to the response `processed`. @return their bytes */
-static uint64_t confirm(struct gsv_consume *consume, uint64_t processed)
+static uint64_t confirm(struct rpc_consume *consume, uint64_t processed)
 {
     uint64_t bytes = 0;
     LIST_FOR_EACH_SAFE (delivery, &consume->sent, struct delivery, node) {
@@ -152,16 +152,16 @@ static uint64_t confirm(struct gsv_consume *consume, uint64_t processed)
     return bytes;
 }
 
-static int on_confirmation(struct gsv_consume *consume, struct sti_err *err)
+static int on_confirmation(struct rpc_consume *consume, struct sti_err *err)
 {
-    struct gsv_rpc *rpc = consume->job.rpc;
+    struct rpc_call *rpc = consume->job.rpc;
     struct net_arena arena = {.account = rpc->arena.account, .unchecked = true};
-    if (gsv_payload_len(&rpc->payload) > GSV_PUBLIC_BYTES_MAX) {
+    if (rpc_payload_len(&rpc->payload) > RPC_PUBLIC_BYTES_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ConsumeRequest: after the first message, send only `processed`");
     }
     const Streamit__V1__ConsumeRequest *request =
-        gsv_unpack(rpc, &arena, &streamit__v1__consume_request__descriptor, err);
+        rpc_unpack_message(rpc, &arena, &streamit__v1__consume_request__descriptor, err);
     int rc = request == NULL ? err->code : STI_OK;
     if (request != NULL && request->processed > consume->last_id) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -170,7 +170,7 @@ static int on_confirmation(struct gsv_consume *consume, struct sti_err *err)
                          (unsigned long long)consume->last_id);
     } else if (request != NULL) {
         uint64_t bytes = confirm(consume, request->processed),
-                 now_us = gsv_job_now_us(&consume->job);
+                 now_us = rpc_job_now_us(&consume->job);
         if (bytes > 0) {
             adapt(consume, bytes, now_us - consume->waiting_since_us);
             consume->waiting_since_us = now_us;
@@ -180,11 +180,11 @@ static int on_confirmation(struct gsv_consume *consume, struct sti_err *err)
     return rc;
 }
 
-static int on_subscription(struct gsv_consume *consume, struct sti_err *err)
+static int on_subscription(struct rpc_consume *consume, struct sti_err *err)
 {
-    struct gsv_rpc *rpc = consume->job.rpc;
+    struct rpc_call *rpc = consume->job.rpc;
     Streamit__V1__ConsumeRequest *request =
-        gsv_unpack(rpc, &rpc->arena, &streamit__v1__consume_request__descriptor, err);
+        rpc_unpack_message(rpc, &rpc->arena, &streamit__v1__consume_request__descriptor, err);
     if (request == NULL) {
         return err->code;
     }
@@ -198,37 +198,37 @@ static int on_subscription(struct gsv_consume *consume, struct sti_err *err)
     consume->request = request;
     Streamit__V1__FetchRequest *fetch = &consume->reader.request;
     streamit__v1__fetch_request__init(fetch);
-    fetch->max_wait_ms = GSV_STREAM_WAIT_MS;
+    fetch->max_wait_ms = RPC_STREAM_WAIT_MS;
     fetch->max_bytes = MIN(bytes_max(consume), (uint32_t)FETCH_BYTES_MIN);
     fetch->read_committed = request->read_committed;
     fetch->decode = true;
-    return gsv_client_wait(rpc, err);
+    return rpc_client_wait(rpc, err);
 }
 
-static void receive(struct gsv_consume *consume)
+static void receive(struct rpc_consume *consume)
 {
     struct sti_err err;
-    if (!gsv_job_receive(&consume->job)) {
+    if (!rpc_job_receive(&consume->job)) {
         return;
     }
     if (consume->job.rpc->payload.count == 0) {
-        gsv_consume_end(consume, NULL);
+        rpc_consume_end(consume, NULL);
     } else if ((consume->request == NULL ? on_subscription : on_confirmation)(consume, &err) !=
                STI_OK) {
-        gsv_consume_end(consume, &err);
+        rpc_consume_end(consume, &err);
     } else {
-        gsv_job_read(&consume->job);
+        rpc_job_read(&consume->job);
     }
 }
 
 /* Send the next delivery, unless one is being sent. */
-static void send_next(struct gsv_consume *consume)
+static void send_next(struct rpc_consume *consume)
 {
     enum { ID = 1 }; /* the number of that field */
     struct sti_err err;
     LIST_FOR_EACH_SAFE (delivery, &consume->unsent, struct delivery, node) {
         bool first = list_is_empty(&consume->sent);
-        if (delivery->fields != NULL && gsv_job_is_writing(&consume->job)) {
+        if (delivery->fields != NULL && rpc_job_is_writing(&consume->job)) {
             return;
         }
         list_remove(&delivery->node);
@@ -238,22 +238,22 @@ static void send_next(struct gsv_consume *consume)
             (void)confirm(consume, first ? consume->last_id : 0);
             continue;
         }
-        struct gsv_builder builder = {.slices = NULL};
-        gsv_put_varint(&builder, ID, delivery->id);
-        gsv_put_raw(&builder, gsv_message_cursor(delivery->fields));
-        int rc = gsv_job_send(&consume->job, &builder, &err);
-        gsv_message_unref(delivery->fields);
+        struct rpc_builder builder = {.slices = NULL};
+        rpc_put_varint(&builder, ID, delivery->id);
+        rpc_put_raw(&builder, rpc_message_cursor(delivery->fields));
+        int rc = rpc_job_send(&consume->job, &builder, &err);
+        rpc_message_unref(delivery->fields);
         delivery->fields = NULL;
         consume->waiting_since_us =
-            first ? gsv_job_now_us(&consume->job) : consume->waiting_since_us;
+            first ? rpc_job_now_us(&consume->job) : consume->waiting_since_us;
         if (rc != STI_OK) {
-            gsv_consume_end(consume, &err);
+            rpc_consume_end(consume, &err);
             return;
         }
     }
 }
 
-static void check_progress(struct gsv_consume *consume)
+static void check_progress(struct rpc_consume *consume)
 {
     uint32_t interval_ms = consume->request->max_poll_interval_ms;
     uint64_t due_us = consume->waiting_since_us + interval_ms * UINT64_C(1000);
@@ -261,8 +261,8 @@ static void check_progress(struct gsv_consume *consume)
     if (list_is_empty(&consume->sent)) {
         return;
     }
-    if (gsv_job_now_us(&consume->job) < due_us) {
-        gsv_job_wake_at(&consume->job, due_us);
+    if (rpc_job_now_us(&consume->job) < due_us) {
+        rpc_job_wake_at(&consume->job, due_us);
         return;
     }
     (void)sti_err_set(
@@ -270,13 +270,13 @@ static void check_progress(struct gsv_consume *consume)
         "the client has confirmed nothing for max_poll_interval_ms = %u, and has lost "
         "its partitions",
         interval_ms);
-    gsv_consume_end(consume, &err);
+    rpc_consume_end(consume, &err);
 }
 
 /* ---- steps ---- */
 
 /* Drop the unsent deliveries of the partitions that are no longer read. */
-static void drop_unsent(struct gsv_consume *consume)
+static void drop_unsent(struct rpc_consume *consume)
 {
     LIST_FOR_EACH_SAFE (delivery, &consume->unsent, struct delivery, node) {
         if (!delivery->owned->position.wanted) {
@@ -285,48 +285,48 @@ static void drop_unsent(struct gsv_consume *consume)
     }
 }
 
-static void serve(struct gsv_consume *consume)
+static void serve(struct rpc_consume *consume)
 {
-    while (gsv_reader_collect(&consume->reader)) {
+    while (rpc_reader_collect(&consume->reader)) {
     }
     if (consume->revoking) {
         drop_unsent(consume);
     }
     if (!consume->ending) {
         send_next(consume);
-        gsv_member_step(consume);
+        rpc_member_step(consume);
         check_progress(consume);
     }
     if (!consume->ending &&
         consume->held_bytes < 2 * (uint64_t)consume->reader.request.max_bytes + DELIVERY_BYTES) {
-        gsv_reader_fetch(&consume->reader);
+        rpc_reader_fetch(&consume->reader);
     }
 }
 
-static void wind_up(struct gsv_consume *consume)
+static void wind_up(struct rpc_consume *consume)
 {
-    bool stopped = gsv_reader_stop(&consume->reader);
+    bool stopped = rpc_reader_stop(&consume->reader);
     drop_unsent(consume);
-    if ((consume->request != NULL && !gsv_member_leave(consume)) || !stopped ||
-        gsv_job_is_writing(&consume->job)) {
+    if ((consume->request != NULL && !rpc_member_leave(consume)) || !stopped ||
+        rpc_job_is_writing(&consume->job)) {
         return;
     }
     LIST_FOR_EACH_SAFE (delivery, &consume->sent, struct delivery, node) {
         delivery_free(consume, delivery);
     }
-    gsv_member_free(consume);
-    gsv_job_end(&consume->job, consume->end.code, &consume->end);
+    rpc_member_free(consume);
+    rpc_job_end(&consume->job, consume->end.code, &consume->end);
 }
 
-static void step(struct gsv_job *job)
+static void step(struct rpc_job *job)
 {
-    struct gsv_consume *consume = (struct gsv_consume *)(void *)job;
+    struct rpc_consume *consume = (struct rpc_consume *)(void *)job;
     struct sti_err err;
     if (!consume->ending) {
         receive(consume);
     }
-    if (!consume->ending && gsv_job_check(job, &err) != STI_OK) {
-        gsv_consume_end(consume, &err);
+    if (!consume->ending && rpc_job_check(job, &err) != STI_OK) {
+        rpc_consume_end(consume, &err);
     }
     if (!consume->ending && consume->request != NULL) {
         serve(consume);
@@ -336,12 +336,12 @@ static void step(struct gsv_job *job)
     }
 }
 
-void gsv_consume_handle(struct gsv_rpc *rpc)
+void rpc_consume_handle(struct rpc_call *rpc)
 {
-    struct gsv_consume *consume = gsv_job_new(rpc, sizeof *consume, step);
+    struct rpc_consume *consume = rpc_job_new(rpc, sizeof *consume, step);
     if (consume != NULL) {
-        consume->reader = (struct gsv_reader){.job = &consume->job, .on_result = on_result};
+        consume->reader = (struct rpc_reader){.job = &consume->job, .on_result = on_result};
         rpc->wire->open(rpc);
-        gsv_job_begin(&consume->job, true);
+        rpc_job_begin(&consume->job, true);
     }
 }

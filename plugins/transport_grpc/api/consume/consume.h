@@ -11,16 +11,16 @@
 #include "forward/multi_leader_fetch.h"
 
 /* An offset, and the leader epoch of the record before it; -1 if that is not known. */
-struct gsv_mark {
+struct rpc_mark {
     int64_t offset;
     int32_t epoch;
 };
 
 /* A partition that the member owns. */
-struct gsv_owned {
-    struct gsv_position position; /* first */
+struct rpc_owned {
+    struct rpc_position position; /* first */
     struct list_node node;
-    struct gsv_mark confirmed;
+    struct rpc_mark confirmed;
     int64_t committed;
     uint32_t deliveries; /* that refer to it */
     bool assigned;       /* it is in the latest assignment */
@@ -29,12 +29,12 @@ struct gsv_owned {
     char topic[];
 };
 
-enum { GSV_MEMBER_ID_SIZE = 256 };
+enum { RPC_MEMBER_ID_SIZE = 256 };
 
-struct gsv_consume {
-    struct gsv_job job;                          /* first */
+struct rpc_consume {
+    struct rpc_job job;                          /* first */
     const Streamit__V1__ConsumeRequest *request; /* the first message; NULL before it */
-    struct gsv_reader reader;
+    struct rpc_reader reader;
     bool ending;
     struct sti_err end; /* the status of an ending stream */
 
@@ -50,13 +50,13 @@ struct gsv_consume {
     size_t owned_count;
     bool revoking; /* a partition may be waiting for its release */
     bool dirty;    /* a confirmed offset may not be committed */
-    char member_id[GSV_MEMBER_ID_SIZE];
+    char member_id[RPC_MEMBER_ID_SIZE];
     int32_t member_epoch;
-    struct gsv_route *poll, *commit, *leave;
+    struct rpc_route *poll, *commit, *leave;
     uint64_t polled_us, next_poll_us, next_commit_us;
     uint64_t failing_since_us; /* of the polls; 0: the last one has succeeded */
     Streamit__V1__CommitOffsetsRequest commit_request;
-    struct gsv_owned **commit_owned; /* for each row of commit_request */
+    struct rpc_owned **commit_owned; /* for each row of commit_request */
     uint64_t leave_by_us;            /* an ending stream tries to commit and to leave until then */
     bool leave_decided;
 };
@@ -64,16 +64,16 @@ struct gsv_consume {
 /* ---- consume_member.c ---- */
 
 /* Begin to end the stream with this status. The first reason counts. @param err  NULL for OK */
-void gsv_consume_end(struct gsv_consume *consume, const struct sti_err *err);
+void rpc_consume_end(struct rpc_consume *consume, const struct sti_err *err);
 /* Poll for the assignment, commit, and release revoked partitions. A partition whose `assigned` is
  * false after this must lose its unsent deliveries. */
-void gsv_member_step(struct gsv_consume *consume);
+void rpc_member_step(struct rpc_consume *consume);
 /* Commit what is confirmed, and leave the group. Call it in each step of an ending stream.
  * @return true when that is over */
-bool gsv_member_leave(struct gsv_consume *consume);
+bool rpc_member_leave(struct rpc_consume *consume);
 /* Free the partitions. Nothing may refer to them. */
-void gsv_member_free(struct gsv_consume *consume);
+void rpc_member_free(struct rpc_consume *consume);
 /* Move a partition's position to an offset. */
-void gsv_owned_seek(struct gsv_owned *owned, struct gsv_mark mark);
+void rpc_owned_seek(struct rpc_owned *owned, struct rpc_mark mark);
 
 #endif /* STREAMIT_GRPC_CONSUME_CONSUME_H */

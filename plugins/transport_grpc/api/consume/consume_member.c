@@ -17,39 +17,39 @@ enum {
     COMMIT_ROWS_MAX = 2048
 };
 
-void gsv_consume_end(struct gsv_consume *consume, const struct sti_err *err)
+void rpc_consume_end(struct rpc_consume *consume, const struct sti_err *err)
 {
     if (!consume->ending) {
         consume->ending = true;
         consume->next_commit_us = 0;
-        consume->leave_by_us = gsv_job_now_us(&consume->job) + LEAVE_US;
+        consume->leave_by_us = rpc_job_now_us(&consume->job) + LEAVE_US;
         consume->end = err != NULL ? *err : (struct sti_err){.code = STI_OK};
     }
 }
 
-static void end_without_memory(struct gsv_consume *consume)
+static void end_without_memory(struct rpc_consume *consume)
 {
     struct sti_err err;
     (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a member of a group");
-    gsv_consume_end(consume, &err);
+    rpc_consume_end(consume, &err);
 }
 
 /* End the stream so that the client calls again. */
-static void end_unavailable(struct gsv_consume *consume, const struct sti_err *cause)
+static void end_unavailable(struct rpc_consume *consume, const struct sti_err *cause)
 {
     struct sti_err err;
     (void)sti_err_set(&err, STI_E_UNAVAILABLE, "the member has lost its partitions: %.200s",
                       cause->msg);
-    gsv_consume_end(consume, &err);
+    rpc_consume_end(consume, &err);
 }
 
 /* End the stream if a call must not be tried again after this error. @return true if it may */
-static bool retry_or_end(struct gsv_consume *consume, const struct sti_err *err)
+static bool retry_or_end(struct rpc_consume *consume, const struct sti_err *err)
 {
     if (err->code == STI_E_UNKNOWN_MEMBER) {
         end_unavailable(consume, err);
     } else if ((err->traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) == 0) {
-        gsv_consume_end(consume, err);
+        rpc_consume_end(consume, err);
     } else {
         return true;
     }
@@ -60,10 +60,10 @@ static bool retry_or_end(struct gsv_consume *consume, const struct sti_err *err)
 
 static size_t owned_size(const char *topic)
 {
-    return sizeof(struct gsv_owned) + strlen(topic) + 1;
+    return sizeof(struct rpc_owned) + strlen(topic) + 1;
 }
 
-void gsv_owned_seek(struct gsv_owned *owned, struct gsv_mark mark)
+void rpc_owned_seek(struct rpc_owned *owned, struct rpc_mark mark)
 {
     Streamit__V1__FetchPartition *row = &owned->position.request;
     row->offset = mark.offset;
@@ -74,7 +74,7 @@ void gsv_owned_seek(struct gsv_owned *owned, struct gsv_mark mark)
 }
 
 /* Start to read a new partition. If the client has no memory for it, the stream ends. */
-static void owned_add(struct gsv_consume *consume, const Streamit__V1__GroupPartition *from)
+static void owned_add(struct rpc_consume *consume, const Streamit__V1__GroupPartition *from)
 {
     struct pool_account *account = consume->job.rpc->arena.account;
     size_t size = owned_size(from->topic);
@@ -82,10 +82,10 @@ static void owned_add(struct gsv_consume *consume, const Streamit__V1__GroupPart
     enum pool_verdict verdict = pool_take(account, size);
     if (verdict != POOL_OK) {
         (void)pool_refusal(account, verdict, STI_E_THROTTLED, &err);
-        gsv_consume_end(consume, &err);
+        rpc_consume_end(consume, &err);
         return;
     }
-    struct gsv_owned *owned = calloc(1, size);
+    struct rpc_owned *owned = calloc(1, size);
     if (owned == NULL) {
         pool_give(account, size);
         end_without_memory(consume);
@@ -100,16 +100,16 @@ static void owned_add(struct gsv_consume *consume, const Streamit__V1__GroupPart
         row->topic_id.len = sizeof owned->topic_id;
     }
     owned->confirmed =
-        (struct gsv_mark){from->offset, from->known_last_epoch_case == 0 ? -1 : from->last_epoch};
+        (struct rpc_mark){from->offset, from->known_last_epoch_case == 0 ? -1 : from->last_epoch};
     owned->committed = from->offset;
     owned->assigned = true;
-    gsv_owned_seek(owned, owned->confirmed);
+    rpc_owned_seek(owned, owned->confirmed);
     list_push_back(&consume->owned, &owned->node);
     consume->owned_count++;
-    gsv_reader_add(&consume->reader, &owned->position);
+    rpc_reader_add(&consume->reader, &owned->position);
 }
 
-static void owned_free(struct gsv_consume *consume, struct gsv_owned *owned)
+static void owned_free(struct rpc_consume *consume, struct rpc_owned *owned)
 {
     list_remove(&owned->node);
     consume->owned_count--;
@@ -117,29 +117,29 @@ static void owned_free(struct gsv_consume *consume, struct gsv_owned *owned)
     free(owned);
 }
 
-void gsv_member_free(struct gsv_consume *consume)
+void rpc_member_free(struct rpc_consume *consume)
 {
-    LIST_FOR_EACH_SAFE (owned, &consume->owned, struct gsv_owned, node) {
+    LIST_FOR_EACH_SAFE (owned, &consume->owned, struct rpc_owned, node) {
         owned_free(consume, owned);
     }
 }
 
 /* Describe the first `max` partitions for which `wanted` is true, in the arena of a route.
  * @param of  out: the partition of each row @return NULL if memory has run out */
-static Streamit__V1__GroupPartition **rows_of(struct gsv_consume *consume, struct gsv_route *route,
-                                              bool (*wanted)(const struct gsv_owned *owned),
-                                              size_t max, size_t *count, struct gsv_owned ***of)
+static Streamit__V1__GroupPartition **rows_of(struct rpc_consume *consume, struct rpc_route *route,
+                                              bool (*wanted)(const struct rpc_owned *owned),
+                                              size_t max, size_t *count, struct rpc_owned ***of)
 {
     struct net_arena *arena = &route->arena;
     size_t room = MIN(max, consume->owned_count) + 1;
     Streamit__V1__GroupPartition **rows =
         (Streamit__V1__GroupPartition **)net_arena_alloc(arena, room, sizeof(void *));
-    *of = (struct gsv_owned **)net_arena_alloc(arena, room, sizeof(void *));
+    *of = (struct rpc_owned **)net_arena_alloc(arena, room, sizeof(void *));
     *count = 0;
     if (rows == NULL || *of == NULL) {
         return NULL;
     }
-    LIST_FOR_EACH (owned, &consume->owned, struct gsv_owned, node) {
+    LIST_FOR_EACH (owned, &consume->owned, struct rpc_owned, node) {
         if (*count == max || (wanted != NULL && !wanted(owned))) {
             continue;
         }
@@ -159,9 +159,9 @@ static Streamit__V1__GroupPartition **rows_of(struct gsv_consume *consume, struc
 
 /* ---- calls ---- */
 
-static struct gsv_route *route_new(struct gsv_consume *consume, const char *path)
+static struct rpc_route *route_new(struct rpc_consume *consume, const char *path)
 {
-    struct gsv_route *route = gsv_route_new(&consume->job, gsv_method_of(path));
+    struct rpc_route *route = rpc_route_new(&consume->job, rpc_method_of(path));
     if (route != NULL) {
         route->patience_ms = ATTEMPT_MS;
         route->arena.unchecked = true; /* the records that wait for the client must not stop it */
@@ -171,28 +171,28 @@ static struct gsv_route *route_new(struct gsv_consume *consume, const char *path
 }
 
 /* Start a route. @param request  NULL if there was no memory for it @return NULL on failure */
-static struct gsv_route *route_begin(struct gsv_consume *consume, struct gsv_route *route,
+static struct rpc_route *route_begin(struct rpc_consume *consume, struct rpc_route *route,
                                      ProtobufCMessage *request)
 {
     struct sti_err err;
-    if (route == NULL || request == NULL || gsv_route_request(route, request, &err) != STI_OK) {
-        gsv_route_free(route);
+    if (route == NULL || request == NULL || rpc_route_request(route, request, &err) != STI_OK) {
+        rpc_route_free(route);
         end_without_memory(consume);
         return NULL;
     }
-    if (gsv_route_step(route)) {
-        gsv_job_wake(&consume->job, false);
+    if (rpc_route_step(route)) {
+        rpc_job_wake(&consume->job, false);
     }
     return route;
 }
 
 /* Decode the response of a route that is done. @return NULL with `err` filled */
-static void *response_of(struct gsv_route *route, const ProtobufCMessageDescriptor *type,
+static void *response_of(struct rpc_route *route, const ProtobufCMessageDescriptor *type,
                          struct sti_err *err)
 {
-    const struct gsv_route_row *row = route->rows;
+    const struct rpc_route_row *row = route->rows;
     *err = row->err;
-    void *response = row->answered ? gsv_cursor_unpack(&route->arena, type, row->result) : NULL;
+    void *response = row->answered ? rpc_cursor_unpack(&route->arena, type, row->result) : NULL;
     if (response == NULL && row->answered) {
         (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
@@ -219,18 +219,18 @@ static int compare_rows(const void *a, const void *b)
 
 static int compare_owned(const void *key, const void *b)
 {
-    const Streamit__V1__FetchPartition *x = &((const struct gsv_owned *)key)->position.request;
+    const Streamit__V1__FetchPartition *x = &((const struct rpc_owned *)key)->position.request;
     return compare(x->topic, x->partition, &x->topic_id, *(Streamit__V1__GroupPartition *const *)b);
 }
 
-static void assignment_apply(struct gsv_consume *consume, Streamit__V1__GroupPartition **rows,
+static void assignment_apply(struct rpc_consume *consume, Streamit__V1__GroupPartition **rows,
                              size_t count)
 {
     enum { KNOWN = -1 }; /* marks the offset of a row that the member already owns */
     if (count > 0) {
         qsort((void *)rows, count, sizeof(void *), compare_rows);
     }
-    LIST_FOR_EACH (owned, &consume->owned, struct gsv_owned, node) {
+    LIST_FOR_EACH (owned, &consume->owned, struct rpc_owned, node) {
         Streamit__V1__GroupPartition **found =
             count == 0 ? NULL
                        : (Streamit__V1__GroupPartition **)bsearch(owned, (void *)rows, count,
@@ -239,7 +239,7 @@ static void assignment_apply(struct gsv_consume *consume, Streamit__V1__GroupPar
         if (found != NULL) {
             (*found)->offset = KNOWN;
         } else {
-            gsv_reader_remove(&owned->position);
+            rpc_reader_remove(&owned->position);
             consume->revoking = true;
         }
     }
@@ -250,12 +250,12 @@ static void assignment_apply(struct gsv_consume *consume, Streamit__V1__GroupPar
     }
 }
 
-static void poll_begin(struct gsv_consume *consume)
+static void poll_begin(struct rpc_consume *consume)
 {
     const Streamit__V1__ConsumeRequest *from = consume->request;
     Streamit__V1__PollAssignmentRequest request = STREAMIT__V1__POLL_ASSIGNMENT_REQUEST__INIT;
-    struct gsv_route *route = route_new(consume, GSV_API "PollAssignment");
-    struct gsv_owned **of;
+    struct rpc_route *route = route_new(consume, RPC_API "PollAssignment");
+    struct rpc_owned **of;
     request.group = from->group;
     request.member_id = consume->member_id;
     request.member_epoch = consume->member_epoch;
@@ -268,16 +268,16 @@ static void poll_begin(struct gsv_consume *consume)
     request.start_timestamp_ms = from->start_timestamp_ms;
     request.owned =
         route == NULL ? NULL : rows_of(consume, route, NULL, SIZE_MAX - 1, &request.n_owned, &of);
-    consume->polled_us = gsv_job_now_us(&consume->job);
+    consume->polled_us = rpc_job_now_us(&consume->job);
     for (size_t i = 0; request.owned != NULL && i < request.n_owned; i++) {
-        if (gsv_position_failing_ms(&of[i]->position, consume->polled_us) > STALLED_MS) {
-            request.owned[i]->error = gsv_error_new(&route->arena, of[i]->position.failure, NULL);
+        if (rpc_position_failing_ms(&of[i]->position, consume->polled_us) > STALLED_MS) {
+            request.owned[i]->error = rpc_error_new(&route->arena, of[i]->position.failure, NULL);
         }
     }
     consume->poll = route_begin(consume, route, request.owned == NULL ? NULL : &request.base);
 }
 
-static void poll_failed(struct gsv_consume *consume, const struct sti_err *err, uint64_t now_us)
+static void poll_failed(struct rpc_consume *consume, const struct sti_err *err, uint64_t now_us)
 {
     uint32_t asked_ms = consume->request->session_timeout_ms;
     uint64_t session_us =
@@ -291,13 +291,13 @@ static void poll_failed(struct gsv_consume *consume, const struct sti_err *err, 
     }
 }
 
-static void poll_end(struct gsv_consume *consume)
+static void poll_end(struct rpc_consume *consume)
 {
-    struct gsv_route *route = consume->poll;
+    struct rpc_route *route = consume->poll;
     struct sti_err err;
     Streamit__V1__PollAssignmentResponse *response =
         response_of(route, &streamit__v1__poll_assignment_response__descriptor, &err);
-    uint64_t now_us = gsv_job_now_us(&consume->job);
+    uint64_t now_us = rpc_job_now_us(&consume->job);
     bool cancelled = route->reason.code != STI_OK;
     consume->poll = NULL;
     consume->next_poll_us = 0;
@@ -313,25 +313,25 @@ static void poll_end(struct gsv_consume *consume)
     } else if (response == NULL && err.code != STI_E_CANCELLED) {
         poll_failed(consume, &err, now_us);
     }
-    gsv_route_free(route);
+    rpc_route_free(route);
 }
 
-static void poll_cancel(struct gsv_consume *consume)
+static void poll_cancel(struct rpc_consume *consume)
 {
     struct sti_err err;
     (void)sti_err_set(&err, STI_E_CANCELLED, "the poll was cancelled");
     consume->next_poll_us = 0;
     if (consume->poll != NULL) {
-        gsv_route_cancel(consume->poll, &err);
+        rpc_route_cancel(consume->poll, &err);
     }
 }
 
 /* Release the revoked partitions that are finished, and tell the coordinator at once. One that has
  * been assigned again meanwhile is read on. */
-static void release_revoked(struct gsv_consume *consume)
+static void release_revoked(struct rpc_consume *consume)
 {
     consume->revoking = false;
-    LIST_FOR_EACH_SAFE (owned, &consume->owned, struct gsv_owned, node) {
+    LIST_FOR_EACH_SAFE (owned, &consume->owned, struct rpc_owned, node) {
         if (owned->position.wanted) {
             continue;
         }
@@ -339,8 +339,8 @@ static void release_revoked(struct gsv_consume *consume)
             owned->committed != owned->confirmed.offset) {
             consume->revoking = true;
         } else if (owned->assigned) {
-            gsv_owned_seek(owned, owned->confirmed);
-            gsv_reader_add(&consume->reader, &owned->position);
+            rpc_owned_seek(owned, owned->confirmed);
+            rpc_reader_add(&consume->reader, &owned->position);
         } else {
             owned_free(consume, owned);
             poll_cancel(consume);
@@ -350,15 +350,15 @@ static void release_revoked(struct gsv_consume *consume)
 
 /* ---- commits ---- */
 
-static bool is_uncommitted(const struct gsv_owned *owned)
+static bool is_uncommitted(const struct rpc_owned *owned)
 {
     return owned->committed != owned->confirmed.offset;
 }
 
-static void commit_begin(struct gsv_consume *consume)
+static void commit_begin(struct rpc_consume *consume)
 {
     Streamit__V1__CommitOffsetsRequest *request = &consume->commit_request;
-    struct gsv_route *route = route_new(consume, GSV_API "CommitOffsets");
+    struct rpc_route *route = route_new(consume, RPC_API "CommitOffsets");
     streamit__v1__commit_offsets_request__init(request);
     request->group = consume->request->group;
     request->member_id = consume->member_id;
@@ -367,14 +367,14 @@ static void commit_begin(struct gsv_consume *consume)
                                         : rows_of(consume, route, is_uncommitted, COMMIT_ROWS_MAX,
                                                   &request->n_partitions, &consume->commit_owned);
     consume->dirty = request->n_partitions == COMMIT_ROWS_MAX;
-    consume->next_commit_us = gsv_job_now_us(&consume->job) + PAUSE_US;
+    consume->next_commit_us = rpc_job_now_us(&consume->job) + PAUSE_US;
     if (request->partitions != NULL && request->n_partitions == 0) {
-        gsv_route_free(route);
+        rpc_route_free(route);
         return;
     }
     for (size_t i = 0; request->partitions != NULL && i < request->n_partitions; i++) {
         Streamit__V1__GroupPartition *row = request->partitions[i];
-        struct gsv_owned *owned = consume->commit_owned[i];
+        struct rpc_owned *owned = consume->commit_owned[i];
         owned->committing = true;
         row->known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
         row->offset = owned->confirmed.offset;
@@ -389,7 +389,7 @@ static void commit_begin(struct gsv_consume *consume)
 }
 
 /* A commit that has failed also fails a stream that the client has ended. */
-static void commit_failed(struct gsv_consume *consume, const struct sti_err *err)
+static void commit_failed(struct rpc_consume *consume, const struct sti_err *err)
 {
     bool again = retry_or_end(consume, err);
     consume->dirty = again;
@@ -398,14 +398,14 @@ static void commit_failed(struct gsv_consume *consume, const struct sti_err *err
     }
 }
 
-static void commit_end(struct gsv_consume *consume)
+static void commit_end(struct rpc_consume *consume)
 {
     const Streamit__V1__CommitOffsetsRequest *request = &consume->commit_request;
     struct sti_err err;
     const Streamit__V1__CommitOffsetsResponse *response =
         response_of(consume->commit, &streamit__v1__commit_offsets_response__descriptor, &err);
     for (size_t i = 0; i < request->n_partitions; i++) {
-        struct gsv_owned *owned = consume->commit_owned[i];
+        struct rpc_owned *owned = consume->commit_owned[i];
         bool answered = response != NULL && i < response->n_partitions;
         const Streamit__V1__Error *error = answered ? response->partitions[i]->error : NULL;
         int code = error == NULL ? STI_OK : -(int)error->code;
@@ -418,7 +418,7 @@ static void commit_end(struct gsv_consume *consume)
             (void)sti_err_set(&err, code, "%s", error->message);
         }
     }
-    gsv_route_free(consume->commit);
+    rpc_route_free(consume->commit);
     consume->commit = NULL;
     if (err.code != STI_OK) {
         commit_failed(consume, &err);
@@ -427,56 +427,56 @@ static void commit_end(struct gsv_consume *consume)
     }
 }
 
-static void commit_step(struct gsv_consume *consume)
+static void commit_step(struct rpc_consume *consume)
 {
-    if (consume->commit != NULL && gsv_route_step(consume->commit)) {
+    if (consume->commit != NULL && rpc_route_step(consume->commit)) {
         commit_end(consume);
     }
     if (consume->commit != NULL || !consume->dirty) {
         return;
     }
-    if (gsv_job_now_us(&consume->job) >= consume->next_commit_us) {
+    if (rpc_job_now_us(&consume->job) >= consume->next_commit_us) {
         commit_begin(consume);
     } else {
-        gsv_job_wake_at(&consume->job, consume->next_commit_us);
+        rpc_job_wake_at(&consume->job, consume->next_commit_us);
     }
 }
 
 /* ---- steps ---- */
 
-void gsv_member_step(struct gsv_consume *consume)
+void rpc_member_step(struct rpc_consume *consume)
 {
     commit_step(consume);
     if (consume->revoking) {
         release_revoked(consume);
     }
-    if (consume->poll != NULL && gsv_route_step(consume->poll)) {
+    if (consume->poll != NULL && rpc_route_step(consume->poll)) {
         poll_end(consume);
         if (consume->revoking) { /* the next step may be able to release them */
-            gsv_job_wake(&consume->job, false);
+            rpc_job_wake(&consume->job, false);
         }
     }
     if (consume->poll != NULL || consume->ending) {
         return;
     }
-    if (gsv_job_now_us(&consume->job) >= consume->next_poll_us) {
+    if (rpc_job_now_us(&consume->job) >= consume->next_poll_us) {
         poll_begin(consume);
     } else {
-        gsv_job_wake_at(&consume->job, consume->next_poll_us);
+        rpc_job_wake_at(&consume->job, consume->next_poll_us);
     }
 }
 
-static void leave_begin(struct gsv_consume *consume)
+static void leave_begin(struct rpc_consume *consume)
 {
     Streamit__V1__LeaveGroupRequest request = STREAMIT__V1__LEAVE_GROUP_REQUEST__INIT;
     request.group = consume->request->group;
     request.member_id = consume->member_id;
-    consume->leave = route_begin(consume, route_new(consume, GSV_API "LeaveGroup"), &request.base);
+    consume->leave = route_begin(consume, route_new(consume, RPC_API "LeaveGroup"), &request.base);
 }
 
-bool gsv_member_leave(struct gsv_consume *consume)
+bool rpc_member_leave(struct rpc_consume *consume)
 {
-    bool late = gsv_job_now_us(&consume->job) >= consume->leave_by_us;
+    bool late = rpc_job_now_us(&consume->job) >= consume->leave_by_us;
     consume->dirty = consume->dirty && !late;
     commit_step(consume);
     bool committed = consume->commit == NULL && !consume->dirty;
@@ -484,15 +484,15 @@ bool gsv_member_leave(struct gsv_consume *consume)
     if (late || (committed && consume->member_id[0] != '\0')) {
         poll_cancel(consume);
     } else {
-        gsv_job_wake_at(&consume->job, consume->leave_by_us);
+        rpc_job_wake_at(&consume->job, consume->leave_by_us);
     }
-    if (consume->poll != NULL && gsv_route_step(consume->poll)) {
+    if (consume->poll != NULL && rpc_route_step(consume->poll)) {
         poll_end(consume);
     }
     if (!committed || consume->poll != NULL) {
         return false;
     }
-    LIST_FOR_EACH (owned, &consume->owned, struct gsv_owned, node) {
+    LIST_FOR_EACH (owned, &consume->owned, struct rpc_owned, node) {
         if (consume->end.code == STI_OK && is_uncommitted(owned)) {
             (void)sti_err_set(&consume->end, STI_E_UNAVAILABLE,
                               "the last confirmation was not committed in time");
@@ -504,8 +504,8 @@ bool gsv_member_leave(struct gsv_consume *consume)
         leave_begin(consume);
     }
     consume->leave_decided = true;
-    if (consume->leave != NULL && gsv_route_step(consume->leave)) {
-        gsv_route_free(consume->leave);
+    if (consume->leave != NULL && rpc_route_step(consume->leave)) {
+        rpc_route_free(consume->leave);
         consume->leave = NULL;
     }
     return consume->leave == NULL;

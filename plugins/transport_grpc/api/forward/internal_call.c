@@ -3,34 +3,34 @@
 
 #include <stdlib.h>
 
-static void on_closed(struct gsv_nested *nested)
+static void on_closed(struct rpc_nested *nested)
 {
-    struct gsv_subcall *sub = nested->user;
+    struct rpc_subcall *sub = nested->user;
     pthread_mutex_lock(&sub->job->rpc->mu);
     sub->nested = NULL;
     pthread_mutex_unlock(&sub->job->rpc->mu);
     sub->outcome = nested->outcome;
     nested->outcome.response = NULL;
-    gsv_subcall_complete(sub);
+    rpc_subcall_complete(sub);
 }
 
-static bool is_local(const struct gsv_subcall *sub)
+static bool is_local(const struct rpc_subcall *sub)
 {
-    return sub->node_id == sub->job->rpc->gsv->host->node->node_id;
+    return sub->node_id == sub->job->rpc->api->host->node->node_id;
 }
 
-void gsv_subcall_start(struct gsv_subcall *sub, struct gsv_message *request)
+void rpc_subcall_start(struct rpc_subcall *sub, struct rpc_message *request)
 {
-    struct gsv_rpc *rpc = sub->job->rpc;
-    gsv_rpc_ref(rpc); /* until gsv_subcall_complete */
+    struct rpc_call *rpc = sub->job->rpc;
+    rpc_ref(rpc); /* until rpc_subcall_complete */
     if (!is_local(sub)) {
-        gsv_links_call(sub, request);
+        rpc_links_call(sub, request);
         return;
     }
-    struct gsv_nested *nested = sub->nested = calloc(1, sizeof *nested);
+    struct rpc_nested *nested = sub->nested = calloc(1, sizeof *nested);
     if (nested == NULL) {
         (void)sti_err_set(&sub->outcome.err, STI_E_NO_MEMORY, "no memory for a call");
-        gsv_subcall_complete(sub);
+        rpc_subcall_complete(sub);
         return;
     }
     const struct sti_request client = {.principal = rpc->request.principal,
@@ -42,27 +42,27 @@ void gsv_subcall_start(struct gsv_subcall *sub, struct gsv_message *request)
     nested->closed = on_closed;
     nested->user = sub;
     sti_shared_ref(&request->shared);
-    gsv_nested_begin(rpc->gsv, nested, sub->method, &client, rpc->client_key, true);
-    gsv_nested_deliver(nested, request, true);
+    rpc_nested_begin(rpc->api, nested, sub->method, &client, rpc->client_key, true);
+    rpc_nested_deliver(nested, request, true);
 }
 
-void gsv_subcall_cancel(struct gsv_subcall *sub)
+void rpc_subcall_cancel(struct rpc_subcall *sub)
 {
     if (sub->method->changes) {
         return;
     }
     if (!is_local(sub)) {
-        gsv_links_cancel(sub);
+        rpc_links_cancel(sub);
         return;
     }
     pthread_mutex_lock(&sub->job->rpc->mu);
-    struct gsv_nested *nested = sub->nested;
+    struct rpc_nested *nested = sub->nested;
     if (nested != NULL) {
-        gsv_rpc_ref(&nested->rpc);
+        rpc_ref(&nested->rpc);
     }
     pthread_mutex_unlock(&sub->job->rpc->mu);
     if (nested != NULL) {
-        gsv_nested_cancel(nested);
-        gsv_rpc_unref(&nested->rpc);
+        rpc_nested_cancel(nested);
+        rpc_unref(&nested->rpc);
     }
 }

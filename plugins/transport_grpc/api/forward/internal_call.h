@@ -11,26 +11,26 @@
 #include "streamit/peer.h"
 
 /* The end of a nested call, or of a subcall. */
-struct gsv_outcome {
-    struct gsv_message *response; /* holds a reference; NULL: the call has failed with `err` */
+struct rpc_outcome {
+    struct rpc_message *response; /* holds a reference; NULL: the call has failed with `err` */
     struct sti_err err;
     uint32_t retry_after_ms;
 };
 
 /* A subcall, in the caller's memory until it is done. The caller zeroes it and sets the first part. */
-struct gsv_subcall {
-    struct gsv_job *job;
-    const struct gsv_method *method;
+struct rpc_subcall {
+    struct rpc_job *job;
+    const struct rpc_method *method;
     int32_t node_id;
     uint64_t deadline_us; /* UINT64_MAX: none */
     bool quick;           /* the step that takes a small response may run on any thread */
 
-    struct gsv_outcome outcome; /* the caller's, once `done` is set */
+    struct rpc_outcome outcome; /* the caller's, once `done` is set */
     atomic_bool done;
 
-    struct gsv_nested *nested; /* on this node. @locks job->rpc->mu */
+    struct rpc_nested *nested; /* on this node. @locks job->rpc->mu */
     /* On another node. */
-    struct gsv_link *link; /* @locks the mutex of the links */
+    struct rpc_link *link; /* @locks the mutex of the links */
     struct sti_peer_call call;
     struct pool_account *accounts[2]; /* charged one call, and `bytes` */
     uint64_t id, bytes;
@@ -39,27 +39,27 @@ struct gsv_subcall {
 /* ---- internal_call.c ---- */
 
 /* Start a subcall. The job is woken when it is done. `request` is borrowed. @thread a step */
-void gsv_subcall_start(struct gsv_subcall *sub, struct gsv_message *request);
+void rpc_subcall_start(struct rpc_subcall *sub, struct rpc_message *request);
 /* End a subcall soon, with STI_E_CANCELLED or its result. One that can change state is not
  * interrupted. @thread a step */
-void gsv_subcall_cancel(struct gsv_subcall *sub);
+void rpc_subcall_cancel(struct rpc_subcall *sub);
 
 /* ---- local_call.c ---- */
 
-struct gsv_nested {
-    struct gsv_rpc rpc; /* first */
+struct rpc_nested {
+    struct rpc_call rpc; /* first */
     /* The creator sets these. `ended` runs once under rpc.mu, and must not block. `closed` follows
      * on the executor, without a lock. Each may take `outcome.response`, and set it to NULL. */
-    void (*ended)(struct gsv_nested *nested); /* optional */
-    void (*closed)(struct gsv_nested *nested);
+    void (*ended)(struct rpc_nested *nested); /* optional */
+    void (*closed)(struct rpc_nested *nested);
     void *user;
-    struct gsv_links *links; /* this and the next two fields are for peer_connections.c */
+    struct rpc_links *links; /* this and the next two fields are for peer_connections.c */
     struct list_node node;
     uint64_t id;
 
-    struct gsv_outcome outcome;
+    struct rpc_outcome outcome;
     struct sti_task deliver, close;
-    struct gsv_message *request;
+    struct rpc_message *request;
     atomic_uint holds; /* the delivery of the request, and the end; the last one closes the call */
     bool has_ended;    /* @locks rpc.mu */
 };
@@ -67,30 +67,31 @@ struct gsv_nested {
 /* Admit a nested call, which the creator has allocated with calloc. It frees itself.
  * @param address  as in struct h2_request
  * @param own      a job of this node makes it, so a change is served also during a drain */
-void gsv_nested_begin(struct gsv *gsv, struct gsv_nested *nested, const struct gsv_method *method,
-                      const struct sti_request *client, uint64_t address, bool own);
+void rpc_nested_begin(struct rpc_api *api, struct rpc_nested *nested,
+                      const struct rpc_method *method, const struct sti_request *client,
+                      uint64_t address, bool own);
 /* Give it its request, exactly once. The creator must not use the call afterwards, except with a
  * reference that it takes before `closed` returns.
  * @param request  takes over the reference; NULL: there was no memory for it
  * @param here     the handler may run on this thread */
-void gsv_nested_deliver(struct gsv_nested *nested, struct gsv_message *request, bool here);
+void rpc_nested_deliver(struct rpc_nested *nested, struct rpc_message *request, bool here);
 /* End the call with STI_E_CANCELLED, unless it can change state. Any thread. */
-void gsv_nested_cancel(struct gsv_nested *nested);
+void rpc_nested_cancel(struct rpc_nested *nested);
 /* Make `bytes` the response of an outcome, if the client has memory for them. The response
  * to a change is always taken. */
-void gsv_outcome_adopt(struct gsv_outcome *outcome, struct pool_account *account,
-                       const struct gsv_method *method, struct cursor bytes);
+void rpc_outcome_adopt(struct rpc_outcome *outcome, struct pool_account *account,
+                       const struct rpc_method *method, struct cursor bytes);
 /* Decode a serialized Error. */
-void gsv_error_read(struct cursor bytes, struct sti_err *err, uint32_t *retry_after_ms);
+void rpc_error_read(struct cursor bytes, struct sti_err *err, uint32_t *retry_after_ms);
 /* Report the outcome of a subcall to its job. The subcall may be freed at once. @locks none */
-void gsv_subcall_complete(struct gsv_subcall *sub);
+void rpc_subcall_complete(struct rpc_subcall *sub);
 
 /* ---- peer_connections.c ---- */
 
 /* Send a subcall to its node, or cancel it there. */
-void gsv_links_call(struct gsv_subcall *sub, struct gsv_message *request);
-void gsv_links_cancel(struct gsv_subcall *sub);
+void rpc_links_call(struct rpc_subcall *sub, struct rpc_message *request);
+void rpc_links_cancel(struct rpc_subcall *sub);
 /* The largest message between nodes; UINT64_MAX if this node forwards nothing. */
-uint64_t gsv_links_message_max(const struct gsv *gsv);
+uint64_t rpc_links_message_max(const struct rpc_api *api);
 
 #endif /* STREAMIT_GRPC_FORWARD_INTERNAL_CALL_H */

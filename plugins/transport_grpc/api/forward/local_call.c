@@ -4,18 +4,18 @@
 
 #include "internal_call.h"
 
-static struct gsv_nested *nested_of(struct gsv_rpc *rpc)
+static struct rpc_nested *nested_of(struct rpc_call *rpc)
 {
-    return (struct gsv_nested *)(void *)rpc;
+    return (struct rpc_nested *)(void *)rpc;
 }
 
 /* ---- outcomes ---- */
 
-void gsv_error_read(struct cursor bytes, struct sti_err *err, uint32_t *retry_after_ms)
+void rpc_error_read(struct cursor bytes, struct sti_err *err, uint32_t *retry_after_ms)
 {
     struct net_arena arena = {.blocks = NULL};
     const Streamit__V1__Error *error =
-        gsv_cursor_unpack(&arena, &streamit__v1__error__descriptor, bytes);
+        rpc_cursor_unpack(&arena, &streamit__v1__error__descriptor, bytes);
     if (error == NULL || (int)error->code <= 0) {
         (void)sti_err_set(err, STI_E_INTERNAL, "the error of a forwarded call cannot be read");
     } else {
@@ -29,55 +29,55 @@ void gsv_error_read(struct cursor bytes, struct sti_err *err, uint32_t *retry_af
     net_arena_fini(&arena);
 }
 
-void gsv_outcome_adopt(struct gsv_outcome *outcome, struct pool_account *account,
-                       const struct gsv_method *method, struct cursor bytes)
+void rpc_outcome_adopt(struct rpc_outcome *outcome, struct pool_account *account,
+                       const struct rpc_method *method, struct cursor bytes)
 {
-    enum pool_verdict verdict = method->changes || bytes.left <= GSV_PUBLIC_BYTES_MAX
+    enum pool_verdict verdict = method->changes || bytes.left <= RPC_PUBLIC_BYTES_MAX
                                     ? POOL_OK
                                     : pool_check(account, bytes.left, 0);
     if (verdict != POOL_OK) {
         (void)pool_refusal(account, verdict, STI_E_THROTTLED, &outcome->err);
-    } else if ((outcome->response = gsv_message_adopt(account, bytes)) == NULL) {
+    } else if ((outcome->response = rpc_message_adopt(account, bytes)) == NULL) {
         (void)sti_err_set(&outcome->err, method->changes ? STI_E_INTERNAL : STI_E_NO_MEMORY,
                           "no memory for a response");
     }
 }
 
-void gsv_subcall_complete(struct gsv_subcall *sub)
+void rpc_subcall_complete(struct rpc_subcall *sub)
 {
-    struct gsv_job *job = sub->job;
-    struct gsv_rpc *rpc = job->rpc;
-    const struct gsv_message *response = sub->outcome.response;
-    bool here = sub->quick && response != NULL && response->len <= GSV_INLINE_BYTES;
+    struct rpc_job *job = sub->job;
+    struct rpc_call *rpc = job->rpc;
+    const struct rpc_message *response = sub->outcome.response;
+    bool here = sub->quick && response != NULL && response->len <= RPC_INLINE_BYTES;
     atomic_store(&sub->done, true);
-    gsv_job_wake(job, here);
-    gsv_rpc_unref(rpc);
+    rpc_job_wake(job, here);
+    rpc_unref(rpc);
 }
 
 /* ---- the end of a call ---- */
 
-static void hold_drop(struct gsv_nested *nested)
+static void hold_drop(struct rpc_nested *nested)
 {
     if (atomic_fetch_sub(&nested->holds, 1) == 1) {
-        gsv_closed(&nested->rpc);
+        rpc_closed(&nested->rpc);
     }
 }
 
 static void on_close(struct sti_task *task)
 {
-    struct gsv_nested *nested = STI_CONTAINER_OF(task, struct gsv_nested, close);
-    struct gsv_rpc *rpc = &nested->rpc;
-    gsv_rpc_ref(rpc);
+    struct rpc_nested *nested = STI_CONTAINER_OF(task, struct rpc_nested, close);
+    struct rpc_call *rpc = &nested->rpc;
+    rpc_ref(rpc);
     hold_drop(nested); /* first, so that the client's next call has its shares back */
     nested->closed(nested);
-    gsv_message_unref(nested->outcome.response);
-    gsv_rpc_unref(rpc);
+    rpc_message_unref(nested->outcome.response);
+    rpc_unref(rpc);
 }
 
 /* Report the outcome. A wire must not close its call on the caller's thread. @locks rpc.mu held */
-static void end(struct gsv_nested *nested)
+static void end(struct rpc_nested *nested)
 {
-    const struct sti_host *host = nested->rpc.gsv->host;
+    const struct sti_host *host = nested->rpc.api->host;
     nested->has_ended = true;
     if (nested->ended != NULL) {
         nested->ended(nested);
@@ -86,7 +86,7 @@ static void end(struct gsv_nested *nested)
     host->post(host->ctx, &nested->close);
 }
 
-static void end_with(struct gsv_nested *nested, int code, const char *reason)
+static void end_with(struct rpc_nested *nested, int code, const char *reason)
 {
     pthread_mutex_lock(&nested->rpc.mu);
     if (!nested->has_ended) {
@@ -96,7 +96,7 @@ static void end_with(struct gsv_nested *nested, int code, const char *reason)
     pthread_mutex_unlock(&nested->rpc.mu);
 }
 
-void gsv_nested_cancel(struct gsv_nested *nested)
+void rpc_nested_cancel(struct rpc_nested *nested)
 {
     if (!nested->rpc.method->changes) {
         end_with(nested, STI_E_CANCELLED, "the call was cancelled");
@@ -105,31 +105,31 @@ void gsv_nested_cancel(struct gsv_nested *nested)
 
 /* ---- the wire; the services hold rpc->mu for `finish` and `cut` ---- */
 
-static void wire_cut(struct gsv_rpc *rpc, const struct h2_status *status)
+static void wire_cut(struct rpc_call *rpc, const struct h2_status *status)
 {
-    struct gsv_nested *nested = nested_of(rpc);
+    struct rpc_nested *nested = nested_of(rpc);
     struct cursor error = cursor_of_bytes(NULL, 0);
     if (nested->has_ended) {
         return;
     }
     for (size_t i = 0; i < status->trailer_count; i++) {
-        if (strcmp(status->trailers[i].name, GSV_ERROR_TRAILER) == 0) {
+        if (strcmp(status->trailers[i].name, RPC_ERROR_TRAILER) == 0) {
             error = cursor_of_bytes(status->trailers[i].value, status->trailers[i].value_len);
         }
     }
-    gsv_error_read(error, &nested->outcome.err, &nested->outcome.retry_after_ms);
+    rpc_error_read(error, &nested->outcome.err, &nested->outcome.retry_after_ms);
     end(nested);
 }
 
-static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count,
+static int wire_finish(struct rpc_call *rpc, struct sti_slice *slices, size_t count,
                        const struct h2_status *status)
 {
-    struct gsv_nested *nested = nested_of(rpc);
+    struct rpc_nested *nested = nested_of(rpc);
     if (status->code != 0) {
         wire_cut(rpc, status);
     } else if (!nested->has_ended) {
-        gsv_client_reduce_charge(rpc, 0); /* the message is charged instead */
-        gsv_outcome_adopt(&nested->outcome, rpc->arena.account, rpc->method,
+        rpc_client_reduce_charge(rpc, 0); /* the message is charged instead */
+        rpc_outcome_adopt(&nested->outcome, rpc->arena.account, rpc->method,
                           cursor_of_slices(slices, count));
         end(nested);
     }
@@ -139,39 +139,40 @@ static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t cou
     return STI_OK;
 }
 
-/* The request is a struct gsv_message, which is already charged. */
-static void wire_charge(struct gsv_rpc *rpc, struct pool_account *account, uint64_t key)
+/* The request is a struct rpc_message, which is already charged. */
+static void wire_charge(struct rpc_call *rpc, struct pool_account *account, uint64_t key)
 {
     (void)rpc;
     (void)account;
     (void)key;
 }
 
-static void wire_free(struct gsv_rpc *rpc)
+static void wire_free(struct rpc_call *rpc)
 {
     free(nested_of(rpc));
 }
 
-static const struct gsv_wire wire = {.finish = wire_finish,
+static const struct rpc_wire wire = {.finish = wire_finish,
                                      .cut = wire_cut,
                                      .charge = wire_charge,
                                      .free = wire_free,
-                                     .call_bytes = sizeof(struct gsv_nested)};
+                                     .call_bytes = sizeof(struct rpc_nested)};
 
 /* ---- the beginning ---- */
 
-void gsv_nested_begin(struct gsv *gsv, struct gsv_nested *nested, const struct gsv_method *method,
-                      const struct sti_request *client, uint64_t address, bool own)
+void rpc_nested_begin(struct rpc_api *api, struct rpc_nested *nested,
+                      const struct rpc_method *method, const struct sti_request *client,
+                      uint64_t address, bool own)
 {
     atomic_init(&nested->holds, 2);
     nested->rpc.wire = &wire;
-    gsv_begin_nested(gsv, &nested->rpc, method, client, address, own && method->changes);
+    rpc_begin_nested(api, &nested->rpc, method, client, address, own && method->changes);
 }
 
 static void on_deliver(struct sti_task *task)
 {
-    struct gsv_nested *nested = STI_CONTAINER_OF(task, struct gsv_nested, deliver);
-    struct gsv_message *request = nested->request;
+    struct rpc_nested *nested = STI_CONTAINER_OF(task, struct rpc_nested, deliver);
+    struct rpc_message *request = nested->request;
     if (request == NULL) {
         end_with(nested, STI_E_NO_MEMORY, "no memory for a request");
     }
@@ -179,19 +180,19 @@ static void on_deliver(struct sti_task *task)
     bool wanted = !nested->has_ended;
     pthread_mutex_unlock(&nested->rpc.mu);
     if (wanted && request != NULL) {
-        gsv_received(&nested->rpc, gsv_message_lend(request), request->count);
+        rpc_received(&nested->rpc, rpc_message_lend(request), request->count);
     }
-    gsv_message_unref(request);
+    rpc_message_unref(request);
     hold_drop(nested);
 }
 
-void gsv_nested_deliver(struct gsv_nested *nested, struct gsv_message *request, bool here)
+void rpc_nested_deliver(struct rpc_nested *nested, struct rpc_message *request, bool here)
 {
     nested->request = request;
     nested->deliver.run = on_deliver;
     if (here || request == NULL) {
         on_deliver(&nested->deliver);
     } else {
-        gsv_rpc_post(&nested->rpc, &nested->deliver);
+        rpc_post(&nested->rpc, &nested->deliver);
     }
 }

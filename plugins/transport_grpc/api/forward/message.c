@@ -1,6 +1,6 @@
 /* message.c -- builds shared messages; see message.h.
  *
- *     struct gsv_message | its slices | the owners that it holds | the copied bytes
+ *     struct rpc_message | its slices | the owners that it holds | the copied bytes
  */
 #include "message.h"
 
@@ -13,7 +13,7 @@ enum { REFERENCED_BYTES_MIN = 64 << 10, FIELD_HEAD_MAX = 20 };
 
 static void message_last(struct sti_shared *shared)
 {
-    struct gsv_message *message = (struct gsv_message *)(void *)shared;
+    struct rpc_message *message = (struct rpc_message *)(void *)shared;
     for (size_t i = 0; i < message->held_count; i++) {
         message->held[i]->unref(message->held[i]);
     }
@@ -22,14 +22,14 @@ static void message_last(struct sti_shared *shared)
     free(message);
 }
 
-void gsv_message_unref(struct gsv_message *message)
+void rpc_message_unref(struct rpc_message *message)
 {
     if (message != NULL) {
         sti_shared_unref(&message->shared);
     }
 }
 
-struct sti_slice *gsv_message_lend(struct gsv_message *message)
+struct sti_slice *rpc_message_lend(struct rpc_message *message)
 {
     for (size_t i = 0; i < message->count; i++) {
         sti_shared_ref(&message->shared);
@@ -40,7 +40,7 @@ struct sti_slice *gsv_message_lend(struct gsv_message *message)
 /* ---- parts ---- */
 
 /* Make room for `count` more slices. @return false if memory has run out */
-static bool make_room(struct gsv_builder *builder, size_t count)
+static bool make_room(struct rpc_builder *builder, size_t count)
 {
     if (!builder->failed && builder->count + count > builder->capacity) {
         size_t capacity = 2 * (builder->count + count) + 8;
@@ -52,7 +52,7 @@ static bool make_room(struct gsv_builder *builder, size_t count)
     return !builder->failed;
 }
 
-void gsv_put_raw(struct gsv_builder *builder, struct cursor bytes)
+void rpc_put_raw(struct rpc_builder *builder, struct cursor bytes)
 {
     uint64_t len = bytes.left;
     size_t count = cursor_count_slices(&bytes, len);
@@ -63,7 +63,7 @@ void gsv_put_raw(struct gsv_builder *builder, struct cursor bytes)
     }
 }
 
-static void put_head(struct gsv_builder *builder, uint32_t number, uint32_t type, uint64_t value)
+static void put_head(struct rpc_builder *builder, uint32_t number, uint32_t type, uint64_t value)
 {
     uint8_t *bytes = net_arena_alloc_raw(&builder->arena, FIELD_HEAD_MAX);
     if (bytes == NULL) {
@@ -71,10 +71,10 @@ static void put_head(struct gsv_builder *builder, uint32_t number, uint32_t type
         return;
     }
     size_t len = store_uvarint(bytes, (uint64_t)number << 3 | type);
-    gsv_put_raw(builder, cursor_of_bytes(bytes, len + store_uvarint(bytes + len, value)));
+    rpc_put_raw(builder, cursor_of_bytes(bytes, len + store_uvarint(bytes + len, value)));
 }
 
-void gsv_put_fields(struct gsv_builder *builder, const ProtobufCMessage *message)
+void rpc_put_fields(struct rpc_builder *builder, const ProtobufCMessage *message)
 {
     uint8_t *bytes =
         net_arena_alloc_raw(&builder->arena, protobuf_c_message_get_packed_size(message) + 1);
@@ -82,45 +82,45 @@ void gsv_put_fields(struct gsv_builder *builder, const ProtobufCMessage *message
         builder->failed = true;
         return;
     }
-    gsv_put_raw(builder, cursor_of_bytes(bytes, protobuf_c_message_pack(message, bytes)));
+    rpc_put_raw(builder, cursor_of_bytes(bytes, protobuf_c_message_pack(message, bytes)));
 }
 
-void gsv_put_varint(struct gsv_builder *builder, uint32_t number, uint64_t value)
+void rpc_put_varint(struct rpc_builder *builder, uint32_t number, uint64_t value)
 {
-    put_head(builder, number, GSV_WIRE_VARINT, value);
+    put_head(builder, number, RPC_WIRE_VARINT, value);
 }
 
-void gsv_put_bytes(struct gsv_builder *builder, uint32_t number, struct cursor bytes)
+void rpc_put_bytes(struct rpc_builder *builder, uint32_t number, struct cursor bytes)
 {
-    put_head(builder, number, GSV_WIRE_BYTES, bytes.left);
-    gsv_put_raw(builder, bytes);
+    put_head(builder, number, RPC_WIRE_BYTES, bytes.left);
+    rpc_put_raw(builder, bytes);
 }
 
-void gsv_put_message(struct gsv_builder *builder, uint32_t number, const ProtobufCMessage *message)
+void rpc_put_message(struct rpc_builder *builder, uint32_t number, const ProtobufCMessage *message)
 {
-    put_head(builder, number, GSV_WIRE_BYTES, protobuf_c_message_get_packed_size(message));
-    gsv_put_fields(builder, message);
+    put_head(builder, number, RPC_WIRE_BYTES, protobuf_c_message_get_packed_size(message));
+    rpc_put_fields(builder, message);
 }
 
-void gsv_builder_clear(struct gsv_builder *builder)
+void rpc_builder_clear(struct rpc_builder *builder)
 {
     for (size_t i = 0; i < builder->count; i++) {
         sti_slice_release(&builder->slices[i]);
     }
     free(builder->slices);
     net_arena_fini(&builder->arena);
-    *builder = (struct gsv_builder){.slices = NULL};
+    *builder = (struct rpc_builder){.slices = NULL};
 }
 
 /* ---- the message ---- */
 
-static bool is_referenced(const struct gsv_builder *builder, const struct sti_slice *part)
+static bool is_referenced(const struct rpc_builder *builder, const struct sti_slice *part)
 {
     return part->owner != NULL && part->len >= REFERENCED_BYTES_MIN &&
-           part->len > builder->len / (GSV_MESSAGE_SLICES_MAX / 2);
+           part->len > builder->len / (RPC_MESSAGE_SLICES_MAX / 2);
 }
 
-static void message_add(struct gsv_message *message, const uint8_t *data, uint64_t len)
+static void message_add(struct rpc_message *message, const uint8_t *data, uint64_t len)
 {
     struct sti_slice *slice = &message->slices[message->count++];
     *slice = sti_slice_borrow(data, (size_t)len);
@@ -128,7 +128,7 @@ static void message_add(struct gsv_message *message, const uint8_t *data, uint64
 }
 
 /* Move the references of the large parts to the message, and copy the other parts to `copies`. */
-static void message_fill(struct gsv_message *message, struct gsv_builder *builder, uint8_t *copies)
+static void message_fill(struct rpc_message *message, struct rpc_builder *builder, uint8_t *copies)
 {
     uint8_t *run = copies; /* the copies that have no slice yet begin here */
     for (size_t i = 0; i < builder->count; i++) {
@@ -151,7 +151,7 @@ static void message_fill(struct gsv_message *message, struct gsv_builder *builde
     }
 }
 
-static struct gsv_message *finish(struct gsv_builder *builder, struct pool_account *account,
+static struct rpc_message *finish(struct rpc_builder *builder, struct pool_account *account,
                                   bool charges_references)
 {
     size_t held = 0;
@@ -163,11 +163,11 @@ static struct gsv_message *finish(struct gsv_builder *builder, struct pool_accou
         }
     }
     size_t slices = 2 * held + 1;
-    size_t size = sizeof(struct gsv_message) + slices * sizeof(struct sti_slice) +
+    size_t size = sizeof(struct rpc_message) + slices * sizeof(struct sti_slice) +
                   held * sizeof(void *) + (size_t)copied;
-    struct gsv_message *message = builder->failed ? NULL : malloc(size);
+    struct rpc_message *message = builder->failed ? NULL : malloc(size);
     if (message != NULL) {
-        *message = (struct gsv_message){
+        *message = (struct rpc_message){
             .account = pool_ref(account),
             .len = builder->len,
             .charged = size + (charges_references ? builder->len - copied : 0),
@@ -176,26 +176,26 @@ static struct gsv_message *finish(struct gsv_builder *builder, struct pool_accou
         pool_force(account, message->charged);
         message_fill(message, builder, (uint8_t *)(message->held + held));
     }
-    gsv_builder_clear(builder);
+    rpc_builder_clear(builder);
     return message;
 }
 
-struct gsv_message *gsv_builder_finish(struct gsv_builder *builder, struct pool_account *account)
+struct rpc_message *rpc_builder_finish(struct rpc_builder *builder, struct pool_account *account)
 {
     return finish(builder, account, false);
 }
 
-struct gsv_message *gsv_message_adopt(struct pool_account *account, struct cursor bytes)
+struct rpc_message *rpc_message_adopt(struct pool_account *account, struct cursor bytes)
 {
-    struct gsv_builder builder = {.slices = NULL};
-    gsv_put_raw(&builder, bytes);
+    struct rpc_builder builder = {.slices = NULL};
+    rpc_put_raw(&builder, bytes);
     return finish(&builder, account, true);
 }
 
-void *gsv_cursor_unpack(struct net_arena *arena, const ProtobufCMessageDescriptor *type,
+void *rpc_cursor_unpack(struct net_arena *arena, const ProtobufCMessageDescriptor *type,
                         struct cursor bytes)
 {
-    ProtobufCAllocator allocator = gsv_arena_allocator(arena);
+    ProtobufCAllocator allocator = rpc_arena_allocator(arena);
     size_t len = (size_t)bytes.left;
     uint8_t *data = net_arena_alloc_raw(arena, len + 1);
     return data != NULL && cursor_copy(&bytes, data, len)

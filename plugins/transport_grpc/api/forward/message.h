@@ -8,10 +8,10 @@
 #include "streamit/engine.h"
 
 /* The most slices of a message. With one more, they fit into a call between nodes. */
-enum { GSV_MESSAGE_SLICES_MAX = 801 };
+enum { RPC_MESSAGE_SLICES_MAX = 801 };
 
 /* A constant message. It is the owner of its slices, and is charged to a client while it exists. */
-struct gsv_message {
+struct rpc_message {
     struct sti_shared shared;     /* first */
     struct pool_account *account; /* holds a reference */
     uint64_t len, charged;
@@ -21,19 +21,19 @@ struct gsv_message {
 };
 
 /* Drop a reference. NULL is ignored. Any thread. */
-void gsv_message_unref(struct gsv_message *message);
+void rpc_message_unref(struct rpc_message *message);
 /* Take a reference for each slice, and return them for a function that takes references over. */
-struct sti_slice *gsv_message_lend(struct gsv_message *message);
-static inline struct cursor gsv_message_cursor(const struct gsv_message *message)
+struct sti_slice *rpc_message_lend(struct rpc_message *message);
+static inline struct cursor rpc_message_cursor(const struct rpc_message *message)
 {
     return cursor_of_slices(message->slices, message->count);
 }
 /* Make a message of bytes that nobody is charged for yet, and charge all of them.
  * @return NULL if memory has run out */
-struct gsv_message *gsv_message_adopt(struct pool_account *account, struct cursor bytes);
+struct rpc_message *rpc_message_adopt(struct pool_account *account, struct cursor bytes);
 
 /* Collects the parts of a message. All zero is empty. After a lack of memory, parts are ignored. */
-struct gsv_builder {
+struct rpc_builder {
     struct net_arena arena;   /* for the encoded fields */
     struct sti_slice *slices; /* each holds a reference, or borrows its bytes */
     size_t count, capacity;
@@ -42,21 +42,21 @@ struct gsv_builder {
 };
 
 /* Append bytes as they are. Those without an owner are borrowed until the builder is finished. */
-void gsv_put_raw(struct gsv_builder *builder, struct cursor bytes);
+void rpc_put_raw(struct rpc_builder *builder, struct cursor bytes);
 /* Append the fields of a message. */
-void gsv_put_fields(struct gsv_builder *builder, const ProtobufCMessage *message);
+void rpc_put_fields(struct rpc_builder *builder, const ProtobufCMessage *message);
 /* Append one field. */
-void gsv_put_varint(struct gsv_builder *builder, uint32_t number, uint64_t value);
-void gsv_put_bytes(struct gsv_builder *builder, uint32_t number, struct cursor bytes);
-void gsv_put_message(struct gsv_builder *builder, uint32_t number, const ProtobufCMessage *message);
+void rpc_put_varint(struct rpc_builder *builder, uint32_t number, uint64_t value);
+void rpc_put_bytes(struct rpc_builder *builder, uint32_t number, struct cursor bytes);
+void rpc_put_message(struct rpc_builder *builder, uint32_t number, const ProtobufCMessage *message);
 /* Make the message, and empty the builder. Only its copies are charged: the referenced parts must
  * belong to messages of the same client. @return NULL if memory has run out */
-struct gsv_message *gsv_builder_finish(struct gsv_builder *builder, struct pool_account *account);
+struct rpc_message *rpc_builder_finish(struct rpc_builder *builder, struct pool_account *account);
 /* Drop the parts, and empty the builder. */
-void gsv_builder_clear(struct gsv_builder *builder);
+void rpc_builder_clear(struct rpc_builder *builder);
 
 /* Decode a message that a node has made. The result is in `arena`. @return NULL on failure */
-void *gsv_cursor_unpack(struct net_arena *arena, const ProtobufCMessageDescriptor *type,
+void *rpc_cursor_unpack(struct net_arena *arena, const ProtobufCMessageDescriptor *type,
                         struct cursor bytes);
 
 #endif /* STREAMIT_GRPC_FORWARD_MESSAGE_H */

@@ -10,9 +10,9 @@ enum {
     IDLE_US = 20000        /* the least time between two rounds without a result */
 };
 
-struct gsv_round {
+struct rpc_round {
     struct list_node node;
-    struct gsv_route *route; /* its arena has the round */
+    struct rpc_route *route; /* its arena has the round */
     int32_t node_id;
     uint64_t began_us; /* 0: it still takes positions */
     struct list joined;
@@ -20,21 +20,21 @@ struct gsv_round {
     Streamit__V1__FetchPartition **rows; /* the positions, from the start of the round on */
 };
 
-static void round_cancel(struct gsv_round *round)
+static void round_cancel(struct rpc_round *round)
 {
     struct sti_err err;
     (void)sti_err_set(&err, STI_E_CANCELLED, "the fetch was cancelled");
-    gsv_route_cancel(round->route, &err);
+    rpc_route_cancel(round->route, &err);
 }
 
-void gsv_reader_add(struct gsv_reader *reader, struct gsv_position *position)
+void rpc_reader_add(struct rpc_reader *reader, struct rpc_position *position)
 {
     STI_ASSERT(position->round == NULL && !position->wanted);
     position->wanted = true;
     list_push_back(&reader->idle, &position->node);
 }
 
-void gsv_reader_remove(struct gsv_position *position)
+void rpc_reader_remove(struct rpc_position *position)
 {
     position->wanted = false;
     list_remove(&position->node);
@@ -50,7 +50,7 @@ static bool wants_epoch(const Streamit__V1__FetchPartition *row)
     return row->known_last_epoch_case != 0 && row->last_epoch < 0;
 }
 
-static void position_advance(struct gsv_position *position, struct gsv_reading *reading)
+static void position_advance(struct rpc_position *position, struct rpc_reading *reading)
 {
     const Streamit__V1__FetchResult *result = reading->fields;
     Streamit__V1__FetchPartition *row = &position->request;
@@ -65,17 +65,17 @@ static void position_advance(struct gsv_position *position, struct gsv_reading *
 }
 
 /* Report the result of a row. @return true if the position has moved */
-static bool report(struct gsv_reader *reader, struct gsv_round *round, uint32_t index)
+static bool report(struct rpc_reader *reader, struct rpc_round *round, uint32_t index)
 {
-    struct gsv_position *position = (struct gsv_position *)(void *)round->rows[index];
-    const struct gsv_route_row *row = &round->route->rows[index];
-    struct gsv_reading reading = {.route = round->route, .row = row};
+    struct rpc_position *position = (struct rpc_position *)(void *)round->rows[index];
+    const struct rpc_route_row *row = &round->route->rows[index];
+    struct rpc_reading reading = {.route = round->route, .row = row};
     position->round = NULL;
     if (!position->wanted) {
         return false;
     }
     if (row->answered) {
-        reading.fields = gsv_route_fetched(row, &round->route->arena, &reading.records);
+        reading.fields = rpc_route_fetched(row, &round->route->arena, &reading.records);
     }
     bool succeeded = row->err.code == STI_OK && reading.fields != NULL;
     bool failed = row->err.code != STI_OK && row->err.code != STI_E_CANCELLED;
@@ -83,8 +83,8 @@ static bool report(struct gsv_reader *reader, struct gsv_round *round, uint32_t 
         position->failure = STI_OK;
         position_advance(position, &reading);
     } else if (failed) {
-        uint64_t pause_ms = MAX(row->retry_after_ms, (uint32_t)GSV_RETRY_AFTER_MS);
-        uint64_t now_us = gsv_job_now_us(reader->job), first_us = round->route->failed_us;
+        uint64_t pause_ms = MAX(row->retry_after_ms, (uint32_t)RPC_RETRY_AFTER_MS);
+        uint64_t now_us = rpc_job_now_us(reader->job), first_us = round->route->failed_us;
         position->not_before_us = now_us + pause_ms * 1000;
         if (position->failure == STI_OK) {
             position->failing_since_us = first_us == 0 ? now_us : first_us;
@@ -98,10 +98,10 @@ static bool report(struct gsv_reader *reader, struct gsv_round *round, uint32_t 
     return reading.advanced || reading.first_epoch || row->err.code == STI_E_CANCELLED;
 }
 
-bool gsv_reader_collect(struct gsv_reader *reader)
+bool rpc_reader_collect(struct rpc_reader *reader)
 {
-    LIST_FOR_EACH (round, &reader->rounds, struct gsv_round, node) {
-        if (!gsv_route_step(round->route)) {
+    LIST_FOR_EACH (round, &reader->rounds, struct rpc_round, node) {
+        if (!rpc_route_step(round->route)) {
             continue;
         }
         bool progress = false;
@@ -109,7 +109,7 @@ bool gsv_reader_collect(struct gsv_reader *reader)
             progress = report(reader, round, i) || progress;
         }
         for (size_t i = 0; i < round->count; i++) {
-            struct gsv_position *position = (struct gsv_position *)(void *)round->rows[i];
+            struct rpc_position *position = (struct rpc_position *)(void *)round->rows[i];
             if (!progress) {
                 position->not_before_us = MAX(position->not_before_us, round->began_us + IDLE_US);
             } else if (position->wanted &&
@@ -120,23 +120,23 @@ bool gsv_reader_collect(struct gsv_reader *reader)
             }
         }
         list_remove(&round->node);
-        gsv_route_free(round->route);
+        rpc_route_free(round->route);
         return true;
     }
     return false;
 }
 
-bool gsv_reader_stop(struct gsv_reader *reader)
+bool rpc_reader_stop(struct rpc_reader *reader)
 {
-    LIST_FOR_EACH_SAFE (position, &reader->idle, struct gsv_position, node) {
-        gsv_reader_remove(position);
+    LIST_FOR_EACH_SAFE (position, &reader->idle, struct rpc_position, node) {
+        rpc_reader_remove(position);
     }
-    LIST_FOR_EACH (round, &reader->rounds, struct gsv_round, node) {
+    LIST_FOR_EACH (round, &reader->rounds, struct rpc_round, node) {
         for (size_t i = 0; i < round->count; i++) {
-            gsv_reader_remove((struct gsv_position *)(void *)round->rows[i]);
+            rpc_reader_remove((struct rpc_position *)(void *)round->rows[i]);
         }
     }
-    while (gsv_reader_collect(reader)) {
+    while (rpc_reader_collect(reader)) {
     }
     return list_is_empty(&reader->rounds);
 }
@@ -144,9 +144,9 @@ bool gsv_reader_stop(struct gsv_reader *reader)
 /* ---- new rounds ---- */
 
 /* Return the leader of a position, or -1. Its route looks for the leader again. */
-static int32_t leader_of(const struct gsv_reader *reader, const struct gsv_position *position)
+static int32_t leader_of(const struct rpc_reader *reader, const struct rpc_position *position)
 {
-    const struct gsv_rpc *rpc = reader->job->rpc;
+    const struct rpc_call *rpc = reader->job->rpc;
     const Streamit__V1__FetchPartition *row = &position->request;
     struct sti_location at = {.kind = STI_LOCATE_PARTITION,
                               .request = &rpc->request,
@@ -155,23 +155,23 @@ static int32_t leader_of(const struct gsv_reader *reader, const struct gsv_posit
     if (row->topic_id.len == sizeof at.topic_id) {
         memcpy(at.topic_id, row->topic_id.data, sizeof at.topic_id);
     }
-    return rpc->gsv->links != NULL && gsv_locate(rpc->gsv, &at) == STI_OK ? at.node_id : -1;
+    return rpc->api->links != NULL && rpc_locate(rpc->api, &at) == STI_OK ? at.node_id : -1;
 }
 
 /* Find or add a round of a node that has room. @return NULL if memory has run out */
-static struct gsv_round *round_get(struct gsv_reader *reader, int32_t node_id)
+static struct rpc_round *round_get(struct rpc_reader *reader, int32_t node_id)
 {
-    size_t max = (size_t)MIN(reader->job->rpc->gsv->conf->partitions_per_call_max, ROUND_ROWS_MAX);
-    LIST_FOR_EACH (round, &reader->rounds, struct gsv_round, node) {
+    size_t max = (size_t)MIN(reader->job->rpc->api->conf->partitions_per_call_max, ROUND_ROWS_MAX);
+    LIST_FOR_EACH (round, &reader->rounds, struct rpc_round, node) {
         if (round->node_id == node_id && round->count < max) {
             return round;
         }
     }
-    struct gsv_route *route = gsv_route_new(reader->job, gsv_method_of(GSV_API "Fetch"));
-    struct gsv_round *round =
+    struct rpc_route *route = rpc_route_new(reader->job, rpc_method_of(RPC_API "Fetch"));
+    struct rpc_round *round =
         route == NULL ? NULL : net_arena_alloc(&route->arena, 1, sizeof *round);
     if (round == NULL) {
-        gsv_route_free(route);
+        rpc_route_free(route);
         return NULL;
     }
     round->route = route;
@@ -181,7 +181,7 @@ static struct gsv_round *round_get(struct gsv_reader *reader, int32_t node_id)
 }
 
 /* Give a new round its request. If the client has no memory for it, its positions pause. */
-static void round_begin(struct gsv_reader *reader, struct gsv_round *round, uint64_t now_us)
+static void round_begin(struct rpc_reader *reader, struct rpc_round *round, uint64_t now_us)
 {
     Streamit__V1__FetchRequest request = reader->request;
     struct sti_err err;
@@ -189,36 +189,36 @@ static void round_begin(struct gsv_reader *reader, struct gsv_round *round, uint
     request.n_partitions = 0;
     request.partitions = round->rows = (Streamit__V1__FetchPartition **)net_arena_alloc(
         &round->route->arena, round->count, sizeof(void *));
-    LIST_FOR_EACH (position, &round->joined, struct gsv_position, node) {
+    LIST_FOR_EACH (position, &round->joined, struct rpc_position, node) {
         if (round->rows != NULL) {
             round->rows[request.n_partitions++] = &position->request;
         }
         request.max_wait_ms = wants_epoch(&position->request) ? 0 : request.max_wait_ms;
     }
     bool begun =
-        round->rows != NULL && gsv_route_request(round->route, &request.base, &err) == STI_OK;
-    LIST_FOR_EACH_SAFE (position, &round->joined, struct gsv_position, node) {
+        round->rows != NULL && rpc_route_request(round->route, &request.base, &err) == STI_OK;
+    LIST_FOR_EACH_SAFE (position, &round->joined, struct rpc_position, node) {
         list_remove(&position->node);
         position->round = begun ? round : NULL;
         if (!begun) {
-            position->not_before_us = now_us + GSV_RETRY_AFTER_MS * UINT64_C(1000);
+            position->not_before_us = now_us + RPC_RETRY_AFTER_MS * UINT64_C(1000);
             list_push_back(&reader->idle, &position->node);
-            gsv_job_wake_at(reader->job, position->not_before_us);
+            rpc_job_wake_at(reader->job, position->not_before_us);
         }
     }
     if (!begun) {
         list_remove(&round->node);
-        gsv_route_free(round->route);
-    } else if (gsv_route_step(round->route)) {
-        gsv_job_wake(reader->job, false);
+        rpc_route_free(round->route);
+    } else if (rpc_route_step(round->route)) {
+        rpc_job_wake(reader->job, false);
     }
 }
 
-void gsv_reader_fetch(struct gsv_reader *reader)
+void rpc_reader_fetch(struct rpc_reader *reader)
 {
-    uint64_t now_us = gsv_job_now_us(reader->job), due_us = UINT64_MAX;
-    LIST_FOR_EACH_SAFE (position, &reader->idle, struct gsv_position, node) {
-        struct gsv_round *round = position->not_before_us > now_us
+    uint64_t now_us = rpc_job_now_us(reader->job), due_us = UINT64_MAX;
+    LIST_FOR_EACH_SAFE (position, &reader->idle, struct rpc_position, node) {
+        struct rpc_round *round = position->not_before_us > now_us
                                       ? NULL
                                       : round_get(reader, leader_of(reader, position));
         if (round == NULL) {
@@ -229,15 +229,15 @@ void gsv_reader_fetch(struct gsv_reader *reader)
             round->count++;
         } else if (round->route->reason.code == STI_OK) { /* the next round includes the position */
             round_cancel(round);
-            gsv_job_wake(reader->job, false);
+            rpc_job_wake(reader->job, false);
         }
     }
-    LIST_FOR_EACH_SAFE (round, &reader->rounds, struct gsv_round, node) {
+    LIST_FOR_EACH_SAFE (round, &reader->rounds, struct rpc_round, node) {
         if (round->began_us == 0) {
             round_begin(reader, round, now_us);
         }
     }
     if (due_us != UINT64_MAX) {
-        gsv_job_wake_at(reader->job, due_us);
+        rpc_job_wake_at(reader->job, due_us);
     }
 }

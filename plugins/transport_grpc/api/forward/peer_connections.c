@@ -29,9 +29,9 @@ enum {
     CALLS = 0,
     BYTES = 1
 };
-_Static_assert(GSV_MESSAGE_SLICES_MAX < STI_PEER_SLICE_MAX, "a header and a message must fit");
+_Static_assert(RPC_MESSAGE_SLICES_MAX < STI_PEER_SLICE_MAX, "a header and a message must fit");
 
-struct gsv_link {
+struct rpc_link {
     struct list_node node;
     struct sti_peer_connection *connection;
     int32_t node_id;
@@ -41,8 +41,8 @@ struct gsv_link {
     char address[];
 };
 
-struct gsv_links {
-    struct gsv *gsv;
+struct rpc_links {
+    struct rpc_api *api;
     struct sti_binding peer;
     struct sti_peer_info info;
     char service[STI_PEER_NAME_MAX + 1];
@@ -61,7 +61,7 @@ struct gsv_links {
     struct list served[SERVED_BUCKETS]; /* the nested calls of other nodes, by id */
 };
 
-static const struct sti_peer *peer_of(const struct gsv_links *links)
+static const struct sti_peer *peer_of(const struct rpc_links *links)
 {
     return sti_peer_of(&links->peer);
 }
@@ -71,7 +71,7 @@ static const struct sti_peer *peer_of(const struct gsv_links *links)
 /* Put the encoded header before the slices of `body`, which may be NULL.
  * @return the slices, in `arena` and borrowed; NULL if memory has run out */
 static struct sti_slice *frame(struct net_arena *arena, const ProtobufCMessage *header,
-                               const struct gsv_message *body, uint32_t *count)
+                               const struct rpc_message *body, uint32_t *count)
 {
     size_t len = protobuf_c_message_get_packed_size(header);
     *count = 1 + (uint32_t)(body == NULL ? 0 : body->count);
@@ -93,22 +93,22 @@ static void *unframe(struct net_arena *arena, const ProtobufCMessageDescriptor *
                      struct cursor *cur)
 {
     struct cursor header;
-    return gsv_read_nested(cur, &header) ? gsv_cursor_unpack(arena, type, header) : NULL;
+    return rpc_read_nested(cur, &header) ? rpc_cursor_unpack(arena, type, header) : NULL;
 }
 
 /* ---- links ---- */
 
 /* @return false if the node is fenced or unknown */
-static bool locate(const struct gsv *gsv, int32_t node_id, struct sti_location *out)
+static bool locate(const struct rpc_api *api, int32_t node_id, struct sti_location *out)
 {
     *out = (struct sti_location){.kind = STI_LOCATE_NODE, .index = node_id};
-    return gsv_locate(gsv, out) == STI_OK && out->node_id == node_id;
+    return rpc_locate(api, out) == STI_OK && out->node_id == node_id;
 }
 
 /* True for an idle link that is not the first one to its node. @locks links->mu held */
-static bool is_surplus(const struct gsv_links *links, const struct gsv_link *link)
+static bool is_surplus(const struct rpc_links *links, const struct rpc_link *link)
 {
-    LIST_FOR_EACH (other, &links->all, struct gsv_link, node) {
+    LIST_FOR_EACH (other, &links->all, struct rpc_link, node) {
         if (other->node_id == link->node_id) {
             return other != link && link->calls == 0;
         }
@@ -117,13 +117,13 @@ static bool is_surplus(const struct gsv_links *links, const struct gsv_link *lin
 }
 
 /* Close surplus links and those whose nodes are down or have moved, or all links. @locks none */
-static void links_close(struct gsv_links *links, bool all)
+static void links_close(struct rpc_links *links, bool all)
 {
     struct list closing = {0};
     struct sti_location at;
     pthread_mutex_lock(&links->mu);
-    LIST_FOR_EACH_SAFE (link, &links->all, struct gsv_link, node) {
-        if (all || is_surplus(links, link) || !locate(links->gsv, link->node_id, &at) ||
+    LIST_FOR_EACH_SAFE (link, &links->all, struct rpc_link, node) {
+        if (all || is_surplus(links, link) || !locate(links->api, link->node_id, &at) ||
             strcmp(at.peer, link->address) != 0) {
             link->closing = true;
             list_remove(&link->node);
@@ -131,16 +131,16 @@ static void links_close(struct gsv_links *links, bool all)
         }
     }
     pthread_mutex_unlock(&links->mu);
-    LIST_FOR_EACH_SAFE (link, &closing, struct gsv_link, node) {
+    LIST_FOR_EACH_SAFE (link, &closing, struct rpc_link, node) {
         peer_of(links)->hang_up(link->connection);
         free(link);
     }
 }
 
 /* @locks links->mu held */
-static void watch_arm(struct gsv_links *links)
+static void watch_arm(struct rpc_links *links)
 {
-    const struct sti_host *host = links->gsv->host;
+    const struct sti_host *host = links->api->host;
     bool needed =
         !list_is_empty(&links->all) || atomic_load(&links->asked) || atomic_load(&links->unready);
     if (!links->armed && links->serving && needed) {
@@ -160,9 +160,9 @@ static void on_condition(void *unready, const char *instance, const char *condit
 }
 
 /* Find out whether /ready would fail. This reads files, so a network thread must not do it. */
-static void health_check(struct gsv_links *links)
+static void health_check(struct rpc_links *links)
 {
-    const struct sti_host *host = links->gsv->host;
+    const struct sti_host *host = links->api->host;
     bool unready = false;
     atomic_store(&links->asked, false);
     if (sti_now_us(host) >= links->health_due_us) {
@@ -174,9 +174,9 @@ static void health_check(struct gsv_links *links)
 
 /* A node that is cut off from the others still answers pings, so a client that does not route would
  * stay with it. A new connection lets a load balancer choose a node that is ready. */
-void gsv_links_dismiss_if_unready(struct gsv_rpc *rpc)
+void rpc_links_dismiss_if_unready(struct rpc_call *rpc)
 {
-    struct gsv_links *links = rpc->gsv->links;
+    struct rpc_links *links = rpc->api->links;
     if (!atomic_load(&links->asked) && !atomic_exchange(&links->asked, true)) {
         pthread_mutex_lock(&links->mu);
         watch_arm(links);
@@ -189,7 +189,7 @@ void gsv_links_dismiss_if_unready(struct gsv_rpc *rpc)
 
 static void on_watch(struct sti_task *task)
 {
-    struct gsv_links *links = STI_CONTAINER_OF(task, struct gsv_links, watch.task);
+    struct rpc_links *links = STI_CONTAINER_OF(task, struct rpc_links, watch.task);
     links_close(links, false);
     health_check(links);
     pthread_mutex_lock(&links->mu);
@@ -200,10 +200,10 @@ static void on_watch(struct sti_task *task)
 }
 
 /* Find a link with room for a request, or open one. @return NULL on failure @locks links->mu held */
-static struct gsv_link *link_get(struct gsv_links *links, const struct sti_location *at,
+static struct rpc_link *link_get(struct rpc_links *links, const struct sti_location *at,
                                  uint64_t bytes)
 {
-    LIST_FOR_EACH (link, &links->all, struct gsv_link, node) {
+    LIST_FOR_EACH (link, &links->all, struct rpc_link, node) {
         bool fits = link->calls < links->info.calls_max / 2 &&
                     link->bytes + bytes <= links->info.bytes_max / 2;
         if (link->node_id == at->node_id && (fits || link->calls == 0) &&
@@ -212,7 +212,7 @@ static struct gsv_link *link_get(struct gsv_links *links, const struct sti_locat
         }
     }
     size_t size = strlen(at->peer) + 1;
-    struct gsv_link *link = links->serving ? calloc(1, sizeof *link + size) : NULL;
+    struct rpc_link *link = links->serving ? calloc(1, sizeof *link + size) : NULL;
     const struct sti_peer_dial dial = {
         .struct_size = sizeof dial, .node_id = at->node_id, .address = at->peer};
     if (link == NULL ||
@@ -229,12 +229,12 @@ static struct gsv_link *link_get(struct gsv_links *links, const struct sti_locat
 
 /* ---- sending ---- */
 
-static uint64_t charge_of(const struct gsv_subcall *sub, int kind)
+static uint64_t charge_of(const struct rpc_subcall *sub, int kind)
 {
     return kind == CALLS ? 1 : sub->bytes;
 }
 
-static int charge(struct gsv_links *links, struct gsv_subcall *sub)
+static int charge(struct rpc_links *links, struct rpc_subcall *sub)
 {
     for (int kind = CALLS; kind <= BYTES; kind++) {
         struct pool_account *account =
@@ -253,17 +253,17 @@ static int charge(struct gsv_links *links, struct gsv_subcall *sub)
     return STI_OK;
 }
 
-static void complete(struct gsv_subcall *sub)
+static void complete(struct rpc_subcall *sub)
 {
     for (int kind = CALLS; kind <= BYTES && sub->accounts[kind] != NULL; kind++) {
         pool_give(sub->accounts[kind], charge_of(sub, kind));
         pool_close(sub->accounts[kind]);
     }
-    gsv_subcall_complete(sub);
+    rpc_subcall_complete(sub);
 }
 
 /* Describe a failure of the peer plugin. Its own text would show the addresses of the nodes. */
-static void fail(struct gsv_subcall *sub, int status, bool sent)
+static void fail(struct rpc_subcall *sub, int status, bool sent)
 {
     struct sti_err *err = &sub->outcome.err;
     int node_id = (int)sub->node_id;
@@ -286,16 +286,16 @@ static void fail(struct gsv_subcall *sub, int status, bool sent)
 
 static void on_result(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct gsv_subcall *sub = call->user;
-    struct gsv_rpc *rpc = sub->job->rpc;
-    struct gsv_outcome *outcome = &sub->outcome;
+    struct rpc_subcall *sub = call->user;
+    struct rpc_call *rpc = sub->job->rpc;
+    struct rpc_outcome *outcome = &sub->outcome;
     struct net_arena arena = {.blocks = NULL};
     (void)err;
-    pthread_mutex_lock(&rpc->gsv->links->mu);
+    pthread_mutex_lock(&rpc->api->links->mu);
     sub->link->calls--;
     sub->link->bytes -= sub->bytes;
     sub->link = NULL;
-    pthread_mutex_unlock(&rpc->gsv->links->mu);
+    pthread_mutex_unlock(&rpc->api->links->mu);
     struct cursor body =
         cursor_of_slices(call->response, status == STI_OK ? call->response_count : 0);
     const Streamit__Peer__ForwardedResult *result =
@@ -303,26 +303,26 @@ static void on_result(struct sti_peer_call *call, int status, const struct sti_e
     if (result == NULL) {
         fail(sub, status == STI_OK ? STI_E_INTERNAL : status, true);
     } else if (result->error.len > 0) {
-        gsv_error_read(cursor_of_bytes(result->error.data, result->error.len), &outcome->err,
+        rpc_error_read(cursor_of_bytes(result->error.data, result->error.len), &outcome->err,
                        &outcome->retry_after_ms);
     } else {
-        gsv_outcome_adopt(outcome, rpc->arena.account, sub->method, body);
+        rpc_outcome_adopt(outcome, rpc->arena.account, sub->method, body);
     }
     net_arena_fini(&arena);
     complete(sub);
 }
 
 /* @return STI_OK, or why nothing was sent @locks links->mu held */
-static int send_call(struct gsv_links *links, struct gsv_subcall *sub,
-                     const struct gsv_message *request, struct net_arena *arena)
+static int send_call(struct rpc_links *links, struct rpc_subcall *sub,
+                     const struct rpc_message *request, struct net_arena *arena)
 {
-    const struct gsv_rpc *rpc = sub->job->rpc;
+    const struct rpc_call *rpc = sub->job->rpc;
     Streamit__Peer__ForwardedCall header = STREAMIT__PEER__FORWARDED_CALL__INIT;
     struct sti_location at;
-    uint64_t now_us = sti_now_us(links->gsv->host);
+    uint64_t now_us = sti_now_us(links->api->host);
     uint64_t left_ms = sub->deadline_us > now_us ? (sub->deadline_us - now_us) / 1000 + 1 : 1;
-    struct gsv_link *link =
-        locate(links->gsv, sub->node_id, &at) ? link_get(links, &at, sub->bytes) : NULL;
+    struct rpc_link *link =
+        locate(links->api, sub->node_id, &at) ? link_get(links, &at, sub->bytes) : NULL;
     header.id = sub->id = links->next_id++;
     header.principal = (char *)rpc->request.principal;
     header.client_id = (char *)rpc->request.client_id;
@@ -349,9 +349,9 @@ static int send_call(struct gsv_links *links, struct gsv_subcall *sub,
     return rc;
 }
 
-void gsv_links_call(struct gsv_subcall *sub, struct gsv_message *request)
+void rpc_links_call(struct rpc_subcall *sub, struct rpc_message *request)
 {
-    struct gsv_links *links = sub->job->rpc->gsv->links;
+    struct rpc_links *links = sub->job->rpc->api->links;
     struct net_arena arena = {.blocks = NULL};
     sub->bytes = request->len;
     if (charge(links, sub) != STI_OK) {
@@ -377,9 +377,9 @@ static void on_cancelled(struct sti_peer_call *call, int status, const struct st
 
 /* The peer plugin's own `cancel` does not reach the other node, which would keep the call. If this
  * message is lost, the call ends after its wait. */
-void gsv_links_cancel(struct gsv_subcall *sub)
+void rpc_links_cancel(struct rpc_subcall *sub)
 {
-    struct gsv_links *links = sub->job->rpc->gsv->links;
+    struct rpc_links *links = sub->job->rpc->api->links;
     Streamit__Peer__ForwardedCall header = STREAMIT__PEER__FORWARDED_CALL__INIT;
     struct net_arena arena = {.blocks = NULL};
     struct sti_peer_call *call = malloc(sizeof *call);
@@ -409,17 +409,17 @@ static uint64_t of_node(const struct sti_peer_incoming *incoming, uint64_t numbe
     return number ^ ((uint64_t)incoming->from_node + 1) * UINT64_C(0x9e3779b97f4a7c15);
 }
 
-static void on_served(struct gsv_nested *nested)
+static void on_served(struct rpc_nested *nested)
 {
-    const struct gsv_outcome *outcome = &nested->outcome;
+    const struct rpc_outcome *outcome = &nested->outcome;
     Streamit__Peer__ForwardedResult header = STREAMIT__PEER__FORWARDED_RESULT__INIT;
     struct net_arena arena = {.blocks = NULL};
     struct sti_slice packed = sti_slice_borrow(NULL, 0), *slices = NULL;
     uint32_t count = 0;
     Streamit__V1__Error *error =
-        outcome->response == NULL ? gsv_error_new(&arena, outcome->err.code, &outcome->err) : NULL;
-    gsv_error_retry(error, outcome->retry_after_ms);
-    if (outcome->response != NULL || (error != NULL && gsv_pack(&arena, &error->base, &packed))) {
+        outcome->response == NULL ? rpc_error_new(&arena, outcome->err.code, &outcome->err) : NULL;
+    rpc_error_retry(error, outcome->retry_after_ms);
+    if (outcome->response != NULL || (error != NULL && rpc_pack(&arena, &error->base, &packed))) {
         header.error = (ProtobufCBinaryData){(size_t)packed.len, (uint8_t *)(uintptr_t)packed.data};
         slices = frame(&arena, &header.base, outcome->response, &count);
     }
@@ -429,53 +429,53 @@ static void on_served(struct gsv_nested *nested)
     net_arena_fini(&arena);
 }
 
-static void on_served_closed(struct gsv_nested *nested)
+static void on_served_closed(struct rpc_nested *nested)
 {
-    struct gsv_links *links = nested->links;
+    struct rpc_links *links = nested->links;
     pthread_mutex_lock(&links->served_mu);
     list_remove(&nested->node);
     pthread_mutex_unlock(&links->served_mu);
 }
 
-static void serve_cancel(struct gsv_links *links, uint64_t id)
+static void serve_cancel(struct rpc_links *links, uint64_t id)
 {
-    struct gsv_nested *found = NULL;
+    struct rpc_nested *found = NULL;
     pthread_mutex_lock(&links->served_mu);
-    LIST_FOR_EACH (nested, &links->served[id % SERVED_BUCKETS], struct gsv_nested, node) {
+    LIST_FOR_EACH (nested, &links->served[id % SERVED_BUCKETS], struct rpc_nested, node) {
         found = nested->id == id ? nested : found;
     }
     if (found != NULL) {
-        gsv_rpc_ref(&found->rpc);
+        rpc_ref(&found->rpc);
     }
     pthread_mutex_unlock(&links->served_mu);
     if (found != NULL) {
-        gsv_nested_cancel(found);
-        gsv_rpc_unref(&found->rpc);
+        rpc_nested_cancel(found);
+        rpc_unref(&found->rpc);
     }
 }
 
 /* True for a short produce request with few partitions. */
-static bool is_quick(const struct gsv_method *method, struct cursor body)
+static bool is_quick(const struct rpc_method *method, struct cursor body)
 {
     uint32_t number, type, fields = 0;
-    if (method->handle != gsv_produce_handle || body.left > GSV_PUBLIC_BYTES_MAX) {
+    if (method->handle != rpc_produce_handle || body.left > RPC_PUBLIC_BYTES_MAX) {
         return false;
     }
-    while (fields <= QUICK_FIELDS_MAX && gsv_read_key(&body, &number, &type) &&
-           gsv_skip_field(&body, type)) {
+    while (fields <= QUICK_FIELDS_MAX && rpc_read_key(&body, &number, &type) &&
+           rpc_skip_field(&body, type)) {
         fields++;
     }
     return fields <= QUICK_FIELDS_MAX;
 }
 
 /* Begin a nested call. A refusal responds at once, so `body` must not borrow from `incoming`. */
-static void serve_call(struct gsv_links *links, struct gsv_nested *nested,
-                       const struct gsv_method *method, const Streamit__Peer__ForwardedCall *header,
+static void serve_call(struct rpc_links *links, struct rpc_nested *nested,
+                       const struct rpc_method *method, const Streamit__Peer__ForwardedCall *header,
                        struct cursor body)
 {
     const struct sti_peer_incoming *incoming = nested->user;
-    struct gsv *gsv = links->gsv;
-    uint64_t began_us = sti_now_us(gsv->host);
+    struct rpc_api *api = links->api;
+    uint64_t began_us = sti_now_us(api->host);
     const struct sti_request client = {
         .principal = header->principal,
         .client_id = header->client_id,
@@ -491,16 +491,16 @@ static void serve_call(struct gsv_links *links, struct gsv_nested *nested,
     pthread_mutex_lock(&links->served_mu);
     list_push_back(&links->served[nested->id % SERVED_BUCKETS], &nested->node);
     pthread_mutex_unlock(&links->served_mu);
-    gsv_nested_begin(gsv, nested, method, &client, header->address, false);
+    rpc_nested_begin(api, nested, method, &client, header->address, false);
     struct pool_account *account = nested->rpc.arena.account;
     /* This thread also replicates, so it runs only what is quick and needs a short latency. */
     bool here = is_quick(method, body);
-    gsv_nested_deliver(nested, account == NULL ? NULL : gsv_message_adopt(account, body), here);
+    rpc_nested_deliver(nested, account == NULL ? NULL : rpc_message_adopt(account, body), here);
 }
 
-static const struct gsv_method *forwarded_method(const char *label)
+static const struct rpc_method *forwarded_method(const char *label)
 {
-    for (const struct gsv_method *method = gsv_methods; method->path != NULL; method++) {
+    for (const struct rpc_method *method = rpc_methods; method->path != NULL; method++) {
         if (method->request != NULL && strcmp(method->label, label) == 0) {
             return method;
         }
@@ -511,15 +511,15 @@ static const struct gsv_method *forwarded_method(const char *label)
 /* @thread of the peer plugin */
 static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
 {
-    struct gsv_links *links = ctx;
+    struct rpc_links *links = ctx;
     struct net_arena arena = {.blocks = NULL};
-    struct gsv_builder held = {.slices = NULL};
-    struct gsv_nested *nested = NULL;
+    struct rpc_builder held = {.slices = NULL};
+    struct rpc_nested *nested = NULL;
     struct cursor body = cursor_of_slices(incoming->request, incoming->request_count);
     const Streamit__Peer__ForwardedCall *header =
         unframe(&arena, &streamit__peer__forwarded_call__descriptor, &body);
-    const struct gsv_method *method = forwarded_method(incoming->method);
-    gsv_put_raw(&held, body);
+    const struct rpc_method *method = forwarded_method(incoming->method);
+    rpc_put_raw(&held, body);
     if (header != NULL && strcmp(incoming->method, "cancel") == 0) {
         serve_cancel(links, of_node(incoming, header->id));
         peer_of(links)->respond(incoming, STI_OK, NULL, NULL, 0);
@@ -530,22 +530,22 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
         nested->user = incoming;
         serve_call(links, nested, method, header, cursor_of_slices(held.slices, held.count));
     }
-    gsv_builder_clear(&held);
+    rpc_builder_clear(&held);
     net_arena_fini(&arena);
 }
 
 /* ---- the life of the links ---- */
 
-uint64_t gsv_links_message_max(const struct gsv *gsv)
+uint64_t rpc_links_message_max(const struct rpc_api *api)
 {
-    return gsv->links == NULL ? UINT64_MAX : gsv->links->info.message_bytes_max;
+    return api->links == NULL ? UINT64_MAX : api->links->info.message_bytes_max;
 }
 
-static void resource_pools_init(struct gsv_links *links)
+static void resource_pools_init(struct rpc_links *links)
 {
-    const struct gsv_conf *conf = links->gsv->conf;
+    const struct rpc_conf *conf = links->api->conf;
     uint64_t calls = (uint64_t)conf->forwarded_calls_max;
-    const struct sti_host *host = links->gsv->host;
+    const struct sti_host *host = links->api->host;
     uint64_t bytes = pool_total(host, POOL_FORWARDED, conf->forwarded_bytes_max);
     bytes = MAX(bytes, 4 * (uint64_t)conf->max_message_bytes);
     pool_init_shared(&links->pools[CALLS], host,
@@ -563,9 +563,9 @@ static void resource_pools_init(struct gsv_links *links)
                                                 2 * (uint64_t)conf->max_message_bytes)});
 }
 
-static int links_open(struct gsv_links *links, struct sti_err *err)
+static int links_open(struct rpc_links *links, struct sti_err *err)
 {
-    const struct sti_host *host = links->gsv->host;
+    const struct sti_host *host = links->api->host;
     const struct sti_peer_service service = {
         .struct_size = sizeof service, .name = links->service, .handle = on_incoming, .ctx = links};
     (void)snprintf(links->service, sizeof links->service, "grpc:%.58s", host->instance);
@@ -578,7 +578,7 @@ static int links_open(struct gsv_links *links, struct sti_err *err)
     return rc == STI_OK ? peer_claim_start(&links->claim, host, &links->peer, &service, err) : rc;
 }
 
-static void links_free(struct gsv_links *links)
+static void links_free(struct rpc_links *links)
 {
     pool_fini(&links->pools[CALLS]);
     pool_fini(&links->pools[BYTES]);
@@ -588,15 +588,15 @@ static void links_free(struct gsv_links *links)
     free(links);
 }
 
-int gsv_links_start(struct gsv *gsv, struct sti_err *err)
+int rpc_links_start(struct rpc_api *api, struct sti_err *err)
 {
-    const struct sti_host *host = gsv->host;
-    struct gsv_links *links = calloc(1, sizeof *links);
+    const struct sti_host *host = api->host;
+    struct rpc_links *links = calloc(1, sizeof *links);
     if (links == NULL || (links->watching = sti_work_new()) == NULL) {
         free(links);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a listener");
     }
-    links->gsv = gsv;
+    links->api = api;
     links->watch.task.run = on_watch;
     links->serving = true;
     host->random(host->ctx, &links->next_id, sizeof links->next_id);
@@ -608,22 +608,22 @@ int gsv_links_start(struct gsv *gsv, struct sti_err *err)
         links_free(links);
         return rc;
     }
-    gsv->links = links;
+    api->links = links;
     pool_publish(&links->pools[CALLS], host);
     pool_publish(&links->pools[BYTES], host);
     return STI_OK;
 }
 
-void gsv_links_stop(struct gsv *gsv)
+void rpc_links_stop(struct rpc_api *api)
 {
-    struct gsv_links *links = gsv->links;
+    struct rpc_links *links = api->links;
     if (links == NULL) {
         return;
     }
     pthread_mutex_lock(&links->mu);
     bool was_serving = links->serving;
     links->serving = false;
-    if (links->armed && gsv->host->timer_cancel(gsv->host->ctx, &links->watch)) {
+    if (links->armed && api->host->timer_cancel(api->host->ctx, &links->watch)) {
         sti_work_end(links->watching);
     }
     pthread_mutex_unlock(&links->mu);
@@ -636,9 +636,9 @@ void gsv_links_stop(struct gsv *gsv)
     }
 }
 
-void gsv_links_free(struct gsv *gsv)
+void rpc_links_free(struct rpc_api *api)
 {
-    if (gsv->links != NULL) {
-        links_free(gsv->links);
+    if (api->links != NULL) {
+        links_free(api->links);
     }
 }

@@ -23,13 +23,13 @@ enum {
 };
 
 struct part {
-    struct gsv_subcall sub;
+    struct rpc_subcall sub;
     struct list_node node;
-    struct gsv_route_row *rows, **end;
+    struct rpc_route_row *rows, **end;
     bool hurried; /* it was cancelled, or sent without a wait */
 };
 
-static bool is_cancelled(const struct gsv_route *route)
+static bool is_cancelled(const struct rpc_route *route)
 {
     return route->reason.code != STI_OK;
 }
@@ -43,20 +43,20 @@ static bool is_misdirected(int code)
 }
 
 /* Let the row that a row holds follow it, or refuse all later rows of the partition. */
-static void held_release(struct gsv_route *route, const struct gsv_route_row *row)
+static void held_release(struct rpc_route *route, const struct rpc_route_row *row)
 {
     if (row->held != NULL && row->appended) {
-        row->held->state = GSV_ROW_WAITING;
+        row->held->state = RPC_ROW_WAITING;
         route->waiting++;
     }
-    for (struct gsv_route_row *held = row->held; held != NULL && !row->appended;
+    for (struct rpc_route_row *held = row->held; held != NULL && !row->appended;
          held = held->held) {
-        gsv_route_row_behind(held);
-        held->state = GSV_ROW_DONE;
+        rpc_route_row_behind(held);
+        held->state = RPC_ROW_DONE;
     }
 }
 
-void gsv_route_row_behind(struct gsv_route_row *row)
+void rpc_route_row_behind(struct rpc_route_row *row)
 {
     (void)sti_err_set(&row->err, STI_E_PRECONDITION,
                       "%.150s-%d: earlier records of this stream were not appended", row->name,
@@ -65,13 +65,13 @@ void gsv_route_row_behind(struct gsv_route_row *row)
 }
 
 /* End a row. A client that does not route gets no error that asks it to. */
-static void row_end(struct gsv_route *route, struct gsv_route_row *row)
+static void row_end(struct rpc_route *route, struct rpc_route_row *row)
 {
     struct sti_err *err = &row->err;
     bool doubtful = row->in_doubt && err->code != STI_OK && err->code != STI_E_IDEMPOTENT_REPLAY;
     bool unreachable = is_misdirected(err->code) || err->code == STI_E_UNAVAILABLE ||
                        err->code == STI_E_CONNECTION_LOST;
-    row->state = GSV_ROW_DONE;
+    row->state = RPC_ROW_DONE;
     held_release(route, row);
     if (unreachable && (doubtful || err->code != STI_E_UNAVAILABLE)) {
         err->code = doubtful ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE;
@@ -83,14 +83,14 @@ static void row_end(struct gsv_route *route, struct gsv_route_row *row)
     }
 }
 
-void gsv_route_refuse(struct gsv_route *route, struct gsv_route_row *row)
+void rpc_route_refuse(struct rpc_route *route, struct rpc_route_row *row)
 {
     route->waiting--;
     row_end(route, row);
 }
 
 /* Set the time of the next attempt, after a failure. */
-static void pause_begin(struct gsv_route *route, uint64_t now_us)
+static void pause_begin(struct rpc_route *route, uint64_t now_us)
 {
     route->failed_us = route->failed_us == 0 ? now_us : route->failed_us;
     uint64_t pause_us = (now_us - route->failed_us) / PAUSE_PART;
@@ -98,22 +98,22 @@ static void pause_begin(struct gsv_route *route, uint64_t now_us)
 }
 
 /* True if another attempt may have another result, and can do no harm. */
-static bool may_retry(const struct gsv_route *route, const struct gsv_route_row *row)
+static bool may_retry(const struct rpc_route *route, const struct rpc_route_row *row)
 {
     int code = row->err.code;
-    bool of_partition = route->target == GSV_TO_LEADERS || route->target == GSV_TO_LEADER;
+    bool of_partition = route->target == RPC_TO_LEADERS || route->target == RPC_TO_LEADER;
     /* The leader may not have learned of a new topic yet. */
     bool behind = of_partition && row->first->located == STI_OK &&
                   (code == STI_E_UNKNOWN_TOPIC || code == STI_E_UNKNOWN_PARTITION);
     bool passes = is_misdirected(code) || code == STI_E_UNAVAILABLE ||
                   code == STI_E_CONNECTION_LOST || behind;
-    const struct gsv_route_row *appended = row->first->last_appended;
+    const struct rpc_route_row *appended = row->first->last_appended;
     return passes && (row->repeatable || !row->in_doubt) && row->index >= 0 &&
            (appended == NULL || appended <= row);
 }
 
 /* Decide what becomes of a row whose part has ended. */
-static void row_settle(struct gsv_route *route, const struct part *part, struct gsv_route_row *row,
+static void row_settle(struct rpc_route *route, const struct part *part, struct rpc_route_row *row,
                        uint64_t now_us)
 {
     row->in_doubt =
@@ -128,26 +128,26 @@ static void row_settle(struct gsv_route *route, const struct part *part, struct 
         route->hurried = route->fetch_wait_ms > 0;
         return;
     }
-    row->state = GSV_ROW_WAITING;
+    row->state = RPC_ROW_WAITING;
     row->answered = false;
     route->waiting++;
 }
 
 /* Read the error of a partition's result, and whether its records were appended. These fields come
  * before any records. */
-static void result_read(const struct gsv_route *route, struct gsv_route_row *row)
+static void result_read(const struct rpc_route *route, struct rpc_route_row *row)
 {
     struct cursor cur = row->result, error;
     uint32_t number, type;
     uint64_t base_offset = 0;
     bool good = true;
-    while (good && gsv_read_key(&cur, &number, &type) && number <= RESULT_BASE_OFFSET) {
-        if (number == RESULT_ERROR && (good = gsv_read_nested(&cur, &error))) {
-            gsv_error_read(error, &row->err, &row->retry_after_ms);
+    while (good && rpc_read_key(&cur, &number, &type) && number <= RESULT_BASE_OFFSET) {
+        if (number == RESULT_ERROR && (good = rpc_read_nested(&cur, &error))) {
+            rpc_error_read(error, &row->err, &row->retry_after_ms);
         } else if (number == RESULT_BASE_OFFSET) {
-            good = gsv_read_varint(&cur, &base_offset);
+            good = rpc_read_varint(&cur, &base_offset);
         } else {
-            good = good && gsv_skip_field(&cur, type);
+            good = good && rpc_skip_field(&cur, type);
         }
     }
     /* A former leader may report an offset for records that its successor does not have. */
@@ -159,25 +159,25 @@ static void result_read(const struct gsv_route *route, struct gsv_route_row *row
 }
 
 /* Give the rows of a part their results. @return true if a row refers to the response */
-static bool part_collect(struct gsv_route *route, struct part *part, uint64_t now_us)
+static bool part_collect(struct rpc_route *route, struct part *part, uint64_t now_us)
 {
-    const struct gsv_outcome *outcome = &part->sub.outcome;
+    const struct rpc_outcome *outcome = &part->sub.outcome;
     struct cursor cur = outcome->response == NULL ? cursor_of_bytes(NULL, 0)
-                                                  : gsv_message_cursor(outcome->response);
+                                                  : rpc_message_cursor(outcome->response);
     bool needed = false;
-    for (struct gsv_route_row *row = part->rows; row != NULL; row = row->next) {
+    for (struct rpc_route_row *row = part->rows; row != NULL; row = row->next) {
         uint32_t number, type;
         row->call_failed = outcome->response == NULL;
         row->err = outcome->err;
         row->retry_after_ms = outcome->retry_after_ms;
         row->result = cur;
         row->answered = !row->call_failed;
-        if (row->call_failed || route->target != GSV_TO_LEADERS) {
+        if (row->call_failed || route->target != RPC_TO_LEADERS) {
             continue;
         }
-        row->answered = gsv_read_key(&cur, &number, &type) &&
-                        number == gsv_route_result_field(route) &&
-                        gsv_read_nested(&cur, &row->result);
+        row->answered = rpc_read_key(&cur, &number, &type) &&
+                        number == rpc_route_result_field(route) &&
+                        rpc_read_nested(&cur, &row->result);
         if (row->answered) {
             result_read(route, row);
         } else {
@@ -185,7 +185,7 @@ static bool part_collect(struct gsv_route *route, struct part *part, uint64_t no
                               "the response of node %d lacks a partition", (int)part->sub.node_id);
         }
     }
-    for (struct gsv_route_row *row = part->rows; row != NULL; row = row->next) {
+    for (struct rpc_route_row *row = part->rows; row != NULL; row = row->next) {
         row_settle(route, part, row, now_us);
         needed = needed || row->answered;
     }
@@ -194,25 +194,25 @@ static bool part_collect(struct gsv_route *route, struct part *part, uint64_t no
 
 /* ---- sending ---- */
 
-static bool awaits_new_topics(const struct gsv_route *route, uint64_t now_us)
+static bool awaits_new_topics(const struct rpc_route *route, uint64_t now_us)
 {
-    return route->job->rpc->gsv->links != NULL && !route->hurried &&
-           (route->failed_us == 0 || now_us < route->failed_us + GSV_NEW_TOPIC_US) &&
-           now_us + GSV_NEW_TOPIC_US + MARGIN_US < route->deadline_us;
+    return route->job->rpc->api->links != NULL && !route->hurried &&
+           (route->failed_us == 0 || now_us < route->failed_us + RPC_NEW_TOPIC_US) &&
+           now_us + RPC_NEW_TOPIC_US + MARGIN_US < route->deadline_us;
 }
 
 /* Find the node of a row. This node answers if it still does not know the row's partition after a
  * short wait. @return false if the row has no node now */
-static bool row_locate(struct gsv_route *route, struct gsv_route_row *row, uint64_t now_us)
+static bool row_locate(struct rpc_route *route, struct rpc_route_row *row, uint64_t now_us)
 {
-    static const int32_t kinds[] = {[GSV_TO_LEADERS] = STI_LOCATE_PARTITION,
-                                    [GSV_TO_LEADER] = STI_LOCATE_PARTITION,
-                                    [GSV_TO_GROUP] = STI_LOCATE_GROUP,
-                                    [GSV_TO_ALL] = STI_LOCATE_NODE,
-                                    [GSV_TO_TRANSACTION] = STI_LOCATE_TRANSACTION,
-                                    [GSV_TO_NAMED] = STI_LOCATE_NODE};
-    const struct gsv_rpc *rpc = route->job->rpc;
-    struct gsv_route_row *first = row->first;
+    static const int32_t kinds[] = {[RPC_TO_LEADERS] = STI_LOCATE_PARTITION,
+                                    [RPC_TO_LEADER] = STI_LOCATE_PARTITION,
+                                    [RPC_TO_GROUP] = STI_LOCATE_GROUP,
+                                    [RPC_TO_ALL] = STI_LOCATE_NODE,
+                                    [RPC_TO_TRANSACTION] = STI_LOCATE_TRANSACTION,
+                                    [RPC_TO_NAMED] = STI_LOCATE_NODE};
+    const struct rpc_call *rpc = route->job->rpc;
+    struct rpc_route_row *first = row->first;
     struct sti_location at = {.kind = kinds[route->target],
                               .request = &rpc->request,
                               .name = row->name,
@@ -220,10 +220,10 @@ static bool row_locate(struct gsv_route *route, struct gsv_route_row *row, uint6
     if (first->pass != route->pass) {
         memcpy(at.topic_id, row->topic_id, sizeof at.topic_id);
         first->pass = route->pass;
-        first->located = rpc->gsv->links == NULL || route->target == GSV_HERE
+        first->located = rpc->api->links == NULL || route->target == RPC_HERE
                              ? STI_E_NOT_FOUND
-                             : gsv_locate(rpc->gsv, &at);
-        first->node_id = first->located == STI_OK ? at.node_id : rpc->gsv->host->node->node_id;
+                             : rpc_locate(rpc->api, &at);
+        first->node_id = first->located == STI_OK ? at.node_id : rpc->api->host->node->node_id;
     }
     if (at.kind == STI_LOCATE_NODE && (first->located != STI_OK || first->node_id != row->index)) {
         route->patience_ms = 0; /* the nodes that have answered may have taken over from it */
@@ -245,7 +245,7 @@ static bool row_locate(struct gsv_route *route, struct gsv_route_row *row, uint6
 
 /* Find or add the part for a node. Parts that have ended are used again.
  * @return NULL if memory has run out */
-static struct part *part_get(struct gsv_route *route, struct list *parts, int32_t node_id)
+static struct part *part_get(struct rpc_route *route, struct list *parts, int32_t node_id)
 {
     LIST_FOR_EACH (part, parts, struct part, node) {
         if (part->sub.node_id == node_id) {
@@ -268,51 +268,51 @@ static struct part *part_get(struct gsv_route *route, struct list *parts, int32_
 }
 
 /* Divide the bytes of a fetch among its parts. The last value of a field counts. */
-static void put_fetch_limits(const struct gsv_route *route, struct gsv_builder *builder)
+static void put_fetch_limits(const struct rpc_route *route, struct rpc_builder *builder)
 {
-    uint64_t most = gsv_links_message_max(route->job->rpc->gsv) / 2;
+    uint64_t most = rpc_links_message_max(route->job->rpc->api) / 2;
     uint64_t bytes = pool_grant(route->job->rpc->arena.account, route->fetch_bytes);
     if (route->parts_max > 1 || bytes > most || bytes < route->fetch_bytes) {
-        gsv_put_varint(builder, FETCH_MAX_BYTES, MAX(MIN(bytes / route->parts_max, most), 1));
+        rpc_put_varint(builder, FETCH_MAX_BYTES, MAX(MIN(bytes / route->parts_max, most), 1));
     }
     if (route->hurried) {
-        gsv_put_varint(builder, FETCH_MAX_WAIT_MS, 0);
+        rpc_put_varint(builder, FETCH_MAX_WAIT_MS, 0);
     }
 }
 
-static void part_send(struct gsv_route *route, struct part *part)
+static void part_send(struct rpc_route *route, struct part *part)
 {
-    struct gsv_builder builder = {.slices = NULL};
-    gsv_put_raw(&builder, gsv_message_cursor(route->head));
-    if (route->target == GSV_TO_LEADERS && route->method->handle == gsv_fetch_handle) {
+    struct rpc_builder builder = {.slices = NULL};
+    rpc_put_raw(&builder, rpc_message_cursor(route->head));
+    if (route->target == RPC_TO_LEADERS && route->method->handle == rpc_fetch_handle) {
         put_fetch_limits(route, &builder);
     }
-    for (const struct gsv_route_row *row = part->rows;
-         route->target == GSV_TO_LEADERS && row != NULL; row = row->next) {
-        gsv_put_bytes(&builder, route->row_field, row->request);
+    for (const struct rpc_route_row *row = part->rows;
+         route->target == RPC_TO_LEADERS && row != NULL; row = row->next) {
+        rpc_put_bytes(&builder, route->row_field, row->request);
     }
-    struct gsv_message *request = gsv_builder_finish(&builder, route->arena.account);
+    struct rpc_message *request = rpc_builder_finish(&builder, route->arena.account);
     part->hurried = route->hurried;
     part->sub.quick = route->quick && route->pass == 1 && route->parts_max == 1;
     list_push_back(&route->flying, &part->node);
     if (request != NULL) {
-        gsv_subcall_start(&part->sub, request);
-        gsv_message_unref(request);
+        rpc_subcall_start(&part->sub, request);
+        rpc_message_unref(request);
     } else {
         (void)sti_err_set(&part->sub.outcome.err, STI_E_NO_MEMORY, "no memory for a request");
         atomic_store(&part->sub.done, true);
-        gsv_job_wake(route->job, false);
+        rpc_job_wake(route->job, false);
     }
 }
 
 /* Send the waiting rows that have a node. */
-static void rows_send(struct gsv_route *route, uint64_t now_us)
+static void rows_send(struct rpc_route *route, uint64_t now_us)
 {
     struct list parts = {0};
     uint32_t count = 0;
     route->pass++;
-    for (struct gsv_route_row *row = route->rows; row < route->rows + route->row_count; row++) {
-        if (row->state != GSV_ROW_WAITING || !row_locate(route, row, now_us)) {
+    for (struct rpc_route_row *row = route->rows; row < route->rows + route->row_count; row++) {
+        if (row->state != RPC_ROW_WAITING || !row_locate(route, row, now_us)) {
             continue;
         }
         struct part *part = part_get(route, &parts, row->first->node_id);
@@ -321,7 +321,7 @@ static void rows_send(struct gsv_route *route, uint64_t now_us)
             continue;
         }
         count += part->rows == NULL;
-        row->state = GSV_ROW_SENT;
+        row->state = RPC_ROW_SENT;
         row->next = NULL;
         *part->end = row;
         part->end = &row->next;
@@ -339,35 +339,35 @@ static void rows_send(struct gsv_route *route, uint64_t now_us)
 /* ---- steps ---- */
 
 /* End the waiting rows that have failed, if there is no time or no need for another attempt. */
-static void rows_give_up(struct gsv_route *route)
+static void rows_give_up(struct rpc_route *route)
 {
     bool late = route->failed_us != 0 &&
                 (route->retry_us > route->failed_us + route->patience_ms * UINT64_C(1000) ||
                  route->retry_us + MARGIN_US > route->deadline_us);
     if (!late && !route->hurried && !is_cancelled(route) &&
-        !atomic_load(&route->job->rpc->gsv->draining)) {
+        !atomic_load(&route->job->rpc->api->draining)) {
         return;
     }
-    for (struct gsv_route_row *row = route->rows; row < route->rows + route->row_count; row++) {
-        if (row->state == GSV_ROW_WAITING && row->err.code == STI_OK) {
+    for (struct rpc_route_row *row = route->rows; row < route->rows + route->row_count; row++) {
+        if (row->state == RPC_ROW_WAITING && row->err.code == STI_OK) {
             row->err = route->reason;
         }
-        if (row->state == GSV_ROW_WAITING && row->err.code != STI_OK) {
-            gsv_route_refuse(route, row);
+        if (row->state == RPC_ROW_WAITING && row->err.code != STI_OK) {
+            rpc_route_refuse(route, row);
         }
     }
 }
 
-void gsv_route_cancel(struct gsv_route *route, const struct sti_err *reason)
+void rpc_route_cancel(struct rpc_route *route, const struct sti_err *reason)
 {
     if (!is_cancelled(route)) {
         route->reason = *reason;
     }
 }
 
-bool gsv_route_step(struct gsv_route *route)
+bool rpc_route_step(struct rpc_route *route)
 {
-    uint64_t now_us = gsv_job_now_us(route->job);
+    uint64_t now_us = rpc_job_now_us(route->job);
     LIST_FOR_EACH_SAFE (part, &route->flying, struct part, node) {
         if (!atomic_load(&part->sub.done)) {
             continue;
@@ -376,7 +376,7 @@ bool gsv_route_step(struct gsv_route *route)
         if (part_collect(route, part, now_us)) {
             list_push_back(&route->ended, &part->node);
         } else {
-            gsv_message_unref(part->sub.outcome.response);
+            rpc_message_unref(part->sub.outcome.response);
             part->sub.outcome.response = NULL;
             list_push_front(&route->ended, &part->node);
         }
@@ -384,7 +384,7 @@ bool gsv_route_step(struct gsv_route *route)
     LIST_FOR_EACH (part, &route->flying, struct part, node) {
         if (!part->hurried && !route->method->changes && (route->hurried || is_cancelled(route))) {
             part->hurried = true;
-            gsv_subcall_cancel(&part->sub);
+            rpc_subcall_cancel(&part->sub);
         }
     }
     rows_give_up(route);
@@ -393,22 +393,22 @@ bool gsv_route_step(struct gsv_route *route)
         rows_give_up(route);
     }
     if (route->waiting > 0) {
-        gsv_job_wake_at(route->job, route->retry_us);
+        rpc_job_wake_at(route->job, route->retry_us);
     }
     return route->waiting == 0 && list_is_empty(&route->flying);
 }
 
-void gsv_route_free(struct gsv_route *route)
+void rpc_route_free(struct rpc_route *route)
 {
     if (route == NULL) {
         return;
     }
     STI_ASSERT(list_is_empty(&route->flying));
     LIST_FOR_EACH (part, &route->ended, struct part, node) {
-        gsv_message_unref(part->sub.outcome.response);
+        rpc_message_unref(part->sub.outcome.response);
     }
-    gsv_message_unref(route->head);
-    gsv_payload_release(&route->payload);
+    rpc_message_unref(route->head);
+    rpc_payload_release(&route->payload);
     struct net_arena arena = route->arena;
     net_arena_fini(&arena);
 }

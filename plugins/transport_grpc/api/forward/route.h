@@ -11,11 +11,11 @@
 #include "internal_call.h"
 
 enum {
-    GSV_PATIENCE_MS = 30000,
-    GSV_NEW_TOPIC_US = 250000 /* the wait for a topic that another node may just have created */
+    RPC_PATIENCE_MS = 30000,
+    RPC_NEW_TOPIC_US = 250000 /* the wait for a topic that another node may just have created */
 };
 
-struct gsv_route_row {
+struct rpc_route_row {
     const char *name; /* of the topic, group or transactional id; borrowed */
     uint8_t topic_id[16];
     int32_t index;         /* the partition, or the node */
@@ -30,33 +30,33 @@ struct gsv_route_row {
     uint32_t retry_after_ms;
     bool appended; /* of a produce request: the records are in the log */
     /* The rest belongs to the route. */
-    enum { GSV_ROW_WAITING, GSV_ROW_HELD, GSV_ROW_SENT, GSV_ROW_DONE } state;
+    enum { RPC_ROW_WAITING, RPC_ROW_HELD, RPC_ROW_SENT, RPC_ROW_DONE } state;
     bool in_doubt;               /* an attempt may have had an effect */
     bool call_failed;            /* `err` is the error of its whole part */
-    struct gsv_route_row *next;  /* in its part */
-    struct gsv_route_row *held;  /* in a stream, the partition's next row waits for this one */
-    struct gsv_route_row *first; /* of the rows of the same partition; it has the next fields */
-    struct gsv_route_row *last_appended;
+    struct rpc_route_row *next;  /* in its part */
+    struct rpc_route_row *held;  /* in a stream, the partition's next row waits for this one */
+    struct rpc_route_row *first; /* of the rows of the same partition; it has the next fields */
+    struct rpc_route_row *last_appended;
     uint32_t pass;   /* in which it was last located */
     int located;     /* the result of that */
     int32_t node_id; /* the node that it found */
 };
 
-struct gsv_route {
+struct rpc_route {
     struct net_arena arena; /* contains the route itself; its user may allocate from it too */
-    struct gsv_job *job;
-    const struct gsv_method *method;
+    struct rpc_job *job;
+    const struct rpc_method *method;
     /* The user may change these before the first step. */
     uint64_t deadline_us; /* of the subcalls; UINT64_MAX: none */
     uint32_t patience_ms; /* how long to try again after the first failure */
-    bool quick;           /* see struct gsv_subcall */
-    struct gsv_route_row *rows;
+    bool quick;           /* see struct rpc_subcall */
+    struct rpc_route_row *rows;
     uint32_t row_count;
-    struct gsv_produce *produce; /* the decoded request, if it is a produce request */
+    struct rpc_produce *produce; /* the decoded request, if it is a produce request */
     /* The rest belongs to the route. */
-    enum gsv_target target;
-    struct gsv_payload payload;
-    struct gsv_message *head; /* the fields of the request other than its rows */
+    enum rpc_target target;
+    struct rpc_payload payload;
+    struct rpc_message *head; /* the fields of the request other than its rows */
     uint32_t row_field;
     uint32_t fetch_bytes, fetch_wait_ms;
     struct list flying, ended; /* the parts; those without a response come first in `ended` */
@@ -71,42 +71,42 @@ struct gsv_route {
 /* ---- route_request.c ---- */
 
 /* Create a route without a request. @return NULL if memory has run out */
-struct gsv_route *gsv_route_new(struct gsv_job *job, const struct gsv_method *method);
+struct rpc_route *rpc_route_new(struct rpc_job *job, const struct rpc_method *method);
 /* Give the route a decoded request, whose strings it borrows.
  * @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (`x-node` names no node) */
-int gsv_route_request(struct gsv_route *route, ProtobufCMessage *request, struct sti_err *err);
+int rpc_route_request(struct rpc_route *route, ProtobufCMessage *request, struct sti_err *err);
 /* Give a route of Produce the message that the job has received.
- * @return as gsv_produce_read */
-int gsv_route_produce(struct gsv_route *route, enum gsv_produce_kind kind, struct sti_err *err);
+ * @return as rpc_produce_read */
+int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struct sti_err *err);
 /* Hash a partition of a row's topic, as for `key`. */
-uint64_t gsv_route_key(const struct gsv_route_row *row, int32_t partition);
+uint64_t rpc_route_key(const struct rpc_route_row *row, int32_t partition);
 /* Decode the result of a row of Fetch, without its records.
  * @param records  out: the fields `records` or `batches` @return NULL if memory has run out */
-Streamit__V1__FetchResult *gsv_route_fetched(const struct gsv_route_row *row,
+Streamit__V1__FetchResult *rpc_route_fetched(const struct rpc_route_row *row,
                                              struct net_arena *arena, struct cursor *records);
 /* Append the result of a partition as the field `number`. */
-void gsv_route_put_result(const struct gsv_route *route, const struct gsv_route_row *row,
-                          struct gsv_builder *builder, uint32_t number);
+void rpc_route_put_result(const struct rpc_route *route, const struct rpc_route_row *row,
+                          struct rpc_builder *builder, uint32_t number);
 /* Append the response of a route that is done and has not failed. */
-void gsv_route_put_response(const struct gsv_route *route, struct gsv_builder *builder);
+void rpc_route_put_response(const struct rpc_route *route, struct rpc_builder *builder);
 /* Return the row whose error is that of the whole call, or NULL. The route must be done. */
-const struct gsv_route_row *gsv_route_failure(const struct gsv_route *route);
+const struct rpc_route_row *rpc_route_failure(const struct rpc_route *route);
 /* The number of the field that has the results of the partitions. */
-uint32_t gsv_route_result_field(const struct gsv_route *route);
+uint32_t rpc_route_result_field(const struct rpc_route *route);
 
 /* ---- route.c ---- */
 
 /* Take the results that have arrived, and send the rows that are due. The job is woken when there
  * is more to do. @return true if the route is done */
-bool gsv_route_step(struct gsv_route *route);
+bool rpc_route_step(struct rpc_route *route);
 /* Give a row of a stream the error for records behind a failure. */
-void gsv_route_row_behind(struct gsv_route_row *row);
+void rpc_route_row_behind(struct rpc_route_row *row);
 /* End a waiting row with its `err`, before the first step. */
-void gsv_route_refuse(struct gsv_route *route, struct gsv_route_row *row);
+void rpc_route_refuse(struct rpc_route *route, struct rpc_route_row *row);
 /* Send nothing more, and cancel the subcalls that change nothing. Rows without another error get
  * `reason`. The route still needs steps until it is done. */
-void gsv_route_cancel(struct gsv_route *route, const struct sti_err *reason);
+void rpc_route_cancel(struct rpc_route *route, const struct sti_err *reason);
 /* Free a route that is done or has had no step. NULL is ignored. */
-void gsv_route_free(struct gsv_route *route);
+void rpc_route_free(struct rpc_route *route);
 
 #endif /* STREAMIT_GRPC_FORWARD_ROUTE_H */

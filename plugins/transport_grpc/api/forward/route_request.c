@@ -19,16 +19,16 @@ enum {
     PRODUCER_ID_POS = 43 /* in the header of a batch */
 };
 
-struct gsv_route *gsv_route_new(struct gsv_job *job, const struct gsv_method *method)
+struct rpc_route *rpc_route_new(struct rpc_job *job, const struct rpc_method *method)
 {
     struct net_arena arena = {.account = job->rpc->arena.account};
-    struct gsv_route *route = net_arena_alloc(&arena, 1, sizeof *route);
+    struct rpc_route *route = net_arena_alloc(&arena, 1, sizeof *route);
     if (route != NULL) {
-        *route = (struct gsv_route){.arena = arena,
+        *route = (struct rpc_route){.arena = arena,
                                     .job = job,
                                     .method = method,
                                     .deadline_us = UINT64_MAX,
-                                    .patience_ms = GSV_PATIENCE_MS,
+                                    .patience_ms = RPC_PATIENCE_MS,
                                     .target = method->target};
     }
     return route;
@@ -42,23 +42,23 @@ static int no_memory(struct sti_err *err)
 }
 
 /* Allocate the rows, and encode the other fields of the request. */
-static int rows_new(struct gsv_route *route, size_t count, const ProtobufCMessage *head,
+static int rows_new(struct rpc_route *route, size_t count, const ProtobufCMessage *head,
                     struct sti_err *err)
 {
-    struct gsv_builder builder = {.slices = NULL};
+    struct rpc_builder builder = {.slices = NULL};
     int rc = net_arena_reserve(&route->arena, count * (sizeof *route->rows + ROW_EXTRA_BYTES), err);
     if (rc != STI_OK) {
         return rc;
     }
-    gsv_put_fields(&builder, head);
-    route->head = gsv_builder_finish(&builder, route->arena.account);
+    rpc_put_fields(&builder, head);
+    route->head = rpc_builder_finish(&builder, route->arena.account);
     route->rows = net_arena_alloc(&route->arena, count, sizeof *route->rows);
     if (route->head == NULL || route->rows == NULL) {
         return no_memory(err);
     }
     route->waiting = route->row_count = (uint32_t)count;
     route->quick = route->quick && count <= QUICK_ROWS_MAX;
-    for (struct gsv_route_row *row = route->rows; row < route->rows + count; row++) {
+    for (struct rpc_route_row *row = route->rows; row < route->rows + count; row++) {
         row->name = "";
         row->first = row;
         row->repeatable = !route->method->changes || route->method->repeatable;
@@ -68,35 +68,35 @@ static int rows_new(struct gsv_route *route, size_t count, const ProtobufCMessag
 
 static int by_key_and_place(const void *a, const void *b)
 {
-    const struct gsv_route_row *x = *(struct gsv_route_row *const *)a;
-    const struct gsv_route_row *y = *(struct gsv_route_row *const *)b;
+    const struct rpc_route_row *x = *(struct rpc_route_row *const *)a;
+    const struct rpc_route_row *y = *(struct rpc_route_row *const *)b;
     return x->key != y->key ? (x->key > y->key) - (x->key < y->key) : (x > y) - (x < y);
 }
 
-uint64_t gsv_route_key(const struct gsv_route_row *row, int32_t partition)
+uint64_t rpc_route_key(const struct rpc_route_row *row, int32_t partition)
 {
     uint64_t topic = siphash_slot(0, row->topic_id, sizeof row->topic_id);
     return siphash_slot(topic + (uint32_t)partition, row->name, strlen(row->name));
 }
 
 /* Let the rows of one partition point to the first of them. @param hold  each waits for the one before */
-static int rows_link(struct gsv_route *route, bool hold, struct sti_err *err)
+static int rows_link(struct rpc_route *route, bool hold, struct sti_err *err)
 {
-    struct gsv_route_row **sorted =
-        (struct gsv_route_row **)net_arena_alloc(&route->arena, route->row_count, sizeof(void *));
+    struct rpc_route_row **sorted =
+        (struct rpc_route_row **)net_arena_alloc(&route->arena, route->row_count, sizeof(void *));
     if (sorted == NULL) {
         return no_memory(err);
     }
     for (uint32_t i = 0; i < route->row_count; i++) {
-        struct gsv_route_row *row = sorted[i] = &route->rows[i];
-        row->key = gsv_route_key(row, row->index);
+        struct rpc_route_row *row = sorted[i] = &route->rows[i];
+        row->key = rpc_route_key(row, row->index);
     }
     qsort((void *)sorted, route->row_count, sizeof(void *), by_key_and_place);
     for (uint32_t i = 1; i < route->row_count; i++) {
         sorted[i]->first = sorted[i]->key == sorted[i - 1]->key ? sorted[i - 1]->first : sorted[i];
         if (hold && sorted[i]->first != sorted[i]) {
             sorted[i - 1]->held = sorted[i];
-            sorted[i]->state = GSV_ROW_HELD;
+            sorted[i]->state = RPC_ROW_HELD;
             route->waiting--;
         }
     }
@@ -105,27 +105,27 @@ static int rows_link(struct gsv_route *route, bool hold, struct sti_err *err)
 
 /* ---- Produce ---- */
 
-static bool has_producer_id(const struct gsv_produce_row *row)
+static bool has_producer_id(const struct rpc_produce_row *row)
 {
     struct cursor batch = cursor_of_slices(row->row.slices, row->row.slice_count);
     return row->has_producer ||
            (cursor_copy(&batch, NULL, PRODUCER_ID_POS) && cursor_get8(&batch) < 0x80);
 }
 
-int gsv_route_produce(struct gsv_route *route, enum gsv_produce_kind kind, struct sti_err *err)
+int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struct sti_err *err)
 {
     static const Streamit__V1__Acks acks[] = {[STI_ACKS_NONE] = STREAMIT__V1__ACKS__ACKS_NONE,
                                               [STI_ACKS_LEADER] = STREAMIT__V1__ACKS__ACKS_LEADER,
                                               [STI_ACKS_QUORUM] = STREAMIT__V1__ACKS__ACKS_QUORUM};
     Streamit__V1__ProduceRequest head = STREAMIT__V1__PRODUCE_REQUEST__INIT;
     Streamit__V1__Transaction transaction = STREAMIT__V1__TRANSACTION__INIT;
-    struct gsv_rpc *rpc = route->job->rpc;
+    struct rpc_call *rpc = route->job->rpc;
     route->payload = rpc->payload;
-    rpc->payload = (struct gsv_payload){.count = 0};
-    route->arena.message_bytes = gsv_payload_len(&route->payload);
-    int rc = gsv_produce_read(rpc, &route->arena, kind, &route->payload, &route->produce, err);
+    rpc->payload = (struct rpc_payload){.count = 0};
+    route->arena.message_bytes = rpc_payload_len(&route->payload);
+    int rc = rpc_produce_read(rpc, &route->arena, kind, &route->payload, &route->produce, err);
     if (rc != STI_OK) {
-        gsv_metrics_refused(rpc->gsv, rc);
+        rpc_metrics_refused(rpc->api, rc);
         return rc;
     }
     const struct sti_produce *call = &route->produce->call;
@@ -145,15 +145,15 @@ int gsv_route_produce(struct gsv_route *route, enum gsv_produce_kind kind, struc
         return rc;
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
-        const struct gsv_produce_row *from = &route->produce->rows[i];
-        struct gsv_route_row *row = &route->rows[i];
+        const struct rpc_produce_row *from = &route->produce->rows[i];
+        struct rpc_route_row *row = &route->rows[i];
         row->name = from->topic;
         memcpy(row->topic_id, from->row.topic_id, sizeof row->topic_id);
         row->index = from->row.partition;
         row->request = from->body;
         row->repeatable = call->transaction != NULL || has_producer_id(from);
     }
-    return rows_link(route, kind == GSV_PRODUCE_STREAMED, err);
+    return rows_link(route, kind == RPC_PRODUCE_STREAMED, err);
 }
 
 /* ---- other requests: their fields have the same names in all messages ---- */
@@ -166,7 +166,7 @@ static void *field_of(ProtobufCMessage *message, const char *name)
     return field == NULL ? NULL : (char *)message + field->offset;
 }
 
-static void partition_read(ProtobufCMessage *message, struct gsv_route_row *row)
+static void partition_read(ProtobufCMessage *message, struct rpc_route_row *row)
 {
     const ProtobufCBinaryData *id = field_of(message, "topic_id");
     const int64_t *offset = field_of(message, "offset");
@@ -181,15 +181,15 @@ static void partition_read(ProtobufCMessage *message, struct gsv_route_row *row)
     }
 }
 
-static int partitions_read(struct gsv_route *route, ProtobufCMessage *request, struct sti_err *err)
+static int partitions_read(struct rpc_route *route, ProtobufCMessage *request, struct sti_err *err)
 {
     const ProtobufCFieldDescriptor *field =
         protobuf_c_message_descriptor_get_field_by_name(request->descriptor, "partitions");
     ProtobufCMessage **from = *(ProtobufCMessage ***)(void *)((char *)request + field->offset);
     size_t *count_field = (size_t *)(void *)((char *)request + field->quantifier_offset);
     size_t count = *count_field;
-    if (count == 0 || count > (size_t)route->job->rpc->gsv->conf->partitions_per_call_max) {
-        route->target = GSV_HERE; /* the handler has the answer to that */
+    if (count == 0 || count > (size_t)route->job->rpc->api->conf->partitions_per_call_max) {
+        route->target = RPC_HERE; /* the handler has the answer to that */
         return rows_new(route, 1, request, err);
     }
     *count_field = 0;
@@ -197,7 +197,7 @@ static int partitions_read(struct gsv_route *route, ProtobufCMessage *request, s
     *count_field = count;
     for (size_t i = 0; rc == STI_OK && i < count; i++) {
         struct sti_slice packed;
-        if (!gsv_pack(&route->arena, from[i], &packed)) {
+        if (!rpc_pack(&route->arena, from[i], &packed)) {
             return no_memory(err);
         }
         partition_read(from[i], &route->rows[i]);
@@ -229,18 +229,18 @@ static const char *subject_of(ProtobufCMessage *request)
 }
 
 /* Return the id of the next node that is up, or -1. @param after  -1 for the first one */
-static int32_t next_node(const struct gsv *gsv, int32_t after)
+static int32_t next_node(const struct rpc_api *api, int32_t after)
 {
     struct sti_location at = {.kind = STI_LOCATE_NODE, .index = after + (after < INT32_MAX)};
-    return after < INT32_MAX && gsv_locate(gsv, &at) == STI_OK ? at.node_id : -1;
+    return after < INT32_MAX && rpc_locate(api, &at) == STI_OK ? at.node_id : -1;
 }
 
-static bool has_address(const struct gsv_rpc *rpc, int32_t node_id, const char *wanted)
+static bool has_address(const struct rpc_call *rpc, int32_t node_id, const char *wanted)
 {
-    const struct gsv *gsv = rpc->gsv;
+    const struct rpc_api *api = rpc->api;
     struct sti_node_info node = {.struct_size = sizeof node};
-    char host[GSV_HOST_SIZE], address[GSV_HOST_SIZE + 16];
-    if (gsv_broker(gsv)->find_node(gsv->broker.self, &rpc->request, node_id, host, &node) !=
+    char host[RPC_HOST_SIZE], address[RPC_HOST_SIZE + 16];
+    if (rpc_broker(api)->find_node(api->broker.self, &rpc->request, node_id, host, &node) !=
         STI_OK) {
         return false;
     }
@@ -249,13 +249,13 @@ static bool has_address(const struct gsv_rpc *rpc, int32_t node_id, const char *
 }
 
 /* Make a row for the node that `x-node` names, or else for each node. */
-static int nodes_read(struct gsv_route *route, ProtobufCMessage *request, struct sti_err *err)
+static int nodes_read(struct rpc_route *route, ProtobufCMessage *request, struct sti_err *err)
 {
-    const struct gsv_rpc *rpc = route->job->rpc;
-    struct gsv_list ids = {.arena = &route->arena};
-    for (int32_t id = next_node(rpc->gsv, -1); id >= 0; id = next_node(rpc->gsv, id)) {
+    const struct rpc_call *rpc = route->job->rpc;
+    struct rpc_list ids = {.arena = &route->arena};
+    for (int32_t id = next_node(rpc->api, -1); id >= 0; id = next_node(rpc->api, id)) {
         bool wanted = rpc->node == NULL || (ids.count == 0 && has_address(rpc, id, rpc->node));
-        int32_t *kept = wanted ? gsv_list_add(&ids, sizeof id) : NULL;
+        int32_t *kept = wanted ? rpc_list_add(&ids, sizeof id) : NULL;
         if (kept != NULL) {
             *kept = id;
         }
@@ -268,7 +268,7 @@ static int nodes_read(struct gsv_route *route, ProtobufCMessage *request, struct
                            rpc->node == NULL ? "" : " at ", rpc->node == NULL ? "" : rpc->node);
     }
     if (rpc->node != NULL) { /* that client tries again by itself */
-        route->target = GSV_TO_NAMED;
+        route->target = RPC_TO_NAMED;
         route->patience_ms = 0;
     }
     int rc = rows_new(route, ids.count, request, err);
@@ -278,44 +278,44 @@ static int nodes_read(struct gsv_route *route, ProtobufCMessage *request, struct
     return rc;
 }
 
-int gsv_route_request(struct gsv_route *route, ProtobufCMessage *request, struct sti_err *err)
+int rpc_route_request(struct rpc_route *route, ProtobufCMessage *request, struct sti_err *err)
 {
-    if (route->target == GSV_TO_LEADERS) {
+    if (route->target == RPC_TO_LEADERS) {
         return partitions_read(route, request, err);
     }
-    if (route->target == GSV_TO_ALL || route->target == GSV_TO_NAMED) {
+    if (route->target == RPC_TO_ALL || route->target == RPC_TO_NAMED) {
         return nodes_read(route, request, err);
     }
     int rc = rows_new(route, 1, request, err);
-    if (rc == STI_OK && route->target == GSV_TO_LEADER) {
+    if (rc == STI_OK && route->target == RPC_TO_LEADER) {
         partition_read(request, route->rows);
     } else if (rc == STI_OK) {
         route->rows->name = subject_of(request);
-        route->target = route->rows->name[0] == '\0' ? GSV_HERE : route->target;
+        route->target = route->rows->name[0] == '\0' ? RPC_HERE : route->target;
     }
     return rc;
 }
 
 /* ---- results ---- */
 
-uint32_t gsv_route_result_field(const struct gsv_route *route)
+uint32_t rpc_route_result_field(const struct rpc_route *route)
 {
-    return route->method->handle == gsv_fetch_handle ? FETCH_RESULTS : 1;
+    return route->method->handle == rpc_fetch_handle ? FETCH_RESULTS : 1;
 }
 
-void gsv_route_put_result(const struct gsv_route *route, const struct gsv_route_row *row,
-                          struct gsv_builder *builder, uint32_t number)
+void rpc_route_put_result(const struct rpc_route *route, const struct rpc_route_row *row,
+                          struct rpc_builder *builder, uint32_t number)
 {
     Streamit__V1__ProduceResult produced = STREAMIT__V1__PRODUCE_RESULT__INIT;
     Streamit__V1__FetchResult fetched = STREAMIT__V1__FETCH_RESULT__INIT;
     Streamit__V1__ListOffsetsResult listed = STREAMIT__V1__LIST_OFFSETS_RESULT__INIT;
     if (row->answered) {
-        gsv_put_bytes(builder, number, row->result);
+        rpc_put_bytes(builder, number, row->result);
         return;
     }
-    Streamit__V1__Error *error = gsv_error_new(&builder->arena, row->err.code, &row->err);
+    Streamit__V1__Error *error = rpc_error_new(&builder->arena, row->err.code, &row->err);
     builder->failed = builder->failed || error == NULL;
-    gsv_error_retry(error, row->retry_after_ms);
+    rpc_error_retry(error, row->retry_after_ms);
     produced.topic = fetched.topic = listed.topic = (char *)row->name;
     produced.partition = fetched.partition = listed.partition = row->index;
     produced.error = fetched.error = listed.error = error;
@@ -324,69 +324,69 @@ void gsv_route_put_result(const struct gsv_route *route, const struct gsv_route_
     fetched.high_watermark = fetched.last_stable = fetched.log_start = -1;
     fetched.next_offset = row->offset;
     listed.offset = listed.found_ms = -1;
-    gsv_put_message(builder, number,
-                    route->method->handle == gsv_produce_handle ? &produced.base
-                    : route->method->handle == gsv_fetch_handle ? &fetched.base
+    rpc_put_message(builder, number,
+                    route->method->handle == rpc_produce_handle ? &produced.base
+                    : route->method->handle == rpc_fetch_handle ? &fetched.base
                                                                 : &listed.base);
 }
 
-Streamit__V1__FetchResult *gsv_route_fetched(const struct gsv_route_row *row,
+Streamit__V1__FetchResult *rpc_route_fetched(const struct rpc_route_row *row,
                                              struct net_arena *arena, struct cursor *records)
 {
     struct cursor cur = *records = row->result, head = cur;
     uint32_t number, type;
-    while (gsv_read_key(&cur, &number, &type) && number < FIRST_RECORDS_FIELD &&
-           gsv_skip_field(&cur, type)) {
+    while (rpc_read_key(&cur, &number, &type) && number < FIRST_RECORDS_FIELD &&
+           rpc_skip_field(&cur, type)) {
         *records = cur;
     }
-    return gsv_cursor_unpack(arena, &streamit__v1__fetch_result__descriptor,
+    return rpc_cursor_unpack(arena, &streamit__v1__fetch_result__descriptor,
                              cursor_split(&head, head.left - records->left));
 }
 
 /* Each node returns its first batch even if that exceeds its part of max_bytes. A client can only
  * take one such excess, so later partitions that do not fit are answered without records. */
-static void put_fetched(const struct gsv_route *route, struct gsv_builder *builder)
+static void put_fetched(const struct rpc_route *route, struct rpc_builder *builder)
 {
     uint64_t taken = 0, limit = route->fetch_bytes + route->fetch_bytes / UINT64_C(8);
-    for (const struct gsv_route_row *row = route->rows; row < route->rows + route->row_count;
+    for (const struct rpc_route_row *row = route->rows; row < route->rows + route->row_count;
          row++) {
         struct cursor records = {.left = 0};
         Streamit__V1__FetchResult *result =
-            row->answered ? gsv_route_fetched(row, &builder->arena, &records) : NULL;
+            row->answered ? rpc_route_fetched(row, &builder->arena, &records) : NULL;
         if (result == NULL || records.left == 0 || taken == 0 || taken + records.left <= limit) {
             taken += records.left;
-            gsv_route_put_result(route, row, builder, FETCH_RESULTS);
+            rpc_route_put_result(route, row, builder, FETCH_RESULTS);
         } else {
             result->next_offset = row->offset;
             result->leader_epoch = -1;
-            gsv_put_message(builder, FETCH_RESULTS, &result->base);
+            rpc_put_message(builder, FETCH_RESULTS, &result->base);
         }
     }
 }
 
-void gsv_route_put_response(const struct gsv_route *route, struct gsv_builder *builder)
+void rpc_route_put_response(const struct rpc_route *route, struct rpc_builder *builder)
 {
     if (route->fetch_bytes > 0 && route->parts_max > 1) {
         put_fetched(route, builder);
         return;
     }
-    for (const struct gsv_route_row *row = route->rows; row < route->rows + route->row_count;
+    for (const struct rpc_route_row *row = route->rows; row < route->rows + route->row_count;
          row++) {
-        if (route->target == GSV_TO_LEADERS) {
-            gsv_route_put_result(route, row, builder, gsv_route_result_field(route));
+        if (route->target == RPC_TO_LEADERS) {
+            rpc_route_put_result(route, row, builder, rpc_route_result_field(route));
         } else { /* protobuf joins the lists of consecutive messages */
-            gsv_put_raw(builder, row->result);
+            rpc_put_raw(builder, row->result);
         }
     }
-    if (route->target == GSV_TO_ALL) { /* the last value of a field counts */
-        gsv_put_bytes(builder, NEXT_NODE, cursor_of_bytes(NULL, 0));
+    if (route->target == RPC_TO_ALL) { /* the last value of a field counts */
+        rpc_put_bytes(builder, NEXT_NODE, cursor_of_bytes(NULL, 0));
     }
 }
 
-const struct gsv_route_row *gsv_route_failure(const struct gsv_route *route)
+const struct rpc_route_row *rpc_route_failure(const struct rpc_route *route)
 {
-    const struct gsv_route_row *end = route->rows + route->row_count, *row = route->rows;
-    if (route->target != GSV_TO_LEADERS) {
+    const struct rpc_route_row *end = route->rows + route->row_count, *row = route->rows;
+    if (route->target != RPC_TO_LEADERS) {
         while (row < end && row->answered) {
             row++;
         }

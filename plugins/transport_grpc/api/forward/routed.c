@@ -12,88 +12,88 @@
 /* ---- unary calls ---- */
 
 struct unary {
-    struct gsv_job job; /* first */
-    struct gsv_route *route;
+    struct rpc_job job; /* first */
+    struct rpc_route *route;
 };
 
 static int unary_route(struct unary *call, struct sti_err *err)
 {
-    struct gsv_rpc *rpc = call->job.rpc;
-    struct gsv_route *route = call->route = gsv_route_new(&call->job, rpc->method);
+    struct rpc_call *rpc = call->job.rpc;
+    struct rpc_route *route = call->route = rpc_route_new(&call->job, rpc->method);
     if (route == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
     }
     route->deadline_us = rpc->request.deadline_us == 0 ? UINT64_MAX : rpc->request.deadline_us;
     route->quick = true;
-    if (rpc->method->handle == gsv_produce_handle) {
-        return gsv_route_produce(route, GSV_PRODUCE_UNARY, err);
+    if (rpc->method->handle == rpc_produce_handle) {
+        return rpc_route_produce(route, RPC_PRODUCE_UNARY, err);
     }
-    ProtobufCMessage *request = gsv_unpack(rpc, &route->arena, rpc->method->request, err);
-    return request == NULL ? err->code : gsv_route_request(route, request, err);
+    ProtobufCMessage *request = rpc_unpack_message(rpc, &route->arena, rpc->method->request, err);
+    return request == NULL ? err->code : rpc_route_request(route, request, err);
 }
 
 /* Records with `by_key` cannot be divided before their topic is known. Take a new route back, and
  * try again shortly. @return false if the route can begin */
 static bool unary_postpone(struct unary *call)
 {
-    struct gsv_route *route = call->route;
-    struct gsv_rpc *rpc = call->job.rpc;
-    uint64_t now_us = gsv_job_now_us(&call->job);
+    struct rpc_route *route = call->route;
+    struct rpc_call *rpc = call->job.rpc;
+    uint64_t now_us = rpc_job_now_us(&call->job);
     bool unknown = false;
     for (uint32_t i = 0; route->produce != NULL && i < route->row_count; i++) {
         unknown = unknown || (route->produce->rows[i].by_key && route->rows[i].index < 0);
     }
-    if (!unknown || now_us >= rpc->request.received_us + GSV_NEW_TOPIC_US) {
+    if (!unknown || now_us >= rpc->request.received_us + RPC_NEW_TOPIC_US) {
         return false;
     }
     rpc->payload = route->payload;
-    route->payload = (struct gsv_payload){.count = 0};
-    gsv_route_free(route);
+    route->payload = (struct rpc_payload){.count = 0};
+    rpc_route_free(route);
     call->route = NULL;
-    gsv_job_wake_at(&call->job, now_us + GSV_NEW_TOPIC_US / 4);
+    rpc_job_wake_at(&call->job, now_us + RPC_NEW_TOPIC_US / 4);
     return true;
 }
 
-static void unary_step(struct gsv_job *job)
+static void unary_step(struct rpc_job *job)
 {
     struct unary *call = (struct unary *)(void *)job;
-    struct gsv_builder response = {.slices = NULL};
+    struct rpc_builder response = {.slices = NULL};
     struct sti_err err;
-    int rc = gsv_job_check(job, &err);
+    int rc = rpc_job_check(job, &err);
     bool begins = call->route == NULL;
     if (begins && (rc != STI_OK || (rc = unary_route(call, &err)) != STI_OK)) {
-        gsv_route_free(call->route);
-        gsv_job_end(job, rc, &err);
+        rpc_route_free(call->route);
+        rpc_job_end(job, rc, &err);
         return;
     }
     if (begins && unary_postpone(call)) {
         return;
     }
-    struct gsv_route *route = call->route;
+    struct rpc_route *route = call->route;
     if (rc != STI_OK) {
-        gsv_route_cancel(route, &err);
+        rpc_route_cancel(route, &err);
     }
-    if (!gsv_route_step(route)) {
+    if (!rpc_route_step(route)) {
         return;
     }
-    const struct gsv_route_row *failure = gsv_route_failure(route);
+    const struct rpc_route_row *failure = rpc_route_failure(route);
     if (rc != STI_OK && !route->method->changes) { /* the outcome of a change is always reported */
-        gsv_job_end(job, rc, &err);
+        rpc_job_end(job, rc, &err);
     } else if (failure != NULL) {
         job->rpc->retry_after_ms = failure->retry_after_ms;
-        gsv_job_end(job, failure->err.code, &failure->err);
+        rpc_job_end(job, failure->err.code, &failure->err);
     } else {
-        gsv_route_put_response(route, &response);
-        gsv_job_answer(job, &response);
+        rpc_route_put_response(route, &response);
+        rpc_job_answer(job, &response);
     }
-    gsv_route_free(route);
+    rpc_route_free(route);
 }
 
-void gsv_routed_handle(struct gsv_rpc *rpc)
+void rpc_routed_handle(struct rpc_call *rpc)
 {
-    struct gsv_job *job = gsv_job_new(rpc, sizeof(struct unary), unary_step);
+    struct rpc_job *job = rpc_job_new(rpc, sizeof(struct unary), unary_step);
     if (job != NULL) {
-        gsv_job_begin(job, gsv_payload_len(&rpc->payload) <= GSV_INLINE_BYTES);
+        rpc_job_begin(job, rpc_payload_len(&rpc->payload) <= RPC_INLINE_BYTES);
     }
 }
 
@@ -107,8 +107,8 @@ struct failure {
 };
 
 struct stream {
-    struct gsv_job job; /* first */
-    struct gsv_route *route;
+    struct rpc_job job; /* first */
+    struct rpc_route *route;
     uint64_t last_id, last_answered;
     struct failure *failures; /* sorted by key */
     size_t failure_count;
@@ -129,26 +129,26 @@ static bool has_failure(const struct stream *stream, uint64_t key)
 }
 
 /* A row with `by_key` fails as partition -1 if it cannot be divided. That stops its whole topic. */
-static bool is_behind_failure(const struct stream *stream, const struct gsv_route_row *row)
+static bool is_behind_failure(const struct stream *stream, const struct rpc_route_row *row)
 {
     return stream->failure_count > 0 &&
-           (has_failure(stream, row->key) || has_failure(stream, gsv_route_key(row, -1)));
+           (has_failure(stream, row->key) || has_failure(stream, rpc_route_key(row, -1)));
 }
 
 /* Forget the failures that the client has read, and refuse the rows behind the others. */
 static void refuse_behind_failures(struct stream *stream)
 {
-    struct gsv_route *route = stream->route;
+    struct rpc_route *route = stream->route;
     size_t kept = 0;
     for (size_t i = 0; i < stream->failure_count; i++) {
         stream->failures[kept] = stream->failures[i];
         kept += stream->failures[i].id > stream->last_answered;
     }
     stream->failure_count = kept;
-    for (struct gsv_route_row *row = route->rows; row < route->rows + route->row_count; row++) {
-        if (row->state == GSV_ROW_WAITING && is_behind_failure(stream, row)) {
-            gsv_route_row_behind(row);
-            gsv_route_refuse(route, row);
+    for (struct rpc_route_row *row = route->rows; row < route->rows + route->row_count; row++) {
+        if (row->state == RPC_ROW_WAITING && is_behind_failure(stream, row)) {
+            rpc_route_row_behind(row);
+            rpc_route_refuse(route, row);
         }
     }
 }
@@ -156,15 +156,15 @@ static void refuse_behind_failures(struct stream *stream)
 /* @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
 static int remember_failures(struct stream *stream, struct sti_err *err)
 {
-    const struct gsv_route *route = stream->route;
-    struct gsv_rpc *rpc = stream->job.rpc;
+    const struct rpc_route *route = stream->route;
+    struct rpc_call *rpc = stream->job.rpc;
     size_t count = stream->failure_count;
-    for (const struct gsv_route_row *row = route->rows; row < route->rows + route->row_count;
+    for (const struct rpc_route_row *row = route->rows; row < route->rows + route->row_count;
          row++) {
         if (row->appended || is_behind_failure(stream, row)) {
             continue;
         }
-        if (count >= (size_t)rpc->gsv->conf->stream_partitions_max) {
+        if (count >= (size_t)rpc->api->conf->stream_partitions_max) {
             return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                                "the stream has %zu failures that the client has not read "
                                "(stream_partitions_max)",
@@ -190,68 +190,68 @@ static int remember_failures(struct stream *stream, struct sti_err *err)
 
 static int request_begin(struct stream *stream, struct sti_err *err)
 {
-    struct gsv_route *route = gsv_route_new(&stream->job, gsv_method_of(GSV_API "Produce"));
+    struct rpc_route *route = rpc_route_new(&stream->job, rpc_method_of(RPC_API "Produce"));
     if (route == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
     }
     route->quick = true;
-    int rc = gsv_route_produce(route, GSV_PRODUCE_STREAMED, err);
+    int rc = rpc_route_produce(route, RPC_PRODUCE_STREAMED, err);
     if (rc == STI_OK) {
-        rc = gsv_produce_check_ids(route->produce, stream->last_id, stream->last_id,
+        rc = rpc_produce_check_ids(route->produce, stream->last_id, stream->last_id,
                                    stream->last_answered, err);
     }
     if (rc != STI_OK) {
-        gsv_route_free(route);
+        rpc_route_free(route);
         return rc;
     }
     stream->route = route;
     stream->last_id = route->produce->id;
     stream->last_answered = route->produce->answered;
     refuse_behind_failures(stream);
-    gsv_job_read(&stream->job);
+    rpc_job_read(&stream->job);
     return STI_OK;
 }
 
 static int request_answer(struct stream *stream, struct sti_err *err)
 {
-    struct gsv_route *route = stream->route;
-    struct gsv_builder builder = {.slices = NULL};
-    gsv_put_varint(&builder, RESULT_ID, stream->last_id);
+    struct rpc_route *route = stream->route;
+    struct rpc_builder builder = {.slices = NULL};
+    rpc_put_varint(&builder, RESULT_ID, stream->last_id);
     for (uint32_t i = 0; i < route->row_count; i++) {
-        gsv_route_put_result(route, &route->rows[i], &builder, RESULT_PARTITIONS);
+        rpc_route_put_result(route, &route->rows[i], &builder, RESULT_PARTITIONS);
     }
-    struct gsv_message *result = gsv_builder_finish(&builder, route->arena.account);
+    struct rpc_message *result = rpc_builder_finish(&builder, route->arena.account);
     builder.failed = result == NULL;
     if (result != NULL) {
-        gsv_put_varint(&builder, THROUGH, stream->last_id);
-        gsv_put_bytes(&builder, RESULTS, gsv_message_cursor(result));
+        rpc_put_varint(&builder, THROUGH, stream->last_id);
+        rpc_put_bytes(&builder, RESULTS, rpc_message_cursor(result));
     }
-    int rc = gsv_job_send(&stream->job, &builder, err);
+    int rc = rpc_job_send(&stream->job, &builder, err);
     if (rc == STI_OK) {
         rc = remember_failures(stream, err);
     }
-    gsv_message_unref(result);
-    gsv_route_free(route);
+    rpc_message_unref(result);
+    rpc_route_free(route);
     stream->route = NULL;
     return rc;
 }
 
-static void stream_step(struct gsv_job *job)
+static void stream_step(struct rpc_job *job)
 {
     struct stream *stream = (struct stream *)(void *)job;
     struct sti_err *end = &stream->end, err;
     if (end->code == STI_OK) {
-        (void)gsv_job_check(job, end);
+        (void)rpc_job_check(job, end);
     }
     for (;;) {
         if (stream->route != NULL && end->code != STI_OK) {
-            gsv_route_cancel(stream->route, end);
+            rpc_route_cancel(stream->route, end);
         }
-        if (stream->route != NULL && (!gsv_route_step(stream->route) || gsv_job_is_writing(job))) {
+        if (stream->route != NULL && (!rpc_route_step(stream->route) || rpc_job_is_writing(job))) {
             return;
         }
         if (stream->route != NULL && job->here && !stream->route->quick) {
-            gsv_job_wake(job, false);
+            rpc_job_wake(job, false);
             return;
         }
         if (stream->route != NULL && request_answer(stream, &err) != STI_OK) {
@@ -260,7 +260,7 @@ static void stream_step(struct gsv_job *job)
         if (end->code != STI_OK || stream->half_closed) {
             break;
         }
-        if (!gsv_job_receive(job)) {
+        if (!rpc_job_receive(job)) {
             return;
         }
         stream->half_closed = job->rpc->payload.count == 0;
@@ -268,18 +268,18 @@ static void stream_step(struct gsv_job *job)
             *end = err;
         }
     }
-    if (!gsv_job_is_writing(job)) {
+    if (!rpc_job_is_writing(job)) {
         free(stream->failures);
-        gsv_job_end(job, end->code, end);
+        rpc_job_end(job, end->code, end);
     }
 }
 
-void gsv_routed_produce_stream_handle(struct gsv_rpc *rpc)
+void rpc_routed_produce_stream_handle(struct rpc_call *rpc)
 {
-    struct gsv_job *job = gsv_job_new(rpc, sizeof(struct stream), stream_step);
+    struct rpc_job *job = rpc_job_new(rpc, sizeof(struct stream), stream_step);
     if (job != NULL) {
         job->quick = true;
         rpc->wire->open(rpc);
-        gsv_job_begin(job, true);
+        rpc_job_begin(job, true);
     }
 }

@@ -11,63 +11,63 @@
 enum { RESULTS = 15 }; /* the number of that field */
 
 struct stream {
-    struct gsv_job job; /* first */
-    struct gsv_reader reader;
-    struct gsv_builder message; /* the updates of the current round */
+    struct rpc_job job; /* first */
+    struct rpc_reader reader;
+    struct rpc_builder message; /* the updates of the current round */
     size_t left;                /* the partitions without an error */
     uint32_t wait_ms;           /* the longest time without a message */
     uint64_t silent_until_us;
     struct sti_err end;
 };
 
-static void on_result(struct gsv_reader *reader, struct gsv_position *position,
-                      const struct gsv_reading *reading)
+static void on_result(struct rpc_reader *reader, struct rpc_position *position,
+                      const struct rpc_reading *reading)
 {
     struct stream *stream = STI_CONTAINER_OF(reader, struct stream, reader);
-    const struct gsv_route_row *row = reading->row;
+    const struct rpc_route_row *row = reading->row;
     /* A round gives up on a partition without a leader as soon as another one has a result. */
     bool awaits_leader =
         row->err.code == STI_E_UNAVAILABLE &&
-        gsv_position_failing_ms(position, gsv_job_now_us(&stream->job)) < GSV_PATIENCE_MS;
+        rpc_position_failing_ms(position, rpc_job_now_us(&stream->job)) < RPC_PATIENCE_MS;
     if (awaits_leader ||
         (row->err.code == STI_E_THROTTLED && row->retry_after_ms <= stream->wait_ms)) {
         return;
     }
     if (row->err.code != STI_OK) {
-        gsv_reader_remove(position);
+        rpc_reader_remove(position);
         stream->left--;
     }
     if (row->err.code != STI_OK || reading->advanced || reading->first_epoch) {
-        gsv_route_put_result(reading->route, row, &stream->message, RESULTS);
+        rpc_route_put_result(reading->route, row, &stream->message, RESULTS);
     }
 }
 
 static int stream_open(struct stream *stream, struct sti_err *err)
 {
-    struct gsv_rpc *rpc = stream->job.rpc;
+    struct rpc_call *rpc = stream->job.rpc;
     Streamit__V1__FetchRequest *request =
-        gsv_unpack(rpc, &rpc->arena, &streamit__v1__fetch_request__descriptor, err);
-    if (request == NULL || gsv_fetch_check_count(rpc, request, err) != STI_OK ||
-        net_arena_reserve(&rpc->arena, request->n_partitions * sizeof(struct gsv_position), err) !=
+        rpc_unpack_message(rpc, &rpc->arena, &streamit__v1__fetch_request__descriptor, err);
+    if (request == NULL || rpc_fetch_check_count(rpc, request, err) != STI_OK ||
+        net_arena_reserve(&rpc->arena, request->n_partitions * sizeof(struct rpc_position), err) !=
             STI_OK ||
-        gsv_client_wait(rpc, err) != STI_OK) {
+        rpc_client_wait(rpc, err) != STI_OK) {
         return err->code;
     }
-    struct gsv_position *positions =
+    struct rpc_position *positions =
         net_arena_alloc(&rpc->arena, request->n_partitions, sizeof *positions);
     if (positions == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a stream");
     }
-    struct gsv_reader *reader = &stream->reader;
-    *reader = (struct gsv_reader){.job = &stream->job, .request = *request, .on_result = on_result};
-    stream->wait_ms = request->max_wait_ms == 0 ? GSV_STREAM_WAIT_MS : request->max_wait_ms;
-    reader->request.max_wait_ms = request->min_bytes > 1 ? stream->wait_ms : GSV_STREAM_WAIT_MS;
-    reader->request.max_bytes = request->max_bytes == 0 ? GSV_STREAM_BYTES : request->max_bytes;
+    struct rpc_reader *reader = &stream->reader;
+    *reader = (struct rpc_reader){.job = &stream->job, .request = *request, .on_result = on_result};
+    stream->wait_ms = request->max_wait_ms == 0 ? RPC_STREAM_WAIT_MS : request->max_wait_ms;
+    reader->request.max_wait_ms = request->min_bytes > 1 ? stream->wait_ms : RPC_STREAM_WAIT_MS;
+    reader->request.max_bytes = request->max_bytes == 0 ? RPC_STREAM_BYTES : request->max_bytes;
     for (stream->left = 0; stream->left < request->n_partitions; stream->left++) {
         positions[stream->left].request = *request->partitions[stream->left];
-        gsv_reader_add(reader, &positions[stream->left]);
+        rpc_reader_add(reader, &positions[stream->left]);
     }
-    stream->silent_until_us = gsv_job_now_us(&stream->job) + stream->wait_ms * UINT64_C(1000);
+    stream->silent_until_us = rpc_job_now_us(&stream->job) + stream->wait_ms * UINT64_C(1000);
     rpc->wire->open(rpc);
     return STI_OK;
 }
@@ -75,41 +75,41 @@ static int stream_open(struct stream *stream, struct sti_err *err)
 /* Send the next updates, or an empty message after a silence. */
 static int stream_send(struct stream *stream, struct sti_err *err)
 {
-    struct gsv_builder *message = &stream->message;
-    while (message->count == 0 && !message->failed && gsv_reader_collect(&stream->reader)) {
+    struct rpc_builder *message = &stream->message;
+    while (message->count == 0 && !message->failed && rpc_reader_collect(&stream->reader)) {
     }
-    uint64_t now_us = gsv_job_now_us(&stream->job);
+    uint64_t now_us = rpc_job_now_us(&stream->job);
     bool empty = message->count == 0 && !message->failed;
     if (empty && now_us < stream->silent_until_us) {
-        gsv_job_wake_at(&stream->job, stream->silent_until_us);
+        rpc_job_wake_at(&stream->job, stream->silent_until_us);
         return STI_OK;
     }
-    uint64_t wait_ms = empty ? MAX(stream->wait_ms, (uint32_t)GSV_IDLE_MS_MIN) : stream->wait_ms;
+    uint64_t wait_ms = empty ? MAX(stream->wait_ms, (uint32_t)RPC_IDLE_MS_MIN) : stream->wait_ms;
     stream->silent_until_us = now_us + wait_ms * 1000;
-    return gsv_job_send(&stream->job, message, err);
+    return rpc_job_send(&stream->job, message, err);
 }
 
-static void step(struct gsv_job *job)
+static void step(struct rpc_job *job)
 {
     struct stream *stream = (struct stream *)(void *)job;
     struct sti_err *end = &stream->end;
     if (stream->reader.job == NULL && end->code == STI_OK) {
         (void)stream_open(stream, end);
     }
-    if (end->code == STI_OK && gsv_job_check(job, end) == STI_OK && stream->left > 0 &&
-        !gsv_job_is_writing(job) && stream_send(stream, end) == STI_OK) {
-        gsv_reader_fetch(&stream->reader);
+    if (end->code == STI_OK && rpc_job_check(job, end) == STI_OK && stream->left > 0 &&
+        !rpc_job_is_writing(job) && stream_send(stream, end) == STI_OK) {
+        rpc_reader_fetch(&stream->reader);
     }
-    if ((end->code != STI_OK || stream->left == 0) && gsv_reader_stop(&stream->reader) &&
-        !gsv_job_is_writing(job)) {
-        gsv_job_end(job, end->code, end);
+    if ((end->code != STI_OK || stream->left == 0) && rpc_reader_stop(&stream->reader) &&
+        !rpc_job_is_writing(job)) {
+        rpc_job_end(job, end->code, end);
     }
 }
 
-void gsv_routed_fetch_stream_handle(struct gsv_rpc *rpc)
+void rpc_routed_fetch_stream_handle(struct rpc_call *rpc)
 {
-    struct gsv_job *job = gsv_job_new(rpc, sizeof(struct stream), step);
+    struct rpc_job *job = rpc_job_new(rpc, sizeof(struct stream), step);
     if (job != NULL) {
-        gsv_job_begin(job, false);
+        rpc_job_begin(job, false);
     }
 }

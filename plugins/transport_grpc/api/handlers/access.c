@@ -6,17 +6,17 @@
 #include "streamit/v1/streamit.pb-c.h"
 
 /* Finish a call that the broker has refused. */
-static void refuse(struct gsv_rpc *rpc, int code, const struct sti_err *err)
+static void refuse(struct rpc_call *rpc, int code, const struct sti_err *err)
 {
-    gsv_rpc_finish(rpc, code, err);
-    gsv_rpc_unref(rpc);
+    rpc_finish(rpc, code, err);
+    rpc_unref(rpc);
 }
 
 /* ---- Login ---- */
 
 static void on_login(struct sti_login *call)
 {
-    struct gsv_rpc *rpc = call->user;
+    struct rpc_call *rpc = call->user;
     Streamit__V1__LoginResponse response = STREAMIT__V1__LOGIN_RESPONSE__INIT;
     explicit_bzero((void *)(uintptr_t)rpc->credentials.secret, rpc->credentials.secret_len);
     if (call->status != STI_OK) {
@@ -26,17 +26,17 @@ static void on_login(struct sti_login *call)
     response.token = call->token.text;
     response.principal = call->token.principal;
     response.expires_in_ms = call->token.expires_in_ms;
-    gsv_rpc_reply(rpc, &response.base);
-    gsv_rpc_unref(rpc);
+    rpc_reply(rpc, &response.base);
+    rpc_unref(rpc);
 }
 
-void gsv_login_handle(struct gsv_rpc *rpc)
+void rpc_login_handle(struct rpc_call *rpc)
 {
     struct sti_err err = {0};
     const Streamit__V1__LoginRequest *request =
-        gsv_rpc_unpack(rpc, &streamit__v1__login_request__descriptor);
+        rpc_unpack(rpc, &streamit__v1__login_request__descriptor);
     if (request == NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         return;
     }
     struct sti_login *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
@@ -51,7 +51,7 @@ void gsv_login_handle(struct gsv_rpc *rpc)
                                    .credentials = &rpc->credentials,
                                    .done = on_login,
                                    .user = rpc};
-        rc = gsv_broker(rpc->gsv)->login(rpc->gsv->broker.self, call, &err);
+        rc = rpc_broker(rpc->api)->login(rpc->api->broker.self, call, &err);
     }
     if (rc != STI_OK) {
         refuse(rpc, rc, &err);
@@ -64,28 +64,28 @@ struct access {
     struct sti_access call; /* first */
     struct sti_access_command command;
     struct sti_quota quota;
-    struct gsv_rpc *rpc;
-    struct gsv_list list;
+    struct rpc_call *rpc;
+    struct rpc_list list;
 };
 
 static void on_user(void *arg, const char *name, bool superuser)
 {
-    Streamit__V1__User *row = gsv_list_add(arg, sizeof *row);
+    Streamit__V1__User *row = rpc_list_add(arg, sizeof *row);
     if (row != NULL) {
         streamit__v1__user__init(row);
-        row->name = gsv_list_text(arg, name);
+        row->name = rpc_list_text(arg, name);
         row->superuser = superuser;
     }
 }
 
 static void on_acl(void *arg, const struct sti_acl *acl)
 {
-    Streamit__V1__Acl *row = gsv_list_add(arg, sizeof *row);
+    Streamit__V1__Acl *row = rpc_list_add(arg, sizeof *row);
     if (row != NULL) {
         streamit__v1__acl__init(row);
-        row->principal = gsv_list_text(arg, acl->principal);
+        row->principal = rpc_list_text(arg, acl->principal);
         row->resource = (Streamit__V1__AclResource)acl->resource;
-        row->name = gsv_list_text(arg, acl->name);
+        row->name = rpc_list_text(arg, acl->name);
         row->operation = (Streamit__V1__AclOperation)acl->operation;
         row->deny = acl->deny;
     }
@@ -93,10 +93,10 @@ static void on_acl(void *arg, const struct sti_acl *acl)
 
 static void on_quota(void *arg, const struct sti_quota *quota)
 {
-    Streamit__V1__Quota *row = gsv_list_add(arg, sizeof *row);
+    Streamit__V1__Quota *row = rpc_list_add(arg, sizeof *row);
     if (row != NULL) {
         streamit__v1__quota__init(row);
-        row->name = gsv_list_text(arg, quota->name);
+        row->name = rpc_list_text(arg, quota->name);
         row->of_client_id = quota->of_client_id;
         row->producer_byte_rate = (double)quota->produce_bytes_per_s;
         row->consumer_byte_rate = (double)quota->fetch_bytes_per_s;
@@ -125,8 +125,8 @@ static void on_done(struct sti_access *call)
         response.acls = (Streamit__V1__Acl **)access->list.rows;
         response.n_acls = access->list.count;
     }
-    gsv_rpc_reply(access->rpc, &response.base);
-    gsv_rpc_unref(access->rpc);
+    rpc_reply(access->rpc, &response.base);
+    rpc_unref(access->rpc);
 }
 
 /* Convert the rules of a request. @return false if memory has run out */
@@ -221,7 +221,7 @@ static int command_read(struct access *access, int operation, const void *reques
     return STI_OK;
 }
 
-void gsv_access_handle(struct gsv_rpc *rpc)
+void rpc_access_handle(struct rpc_call *rpc)
 {
     static const ProtobufCMessageDescriptor *const types[] = {
         [STI_ACCESS_CREATE_USER] = &streamit__v1__create_user_request__descriptor,
@@ -233,9 +233,9 @@ void gsv_access_handle(struct gsv_rpc *rpc)
         [STI_ACCESS_SET_QUOTA] = &streamit__v1__quota__descriptor,
         [STI_ACCESS_LIST_QUOTAS] = &streamit__v1__list_quotas_request__descriptor};
     struct sti_err err = {0};
-    const void *request = gsv_rpc_unpack(rpc, types[rpc->method->access]);
+    const void *request = rpc_unpack(rpc, types[rpc->method->access]);
     if (request == NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         return;
     }
     struct access *access = net_arena_alloc(&rpc->arena, 1, sizeof *access);
@@ -249,7 +249,7 @@ void gsv_access_handle(struct gsv_rpc *rpc)
                                            .done = on_done};
         rc = command_read(access, rpc->method->access, request, &err);
         if (rc == STI_OK) {
-            rc = gsv_broker(rpc->gsv)->access(rpc->gsv->broker.self, &access->call, &err);
+            rc = rpc_broker(rpc->api)->access(rpc->api->broker.self, &access->call, &err);
         }
     }
     if (rc != STI_OK) {

@@ -19,10 +19,10 @@ _Static_assert((int)STREAMIT__V1__HEALTH_LEVEL__HEALTH_ADVICE == (int)STI_HEALTH
 struct node_row {
     Streamit__V1__NodeDescription node;
     Streamit__V1__NodeAddress address;
-    char host[GSV_HOST_SIZE];
+    char host[RPC_HOST_SIZE];
 };
 
-static void node_fill(const struct gsv_rpc *rpc, const struct sti_cluster_node *from,
+static void node_fill(const struct rpc_call *rpc, const struct sti_cluster_node *from,
                       struct node_row *row)
 {
     streamit__v1__node_description__init(&row->node);
@@ -31,7 +31,7 @@ static void node_fill(const struct gsv_rpc *rpc, const struct sti_cluster_node *
     row->address.node_id = from->node_id;
     row->address.host = row->host;
     if (from->host == NULL || from->host[0] == '\0') {
-        (void)gsv_node_address(rpc, from->node_id, row->host, &row->address.port);
+        (void)rpc_node_address(rpc, from->node_id, row->host, &row->address.port);
     } else {
         row->address.host = (char *)from->host;
         row->address.port = from->port;
@@ -49,22 +49,22 @@ static void node_fill(const struct gsv_rpc *rpc, const struct sti_cluster_node *
 static void on_condition(void *arg, const char *instance, const char *name, int level,
                          const char *detail)
 {
-    Streamit__V1__NodeCondition *row = gsv_list_add(arg, sizeof *row);
+    Streamit__V1__NodeCondition *row = rpc_list_add(arg, sizeof *row);
     (void)instance;
     if (row != NULL) {
         streamit__v1__node_condition__init(row);
-        row->name = gsv_list_text(arg, name);
+        row->name = rpc_list_text(arg, name);
         row->level = (Streamit__V1__HealthLevel)level;
-        row->detail = gsv_list_text(arg, detail); /* it may end inside a character of a client */
+        row->detail = rpc_list_text(arg, detail); /* it may end inside a character of a client */
     }
 }
 
 /* Add what only this node knows: its health conditions and its clock. */
-static void self_fill(struct gsv_rpc *rpc, const struct sti_cluster_info *info,
+static void self_fill(struct rpc_call *rpc, const struct sti_cluster_info *info,
                       Streamit__V1__DescribeClusterResponse *response)
 {
-    const struct sti_host *host = rpc->gsv->host;
-    struct gsv_list list = {.arena = &rpc->arena};
+    const struct sti_host *host = rpc->api->host;
+    struct rpc_list list = {.arena = &rpc->arena};
     host->health_visit(host->ctx, on_condition, &list);
 
     /* These depend on the caller's rights, so they are not among the conditions of the host. */
@@ -85,14 +85,14 @@ static void self_fill(struct gsv_rpc *rpc, const struct sti_cluster_info *info,
 /* Send the response during the visit, because `info` is borrowed. */
 static void on_described(void *arg, const struct sti_cluster_info *info)
 {
-    struct gsv_rpc *rpc = arg;
+    struct rpc_call *rpc = arg;
     Streamit__V1__DescribeClusterResponse response = STREAMIT__V1__DESCRIBE_CLUSTER_RESPONSE__INIT;
     Streamit__V1__PartitionCounts counts = STREAMIT__V1__PARTITION_COUNTS__INIT;
     struct node_row *rows = net_arena_alloc(&rpc->arena, info->node_count, sizeof *rows);
     response.nodes = (Streamit__V1__NodeDescription **)net_arena_alloc(
         &rpc->arena, info->node_count, sizeof(void *));
     if (rows == NULL || response.nodes == NULL) {
-        gsv_rpc_no_memory(rpc);
+        rpc_no_memory(rpc);
         return;
     }
     for (uint32_t i = 0; i < info->node_count; i++) {
@@ -110,42 +110,42 @@ static void on_described(void *arg, const struct sti_cluster_info *info)
     counts.moving = info->moving;
     response.partitions = &counts;
     self_fill(rpc, info, &response);
-    gsv_rpc_reply(rpc, &response.base);
+    rpc_reply(rpc, &response.base);
 }
 
-void gsv_describe_cluster_handle(struct gsv_rpc *rpc)
+void rpc_describe_cluster_handle(struct rpc_call *rpc)
 {
-    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_err err;
-    if (gsv_rpc_unpack(rpc, &streamit__v1__describe_cluster_request__descriptor) == NULL) {
-        gsv_rpc_unref(rpc);
+    if (rpc_unpack(rpc, &streamit__v1__describe_cluster_request__descriptor) == NULL) {
+        rpc_unref(rpc);
         return;
     }
     sti_err_clear(&err);
     int rc =
-        broker->describe_cluster(rpc->gsv->broker.self, &rpc->request, on_described, rpc, &err);
+        broker->describe_cluster(rpc->api->broker.self, &rpc->request, on_described, rpc, &err);
     if (rc != STI_OK) {
-        gsv_rpc_finish(rpc, rc, &err);
+        rpc_finish(rpc, rc, &err);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 /* ---- change ---- */
 
 static void on_changed(struct sti_cluster_change *change)
 {
-    struct gsv_rpc *rpc = change->user;
+    struct rpc_call *rpc = change->user;
     if (change->status == STI_OK) {
         Streamit__V1__ChangeClusterResponse response = STREAMIT__V1__CHANGE_CLUSTER_RESPONSE__INIT;
         response.changed = change->changed;
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     } else {
-        gsv_rpc_finish(rpc, change->status, &change->err);
+        rpc_finish(rpc, change->status, &change->err);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
-static void change_fill(struct gsv_rpc *rpc, const Streamit__V1__ChangeClusterRequest *request,
+static void change_fill(struct rpc_call *rpc, const Streamit__V1__ChangeClusterRequest *request,
                         struct sti_cluster_change *change)
 {
     bool one = request->known_partition_case ==
@@ -167,14 +167,14 @@ static void change_fill(struct gsv_rpc *rpc, const Streamit__V1__ChangeClusterRe
         .user = rpc};
 }
 
-void gsv_change_cluster_handle(struct gsv_rpc *rpc)
+void rpc_change_cluster_handle(struct rpc_call *rpc)
 {
-    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_err err;
     Streamit__V1__ChangeClusterRequest *request =
-        gsv_rpc_unpack(rpc, &streamit__v1__change_cluster_request__descriptor);
+        rpc_unpack(rpc, &streamit__v1__change_cluster_request__descriptor);
     if (request == NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         return;
     }
     sti_err_clear(&err);
@@ -187,10 +187,10 @@ void gsv_change_cluster_handle(struct gsv_rpc *rpc)
                          (int)request->operation);
     } else if (change != NULL) {
         change_fill(rpc, request, change);
-        rc = broker->change_cluster(rpc->gsv->broker.self, change, &err);
+        rc = broker->change_cluster(rpc->api->broker.self, change, &err);
     }
     if (rc != STI_OK) {
-        gsv_rpc_finish(rpc, rc, &err);
-        gsv_rpc_unref(rpc);
+        rpc_finish(rpc, rc, &err);
+        rpc_unref(rpc);
     }
 }

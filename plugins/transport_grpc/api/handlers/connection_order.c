@@ -10,17 +10,17 @@
  */
 #include "rpc.h"
 
-bool gsv_conn_order_enter(struct gsv_rpc *rpc)
+bool rpc_conn_order_enter(struct rpc_call *rpc)
 {
-    struct gsv_shard *shard = gsv_shard_of(rpc);
+    struct rpc_shard *shard = rpc_shard_of(rpc);
     /* No lock is needed: a holder of this connection was counted before the next message arrived.
      */
     if (rpc->nested || atomic_load_explicit(&shard->holder_count, memory_order_acquire) == 0) {
         return true;
     }
     pthread_mutex_lock(&shard->mu);
-    struct gsv_rpc *holder = NULL;
-    LIST_FOR_EACH (other, &shard->holders, struct gsv_rpc, order_node) {
+    struct rpc_call *holder = NULL;
+    LIST_FOR_EACH (other, &shard->holders, struct rpc_call, order_node) {
         if (other->request.connection == rpc->request.connection) {
             holder = other;
             list_push_back(&holder->order_queue, &rpc->order_node);
@@ -31,9 +31,9 @@ bool gsv_conn_order_enter(struct gsv_rpc *rpc)
     return holder == NULL;
 }
 
-void gsv_conn_order_suspend(struct gsv_rpc *rpc)
+void rpc_conn_order_suspend(struct rpc_call *rpc)
 {
-    struct gsv_shard *shard = gsv_shard_of(rpc);
+    struct rpc_shard *shard = rpc_shard_of(rpc);
     if (rpc->nested) { /* routed calls have no order */
         return;
     }
@@ -47,18 +47,18 @@ void gsv_conn_order_suspend(struct gsv_rpc *rpc)
 }
 
 /* Make the next queued call of the connection its holder. @return that call; NULL if none */
-static struct gsv_rpc *pass_on(struct gsv_shard *shard, struct gsv_rpc *holder)
+static struct rpc_call *pass_on(struct rpc_shard *shard, struct rpc_call *holder)
 {
     pthread_mutex_lock(&shard->mu);
-    struct gsv_rpc *next =
-        LIST_OBJECT(list_pop_front(&holder->order_queue), struct gsv_rpc, order_node);
+    struct rpc_call *next =
+        LIST_OBJECT(list_pop_front(&holder->order_queue), struct rpc_call, order_node);
     list_remove(&holder->order_node);
     if (next == NULL) {
         (void)atomic_fetch_sub_explicit(&shard->holder_count, 1, memory_order_release);
     } else {
         list_move_all(&next->order_queue, &holder->order_queue);
         list_push_front(&shard->holders, &next->order_node);
-        gsv_rpc_ref(next);
+        rpc_ref(next);
     }
     pthread_mutex_unlock(&shard->mu);
     return next;
@@ -67,42 +67,42 @@ static struct gsv_rpc *pass_on(struct gsv_shard *shard, struct gsv_rpc *holder)
 /* A holder that has not been handled yet. It is in the arena of its call. */
 struct postponed {
     struct sti_task task;
-    struct gsv_rpc *rpc;
+    struct rpc_call *rpc;
 };
 
 static void on_turn(struct sti_task *task)
 {
-    struct gsv_rpc *rpc = STI_CONTAINER_OF(task, struct postponed, task)->rpc;
+    struct rpc_call *rpc = STI_CONTAINER_OF(task, struct postponed, task)->rpc;
     rpc->method->handle(rpc);
     if (!rpc->order_suspended) {
-        gsv_conn_order_resume(rpc);
+        rpc_conn_order_resume(rpc);
     }
 }
 
 /* Handle a holder in the next turn of its client. @return false if memory has run out */
-static bool postpone(struct gsv_rpc *rpc)
+static bool postpone(struct rpc_call *rpc)
 {
     struct postponed *postponed = net_arena_alloc(&rpc->arena, 1, sizeof *postponed);
     if (postponed != NULL) {
         *postponed = (struct postponed){.task.run = on_turn, .rpc = rpc};
-        gsv_rpc_post(rpc, &postponed->task);
+        rpc_post(rpc, &postponed->task);
     }
     return postponed != NULL;
 }
 
-void gsv_conn_order_resume(struct gsv_rpc *rpc)
+void rpc_conn_order_resume(struct rpc_call *rpc)
 {
-    struct gsv_shard *shard = gsv_shard_of(rpc);
-    struct gsv_rpc *next;
+    struct rpc_shard *shard = rpc_shard_of(rpc);
+    struct rpc_call *next;
     if (rpc->nested) {
         return;
     }
-    uint64_t ends_us = sti_now_us(rpc->gsv->host) + FAIR_SLICE_US;
-    gsv_rpc_ref(rpc);
+    uint64_t ends_us = sti_now_us(rpc->api->host) + FAIR_SLICE_US;
+    rpc_ref(rpc);
     while ((next = pass_on(shard, rpc)) != NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         rpc = next;
-        if (sti_now_us(rpc->gsv->host) >= ends_us && postpone(rpc)) {
+        if (sti_now_us(rpc->api->host) >= ends_us && postpone(rpc)) {
             break;
         }
         rpc->method->handle(rpc);
@@ -110,5 +110,5 @@ void gsv_conn_order_resume(struct gsv_rpc *rpc)
             break;
         }
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }

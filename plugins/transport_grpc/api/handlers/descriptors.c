@@ -17,18 +17,18 @@
 #include "codec/protobuf_reader.h"
 
 __asm__(".pushsection .rodata\n"
-        ".hidden gsv_descriptor_set_begin\n"
-        ".hidden gsv_descriptor_set_end\n"
-        ".global gsv_descriptor_set_begin\n"
-        ".global gsv_descriptor_set_end\n"
-        "gsv_descriptor_set_begin:\n"
-        ".incbin \"" GSV_DESCRIPTOR_SET "\"\n"
-        "gsv_descriptor_set_end:\n"
+        ".hidden rpc_descriptor_set_begin\n"
+        ".hidden rpc_descriptor_set_end\n"
+        ".global rpc_descriptor_set_begin\n"
+        ".global rpc_descriptor_set_end\n"
+        "rpc_descriptor_set_begin:\n"
+        ".incbin \"" RPC_DESCRIPTOR_SET "\"\n"
+        "rpc_descriptor_set_end:\n"
         ".byte 0\n"
         ".popsection\n");
 
-extern const uint8_t gsv_descriptor_set_begin[];
-extern const uint8_t gsv_descriptor_set_end[];
+extern const uint8_t rpc_descriptor_set_begin[];
+extern const uint8_t rpc_descriptor_set_end[];
 
 enum { NAME_MAX_LEN = 512 };
 
@@ -60,11 +60,11 @@ static enum kind child_kind(enum kind kind, uint32_t number)
 static bool next_bytes(struct cursor *cur, uint32_t *number, struct sti_slice *out)
 {
     uint32_t type;
-    while (gsv_read_key(cur, number, &type)) {
-        if (type == GSV_WIRE_BYTES) {
-            return gsv_read_bytes(cur, out);
+    while (rpc_read_key(cur, number, &type)) {
+        if (type == RPC_WIRE_BYTES) {
+            return rpc_read_bytes(cur, out);
         }
-        (void)gsv_skip_field(cur, type); /* a failure ends the loop */
+        (void)rpc_skip_field(cur, type); /* a failure ends the loop */
     }
     return false;
 }
@@ -116,11 +116,11 @@ static bool defines(enum kind kind, const struct sti_slice *scope, const char *s
 
 static struct sti_slice descriptor_set(void)
 {
-    return sti_slice_borrow(gsv_descriptor_set_begin,
-                            (size_t)(gsv_descriptor_set_end - gsv_descriptor_set_begin));
+    return sti_slice_borrow(rpc_descriptor_set_begin,
+                            (size_t)(rpc_descriptor_set_end - rpc_descriptor_set_begin));
 }
 
-bool gsv_descriptor_by_name(const char *file, struct sti_slice *out)
+bool rpc_descriptor_by_name(const char *file, struct sti_slice *out)
 {
     struct sti_slice set = descriptor_set();
     uint32_t number;
@@ -135,7 +135,7 @@ bool gsv_descriptor_by_name(const char *file, struct sti_slice *out)
     return false;
 }
 
-bool gsv_descriptor_by_symbol(const char *symbol, struct sti_slice *out)
+bool rpc_descriptor_by_symbol(const char *symbol, struct sti_slice *out)
 {
     struct sti_slice set = descriptor_set();
     uint32_t number;
@@ -169,7 +169,7 @@ static void services_of(const struct sti_slice *file, void (*visit)(void *arg, c
     }
 }
 
-void gsv_descriptor_services(void (*visit)(void *arg, const char *name), void *arg)
+void rpc_descriptor_services(void (*visit)(void *arg, const char *name), void *arg)
 {
     struct sti_slice set = descriptor_set();
     struct sti_slice file;

@@ -64,7 +64,7 @@ static int row_fill(const Streamit__V1__FetchPartition *from, uint32_t max_bytes
 }
 
 /* How many bytes of batches or records the message may hold. */
-static uint32_t bytes_max(const struct gsv *gsv, const Streamit__V1__FetchRequest *request,
+static uint32_t bytes_max(const struct rpc_api *api, const Streamit__V1__FetchRequest *request,
                           uint32_t bytes_default)
 {
     uint64_t bytes = request->max_bytes;
@@ -76,11 +76,11 @@ static uint32_t bytes_max(const struct gsv *gsv, const Streamit__V1__FetchReques
         bytes =
             bytes_default > rows + RESPONSE_BYTES_MIN ? bytes_default - rows : RESPONSE_BYTES_MIN;
     }
-    uint64_t most = (uint64_t)gsv->conf->fetch_response_bytes_max;
+    uint64_t most = (uint64_t)api->conf->fetch_response_bytes_max;
     return (uint32_t)(bytes < most ? bytes : most);
 }
 
-static struct gsv_fetch *fetch_make(struct gsv_rpc *rpc, const Streamit__V1__FetchRequest *request,
+static struct rpc_fetch *fetch_make(struct rpc_call *rpc, const Streamit__V1__FetchRequest *request,
                                     uint32_t max_bytes, struct sti_err *err)
 {
     size_t count = request->n_partitions;
@@ -88,7 +88,7 @@ static struct gsv_fetch *fetch_make(struct gsv_rpc *rpc, const Streamit__V1__Fet
                           err) != STI_OK) {
         return NULL;
     }
-    struct gsv_fetch *fetch = net_arena_alloc(&rpc->arena, 1, sizeof *fetch);
+    struct rpc_fetch *fetch = net_arena_alloc(&rpc->arena, 1, sizeof *fetch);
     struct sti_fetch_row *rows = net_arena_alloc(&rpc->arena, count, sizeof *rows);
     struct sti_fetch_row **pointers =
         (struct sti_fetch_row **)net_arena_alloc(&rpc->arena, count, sizeof(void *));
@@ -124,10 +124,10 @@ static struct gsv_fetch *fetch_make(struct gsv_rpc *rpc, const Streamit__V1__Fet
     return fetch;
 }
 
-int gsv_fetch_check_count(const struct gsv_rpc *rpc, const Streamit__V1__FetchRequest *request,
+int rpc_fetch_check_count(const struct rpc_call *rpc, const Streamit__V1__FetchRequest *request,
                           struct sti_err *err)
 {
-    long long max = rpc->gsv->conf->partitions_per_call_max;
+    long long max = rpc->api->conf->partitions_per_call_max;
     if (request->n_partitions == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "FetchRequest.partitions: no partitions given");
@@ -140,22 +140,21 @@ int gsv_fetch_check_count(const struct gsv_rpc *rpc, const Streamit__V1__FetchRe
     return STI_OK;
 }
 
-struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
+struct rpc_fetch *rpc_fetch_new(struct rpc_call *rpc, uint32_t bytes_default,
                                 void (*done)(struct sti_fetch *call))
 {
-    struct gsv_fetch *fetch = NULL;
+    struct rpc_fetch *fetch = NULL;
     struct sti_err err;
-    Streamit__V1__FetchRequest *request =
-        gsv_rpc_unpack(rpc, &streamit__v1__fetch_request__descriptor);
+    Streamit__V1__FetchRequest *request = rpc_unpack(rpc, &streamit__v1__fetch_request__descriptor);
     if (request == NULL) {
         return NULL;
     }
     sti_err_clear(&err);
-    if (gsv_fetch_check_count(rpc, request, &err) == STI_OK) {
-        fetch = fetch_make(rpc, request, bytes_max(rpc->gsv, request, bytes_default), &err);
+    if (rpc_fetch_check_count(rpc, request, &err) == STI_OK) {
+        fetch = fetch_make(rpc, request, bytes_max(rpc->api, request, bytes_default), &err);
     }
     if (fetch == NULL) {
-        gsv_rpc_finish(rpc, err.code, &err);
+        rpc_finish(rpc, err.code, &err);
         return NULL;
     }
     fetch->call.done = done;
@@ -163,9 +162,9 @@ struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
     return fetch;
 }
 
-void gsv_fetch_limit(struct gsv_fetch *fetch)
+void rpc_fetch_limit(struct rpc_fetch *fetch)
 {
-    const struct gsv_rpc *rpc = fetch->rpc;
+    const struct rpc_call *rpc = fetch->rpc;
     uint64_t bytes = pool_grant(rpc->claim.unread.account, fetch->max_bytes);
     /* The first two are charged to the client's memory. Any response may need some for copies. */
     if (fetch->decode || rpc->nested || pool_is_tight(rpc->arena.account)) {
@@ -188,10 +187,10 @@ static bool in_memory(const struct sti_fetch_row *row)
 /* True if a row has a compressed batch, or if its bytes are not in memory. */
 static bool is_compressed(const struct sti_fetch_row *row)
 {
-    return !in_memory(row) || gsv_batches_compressed(row->slices, row->slice_count);
+    return !in_memory(row) || rpc_batches_compressed(row->slices, row->slice_count);
 }
 
-bool gsv_fetch_needs_executor(const struct gsv_fetch *fetch)
+bool rpc_fetch_needs_executor(const struct rpc_fetch *fetch)
 {
     const struct sti_fetch *call = &fetch->call;
     uint64_t bytes = 0;
@@ -199,13 +198,13 @@ bool gsv_fetch_needs_executor(const struct gsv_fetch *fetch)
     for (uint32_t r = 0; fetch->decode && !work && r < call->row_count; r++) {
         const struct sti_fetch_row *row = call->rows[r];
         bytes += sti_slices_len(row->slices, row->slice_count);
-        work = bytes > GSV_INLINE_BYTES || is_compressed(row);
+        work = bytes > RPC_INLINE_BYTES || is_compressed(row);
     }
     return work;
 }
 
 /* @return STI_OK; STI_E_THROTTLED if the client has no memory for `bytes` of copies now */
-static int copy_small(struct gsv_fetch *fetch, uint64_t bytes, struct net_arena *arena,
+static int copy_small(struct rpc_fetch *fetch, uint64_t bytes, struct net_arena *arena,
                       struct sti_err *err)
 {
     const struct sti_fetch *call = &fetch->call;
@@ -216,20 +215,20 @@ static int copy_small(struct gsv_fetch *fetch, uint64_t bytes, struct net_arena 
     return rc;
 }
 
-int gsv_fetch_charge_files(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
+int rpc_fetch_charge_files(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err)
 {
     struct net_fetched size = net_unread_measure(fetch->rpc->claim.unread.account, &fetch->call);
-    int rc = gsv_client_charge(fetch->rpc, size.file_bytes, fetch->call.max_bytes, true, err);
+    int rc = rpc_client_charge(fetch->rpc, size.file_bytes, fetch->call.max_bytes, true, err);
     return rc == STI_OK && size.copy_bytes > 0 ? copy_small(fetch, size.copy_bytes, arena, err)
                                                : rc;
 }
 
 /* The most that `bytes` of batches need when they are decoded. Other responses may have been charged
  * since the fetch began, so this sets its limit again. */
-static uint64_t decoded_max(struct gsv_fetch *fetch, uint64_t bytes)
+static uint64_t decoded_max(struct rpc_fetch *fetch, uint64_t bytes)
 {
     const struct sti_fetch *call = &fetch->call;
-    gsv_fetch_limit(fetch);
+    rpc_fetch_limit(fetch);
     for (uint32_t r = 0; r < call->row_count; r++) {
         if (is_compressed(call->rows[r])) {
             return call->max_bytes;
@@ -238,14 +237,14 @@ static uint64_t decoded_max(struct gsv_fetch *fetch, uint64_t bytes)
     return MIN(bytes * DECODED_TIMES, call->max_bytes);
 }
 
-int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
+int rpc_fetch_charge(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err)
 {
     struct net_fetched size = net_unread_measure(fetch->rpc->claim.unread.account, &fetch->call);
     uint64_t bytes = size.bytes + size.aborted_bytes;
     bytes = fetch->decode ? decoded_max(fetch, bytes) : MAX(bytes, size.file_bytes);
     int rc = bytes == 0
                  ? STI_OK
-                 : gsv_client_charge(fetch->rpc, bytes, fetch->call.max_bytes, fetch->decode, err);
+                 : rpc_client_charge(fetch->rpc, bytes, fetch->call.max_bytes, fetch->decode, err);
     return rc == STI_OK && !fetch->decode && size.copy_bytes > 0
                ? copy_small(fetch, size.copy_bytes, arena, err)
                : rc;
@@ -261,7 +260,7 @@ static void row_release(struct sti_fetch_row *row)
 }
 
 /* Fail a row whose slices the transport cannot send. */
-static void row_check(const struct gsv_fetch *fetch, struct sti_fetch_row *row)
+static void row_check(const struct rpc_fetch *fetch, struct sti_fetch_row *row)
 {
     uint64_t copied = 0;
     for (uint32_t s = 0; row->status == STI_OK && s < row->slice_count; s++) {
@@ -273,16 +272,16 @@ static void row_check(const struct gsv_fetch *fetch, struct sti_fetch_row *row)
                                   "topic %s, partition %d: bytes that are not in memory",
                                   row->topic, (int)row->partition);
     }
-    sti_metric_add(fetch->rpc->gsv->copied_bytes, copied);
+    sti_metric_add(fetch->rpc->api->copied_bytes, copied);
 }
 
 /* Charge the first record of a message, which has decompressed to more than max_bytes. One request
  * may exceed the client's share, so the record must fit into what the pool then has free. */
 static int admit_record(void *arg, uint64_t bytes, struct sti_err *err)
 {
-    struct gsv_rpc *rpc = arg;
-    const struct gsv_conf *conf = rpc->gsv->conf;
-    int64_t total = (int64_t)rpc->gsv->memory.clients.limits.total;
+    struct rpc_call *rpc = arg;
+    const struct rpc_conf *conf = rpc->api->conf;
+    int64_t total = (int64_t)rpc->api->memory.clients.limits.total;
     int64_t max = MAX(total / 4, 2 * conf->max_message_bytes);
     if (total > 0 && bytes > (uint64_t)max) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
@@ -290,21 +289,21 @@ static int admit_record(void *arg, uint64_t bytes, struct sti_err *err)
                            "decode, or raise memory_bytes_max",
                            (unsigned long long)bytes, (long long)max);
     }
-    return gsv_client_charge(rpc, bytes, 0, true, err);
+    return rpc_client_charge(rpc, bytes, 0, true, err);
 }
 
 /* A row decompresses a batch even if none of its records fit. So after STI_BATCH_INFLATED_MAX bytes
  * the remaining rows stay empty, as if the message were full. This sets or clears message.large. */
-static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row,
-                       struct gsv_fetch_out *out)
+static void row_decode(struct rpc_fetch *fetch, struct sti_fetch_row *row,
+                       struct rpc_fetch_out *out)
 {
-    struct gsv_fetch_message *message = &fetch->message;
+    struct rpc_fetch_message *message = &fetch->message;
     uint64_t used = MIN(message->bytes, fetch->call.max_bytes), left = fetch->call.max_bytes - used;
     if (message->inflated >= STI_BATCH_INFLATED_MAX) {
         row_release(row);
         return;
     }
-    struct gsv_decoding d = {.slices = row->slices,
+    struct rpc_decoding d = {.slices = row->slices,
                              .slice_count = row->slice_count,
                              .offset = row->offset,
                              .bytes_max = row->max_bytes < left ? row->max_bytes : left,
@@ -313,8 +312,8 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row,
                              .admit = admit_record,
                              .arg = fetch->rpc};
     d.aborted = sti_fetch_aborted(row, &d.aborted_count);
-    int rc = gsv_batches_decode(&d, &row->err);
-    message->large = rc == GSV_FOUND_LARGE;
+    int rc = rpc_batches_decode(&d, &row->err);
+    message->large = rc == RPC_FOUND_LARGE;
     if (message->large) {
         return;
     }
@@ -324,15 +323,15 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row,
             sti_err_wrap(&row->err, rc, "topic %s, partition %d", row->topic, (int)row->partition);
     }
     message->inflated += d.inflated;
-    sti_metric_add(fetch->rpc->gsv->copied_bytes, d.copied);
+    sti_metric_add(fetch->rpc->api->copied_bytes, d.copied);
     row_release(row);
     /* The records can exceed what was charged in advance. The first one can exceed max_bytes. */
     uint64_t bytes = used + d.records.len;
     if (refused || (d.records.len > 0 &&
-                    (rc = gsv_client_charge(fetch->rpc, bytes, 0, true, &row->err)) != STI_OK)) {
+                    (rc = rpc_client_charge(fetch->rpc, bytes, 0, true, &row->err)) != STI_OK)) {
         sti_slice_release(&d.records);
         row->status = fetch->streamed ? STI_OK : rc; /* a stream tries again by itself */
-        fetch->pause_ms = MAX(fetch->pause_ms, GSV_RETRY_AFTER_MS);
+        fetch->pause_ms = MAX(fetch->pause_ms, RPC_RETRY_AFTER_MS);
         return;
     }
     out->records = d.records;
@@ -342,8 +341,8 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row,
 
 /* Set the offset of the next fetch. The batches are not parsed, because they may not be in memory.
  */
-static void row_end(const struct gsv_fetch *fetch, struct sti_fetch_row *row,
-                    struct gsv_fetch_out *out)
+static void row_end(const struct rpc_fetch *fetch, struct sti_fetch_row *row,
+                    struct rpc_fetch_out *out)
 {
     if (row->slice_count == 0) {
         return;
@@ -359,20 +358,20 @@ static void row_end(const struct gsv_fetch *fetch, struct sti_fetch_row *row,
     }
 }
 
-static int error_fill(struct gsv_rpc *rpc, struct net_arena *arena, struct sti_fetch_row *row,
+static int error_fill(struct rpc_call *rpc, struct net_arena *arena, struct sti_fetch_row *row,
                       Streamit__V1__FetchResult *result, struct sti_err *err)
 {
     row_release(row);
     if (row->status != STI_E_OFFSET_OUT_OF_RANGE) {
         result->high_watermark = -1;
     }
-    result->error = gsv_error_new(arena, row->status, &row->err);
+    result->error = rpc_error_new(arena, row->status, &row->err);
     if (result->error == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
-    gsv_error_retry(result->error, row->retry_after_ms);
+    rpc_error_retry(result->error, row->retry_after_ms);
     if (row->status == STI_E_NOT_LEADER) {
-        char *hint = gsv_leader_hint(rpc, arena, row->leader_hint);
+        char *hint = rpc_leader_hint(rpc, arena, row->leader_hint);
         if (hint != NULL) {
             result->error->leader_hint = hint;
         }
@@ -380,14 +379,14 @@ static int error_fill(struct gsv_rpc *rpc, struct net_arena *arena, struct sti_f
     return STI_OK;
 }
 
-int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
+int rpc_fetch_out(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err)
 {
-    struct gsv_rpc *rpc = fetch->rpc;
-    struct gsv_fetch_message *message = &fetch->message;
+    struct rpc_call *rpc = fetch->rpc;
+    struct rpc_fetch_message *message = &fetch->message;
     struct sti_fetch_row *row = fetch->call.rows[message->count];
-    struct gsv_fetch_out *out = &message->outs[message->count];
+    struct rpc_fetch_out *out = &message->outs[message->count];
     Streamit__V1__FetchResult *result = &out->result;
-    *out = (struct gsv_fetch_out){.row = row,
+    *out = (struct rpc_fetch_out){.row = row,
                                   .decoded = fetch->decode,
                                   .records = sti_slice_borrow(NULL, 0),
                                   .last_epoch = -1};
@@ -411,14 +410,14 @@ int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_e
         row_end(fetch, row, out);
     }
     if (message->large) {
-        return GSV_FOUND_LARGE;
+        return RPC_FOUND_LARGE;
     }
     message->count++;
     message->bytes += out->records.len;
     return row->status == STI_OK ? STI_OK : error_fill(rpc, arena, row, result, err);
 }
 
-void gsv_fetch_out_free(struct gsv_fetch_out *outs, size_t count)
+void rpc_fetch_out_free(struct rpc_fetch_out *outs, size_t count)
 {
     for (size_t i = 0; i < count; i++) {
         sti_slice_release(&outs[i].records);
@@ -428,30 +427,30 @@ void gsv_fetch_out_free(struct gsv_fetch_out *outs, size_t count)
 /* ---- waiting for a turn ---- */
 
 /* @locks rpc->mu held */
-static void drop_if_closed(struct gsv_fetch *fetch)
+static void drop_if_closed(struct rpc_fetch *fetch)
 {
     if (fetch->queued && fetch->rpc->closed) {
-        gsv_fetch_out_free(fetch->message.outs, fetch->message.count);
+        rpc_fetch_out_free(fetch->message.outs, fetch->message.count);
         sti_fetch_release(&fetch->call);
         net_arena_fini(&fetch->message.arena);
-        fetch->message = (struct gsv_fetch_message){.outs = NULL};
+        fetch->message = (struct rpc_fetch_message){.outs = NULL};
     }
 }
 
-void gsv_fetch_post(struct gsv_fetch *fetch)
+void rpc_fetch_post(struct rpc_fetch *fetch)
 {
-    struct gsv_rpc *rpc = fetch->rpc;
+    struct rpc_call *rpc = fetch->rpc;
     bool large = fetch->message.large;
     pthread_mutex_lock(&rpc->mu);
     fetch->queued = true;
     drop_if_closed(fetch);
     pthread_mutex_unlock(&rpc->mu);
-    (large ? gsv_rpc_post_large : gsv_rpc_post)(rpc, &fetch->task);
+    (large ? rpc_post_large : rpc_post)(rpc, &fetch->task);
 }
 
-bool gsv_fetch_resume(struct gsv_fetch *fetch)
+bool rpc_fetch_resume(struct rpc_fetch *fetch)
 {
-    struct gsv_rpc *rpc = fetch->rpc;
+    struct rpc_call *rpc = fetch->rpc;
     pthread_mutex_lock(&rpc->mu);
     fetch->queued = false;
     bool open = !rpc->closed;
@@ -461,145 +460,145 @@ bool gsv_fetch_resume(struct gsv_fetch *fetch)
 
 /* ---- Fetch ---- */
 
-void gsv_fetch_cancel(struct gsv_rpc *rpc)
+void rpc_fetch_cancel(struct rpc_call *rpc)
 {
-    struct gsv_fetch *fetch = rpc->state;
+    struct rpc_fetch *fetch = rpc->state;
     if (fetch != NULL) {
         drop_if_closed(fetch);
     }
     if (fetch != NULL && rpc->with_broker && !fetch->answered) {
-        gsv_broker(rpc->gsv)->fetch_cancel(rpc->gsv->broker.self, &fetch->call);
+        rpc_broker(rpc->api)->fetch_cancel(rpc->api->broker.self, &fetch->call);
     }
 }
 
-void gsv_fetch_drain(struct gsv_rpc *rpc)
+void rpc_fetch_drain(struct rpc_call *rpc)
 {
     pthread_mutex_lock(&rpc->mu);
-    gsv_fetch_cancel(rpc);
+    rpc_fetch_cancel(rpc);
     pthread_mutex_unlock(&rpc->mu);
 }
 
-/* Encode and send the response. @return STI_OK, GSV_FOUND_LARGE, or the error with which the caller
+/* Encode and send the response. @return STI_OK, RPC_FOUND_LARGE, or the error with which the caller
  * finishes the call */
-static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *err)
+static int answer(struct rpc_call *rpc, struct rpc_fetch *fetch, struct sti_err *err)
 {
     size_t slice_count = 0;
     struct sti_fetch *call = &fetch->call;
-    struct gsv_fetch_message *message = &fetch->message;
+    struct rpc_fetch_message *message = &fetch->message;
     int rc = STI_OK;
     if (message->outs == NULL) {
         message->outs = net_arena_alloc(&rpc->arena, call->row_count, sizeof *message->outs);
         if (message->outs == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
         }
-        rc = gsv_fetch_charge(fetch, &rpc->arena, err);
+        rc = rpc_fetch_charge(fetch, &rpc->arena, err);
     }
     while (rc == STI_OK && message->count < call->row_count) {
         bool cancelled = call->rows[message->count]->status == STI_E_CANCELLED;
-        rc = cancelled && atomic_load(&rpc->gsv->draining) ? gsv_shutting_down(rpc->gsv, err)
-                                                           : gsv_fetch_out(fetch, &rpc->arena, err);
+        rc = cancelled && atomic_load(&rpc->api->draining) ? rpc_shutting_down(rpc->api, err)
+                                                           : rpc_fetch_out(fetch, &rpc->arena, err);
     }
     struct sti_slice *slices =
-        rc == STI_OK ? gsv_fetch_encode(&rpc->arena, message->outs, message->count, &slice_count)
+        rc == STI_OK ? rpc_fetch_encode(&rpc->arena, message->outs, message->count, &slice_count)
                      : NULL;
     if (slices != NULL) {
         if (fetch->decode) {
-            gsv_client_reduce_charge(rpc, net_slices_weight(slices, slice_count));
+            rpc_client_reduce_charge(rpc, net_slices_weight(slices, slice_count));
         }
-        gsv_rpc_answer(rpc, slices, slice_count);
+        rpc_answer(rpc, slices, slice_count);
         return STI_OK;
     }
     return rc != STI_OK ? rc : sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
 }
 
 /* Finish the call after the broker has completed the fetch. */
-static void finish(struct gsv_fetch *fetch)
+static void finish(struct rpc_fetch *fetch)
 {
-    struct gsv_rpc *rpc = fetch->rpc;
+    struct rpc_call *rpc = fetch->rpc;
     struct sti_err err;
     sti_err_clear(&err);
-    if (!gsv_fetch_resume(fetch)) { /* the client is gone */
-        gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
+    if (!rpc_fetch_resume(fetch)) { /* the client is gone */
+        rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
     } else {
-        int rc = gsv_context_recheck(rpc, &err);
+        int rc = rpc_context_recheck(rpc, &err);
         if (rc == STI_OK) {
             rc = answer(rpc, fetch, &err);
         }
-        if (rc == GSV_FOUND_LARGE) {
-            gsv_fetch_post(fetch); /* on_task again */
+        if (rc == RPC_FOUND_LARGE) {
+            rpc_fetch_post(fetch); /* on_task again */
             return;
         }
         if (rc != STI_OK) {
-            gsv_rpc_finish(rpc, rc, &err);
+            rpc_finish(rpc, rc, &err);
         }
     }
-    gsv_fetch_out_free(fetch->message.outs, fetch->message.count);
+    rpc_fetch_out_free(fetch->message.outs, fetch->message.count);
     sti_fetch_release(&fetch->call);
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 static void on_task(struct sti_task *task)
 {
-    finish((struct gsv_fetch *)(void *)task);
+    finish((struct rpc_fetch *)(void *)task);
 }
 
 static void on_fetched(struct sti_fetch *call)
 {
-    struct gsv_fetch *fetch = call->user;
-    struct gsv_rpc *rpc = fetch->rpc;
+    struct rpc_fetch *fetch = call->user;
+    struct rpc_call *rpc = fetch->rpc;
     pthread_mutex_lock(&rpc->mu);
     fetch->answered = true;
     pthread_mutex_unlock(&rpc->mu);
-    gsv_unpark(rpc);
+    rpc_unpark(rpc);
     struct sti_err err;
-    if (!gsv_fetch_needs_executor(fetch)) {
+    if (!rpc_fetch_needs_executor(fetch)) {
         finish(fetch);
-    } else if (gsv_fetch_charge_files(fetch, &rpc->arena, &err) == STI_OK) {
+    } else if (rpc_fetch_charge_files(fetch, &rpc->arena, &err) == STI_OK) {
         fetch->task.run = on_task;
-        gsv_fetch_post(fetch);
+        rpc_fetch_post(fetch);
     } else {
         sti_fetch_release(call);
-        gsv_rpc_finish(rpc, err.code, &err);
-        gsv_rpc_unref(rpc);
+        rpc_finish(rpc, err.code, &err);
+        rpc_unref(rpc);
     }
 }
 
 /* Give the call to the broker. Takes over one reference. */
-static void fetch_begin(struct gsv_rpc *rpc, struct gsv_fetch *fetch)
+static void fetch_begin(struct rpc_call *rpc, struct rpc_fetch *fetch)
 {
-    struct gsv *gsv = rpc->gsv;
+    struct rpc_api *api = rpc->api;
     struct sti_err err;
     sti_err_clear(&err);
     int rc = STI_OK;
     if (fetch->call.max_wait_ms > 0) {
-        gsv_park(rpc);
-        rc = gsv_client_wait(rpc, &err);
+        rpc_park(rpc);
+        rc = rpc_client_wait(rpc, &err);
     }
-    gsv_rpc_ref(rpc); /* for the broker */
+    rpc_ref(rpc); /* for the broker */
     if (rc == STI_OK) {
-        gsv_fetch_limit(fetch);
-        rc = gsv_broker(gsv)->fetch(gsv->broker.self, &fetch->call, &err);
+        rpc_fetch_limit(fetch);
+        rc = rpc_broker(api)->fetch(api->broker.self, &fetch->call, &err);
     }
     if (rc != STI_OK) {
-        gsv_unpark(rpc);
-        gsv_rpc_finish(rpc, rc, &err);
-        gsv_rpc_unref(rpc);
+        rpc_unpark(rpc);
+        rpc_finish(rpc, rc, &err);
+        rpc_unref(rpc);
     } else {
         pthread_mutex_lock(&rpc->mu);
         rpc->with_broker = true;
-        if (rpc->closed || atomic_load(&gsv->draining)) {
-            gsv_fetch_cancel(rpc);
+        if (rpc->closed || atomic_load(&api->draining)) {
+            rpc_fetch_cancel(rpc);
         }
         pthread_mutex_unlock(&rpc->mu);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
-void gsv_fetch_handle(struct gsv_rpc *rpc)
+void rpc_fetch_handle(struct rpc_call *rpc)
 {
-    struct gsv_fetch *fetch = gsv_fetch_new(rpc, RESPONSE_BYTES_DEFAULT, on_fetched);
+    struct rpc_fetch *fetch = rpc_fetch_new(rpc, RESPONSE_BYTES_DEFAULT, on_fetched);
     if (fetch == NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         return;
     }
     fetch_begin(rpc, fetch);

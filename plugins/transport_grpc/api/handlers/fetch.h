@@ -9,27 +9,27 @@
 #include "streamit/v1/streamit.pb-c.h"
 
 /* The defaults of a stream: the bytes of a message, and the longest time without one. After an empty
- * message, the next one follows no sooner than GSV_IDLE_MS_MIN. */
-enum { GSV_STREAM_BYTES = 1 << 20, GSV_STREAM_WAIT_MS = 30000, GSV_IDLE_MS_MIN = 500 };
+ * message, the next one follows no sooner than RPC_IDLE_MS_MIN. */
+enum { RPC_STREAM_BYTES = 1 << 20, RPC_STREAM_WAIT_MS = 30000, RPC_IDLE_MS_MIN = 500 };
 
 /* A fetch in progress. It is the state of its call, and lives in the call's arena. */
-struct gsv_fetch {
+struct rpc_fetch {
     struct sti_task task; /* first; decodes on the executor */
-    struct gsv_rpc *rpc;
+    struct rpc_call *rpc;
     struct sti_fetch call;
     struct sti_fetch_row *rows;
     /* The message that is being built. It is interrupted at a row with a large batch. */
-    struct gsv_fetch_message {
+    struct rpc_fetch_message {
         struct net_arena arena;     /* FetchStream only */
-        struct gsv_fetch_out *outs; /* one for each row; NULL: the message has not begun */
+        struct rpc_fetch_out *outs; /* one for each row; NULL: the message has not begun */
         uint32_t count;             /* of the filled ones */
         uint64_t bytes, inflated;   /* of its decoded records; decompressed for them */
         bool large;                 /* the next row has a large batch */
     } message;
-    uint32_t max_bytes; /* of the request; see gsv_fetch_limit */
+    uint32_t max_bytes; /* of the request; see rpc_fetch_limit */
     bool decode;
     bool answered; /* the broker's `done` has started. @locks rpc->mu */
-    bool queued;   /* the rows wait in gsv_fetch_post. @locks rpc->mu */
+    bool queued;   /* the rows wait in rpc_fetch_post. @locks rpc->mu */
     /* FetchStream only */
     bool streamed;
     uint32_t rows_left;       /* those in the watch; an error removes a row */
@@ -46,7 +46,7 @@ struct gsv_fetch {
 };
 
 /* One row of a message. */
-struct gsv_fetch_out {
+struct rpc_fetch_out {
     Streamit__V1__FetchResult result; /* without batches, records and aborted transactions */
     struct sti_fetch_row *row;        /* its slices are the batches */
     bool decoded;
@@ -55,44 +55,44 @@ struct gsv_fetch_out {
 };
 
 /* Check the number of partitions. @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED */
-int gsv_fetch_check_count(const struct gsv_rpc *rpc, const Streamit__V1__FetchRequest *request,
+int rpc_fetch_check_count(const struct rpc_call *rpc, const Streamit__V1__FetchRequest *request,
                           struct sti_err *err);
 /* Decode the request of a call.
  * @param bytes_default  max_bytes for a request that has none
  * @return NULL if the request was refused; the call has then been finished */
-struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
+struct rpc_fetch *rpc_fetch_new(struct rpc_call *rpc, uint32_t bytes_default,
                                 void (*done)(struct sti_fetch *call));
 /* Set call.max_bytes to what the client's pools allow now. */
-void gsv_fetch_limit(struct gsv_fetch *fetch);
+void rpc_fetch_limit(struct rpc_fetch *fetch);
 /* Cancel the fetch at the broker. If the call is closed, also release rows that wait for a turn:
  * nobody is charged for them any more. @locks rpc->mu held */
-void gsv_fetch_cancel(struct gsv_rpc *rpc);
+void rpc_fetch_cancel(struct rpc_call *rpc);
 /* True if decoding the result is too much work for a network thread. That is always so for
  * compressed batches, which can grow to any size. */
-bool gsv_fetch_needs_executor(const struct gsv_fetch *fetch);
+bool rpc_fetch_needs_executor(const struct rpc_fetch *fetch);
 /* Charge the files that the rows keep open, before they wait for a turn. If there are too many, copy
- * their small parts into `arena`. @return as gsv_client_charge */
-int gsv_fetch_charge_files(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err);
+ * their small parts into `arena`. @return as rpc_client_charge */
+int rpc_fetch_charge_files(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err);
 /* Run fetch->task in a turn of the client, to decode the rows or to continue at a large batch. The
- * task must begin with gsv_fetch_resume. */
-void gsv_fetch_post(struct gsv_fetch *fetch);
-/* Take the rows back after gsv_fetch_post, if it was called. @return false if the call is closed */
-bool gsv_fetch_resume(struct gsv_fetch *fetch);
+ * task must begin with rpc_fetch_resume. */
+void rpc_fetch_post(struct rpc_fetch *fetch);
+/* Take the rows back after rpc_fetch_post, if it was called. @return false if the call is closed */
+bool rpc_fetch_resume(struct rpc_fetch *fetch);
 /* Charge the bytes of the response to the client's share. If it would keep too many files open, copy
- * their small parts into `arena`. @return as gsv_client_charge */
-int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err);
+ * their small parts into `arena`. @return as rpc_client_charge */
+int rpc_fetch_charge(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err);
 
 /* Add the next completed row to the message, and decode it if the client asked for that. The first
  * record is returned even if it exceeds max_bytes. The slices of a row with an error are released.
- * @return STI_OK, STI_E_NO_MEMORY, GSV_FOUND_LARGE (the row was not added) */
-int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err);
-/* Release the slices that gsv_fetch_encode has not taken over. */
-void gsv_fetch_out_free(struct gsv_fetch_out *outs, size_t count);
+ * @return STI_OK, STI_E_NO_MEMORY, RPC_FOUND_LARGE (the row was not added) */
+int rpc_fetch_out(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err);
+/* Release the slices that rpc_fetch_encode has not taken over. */
+void rpc_fetch_out_free(struct rpc_fetch_out *outs, size_t count);
 
 /* Encode rows as one message, whose slices are in the arena. It takes over the references of the
  * rows' slices and decoded records.
  * @return NULL if memory has run out; the caller then keeps all references */
-struct sti_slice *gsv_fetch_encode(struct net_arena *arena, struct gsv_fetch_out *outs,
+struct sti_slice *rpc_fetch_encode(struct net_arena *arena, struct rpc_fetch_out *outs,
                                    size_t count, size_t *slice_count);
 
 #endif /* STREAMIT_GRPC_HANDLERS_FETCH_H */

@@ -3,43 +3,43 @@
 #include "rpc.h"
 #include "streamit/broker_queues.h"
 
-static int settings_call(struct gsv_rpc *rpc, struct sti_group_settings *call, struct sti_err *err)
+static int settings_call(struct rpc_call *rpc, struct sti_group_settings *call, struct sti_err *err)
 {
-    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    const struct sti_broker *broker = rpc_broker(rpc->api);
     call->struct_size = sizeof *call;
     call->request = &rpc->request;
     sti_err_clear(err);
     return STI_IFACE_HAS(broker, group_settings)
-               ? broker->group_settings(rpc->gsv->broker.self, call, err)
+               ? broker->group_settings(rpc->api->broker.self, call, err)
                : sti_err_set(err, STI_E_UNSUPPORTED, "this broker has no settings for groups");
 }
 
 static void on_altered(struct sti_group_settings *call)
 {
-    struct gsv_rpc *rpc = call->user;
+    struct rpc_call *rpc = call->user;
     Streamit__V1__AlterGroupResponse response = STREAMIT__V1__ALTER_GROUP_RESPONSE__INIT;
     if (call->status == STI_E_CONFIG) { /* in this API, CONFIG is about a node's file */
         call->status = call->err.code = STI_E_INVALID_ARGUMENT;
     }
     if (call->status == STI_OK) {
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     } else {
         rpc->retry_after_ms = call->retry_after_ms;
-        gsv_rpc_finish(rpc, call->status, &call->err);
+        rpc_finish(rpc, call->status, &call->err);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
-void gsv_alter_group_handle(struct gsv_rpc *rpc)
+void rpc_alter_group_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(AlterGroupRequest, alter_group_request)
+    RPC_REQUEST(AlterGroupRequest, alter_group_request)
     struct sti_group_settings *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
     const struct sti_config_entry **config =
-        gsv_config_entries(rpc, request->n_config, request->config);
+        rpc_config_entries(rpc, request->n_config, request->config);
     struct sti_err err;
     if (call == NULL || config == NULL) {
-        gsv_rpc_no_memory(rpc);
-        gsv_rpc_unref(rpc);
+        rpc_no_memory(rpc);
+        rpc_unref(rpc);
         return;
     }
     *call = (struct sti_group_settings){
@@ -52,20 +52,20 @@ void gsv_alter_group_handle(struct gsv_rpc *rpc)
         .user = rpc};
     int rc = settings_call(rpc, call, &err);
     if (rc != STI_OK) {
-        gsv_rpc_finish(rpc, rc, &err);
-        gsv_rpc_unref(rpc);
+        rpc_finish(rpc, rc, &err);
+        rpc_unref(rpc);
     }
 }
 
 static void on_setting(void *user, const struct sti_topic_config *config)
 {
-    struct gsv_list *list = user;
-    Streamit__V1__TopicConfig *row = gsv_list_add(list, sizeof *row);
+    struct rpc_list *list = user;
+    Streamit__V1__TopicConfig *row = rpc_list_add(list, sizeof *row);
     if (row != NULL) {
         streamit__v1__topic_config__init(row);
-        row->key = gsv_list_text(list, config->key);
-        row->value = gsv_list_text(list, config->value);
-        row->help = gsv_list_text(list, config->help);
+        row->key = rpc_list_text(list, config->key);
+        row->value = rpc_list_text(list, config->value);
+        row->help = rpc_list_text(list, config->help);
         if (config->source == STI_CONFIG_TOPIC) {
             row->source = STREAMIT__V1__CONFIG_SOURCE__CONFIG_GROUP;
         }
@@ -78,10 +78,10 @@ static void on_described(struct sti_group_settings *call)
     (void)call;
 }
 
-int gsv_group_settings_describe(struct gsv_rpc *rpc, Streamit__V1__DescribeGroupResponse *response,
+int rpc_group_settings_describe(struct rpc_call *rpc, Streamit__V1__DescribeGroupResponse *response,
                                 struct sti_err *err)
 {
-    struct gsv_list list = {.arena = &rpc->arena};
+    struct rpc_list list = {.arena = &rpc->arena};
     struct sti_group_settings call = {.operation = STI_GROUP_SETTINGS_DESCRIBE,
                                       .group = response->group,
                                       .visit_config = on_setting,

@@ -23,16 +23,16 @@ enum {
 };
 
 /* Finish a call with an error, and with the address of the group's coordinator if it is known. */
-static void fail(struct gsv_rpc *rpc, int status, const struct sti_err *err, int32_t leader_hint,
+static void fail(struct rpc_call *rpc, int status, const struct sti_err *err, int32_t leader_hint,
                  uint32_t retry_after_ms)
 {
     if (status == STI_E_COORDINATOR_MOVED) {
-        rpc->leader_hint = gsv_leader_hint(rpc, &rpc->arena, leader_hint);
+        rpc->leader_hint = rpc_leader_hint(rpc, &rpc->arena, leader_hint);
     }
     if (retry_after_ms > 0) {
         rpc->retry_after_ms = retry_after_ms;
     }
-    gsv_rpc_finish(rpc, status, err);
+    rpc_finish(rpc, status, err);
 }
 
 /* ---- partitions ---- */
@@ -63,7 +63,7 @@ static int row_in(const Streamit__V1__GroupPartition *from, struct sti_group_row
 
 /* Convert the partitions of a request. Only the size of the message limits their number, because a
  * member must be able to list all of its partitions. @return NULL after an error; see `err` */
-static struct sti_group_row **rows_in(struct gsv_rpc *rpc, size_t count,
+static struct sti_group_row **rows_in(struct rpc_call *rpc, size_t count,
                                       Streamit__V1__GroupPartition *const *from,
                                       struct sti_err *err)
 {
@@ -89,7 +89,7 @@ static struct sti_group_row **rows_in(struct gsv_rpc *rpc, size_t count,
 
 static bool is_utf8(const char *text)
 {
-    return gsv_text_valid((const uint8_t *)text, strlen(text));
+    return rpc_text_valid((const uint8_t *)text, strlen(text));
 }
 
 /* Copy the offset of a row, and what is stored with it. */
@@ -113,7 +113,7 @@ static void offset_out(const struct sti_group_row *row, Streamit__V1__GroupParti
 }
 
 /* Convert a row to a message. @return false if memory has run out */
-static bool row_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
+static bool row_out(struct rpc_call *rpc, const struct sti_group_row *row,
                     Streamit__V1__GroupPartition *out)
 {
     streamit__v1__group_partition__init(out);
@@ -123,7 +123,7 @@ static bool row_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
         struct sti_err err;
         const char *why = row->message != NULL ? row->message : sti_status_text(row->status);
         (void)sti_err_set(&err, row->status, "%s", why);
-        out->error = gsv_error_new(&rpc->arena, row->status, &err);
+        out->error = rpc_error_new(&rpc->arena, row->status, &err);
         return out->error != NULL;
     }
     offset_out(row, out);
@@ -131,7 +131,7 @@ static bool row_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
 }
 
 /* Convert rows to messages. @return NULL if memory has run out */
-static Streamit__V1__GroupPartition **rows_out(struct gsv_rpc *rpc, uint32_t count,
+static Streamit__V1__GroupPartition **rows_out(struct rpc_call *rpc, uint32_t count,
                                                const struct sti_group_row *const *rows)
 {
     Streamit__V1__GroupPartition *out = net_arena_alloc(&rpc->arena, count + 1u, sizeof *out);
@@ -149,9 +149,9 @@ static Streamit__V1__GroupPartition **rows_out(struct gsv_rpc *rpc, uint32_t cou
 
 enum { MEMBERS_MAX = 256 }; /* of a shard, whose polls all search them; the oldest is forgotten */
 
-struct gsv_member {
-    struct gsv_member *next;
-    struct gsv *gsv;
+struct rpc_member {
+    struct rpc_member *next;
+    struct rpc_api *api;
     struct pool_account *account; /* is charged `bytes`; holds a reference */
     size_t bytes;
     struct sti_request request;
@@ -159,7 +159,7 @@ struct gsv_member {
     char texts[]; /* group, member id, principal, peer */
 };
 
-static void member_free(struct gsv_member *member)
+static void member_free(struct rpc_member *member)
 {
     if (member != NULL) {
         pool_give(member->account, member->bytes);
@@ -178,16 +178,16 @@ static char *text_put(char *at, const char *text, const char **out)
 
 /* Remove the first member of a connection from the list. If `id` is not NULL, it must match.
  * @locks shard->mu held */
-static struct gsv_member *member_take(struct gsv_shard *shard, uint64_t connection,
+static struct rpc_member *member_take(struct rpc_shard *shard, uint64_t connection,
                                       const char *group, const char *id)
 {
-    struct gsv_member **at = &shard->members;
+    struct rpc_member **at = &shard->members;
     while (*at != NULL && ((*at)->request.connection != connection ||
                            (id != NULL && (strcmp((*at)->call.member_id, id) != 0 ||
                                            strcmp((*at)->call.group, group) != 0)))) {
         at = &(*at)->next;
     }
-    struct gsv_member *member = *at;
+    struct rpc_member *member = *at;
     if (member != NULL) {
         *at = member->next;
         shard->member_count--;
@@ -196,11 +196,11 @@ static struct gsv_member *member_take(struct gsv_shard *shard, uint64_t connecti
 }
 
 /* Forget a member that polls again or leaves the group. */
-static void member_returns(struct gsv_rpc *rpc, const char *group, const char *id)
+static void member_returns(struct rpc_call *rpc, const char *group, const char *id)
 {
-    struct gsv_shard *shard = gsv_shard_of(rpc);
+    struct rpc_shard *shard = rpc_shard_of(rpc);
     pthread_mutex_lock(&shard->mu);
-    struct gsv_member *member =
+    struct rpc_member *member =
         shard->members == NULL ? NULL : member_take(shard, rpc->request.connection, group, id);
     pthread_mutex_unlock(&shard->mu);
     member_free(member);
@@ -208,24 +208,24 @@ static void member_returns(struct gsv_rpc *rpc, const char *group, const char *i
 
 /* Remember a member that is about to get its response. If memory or the client's share of it runs
  * out, only its session timeout detects that it is gone. */
-static void member_answered(struct gsv_rpc *rpc, const struct sti_group_poll *call)
+static void member_answered(struct rpc_call *rpc, const struct sti_group_poll *call)
 {
     const struct sti_request *request = &rpc->request;
-    struct gsv_shard *shard = gsv_shard_of(rpc);
-    struct gsv_member *oldest = NULL, **end = &shard->members;
+    struct rpc_shard *shard = rpc_shard_of(rpc);
+    struct rpc_member *oldest = NULL, **end = &shard->members;
     struct pool_account *account = rpc->arena.account;
-    size_t bytes = sizeof(struct gsv_member) + strlen(call->group) + strlen(call->member) +
+    size_t bytes = sizeof(struct rpc_member) + strlen(call->group) + strlen(call->member) +
                    strlen(request->principal) + strlen(request->peer) + 4;
     if (!rpc->wire->reports_disconnect || pool_take(account, bytes) != POOL_OK) {
         return;
     }
-    struct gsv_member *member = malloc(bytes);
+    struct rpc_member *member = malloc(bytes);
     if (member == NULL) {
         pool_give(account, bytes);
         return;
     }
-    *member = (struct gsv_member){
-        .gsv = rpc->gsv, .account = pool_ref(account), .bytes = bytes, .request = *request};
+    *member = (struct rpc_member){
+        .api = rpc->api, .account = pool_ref(account), .bytes = bytes, .request = *request};
     member->request.client_id = member->request.trace_id = "";
     member->request.deadline_us = 0;
     member->request.retry_after_ms = NULL;
@@ -251,33 +251,33 @@ static void member_answered(struct gsv_rpc *rpc, const struct sti_group_poll *ca
 
 static void on_gone(struct sti_group_call *call)
 {
-    struct gsv_member *member = call->user;
-    struct gsv *gsv = member->gsv;
+    struct rpc_member *member = call->user;
+    struct rpc_api *api = member->api;
     member_free(member);
-    (void)atomic_fetch_sub(&gsv->active, 1);
+    (void)atomic_fetch_sub(&api->active, 1);
 }
 
 /* Notify the broker that a member's connection has closed. */
-static void member_gone(struct gsv_member *member)
+static void member_gone(struct rpc_member *member)
 {
-    struct gsv *gsv = member->gsv;
+    struct rpc_api *api = member->api;
     member->call.struct_size = sizeof member->call;
     member->call.request = &member->request;
     member->call.done = on_gone;
     member->call.user = member;
-    (void)atomic_fetch_add(&gsv->active, 1);
-    if (atomic_load(&gsv->draining) ||
-        gsv_broker(gsv)->group_call(gsv->broker.self, &member->call, NULL) != STI_OK) {
+    (void)atomic_fetch_add(&api->active, 1);
+    if (atomic_load(&api->draining) ||
+        rpc_broker(api)->group_call(api->broker.self, &member->call, NULL) != STI_OK) {
         on_gone(&member->call);
     }
 }
 
 /* Remove a member from the list and notify the broker. @return false if there is none */
-static bool member_lost(struct gsv *gsv, uint64_t connection, const char *group, const char *id)
+static bool member_lost(struct rpc_api *api, uint64_t connection, const char *group, const char *id)
 {
-    struct gsv_shard *shard = gsv_shard_at(gsv, connection);
+    struct rpc_shard *shard = rpc_shard_at(api, connection);
     pthread_mutex_lock(&shard->mu);
-    struct gsv_member *member = member_take(shard, connection, group, id);
+    struct rpc_member *member = member_take(shard, connection, group, id);
     pthread_mutex_unlock(&shard->mu);
     if (member != NULL) {
         member_gone(member);
@@ -285,18 +285,18 @@ static bool member_lost(struct gsv *gsv, uint64_t connection, const char *group,
     return member != NULL;
 }
 
-void gsv_connection_closed(struct gsv *gsv, uint64_t connection)
+void rpc_connection_closed(struct rpc_api *api, uint64_t connection)
 {
-    while (member_lost(gsv, connection, NULL, NULL)) {
+    while (member_lost(api, connection, NULL, NULL)) {
     }
 }
 
-void gsv_members_free(struct gsv *gsv)
+void rpc_members_free(struct rpc_api *api)
 {
-    for (unsigned i = 0; i < GSV_SHARDS; i++) {
-        while (gsv->shards[i].members != NULL) {
-            struct gsv_member *member = gsv->shards[i].members;
-            gsv->shards[i].members = member->next;
+    for (unsigned i = 0; i < RPC_SHARDS; i++) {
+        while (api->shards[i].members != NULL) {
+            struct rpc_member *member = api->shards[i].members;
+            api->shards[i].members = member->next;
             member_free(member);
         }
     }
@@ -309,7 +309,7 @@ struct waiting_member {
     bool answered; /* @locks rpc->mu */
 };
 
-static void poll_reply(struct gsv_rpc *rpc, const struct sti_group_poll *call)
+static void poll_reply(struct rpc_call *rpc, const struct sti_group_poll *call)
 {
     Streamit__V1__PollAssignmentResponse response = STREAMIT__V1__POLL_ASSIGNMENT_RESPONSE__INIT;
     struct sti_slice packed;
@@ -319,24 +319,24 @@ static void poll_reply(struct gsv_rpc *rpc, const struct sti_group_poll *call)
     response.unchanged = call->unchanged;
     response.n_assigned = call->assigned_count;
     response.assigned = rows_out(rpc, call->assigned_count, call->assigned);
-    if (response.assigned != NULL && gsv_rpc_charge(rpc, &response.base, &err) != STI_OK) {
+    if (response.assigned != NULL && rpc_charge(rpc, &response.base, &err) != STI_OK) {
         /* Act as if the response had been lost, so the next poll gets it. The member still needs
          * its id, or it would join a second time. */
         response.member_epoch = call->member_epoch;
         response.unchanged = true;
         response.n_assigned = 0;
     }
-    if (response.assigned != NULL && gsv_pack(&rpc->arena, &response.base, &packed)) {
-        gsv_rpc_answer(rpc, &packed, 1);
+    if (response.assigned != NULL && rpc_pack(&rpc->arena, &response.base, &packed)) {
+        rpc_answer(rpc, &packed, 1);
     } else {
-        gsv_rpc_no_memory(rpc);
+        rpc_no_memory(rpc);
     }
 }
 
 /* Answer a poll that a drain has cancelled. */
-static void poll_drained(struct gsv_rpc *rpc, const struct sti_group_poll *call)
+static void poll_drained(struct rpc_call *rpc, const struct sti_group_poll *call)
 {
-    const struct sti_host *host = rpc->gsv->host;
+    const struct sti_host *host = rpc->api->host;
     struct sti_err err;
     if (host->node_state(host->ctx) == STI_NODE_READY && call->member_id[0] != '\0') {
         poll_reply(rpc, &(struct sti_group_poll){.member = call->member_id,
@@ -344,13 +344,13 @@ static void poll_drained(struct gsv_rpc *rpc, const struct sti_group_poll *call)
                                                  .epoch = call->member_epoch,
                                                  .unchanged = true});
     } else {
-        fail(rpc, gsv_shutting_down(rpc->gsv, &err), &err, -1, 0);
+        fail(rpc, rpc_shutting_down(rpc->api, &err), &err, -1, 0);
     }
 }
 
 static void on_polled(struct sti_group_poll *call)
 {
-    struct gsv_rpc *rpc = call->user;
+    struct rpc_call *rpc = call->user;
     struct waiting_member *member = rpc->state;
     if (call->status == STI_OK) { /* before the check of `closed`, so no close is missed */
         member_answered(rpc, call);
@@ -359,40 +359,40 @@ static void on_polled(struct sti_group_poll *call)
     member->answered = true;
     bool closed = rpc->closed;
     pthread_mutex_unlock(&rpc->mu);
-    gsv_unpark(rpc);
+    rpc_unpark(rpc);
     if (closed) { /* the client is gone */
-        gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
+        rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
         if (call->status == STI_OK) {
-            (void)member_lost(rpc->gsv, rpc->request.connection, call->group, call->member);
+            (void)member_lost(rpc->api, rpc->request.connection, call->group, call->member);
         }
-    } else if (call->status == STI_E_CANCELLED && atomic_load(&rpc->gsv->draining)) {
+    } else if (call->status == STI_E_CANCELLED && atomic_load(&rpc->api->draining)) {
         poll_drained(rpc, call);
     } else if (call->status != STI_OK) {
         fail(rpc, call->status, &call->err, call->leader_hint, call->retry_after_ms);
     } else {
         poll_reply(rpc, call);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 /* @locks rpc->mu held */
-static void poll_cancel(struct gsv_rpc *rpc)
+static void poll_cancel(struct rpc_call *rpc)
 {
     struct waiting_member *member = rpc->state;
     if (rpc->with_broker && !member->answered) {
-        bool client_gone = rpc->closed || !atomic_load(&rpc->gsv->draining);
-        gsv_broker(rpc->gsv)->group_poll_cancel(rpc->gsv->broker.self, &member->call, client_gone);
+        bool client_gone = rpc->closed || !atomic_load(&rpc->api->draining);
+        rpc_broker(rpc->api)->group_poll_cancel(rpc->api->broker.self, &member->call, client_gone);
     }
 }
 
-void gsv_poll_assignment_drain(struct gsv_rpc *rpc)
+void rpc_poll_assignment_drain(struct rpc_call *rpc)
 {
     pthread_mutex_lock(&rpc->mu);
     poll_cancel(rpc);
     pthread_mutex_unlock(&rpc->mu);
 }
 
-static struct waiting_member *member_new(struct gsv_rpc *rpc,
+static struct waiting_member *member_new(struct rpc_call *rpc,
                                          const Streamit__V1__PollAssignmentRequest *request,
                                          struct sti_err *err)
 {
@@ -427,61 +427,62 @@ static struct waiting_member *member_new(struct gsv_rpc *rpc,
     return member;
 }
 
-void gsv_poll_assignment_handle(struct gsv_rpc *rpc)
+void rpc_poll_assignment_handle(struct rpc_call *rpc)
 {
-    struct gsv *gsv = rpc->gsv;
-    const struct sti_broker *broker = gsv_broker(gsv);
+    struct rpc_api *api = rpc->api;
+    const struct sti_broker *broker = rpc_broker(api);
     struct sti_err err;
     Streamit__V1__PollAssignmentRequest *request =
-        gsv_rpc_unpack(rpc, &streamit__v1__poll_assignment_request__descriptor);
+        rpc_unpack(rpc, &streamit__v1__poll_assignment_request__descriptor);
     if (request == NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         return;
     }
     (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a request");
     struct waiting_member *member = member_new(rpc, request, &err);
     member_returns(rpc, request->group, request->member_id);
     int rc = member == NULL ? err.code : STI_OK;
-    gsv_park(rpc);
+    rpc_park(rpc);
     if (rc == STI_OK) {
-        rc = gsv_client_wait(rpc, &err);
+        rc = rpc_client_wait(rpc, &err);
     }
-    gsv_rpc_ref(rpc); /* for the broker */
+    rpc_ref(rpc); /* for the broker */
     if (rc == STI_OK) {
-        rc = broker->group_poll(gsv->broker.self, &member->call, &err);
+        rc = broker->group_poll(api->broker.self, &member->call, &err);
     }
     if (rc != STI_OK) {
-        gsv_unpark(rpc);
-        gsv_rpc_finish(rpc, rc, &err);
-        gsv_rpc_unref(rpc);
+        rpc_unpark(rpc);
+        rpc_finish(rpc, rc, &err);
+        rpc_unref(rpc);
     } else {
         pthread_mutex_lock(&rpc->mu);
         rpc->with_broker = true;
-        if (rpc->closed || atomic_load(&gsv->draining)) {
+        if (rpc->closed || atomic_load(&api->draining)) {
             poll_cancel(rpc);
         }
         pthread_mutex_unlock(&rpc->mu);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 /* ---- answers of the other calls ---- */
 
 /* CommitOffsetsResponse, FetchOffsetsResponse and ResetOffsetsResponse have the same one field. */
-static void reply_rows(struct gsv_rpc *rpc, uint32_t count, const struct sti_group_row *const *rows)
+static void reply_rows(struct rpc_call *rpc, uint32_t count,
+                       const struct sti_group_row *const *rows)
 {
     Streamit__V1__CommitOffsetsResponse response = STREAMIT__V1__COMMIT_OFFSETS_RESPONSE__INIT;
     response.n_partitions = count;
     response.partitions = rows_out(rpc, count, rows);
     if (response.partitions != NULL) {
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     } else {
-        gsv_rpc_no_memory(rpc);
+        rpc_no_memory(rpc);
     }
 }
 
 /* Return a name for a string field, which must be UTF-8. Kafka clients choose any bytes. */
-static char *text(struct gsv_rpc *rpc, const char *from)
+static char *text(struct rpc_call *rpc, const char *from)
 {
     if (from == NULL || is_utf8(from)) {
         return (char *)(from == NULL ? "" : from);
@@ -491,7 +492,7 @@ static char *text(struct gsv_rpc *rpc, const char *from)
     if (copy == NULL) {
         return (char *)"?";
     }
-    gsv_text_repair((uint8_t *)copy, len);
+    rpc_text_repair((uint8_t *)copy, len);
     return copy;
 }
 
@@ -501,7 +502,7 @@ static Streamit__V1__GroupType type_of(const struct sti_group_info *group)
                                           : STREAMIT__V1__GROUP_TYPE__GROUP_CONSUMER;
 }
 
-static void reply_list(struct gsv_rpc *rpc, const struct sti_group_call *call)
+static void reply_list(struct rpc_call *rpc, const struct sti_group_call *call)
 {
     Streamit__V1__ListGroupsResponse response = STREAMIT__V1__LIST_GROUPS_RESPONSE__INIT;
     Streamit__V1__GroupSummary *groups =
@@ -509,10 +510,10 @@ static void reply_list(struct gsv_rpc *rpc, const struct sti_group_call *call)
     response.groups = (Streamit__V1__GroupSummary **)net_arena_alloc(
         &rpc->arena, call->group_count + 1u, sizeof(void *));
     if (groups == NULL || response.groups == NULL) {
-        gsv_rpc_no_memory(rpc);
+        rpc_no_memory(rpc);
         return;
     }
-    response.next_node = gsv_leader_hint(rpc, &rpc->arena, call->leader_hint);
+    response.next_node = rpc_leader_hint(rpc, &rpc->arena, call->leader_hint);
     if (response.next_node == NULL) {
         struct sti_err err;
         (void)sti_err_set(
@@ -531,10 +532,10 @@ static void reply_list(struct gsv_rpc *rpc, const struct sti_group_call *call)
         response.groups[i] = &groups[i];
     }
     response.n_groups = call->group_count;
-    gsv_rpc_reply(rpc, &response.base);
+    rpc_reply(rpc, &response.base);
 }
 
-static bool members_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
+static bool members_out(struct rpc_call *rpc, const struct sti_group_info *from,
                         Streamit__V1__DescribeGroupResponse *response)
 {
     Streamit__V1__MemberDescription *members =
@@ -556,7 +557,7 @@ static bool members_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
     return true;
 }
 
-static bool progress_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
+static bool progress_out(struct rpc_call *rpc, const struct sti_group_row *row,
                          Streamit__V1__GroupOffset *out)
 {
     out->queue = net_arena_alloc(&rpc->arena, 1, sizeof *out->queue);
@@ -573,7 +574,7 @@ static bool progress_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
     return true;
 }
 
-static bool offsets_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
+static bool offsets_out(struct rpc_call *rpc, const struct sti_group_info *from,
                         Streamit__V1__DescribeGroupResponse *response)
 {
     Streamit__V1__GroupPartition **committed = rows_out(rpc, from->row_count, from->rows);
@@ -605,13 +606,13 @@ static bool offsets_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
 _Static_assert((int)STREAMIT__V1__GROUP_WAIT_KIND__WAIT_OFFSETS == (int)STI_WAIT_OFFSETS,
                "the kinds of waits have the same numbers");
 
-static bool waits_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
+static bool waits_out(struct rpc_call *rpc, const struct sti_group_info *from,
                       Streamit__V1__DescribeGroupResponse *response)
 {
-    struct gsv_list list = {.arena = &rpc->arena};
+    struct rpc_list list = {.arena = &rpc->arena};
     for (uint32_t i = 0; STI_HAS(from, waits) && i < from->wait_count; i++) {
         const struct sti_group_wait *wait = from->waits[i];
-        Streamit__V1__GroupWait *row = gsv_list_add(&list, sizeof *row);
+        Streamit__V1__GroupWait *row = rpc_list_add(&list, sizeof *row);
         if (row == NULL) {
             return false;
         }
@@ -629,7 +630,7 @@ static bool waits_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
     return true;
 }
 
-static void reply_description(struct gsv_rpc *rpc, const struct sti_group_info *from)
+static void reply_description(struct rpc_call *rpc, const struct sti_group_info *from)
 {
     Streamit__V1__DescribeGroupResponse response = STREAMIT__V1__DESCRIBE_GROUP_RESPONSE__INIT;
     response.group = (char *)from->name;
@@ -648,35 +649,35 @@ static void reply_description(struct gsv_rpc *rpc, const struct sti_group_info *
     }
     struct sti_err err;
     int rc =
-        from->kind == STI_GROUP_QUEUE ? gsv_group_settings_describe(rpc, &response, &err) : STI_OK;
+        from->kind == STI_GROUP_QUEUE ? rpc_group_settings_describe(rpc, &response, &err) : STI_OK;
     if (rc != STI_OK) {
-        gsv_rpc_finish(rpc, rc, &err);
+        rpc_finish(rpc, rc, &err);
     } else if (members_out(rpc, from, &response) && offsets_out(rpc, from, &response) &&
                waits_out(rpc, from, &response)) {
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     } else {
-        gsv_rpc_no_memory(rpc);
+        rpc_no_memory(rpc);
     }
 }
 
 /* Describe a group that does not exist by its settings. Without any, the call fails. */
-static void reply_missing(struct gsv_rpc *rpc, const struct sti_group_call *call)
+static void reply_missing(struct rpc_call *rpc, const struct sti_group_call *call)
 {
     Streamit__V1__DescribeGroupResponse response = STREAMIT__V1__DESCRIBE_GROUP_RESPONSE__INIT;
     struct sti_err err;
     response.group = (char *)call->group;
     response.type = STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE;
-    int rc = gsv_group_settings_describe(rpc, &response, &err);
+    int rc = rpc_group_settings_describe(rpc, &response, &err);
     for (size_t i = 0; rc == STI_OK && i < response.n_config; i++) {
         response.settings_only |=
             response.config[i]->source == STREAMIT__V1__CONFIG_SOURCE__CONFIG_GROUP;
     }
     if (response.settings_only) {
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     } else if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
-        gsv_rpc_finish(rpc, rc, &err);
+        rpc_finish(rpc, rc, &err);
     } else {
-        gsv_rpc_finish(rpc, call->status, &call->err);
+        rpc_finish(rpc, call->status, &call->err);
     }
 }
 
@@ -688,13 +689,13 @@ struct operation {
 static void on_reply_turn(struct sti_task *task)
 {
     const struct sti_group_call *call = &STI_CONTAINER_OF(task, struct operation, reply)->call;
-    struct gsv_rpc *rpc = call->user;
+    struct rpc_call *rpc = call->user;
     reply_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 /* Replace a borrowed string, which may be NULL, with a copy. @return false without memory */
-static bool keep_text(struct gsv_rpc *rpc, const char **borrowed)
+static bool keep_text(struct rpc_call *rpc, const char **borrowed)
 {
     size_t len = *borrowed == NULL ? 0 : strlen(*borrowed);
     const char *copy = len > 0 && net_arena_check(&rpc->arena, len, NULL) == STI_OK
@@ -710,7 +711,7 @@ static bool keep_text(struct gsv_rpc *rpc, const char **borrowed)
 /* Copy the strings of the rows that are valid only during `done`: the error messages, and the
  * metadata of a read. Consecutive errors with one message share a copy.
  * @return false without memory */
-static bool keep_rows(struct gsv_rpc *rpc, const struct sti_group_call *call)
+static bool keep_rows(struct rpc_call *rpc, const struct sti_group_call *call)
 {
     const char *message = NULL, *copy = NULL;
     for (uint32_t i = 0; i < call->row_count; i++) {
@@ -732,7 +733,7 @@ static bool keep_rows(struct gsv_rpc *rpc, const struct sti_group_call *call)
 
 static void on_called(struct sti_group_call *call)
 {
-    struct gsv_rpc *rpc = call->user;
+    struct rpc_call *rpc = call->user;
     /* The responses to LeaveGroup, DeleteGroup and DeleteOffsets have no fields. */
     Streamit__V1__LeaveGroupResponse empty = STREAMIT__V1__LEAVE_GROUP_RESPONSE__INIT;
     if (call->status == STI_E_NOT_FOUND && call->operation == STI_GROUP_DESCRIBE) {
@@ -743,7 +744,7 @@ static void on_called(struct sti_group_call *call)
         if (call->row_count > INLINE_ROWS_MAX && keep_rows(rpc, call)) {
             struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
             op->reply.run = on_reply_turn;
-            gsv_rpc_post(rpc, &op->reply);
+            rpc_post(rpc, &op->reply);
             return;
         }
         reply_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
@@ -754,18 +755,18 @@ static void on_called(struct sti_group_call *call)
     } else if (call->operation == STI_GROUP_DESCRIBE) {
         reply_description(rpc, call->groups[0]);
     } else {
-        gsv_rpc_reply(rpc, &empty.base);
+        rpc_reply(rpc, &empty.base);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 /* ---- requests of the other calls ---- */
 
 /* Start a group call like `given`, with these partitions. */
-static void call_begin(struct gsv_rpc *rpc, const struct sti_group_call *given, size_t count,
+static void call_begin(struct rpc_call *rpc, const struct sti_group_call *given, size_t count,
                        Streamit__V1__GroupPartition *const *partitions)
 {
-    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_err err;
     (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a request");
     struct sti_group_call *call = net_arena_alloc(&rpc->arena, 1, sizeof(struct operation));
@@ -786,25 +787,25 @@ static void call_begin(struct gsv_rpc *rpc, const struct sti_group_call *given, 
         call->done = on_called;
         call->user = rpc;
         sti_err_clear(&err);
-        rc = broker->group_call(rpc->gsv->broker.self, call, &err);
+        rc = broker->group_call(rpc->api->broker.self, call, &err);
     }
     if (rc != STI_OK) {
-        gsv_rpc_finish(rpc, rc, &err);
-        gsv_rpc_unref(rpc);
+        rpc_finish(rpc, rc, &err);
+        rpc_unref(rpc);
     }
 }
 
-void gsv_commit_offsets_handle(struct gsv_rpc *rpc)
+void rpc_commit_offsets_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(CommitOffsetsRequest, commit_offsets_request)
+    RPC_REQUEST(CommitOffsetsRequest, commit_offsets_request)
     struct sti_transaction *transaction = NULL;
     if (request->transaction != NULL) {
         if ((transaction = net_arena_alloc(&rpc->arena, 1, sizeof *transaction)) == NULL) {
-            gsv_rpc_no_memory(rpc);
-            gsv_rpc_unref(rpc);
+            rpc_no_memory(rpc);
+            rpc_unref(rpc);
             return;
         }
-        *transaction = gsv_transaction_of(request->transaction);
+        *transaction = rpc_transaction_of(request->transaction);
     }
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_COMMIT,
@@ -815,9 +816,9 @@ void gsv_commit_offsets_handle(struct gsv_rpc *rpc)
                request->n_partitions, request->partitions);
 }
 
-void gsv_fetch_offsets_handle(struct gsv_rpc *rpc)
+void rpc_fetch_offsets_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(FetchOffsetsRequest, fetch_offsets_request)
+    RPC_REQUEST(FetchOffsetsRequest, fetch_offsets_request)
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_OFFSETS,
                                         .flags = STI_GROUP_AWAIT_STABLE,
@@ -825,9 +826,9 @@ void gsv_fetch_offsets_handle(struct gsv_rpc *rpc)
                request->n_partitions, request->partitions);
 }
 
-void gsv_leave_group_handle(struct gsv_rpc *rpc)
+void rpc_leave_group_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(LeaveGroupRequest, leave_group_request)
+    RPC_REQUEST(LeaveGroupRequest, leave_group_request)
     member_returns(rpc, request->group, request->member_id);
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_LEAVE,
@@ -836,23 +837,23 @@ void gsv_leave_group_handle(struct gsv_rpc *rpc)
                0, NULL);
 }
 
-void gsv_list_groups_handle(struct gsv_rpc *rpc)
+void rpc_list_groups_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(ListGroupsRequest, list_groups_request)
+    RPC_REQUEST(ListGroupsRequest, list_groups_request)
     call_begin(rpc, &(struct sti_group_call){.operation = STI_GROUP_LIST}, 0, NULL);
 }
 
-void gsv_describe_group_handle(struct gsv_rpc *rpc)
+void rpc_describe_group_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(DescribeGroupRequest, describe_group_request)
+    RPC_REQUEST(DescribeGroupRequest, describe_group_request)
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_DESCRIBE, .group = request->group},
                0, NULL);
 }
 
-void gsv_reset_offsets_handle(struct gsv_rpc *rpc)
+void rpc_reset_offsets_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(ResetOffsetsRequest, reset_offsets_request)
+    RPC_REQUEST(ResetOffsetsRequest, reset_offsets_request)
     Streamit__V1__GroupPartition part = STREAMIT__V1__GROUP_PARTITION__INIT;
     Streamit__V1__GroupPartition *parts[] = {&part};
     part.topic = request->topic;
@@ -867,9 +868,9 @@ void gsv_reset_offsets_handle(struct gsv_rpc *rpc)
                1, parts);
 }
 
-void gsv_delete_offsets_handle(struct gsv_rpc *rpc)
+void rpc_delete_offsets_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(DeleteOffsetsRequest, delete_offsets_request)
+    RPC_REQUEST(DeleteOffsetsRequest, delete_offsets_request)
     Streamit__V1__GroupPartition part = STREAMIT__V1__GROUP_PARTITION__INIT;
     Streamit__V1__GroupPartition *parts[] = {&part};
     part.topic = request->topic;
@@ -879,9 +880,9 @@ void gsv_delete_offsets_handle(struct gsv_rpc *rpc)
         parts);
 }
 
-void gsv_delete_group_handle(struct gsv_rpc *rpc)
+void rpc_delete_group_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(DeleteGroupRequest, delete_group_request)
+    RPC_REQUEST(DeleteGroupRequest, delete_group_request)
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_DELETE, .group = request->group}, 0,
                NULL);

@@ -36,17 +36,17 @@ static int no_memory(struct sti_err *err)
     return STI_E_NO_MEMORY;
 }
 
-/* Read the next record of a row that gsv_produce_decode has accepted.
+/* Read the next record of a row that rpc_produce_decode has accepted.
  * @param field  out: its whole field @return false at the end */
 static bool next_record(struct cursor *row, struct cursor *field, struct cursor *record)
 {
     uint32_t number = 0, type;
-    for (*field = *row; gsv_read_key(row, &number, &type); *field = *row) {
-        if (number == PARTITION_RECORDS && gsv_read_nested(row, record)) {
+    for (*field = *row; rpc_read_key(row, &number, &type); *field = *row) {
+        if (number == PARTITION_RECORDS && rpc_read_nested(row, record)) {
             *field = cursor_split(field, field->left - row->left);
             return true;
         }
-        (void)gsv_skip_field(row, type);
+        (void)rpc_skip_field(row, type);
     }
     return false;
 }
@@ -57,9 +57,9 @@ static int key_partition(struct net_arena *arena, struct cursor record, int32_t 
 {
     struct cursor key = {.failed = true};
     uint32_t number, type;
-    while (gsv_read_key(&record, &number, &type) &&
-           (number == RECORD_KEY && type == GSV_WIRE_BYTES ? gsv_read_nested(&record, &key)
-                                                           : gsv_skip_field(&record, type))) {
+    while (rpc_read_key(&record, &number, &type) &&
+           (number == RECORD_KEY && type == RPC_WIRE_BYTES ? rpc_read_nested(&record, &key)
+                                                           : rpc_skip_field(&record, type))) {
     }
     if (key.failed) {
         return STI_E_NOT_FOUND;
@@ -80,13 +80,13 @@ static int key_partition(struct net_arena *arena, struct cursor record, int32_t 
 }
 
 /* Choose the partition for the records without a key. A retry must get the same one on any node. */
-static int32_t keyless_partition(struct gsv *gsv, const struct gsv_produce *produce,
-                                 const struct gsv_produce_row *row, int32_t count)
+static int32_t keyless_partition(struct rpc_api *api, const struct rpc_produce *produce,
+                                 const struct rpc_produce_row *row, int32_t count)
 {
     const struct sti_transaction *transaction = produce->call.transaction;
     uint8_t seed[16];
     if (transaction == NULL && !row->has_producer) {
-        return (int32_t)(atomic_fetch_add(&gsv->keyless_rows, 1) % (uint32_t)count);
+        return (int32_t)(atomic_fetch_add(&api->keyless_rows, 1) % (uint32_t)count);
     }
     store_le64(seed, (uint64_t)(transaction != NULL ? transaction->producer_id : row->producer_id));
     store_le32(seed + 8,
@@ -110,7 +110,7 @@ static struct share *share_get(struct split *split, int32_t partition)
 }
 
 static int split_init(struct split *split, struct net_arena *arena,
-                      const struct gsv_produce_row *row, uint32_t capacity, struct sti_err *err)
+                      const struct rpc_produce_row *row, uint32_t capacity, struct sti_err *err)
 {
     uint64_t per_share = sizeof(struct share) + 4 * sizeof(uint32_t) + FIELDS_BYTES_MAX;
     int rc = net_arena_check(
@@ -130,18 +130,18 @@ static int split_init(struct split *split, struct net_arena *arena,
 
 /* Find the shares of a row, at most `room`. If the topic is unknown or has too few partitions, all
  * records get the partition -1, and so the broker's error. */
-static int split_plan(struct split *split, struct gsv_rpc *rpc, struct net_arena *arena,
-                      const struct gsv_produce *produce, const struct gsv_produce_row *row,
+static int split_plan(struct split *split, struct rpc_call *rpc, struct net_arena *arena,
+                      const struct rpc_produce *produce, const struct rpc_produce_row *row,
                       uint32_t room, struct sti_err *err)
 {
     struct sti_location at = {
         .kind = STI_LOCATE_PARTITION, .request = &rpc->request, .name = row->topic, .index = -1};
     struct cursor cur = row->body, field, record;
     memcpy(at.topic_id, row->row.topic_id, sizeof at.topic_id);
-    (void)gsv_locate(rpc->gsv, &at);
+    (void)rpc_locate(rpc->api, &at);
     int32_t count = row->partition_count == 0 ? at.partition_count : row->partition_count;
     count = count > at.partition_count ? 0 : count;
-    int32_t keyless = count == 0 ? -1 : keyless_partition(rpc->gsv, produce, row, count);
+    int32_t keyless = count == 0 ? -1 : keyless_partition(rpc->api, produce, row, count);
     int rc = split_init(split, arena, row,
                         MIN(MIN(row->record_count, (uint32_t)MAX(count, 1)), room), err);
     for (uint32_t i = 0; rc == STI_OK && next_record(&cur, &field, &record); i++) {
@@ -155,7 +155,7 @@ static int split_plan(struct split *split, struct gsv_rpc *rpc, struct net_arena
                 err, STI_E_RESOURCE_EXHAUSTED,
                 "ProducePartition.by_key: the records go to more than %lld partitions "
                 "(partitions_per_call_max)",
-                (long long)rpc->gsv->conf->partitions_per_call_max);
+                (long long)rpc->api->conf->partitions_per_call_max);
             return STI_E_RESOURCE_EXHAUSTED;
         }
         share->record_count++;
@@ -167,7 +167,7 @@ static int split_plan(struct split *split, struct gsv_rpc *rpc, struct net_arena
 
 /* Write the fields of a new row, and leave room for its records. @return false without memory */
 static bool share_begin(struct share *share, struct net_arena *arena,
-                        const struct gsv_produce_row *row)
+                        const struct rpc_produce_row *row)
 {
     static const uint8_t no_id[16];
     Streamit__V1__ProducePartition fields = STREAMIT__V1__PRODUCE_PARTITION__INIT;
@@ -192,7 +192,7 @@ static bool share_begin(struct share *share, struct net_arena *arena,
 
 /* Copy the records of a row to its shares, and write a row for each. @return false without memory */
 static bool split_copy(const struct split *split, struct net_arena *arena,
-                       const struct gsv_produce_row *row, struct gsv_produce_row *out)
+                       const struct rpc_produce_row *row, struct rpc_produce_row *out)
 {
     struct cursor cur = row->body, field, record;
     for (uint32_t i = 0; i < split->count; i++) {
@@ -219,8 +219,8 @@ static bool split_copy(const struct split *split, struct net_arena *arena,
 
 static int by_topic_and_producer(const void *a, const void *b)
 {
-    const struct gsv_produce_row *x = *(const struct gsv_produce_row *const *)a;
-    const struct gsv_produce_row *y = *(const struct gsv_produce_row *const *)b;
+    const struct rpc_produce_row *x = *(const struct rpc_produce_row *const *)a;
+    const struct rpc_produce_row *y = *(const struct rpc_produce_row *const *)b;
     int order = strcmp(x->topic, y->topic);
     order = order != 0 ? order : memcmp(x->row.topic_id, y->row.topic_id, sizeof x->row.topic_id);
     return order != 0 ? order
@@ -228,16 +228,16 @@ static int by_topic_and_producer(const void *a, const void *b)
 }
 
 /* Refuse the rows with a sequence whose retry could not be recognized. */
-static int sequences_check(struct net_arena *arena, const struct gsv_produce *produce,
+static int sequences_check(struct net_arena *arena, const struct rpc_produce *produce,
                            struct sti_err *err)
 {
-    const struct gsv_produce_row **rows = (const struct gsv_produce_row **)net_arena_alloc(
+    const struct rpc_produce_row **rows = (const struct rpc_produce_row **)net_arena_alloc(
         arena, produce->call.row_count, sizeof(void *));
     size_t count = 0;
     if (rows == NULL) {
         return no_memory(err);
     }
-    for (const struct gsv_produce_row *row = produce->rows;
+    for (const struct rpc_produce_row *row = produce->rows;
          row < produce->rows + produce->call.row_count; row++) {
         bool has_sequence = row->has_producer || produce->call.transaction != NULL;
         if (row->by_key && row->partition_count < (has_sequence ? 1 : 0)) {
@@ -263,11 +263,11 @@ static int sequences_check(struct net_arena *arena, const struct gsv_produce *pr
     return STI_OK;
 }
 
-int gsv_produce_split(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_produce *produce,
+int rpc_produce_split(struct rpc_call *rpc, struct net_arena *arena, struct rpc_produce *produce,
                       struct sti_err *err)
 {
     uint32_t before = produce->call.row_count, count = before;
-    uint32_t max = (uint32_t)rpc->gsv->conf->partitions_per_call_max;
+    uint32_t max = (uint32_t)rpc->api->conf->partitions_per_call_max;
     struct split *splits = net_arena_alloc(arena, before, sizeof *splits);
     int rc = splits == NULL ? no_memory(err) : sequences_check(arena, produce, err);
     for (uint32_t i = 0; rc == STI_OK && i < before; i++) {
@@ -280,11 +280,11 @@ int gsv_produce_split(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_p
     if (rc != STI_OK) {
         return rc;
     }
-    uint64_t row_bytes = sizeof(struct gsv_produce_row) + FIELDS_BYTES_MAX + STI_PRODUCE_ROW_COST;
+    uint64_t row_bytes = sizeof(struct rpc_produce_row) + FIELDS_BYTES_MAX + STI_PRODUCE_ROW_COST;
     if ((rc = net_arena_reserve(arena, produce->record_bytes + count * row_bytes, err)) != STI_OK) {
         return rc;
     }
-    struct gsv_produce_row *rows = net_arena_alloc(arena, count, sizeof *rows), *next = rows;
+    struct rpc_produce_row *rows = net_arena_alloc(arena, count, sizeof *rows), *next = rows;
     produce->row_pointers =
         (struct sti_produce_row **)net_arena_alloc(arena, count, sizeof(void *));
     if (rows == NULL || produce->row_pointers == NULL) {

@@ -11,29 +11,29 @@
 
 enum { INLINE_ERRORS_MAX = 8 };
 
-static _Thread_local const struct sti_produce *submitting; /* in gsv_produce_submit */
+static _Thread_local const struct sti_produce *submitting; /* in rpc_produce_submit */
 
 struct unary {
     struct sti_task task; /* first */
-    struct gsv_rpc *rpc;
-    struct gsv_produce *produce;
-    struct gsv_batches batches;
+    struct rpc_call *rpc;
+    struct rpc_produce *produce;
+    struct rpc_batches batches;
 };
 
 /* ---- shared with produce_stream.c ---- */
 
-int gsv_produce_read(struct gsv_rpc *rpc, struct net_arena *arena, enum gsv_produce_kind kind,
-                     struct gsv_payload *payload, struct gsv_produce **out, struct sti_err *err)
+int rpc_produce_read(struct rpc_call *rpc, struct net_arena *arena, enum rpc_produce_kind kind,
+                     struct rpc_payload *payload, struct rpc_produce **out, struct sti_err *err)
 {
-    struct gsv *gsv = rpc->gsv;
-    const struct sti_slice *spans = gsv_payload_slices(payload);
+    struct rpc_api *api = rpc->api;
+    const struct sti_slice *spans = rpc_payload_slices(payload);
     size_t count = payload->count;
     *out = NULL;
     if (count == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the call carries no request message");
     }
     uint64_t len = sti_slices_len(spans, count);
-    uint64_t max = (uint64_t)gsv->conf->max_message_bytes + GSV_MESSAGE_SLACK_BYTES;
+    uint64_t max = (uint64_t)api->conf->max_message_bytes + RPC_MESSAGE_SLACK_BYTES;
     if (len > max) {
         return sti_err_set(
             err, STI_E_MESSAGE_TOO_LARGE,
@@ -42,15 +42,15 @@ int gsv_produce_read(struct gsv_rpc *rpc, struct net_arena *arena, enum gsv_prod
     }
     /* A message may outlive its call only if it stays charged, which only a transport can do. */
     bool may_share = count == 1 && payload->account == NULL;
-    int rc = gsv_produce_decode(arena, kind, spans, count,
-                                (size_t)gsv->conf->partitions_per_call_max, out, err);
+    int rc = rpc_produce_decode(arena, kind, spans, count,
+                                (size_t)api->conf->partitions_per_call_max, out, err);
     if (rc == STI_OK && (*out)->by_key &&
-        (rc = gsv_produce_split(rpc, arena, *out, err)) != STI_OK) {
+        (rc = rpc_produce_split(rpc, arena, *out, err)) != STI_OK) {
         *out = NULL;
     }
     for (uint32_t i = 0; rc == STI_OK && i < (*out)->call.row_count; i++) {
-        const struct gsv_produce_row *row = &(*out)->rows[i];
-        (*out)->slow = (*out)->slow || (*out)->record_bytes > GSV_INLINE_BYTES ||
+        const struct rpc_produce_row *row = &(*out)->rows[i];
+        (*out)->slow = (*out)->slow || (*out)->record_bytes > RPC_INLINE_BYTES ||
                        (row->record_count > 0 && row->codec != STI_CODEC_NONE);
         if (may_share && row->row.slice_count == 1) {
             net_arena_share(arena, (struct sti_slice *)(uintptr_t)row->row.slices, spans);
@@ -59,7 +59,7 @@ int gsv_produce_read(struct gsv_rpc *rpc, struct net_arena *arena, enum gsv_prod
     return rc;
 }
 
-int gsv_produce_check_ids(const struct gsv_produce *produce, uint64_t last_id, uint64_t through,
+int rpc_produce_check_ids(const struct rpc_produce *produce, uint64_t last_id, uint64_t through,
                           uint64_t last_answered, struct sti_err *err)
 {
     unsigned long long id = produce->id, answered = produce->answered;
@@ -82,36 +82,36 @@ int gsv_produce_check_ids(const struct gsv_produce *produce, uint64_t last_id, u
     return STI_OK;
 }
 
-int gsv_produce_encode(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_produce *produce,
-                       struct gsv_batches *batches, struct sti_err *err)
+int rpc_produce_encode(struct rpc_call *rpc, struct net_arena *arena, struct rpc_produce *produce,
+                       struct rpc_batches *batches, struct sti_err *err)
 {
-    struct gsv *gsv = rpc->gsv;
+    struct rpc_api *api = rpc->api;
     uint64_t copied = 0;
     if (produce->record_bytes == 0) {
         return STI_OK;
     }
-    int rc = gsv_records_encode(arena, produce, (uint64_t)gsv->conf->max_message_bytes,
-                                sti_now_ms(gsv->host), batches, &copied, err);
-    sti_metric_add(gsv->copied_bytes, copied);
+    int rc = rpc_records_encode(arena, produce, (uint64_t)api->conf->max_message_bytes,
+                                sti_now_ms(api->host), batches, &copied, err);
+    sti_metric_add(api->copied_bytes, copied);
     return rc;
 }
 
 static void on_answer_turn(struct sti_task *task)
 {
-    struct gsv_produce *produce = STI_CONTAINER_OF(task, struct gsv_produce, turn.task);
-    struct gsv_rpc *rpc = produce->rpc;
-    uint64_t owner = produce->turn.owner, began_us = gsv_work_begin(rpc);
+    struct rpc_produce *produce = STI_CONTAINER_OF(task, struct rpc_produce, turn.task);
+    struct rpc_call *rpc = produce->rpc;
+    uint64_t owner = produce->turn.owner, began_us = rpc_work_begin(rpc);
     produce->answer(&produce->call); /* it may free `produce` */
-    gsv_work_end(rpc, began_us);
-    fair_queue_leave(&rpc->gsv->turns, owner);
-    gsv_rpc_unref(rpc);
+    rpc_work_end(rpc, began_us);
+    fair_queue_leave(&rpc->api->turns, owner);
+    rpc_unref(rpc);
 }
 
 /* This can run on the thread that replicates for all clients. A client can cause many errors
  * cheaply, and they take long to encode. So such a response waits for a turn of the client. */
 static void on_done(struct sti_produce *call)
 {
-    struct gsv_produce *produce = STI_CONTAINER_OF(call, struct gsv_produce, call);
+    struct rpc_produce *produce = STI_CONTAINER_OF(call, struct rpc_produce, call);
     uint32_t errors = 0;
     for (uint32_t i = 0; i < call->row_count && errors <= INLINE_ERRORS_MAX; i++) {
         errors += call->rows[i]->status != STI_OK;
@@ -120,13 +120,13 @@ static void on_done(struct sti_produce *call)
         produce->answer(call);
         return;
     }
-    gsv_rpc_ref(produce->rpc);
+    rpc_ref(produce->rpc);
     produce->turn =
         (struct fair_task){.task.run = on_answer_turn, .owner = client_key_of(call->request)};
-    fair_queue_enter(&produce->rpc->gsv->turns, &produce->turn);
+    fair_queue_enter(&produce->rpc->api->turns, &produce->turn);
 }
 
-void gsv_produce_bind(struct gsv_rpc *rpc, struct gsv_produce *produce,
+void rpc_produce_bind(struct rpc_call *rpc, struct rpc_produce *produce,
                       const struct sti_request *request, void (*answer)(struct sti_produce *call),
                       void *user)
 {
@@ -137,16 +137,16 @@ void gsv_produce_bind(struct gsv_rpc *rpc, struct gsv_produce *produce,
     produce->call.user = user;
 }
 
-int gsv_produce_submit(struct gsv_produce *produce, struct sti_err *err)
+int rpc_produce_submit(struct rpc_produce *produce, struct sti_err *err)
 {
-    struct gsv *gsv = produce->rpc->gsv;
+    struct rpc_api *api = produce->rpc->api;
     submitting = &produce->call;
-    int rc = gsv_broker(gsv)->produce(gsv->broker.self, &produce->call, err);
+    int rc = rpc_broker(api)->produce(api->broker.self, &produce->call, err);
     submitting = NULL;
     return rc;
 }
 
-static bool result_fill(struct gsv_rpc *rpc, struct net_arena *arena,
+static bool result_fill(struct rpc_call *rpc, struct net_arena *arena,
                         const struct sti_produce_row *row, Streamit__V1__ProduceResult *out)
 {
     streamit__v1__produce_result__init(out);
@@ -158,15 +158,15 @@ static bool result_fill(struct gsv_rpc *rpc, struct net_arena *arena,
     out->replicas_synced = row->replicas_synced;
     out->log_start = row->log_start;
     out->append_time_ms = row->append_time_ms;
-    bool plain = STI_CONTAINER_OF(row, const struct gsv_produce_row, row)->has_producer;
+    bool plain = STI_CONTAINER_OF(row, const struct rpc_produce_row, row)->has_producer;
     if (row->status == STI_OK || (row->status == STI_E_IDEMPOTENT_REPLAY && plain)) {
         return true;
     }
-    out->error = gsv_error_new(arena, row->status, &row->err);
+    out->error = rpc_error_new(arena, row->status, &row->err);
     if (out->error == NULL) {
         return false;
     }
-    gsv_error_retry(out->error, row->retry_after_ms);
+    rpc_error_retry(out->error, row->retry_after_ms);
     out->error->bytes_needed = row->bytes_needed;
     if (row->log_end >= 0) {
         out->known_log_end_case = STREAMIT__V1__PRODUCE_RESULT__KNOWN_LOG_END_LOG_END;
@@ -178,7 +178,7 @@ static bool result_fill(struct gsv_rpc *rpc, struct net_arena *arena,
         out->refused_record = row->refused_record;
     }
     if (row->status == STI_E_NOT_LEADER) {
-        char *hint = gsv_leader_hint(rpc, arena, row->leader_hint);
+        char *hint = rpc_leader_hint(rpc, arena, row->leader_hint);
         if (hint != NULL) {
             out->error->leader_hint = hint;
         }
@@ -186,7 +186,7 @@ static bool result_fill(struct gsv_rpc *rpc, struct net_arena *arena,
     return true;
 }
 
-Streamit__V1__ProduceResult **gsv_produce_results(struct gsv_rpc *rpc, struct net_arena *arena,
+Streamit__V1__ProduceResult **rpc_produce_results(struct rpc_call *rpc, struct net_arena *arena,
                                                   const struct sti_produce *call)
 {
     Streamit__V1__ProduceResult *results = net_arena_alloc(arena, call->row_count, sizeof *results);
@@ -206,93 +206,93 @@ Streamit__V1__ProduceResult **gsv_produce_results(struct gsv_rpc *rpc, struct ne
 
 /* ---- Produce ---- */
 
-static void fail(struct gsv_rpc *rpc, struct unary *unary, int rc, const struct sti_err *err)
+static void fail(struct rpc_call *rpc, struct unary *unary, int rc, const struct sti_err *err)
 {
-    gsv_batches_free(&unary->batches);
-    gsv_rpc_finish(rpc, rc, err);
-    gsv_rpc_unref(rpc);
+    rpc_batches_free(&unary->batches);
+    rpc_finish(rpc, rc, err);
+    rpc_unref(rpc);
 }
 
 static void on_produced(struct sti_produce *call)
 {
     struct unary *unary = call->user;
-    struct gsv_rpc *rpc = unary->rpc;
+    struct rpc_call *rpc = unary->rpc;
     Streamit__V1__ProduceResponse response = STREAMIT__V1__PRODUCE_RESPONSE__INIT;
     /* The broker no longer needs the batches, so free the receive buffer before the client reads
      * the response. */
-    gsv_payload_release(&rpc->payload);
-    gsv_batches_free(&unary->batches);
+    rpc_payload_release(&rpc->payload);
+    rpc_batches_free(&unary->batches);
     response.n_partitions = call->row_count;
-    response.partitions = gsv_produce_results(rpc, &rpc->arena, call);
+    response.partitions = rpc_produce_results(rpc, &rpc->arena, call);
     if (response.partitions == NULL) { /* the batches may be stored, so report an unknown outcome */
-        gsv_rpc_finish(rpc, STI_E_INTERNAL, NULL);
+        rpc_finish(rpc, STI_E_INTERNAL, NULL);
     } else {
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 /* Encode the plain records, if there are any, and call the broker. */
-static void submit(struct gsv_rpc *rpc, struct unary *unary)
+static void submit(struct rpc_call *rpc, struct unary *unary)
 {
-    struct gsv *gsv = rpc->gsv;
+    struct rpc_api *api = rpc->api;
     struct sti_err err;
     sti_err_clear(&err);
-    int rc = gsv_produce_encode(rpc, &rpc->arena, unary->produce, &unary->batches, &err);
+    int rc = rpc_produce_encode(rpc, &rpc->arena, unary->produce, &unary->batches, &err);
     if (rc != STI_OK) {
-        gsv_metrics_refused(gsv, rc);
+        rpc_metrics_refused(api, rc);
         fail(rpc, unary, rc, &err);
         return;
     }
-    rc = gsv_produce_submit(unary->produce, &err);
+    rc = rpc_produce_submit(unary->produce, &err);
     if (rc != STI_OK) {
         fail(rpc, unary, rc, &err);
     }
 }
 
 /* @return false if the call has failed */
-static bool decode(struct gsv_rpc *rpc, struct unary *unary)
+static bool decode(struct rpc_call *rpc, struct unary *unary)
 {
     struct sti_err err;
     sti_err_clear(&err);
     int rc =
-        gsv_produce_read(rpc, &rpc->arena, GSV_PRODUCE_UNARY, &rpc->payload, &unary->produce, &err);
+        rpc_produce_read(rpc, &rpc->arena, RPC_PRODUCE_UNARY, &rpc->payload, &unary->produce, &err);
     if (rc != STI_OK || unary->produce == NULL) {
-        gsv_metrics_refused(rpc->gsv, rc);
+        rpc_metrics_refused(rpc->api, rc);
         fail(rpc, unary, rc, &err);
         return false;
     }
-    gsv_produce_bind(rpc, unary->produce, &rpc->request, on_produced, unary);
+    rpc_produce_bind(rpc, unary->produce, &rpc->request, on_produced, unary);
     return true;
 }
 
 static void on_task(struct sti_task *task)
 {
     struct unary *unary = (struct unary *)(void *)task;
-    struct gsv_rpc *rpc = unary->rpc;
+    struct rpc_call *rpc = unary->rpc;
     if (unary->produce != NULL || decode(rpc, unary)) {
         submit(rpc, unary);
     }
-    gsv_conn_order_resume(rpc);
+    rpc_conn_order_resume(rpc);
 }
 
-void gsv_produce_handle(struct gsv_rpc *rpc)
+void rpc_produce_handle(struct rpc_call *rpc)
 {
     struct unary *unary = net_arena_alloc(&rpc->arena, 1, sizeof *unary);
     if (unary == NULL) {
-        gsv_rpc_no_memory(rpc);
-        gsv_rpc_unref(rpc);
+        rpc_no_memory(rpc);
+        rpc_unref(rpc);
         return;
     }
     unary->rpc = rpc;
-    bool is_long = gsv_produce_is_long(gsv_payload_slices(&rpc->payload), rpc->payload.count);
+    bool is_long = rpc_produce_is_long(rpc_payload_slices(&rpc->payload), rpc->payload.count);
     if (!is_long && !decode(rpc, unary)) {
         return;
     }
     if (is_long || unary->produce->slow) {
         unary->task.run = on_task;
-        gsv_conn_order_suspend(rpc);
-        gsv_rpc_post(rpc, &unary->task);
+        rpc_conn_order_suspend(rpc);
+        rpc_post(rpc, &unary->task);
     } else {
         submit(rpc, unary);
     }

@@ -9,7 +9,7 @@
  * admission or do long work, it passes its role to the executor and returns; `busy` stays set.
  *
  * Responses. While a message is being written, further results are collected for the next one.
- * Results that arrive on a network thread wait for gsv_later, so requests that arrived together are
+ * Results that arrive on a network thread wait for rpc_later, so requests that arrived together are
  * answered together. Another thread, such as one that has synced the log, writes its result itself
  * if the transport allows that.
  *
@@ -41,9 +41,9 @@ struct item {
     struct stream *stream;
     struct list_node node; /* in `queued`, `open` or `answered` */
     struct net_arena arena;
-    struct gsv_payload payload; /* until answered */
-    struct gsv_produce *produce;
-    struct gsv_batches batches;
+    struct rpc_payload payload; /* until answered */
+    struct rpc_produce *produce;
+    struct rpc_batches batches;
     uint64_t bytes; /* its part of the window */
     struct sti_request request;
     uint32_t retry_after_ms; /* set by the broker if it refuses the whole call */
@@ -53,7 +53,7 @@ struct item {
 
 struct stream {
     struct sti_task task; /* first: the runner, on the executor */
-    struct gsv_rpc *rpc;
+    struct rpc_call *rpc;
     struct sti_admit admit;
     struct item *current; /* the item that the runner has started; only the runner uses it */
     /* This and the next fields: @locks rpc->mu */
@@ -66,7 +66,7 @@ struct stream {
     int end_code;
     struct sti_err end_err;
     uint64_t last_id, last_answered, through;
-    struct gsv_order_table orders;
+    struct rpc_order_table orders;
     struct produce_window window; /* valid until `ended` */
 };
 
@@ -88,21 +88,21 @@ static struct item *item_of(struct list_node *node)
 /* Takes the call's payload over. NULL when memory ran out; the payload is then gone. */
 static struct item *item_new(struct stream *stream)
 {
-    struct gsv_rpc *rpc = stream->rpc;
+    struct rpc_call *rpc = stream->rpc;
     struct net_arena arena = {.account = rpc->arena.account,
-                              .message_bytes = gsv_payload_len(&rpc->payload)};
+                              .message_bytes = rpc_payload_len(&rpc->payload)};
     struct item *item = net_arena_alloc(&arena, 1, sizeof *item);
     if (item == NULL) {
-        gsv_payload_release(&rpc->payload);
+        rpc_payload_release(&rpc->payload);
         return NULL;
     }
     item->stream = stream;
     item->arena = arena; /* the arena contains the item itself */
     item->payload = rpc->payload;
-    item->bytes = gsv_payload_len(&item->payload);
-    rpc->payload = (struct gsv_payload){.count = 0};
+    item->bytes = rpc_payload_len(&item->payload);
+    rpc->payload = (struct rpc_payload){.count = 0};
     item->request = rpc->request;
-    item->request.received_us = sti_now_us(rpc->gsv->host);
+    item->request.received_us = sti_now_us(rpc->api->host);
     item->request.retry_after_ms = &item->retry_after_ms;
     return item;
 }
@@ -110,8 +110,8 @@ static struct item *item_new(struct stream *stream)
 /* Release the bytes of a request, which the broker no longer needs. */
 static void item_release(struct item *item)
 {
-    gsv_payload_release(&item->payload);
-    gsv_batches_free(&item->batches);
+    rpc_payload_release(&item->payload);
+    rpc_batches_free(&item->batches);
 }
 
 static void item_free(struct item *item)
@@ -127,7 +127,7 @@ static void item_free(struct item *item)
 static void forget(struct stream *stream, uint32_t count)
 {
     stream->count -= count;
-    sti_metric_sub(stream->rpc->gsv->stream_requests, count);
+    sti_metric_sub(stream->rpc->api->stream_requests, count);
 }
 
 /* @locks rpc->mu held */
@@ -157,23 +157,23 @@ static void end_locked(struct stream *stream, int code, const struct sti_err *er
 /* End the call when nothing is left to do. Unlocks rpc->mu; the stream may be gone afterwards. */
 static void settle_unlock(struct stream *stream)
 {
-    struct gsv_rpc *rpc = stream->rpc;
+    struct rpc_call *rpc = stream->rpc;
     bool settled = stream->ended && !stream->busy && !stream->writing && !stream->settled &&
                    list_is_empty(&stream->queued) && list_is_empty(&stream->open) &&
                    list_is_empty(&stream->answered);
     if (settled) {
         stream->settled = true;
-        gsv_order_table_fini(&stream->orders);
+        rpc_order_table_fini(&stream->orders);
         if (rpc->closed) { /* the client is gone */
-            gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
+            rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
         } else {
-            gsv_rpc_finish(rpc, stream->end_code, &stream->end_err);
+            rpc_finish(rpc, stream->end_code, &stream->end_err);
         }
     }
     pthread_mutex_unlock(&rpc->mu);
     if (settled) {
-        gsv_unpark(rpc);
-        gsv_rpc_unref(rpc);
+        rpc_unpark(rpc);
+        rpc_unref(rpc);
     }
 }
 
@@ -182,9 +182,9 @@ static void settle_unlock(struct stream *stream)
 /* @locks rpc->mu held */
 static void read_start(struct stream *stream)
 {
-    struct gsv_rpc *rpc = stream->rpc;
+    struct rpc_call *rpc = stream->rpc;
     if (!stream->reading && !stream->ended && stream->queued_count < QUEUED_MAX &&
-        (int64_t)stream->count < rpc->gsv->conf->stream_requests_max &&
+        (int64_t)stream->count < rpc->api->conf->stream_requests_max &&
         !produce_window_is_full(&stream->window, WINDOW_BASE_BYTES) &&
         (stream->count == 0 || !pool_is_tight(rpc->arena.account))) {
         stream->reading = true;
@@ -192,23 +192,23 @@ static void read_start(struct stream *stream)
     }
 }
 
-void gsv_produce_stream_received(struct gsv_rpc *rpc)
+void rpc_produce_stream_received(struct rpc_call *rpc)
 {
     struct stream *stream = rpc->state;
     struct sti_err err;
-    int rc = rpc->payload.count == 0 ? STI_OK : gsv_context_recheck(rpc, &err);
+    int rc = rpc->payload.count == 0 ? STI_OK : rpc_context_recheck(rpc, &err);
     pthread_mutex_lock(&rpc->mu);
     stream->reading = false;
     if (rc != STI_OK) {
         end_locked(stream, rc, &err);
     }
     if (rpc->payload.count == 0 || stream->ended) { /* half-closed, or too late */
-        gsv_payload_release(&rpc->payload);
+        rpc_payload_release(&rpc->payload);
         end_locked(stream, STI_OK, NULL);
         settle_unlock(stream);
         return;
     }
-    sti_metric_add(gsv_metrics_of(rpc)->received_messages, 1);
+    sti_metric_add(rpc_metrics_of(rpc)->received_messages, 1);
     struct item *item = item_new(stream);
     if (item == NULL) {
         end_locked(stream, STI_E_NO_MEMORY, NULL);
@@ -217,7 +217,7 @@ void gsv_produce_stream_received(struct gsv_rpc *rpc)
         stream->queued_count++;
         stream->count++;
         produce_window_enter(&stream->window, item->bytes, item->request.received_us);
-        sti_metric_add(rpc->gsv->stream_requests, 1);
+        sti_metric_add(rpc->api->stream_requests, 1);
     }
     read_start(stream);
     bool busy = stream->busy;
@@ -252,7 +252,7 @@ static bool pack_answers(struct stream *stream, struct net_arena *arena, uint64_
         streamit__v1__produce_stream_result__init(result);
         result->id = item->produce->id;
         result->n_partitions = item->produce->call.row_count;
-        result->partitions = gsv_produce_results(stream->rpc, arena, &item->produce->call);
+        result->partitions = rpc_produce_results(stream->rpc, arena, &item->produce->call);
         if (result->partitions == NULL) {
             return false;
         }
@@ -265,7 +265,7 @@ static bool pack_answers(struct stream *stream, struct net_arena *arena, uint64_
     }
     *count = response.n_results;
     response.through = stream->through = MAX(stream->through, through);
-    return gsv_pack(arena, &response.base, out);
+    return rpc_pack(arena, &response.base, out);
 }
 
 /* The current message has been written, or never will be. @locks rpc->mu held */
@@ -280,7 +280,7 @@ static void written(struct stream *stream)
 /* Send the completed results, unless a message is being written. @locks rpc->mu held */
 static void write_start(struct stream *stream)
 {
-    struct gsv_rpc *rpc = stream->rpc;
+    struct rpc_call *rpc = stream->rpc;
     struct net_arena arena = {.blocks = NULL};
     struct sti_slice message;
     if (stream->writing || rpc->flush_listed || list_is_empty(&stream->answered)) {
@@ -295,7 +295,7 @@ static void write_start(struct stream *stream)
                            ? item_of(list_first(&stream->open))->produce->id - 1
                            : stream->last_id;
     bool packed = pack_answers(stream, &arena, through, &count, &message);
-    if (!packed || gsv_rpc_send(rpc, &message, 1) != STI_OK) {
+    if (!packed || rpc_send(rpc, &message, 1) != STI_OK) {
         /* End the stream: the client must not count a request as answered whose result it never
          * gets. */
         net_arena_fini(&arena);
@@ -305,10 +305,10 @@ static void write_start(struct stream *stream)
         return;
     }
     net_arena_fini(&arena);
-    uint64_t now_us = sti_now_us(rpc->gsv->host);
+    uint64_t now_us = sti_now_us(rpc->api->host);
     for (size_t i = 0; i < count; i++) {
         struct item *item = item_of(list_pop_front(&stream->answered));
-        sti_histogram_record(gsv_metrics_of(rpc)->latency_us, now_us - item->request.received_us);
+        sti_histogram_record(rpc_metrics_of(rpc)->latency_us, now_us - item->request.received_us);
         produce_window_leave(&stream->window, item->bytes, now_us);
         item_free(item);
     }
@@ -317,7 +317,7 @@ static void write_start(struct stream *stream)
     stream->writing = true;
 }
 
-void gsv_produce_stream_sent(struct gsv_rpc *rpc)
+void rpc_produce_stream_sent(struct rpc_call *rpc)
 {
     struct stream *stream = rpc->state;
     pthread_mutex_lock(&rpc->mu);
@@ -328,11 +328,11 @@ void gsv_produce_stream_sent(struct gsv_rpc *rpc)
 }
 
 /* @locks rpc->mu held */
-static bool flush_later(struct gsv_rpc *rpc)
+static bool flush_later(struct rpc_call *rpc)
 {
     rpc->flush_listed = rpc->wire->later(rpc);
     if (rpc->flush_listed) {
-        gsv_rpc_ref(rpc);
+        rpc_ref(rpc);
     }
     return rpc->flush_listed;
 }
@@ -341,11 +341,11 @@ static void on_produced(struct sti_produce *call)
 {
     struct item *item = call->user;
     struct stream *stream = item->stream;
-    struct gsv_rpc *rpc = stream->rpc;
+    struct rpc_call *rpc = stream->rpc;
     item_release(item);
-    gsv_rpc_ref(rpc); /* another thread may settle the stream as soon as the lock is free */
+    rpc_ref(rpc); /* another thread may settle the stream as soon as the lock is free */
     pthread_mutex_lock(&rpc->mu);
-    gsv_order_table_drop(item->produce);
+    rpc_order_table_drop(item->produce);
     list_remove(&item->node);
     list_push_back(&stream->answered, &item->node);
     stream->answered_count++;
@@ -353,26 +353,26 @@ static void on_produced(struct sti_produce *call)
         write_start(stream);
     }
     settle_unlock(stream);
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
-void gsv_later(struct gsv_rpc *rpc)
+void rpc_later(struct rpc_call *rpc)
 {
     struct stream *stream = rpc->state;
     pthread_mutex_lock(&rpc->mu);
     rpc->flush_listed = false;
     write_start(stream);
     settle_unlock(stream);
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 /* ---- the runner ---- */
 
 static int decode(struct stream *stream, struct item *item, struct sti_err *err)
 {
-    struct gsv_rpc *rpc = stream->rpc;
-    const struct gsv_conf *conf = rpc->gsv->conf;
-    int rc = gsv_produce_read(rpc, &item->arena, GSV_PRODUCE_STREAMED, &item->payload,
+    struct rpc_call *rpc = stream->rpc;
+    const struct rpc_conf *conf = rpc->api->conf;
+    int rc = rpc_produce_read(rpc, &item->arena, RPC_PRODUCE_STREAMED, &item->payload,
                               &item->produce, err);
     if (rc != STI_OK) {
         return rc;
@@ -380,12 +380,12 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     if (item->produce->call.transaction != NULL) {
         atomic_store_explicit(&rpc->transactional, true, memory_order_relaxed);
     }
-    gsv_produce_bind(rpc, item->produce, &item->request, on_produced, item);
+    rpc_produce_bind(rpc, item->produce, &item->request, on_produced, item);
     pthread_mutex_lock(&rpc->mu);
-    rc = gsv_produce_check_ids(item->produce, stream->last_id, stream->through,
+    rc = rpc_produce_check_ids(item->produce, stream->last_id, stream->through,
                                stream->last_answered, err);
     if (rc == STI_OK) {
-        rc = gsv_order_table_take(&stream->orders, item->produce,
+        rc = rpc_order_table_take(&stream->orders, item->produce,
                                   (size_t)conf->stream_partitions_max, err);
         net_arena_cover(&rpc->arena, stream->orders.bytes);
     }
@@ -404,15 +404,15 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
  * messages are answered. */
 static void refuse(struct stream *stream, struct item *item, int rc, const struct sti_err *err)
 {
-    struct gsv_rpc *rpc = stream->rpc;
-    gsv_metrics_refused(rpc->gsv, rc);
+    struct rpc_call *rpc = stream->rpc;
+    rpc_metrics_refused(rpc->api, rc);
     pthread_mutex_lock(&rpc->mu);
     if (stream->end_code == STI_OK) {
         stream->ended = false; /* after a half-close, OK would imply that all were answered */
     }
     end_locked(stream, rc, err);
     if (item->opened) {
-        gsv_order_table_drop(item->produce);
+        rpc_order_table_drop(item->produce);
         list_remove(&item->node);
     }
     item_free(item);
@@ -426,7 +426,7 @@ static void submit(struct item *item)
     struct sti_produce *call = &item->produce->call;
     struct sti_err err;
     sti_err_clear(&err);
-    int rc = gsv_produce_submit(item->produce, &err);
+    int rc = rpc_produce_submit(item->produce, &err);
     if (rc == STI_OK) {
         return; /* the item may be gone */
     }
@@ -450,7 +450,7 @@ static void pass_on(struct stream *stream, struct item *item)
 {
     stream->current = item;
     stream->task.run = on_task;
-    gsv_rpc_post(stream->rpc, &stream->task);
+    rpc_post(stream->rpc, &stream->task);
 }
 
 static void on_admitted(struct sti_admit *admit)
@@ -469,10 +469,10 @@ static void on_pause_over(struct sti_task *task)
 /* Pass the role of the runner to a timer. @return false if the request cannot wait any longer */
 static bool wait_for_memory(struct stream *stream, struct item *item)
 {
-    struct gsv_rpc *rpc = stream->rpc;
-    const struct sti_host *host = rpc->gsv->host;
+    struct rpc_call *rpc = stream->rpc;
+    const struct sti_host *host = rpc->api->host;
     pthread_mutex_lock(&rpc->mu);
-    bool waits = item->pauses < PAUSES_MAX && !rpc->closed && !atomic_load(&rpc->gsv->draining);
+    bool waits = item->pauses < PAUSES_MAX && !rpc->closed && !atomic_load(&rpc->api->draining);
     if (waits) {
         uint64_t pause_us = (uint64_t)FIRST_PAUSE_US << item->pauses++;
         stream->current = item;
@@ -486,7 +486,7 @@ static bool wait_for_memory(struct stream *stream, struct item *item)
 /* End a pause now. @locks rpc->mu held */
 static void pause_cut(struct stream *stream)
 {
-    const struct sti_host *host = stream->rpc->gsv->host;
+    const struct sti_host *host = stream->rpc->api->host;
     if (stream->pause.task.run != NULL && host->timer_cancel(host->ctx, &stream->pause)) {
         stream->pause = (struct sti_timer){.task.run = on_pause_over};
         host->timer_arm(host->ctx, &stream->pause, 0);
@@ -496,12 +496,12 @@ static void pause_cut(struct stream *stream)
 /* Process one request as far as possible. @return false if the runner's role was passed on */
 static bool advance(struct stream *stream, struct item *item, enum place place)
 {
-    struct gsv *gsv = stream->rpc->gsv;
+    struct rpc_api *api = stream->rpc->api;
     struct sti_err err;
     int rc = STI_OK;
     sti_err_clear(&err);
     bool is_long = place == ON_ARRIVAL &&
-                   gsv_produce_is_long(gsv_payload_slices(&item->payload), item->payload.count);
+                   rpc_produce_is_long(rpc_payload_slices(&item->payload), item->payload.count);
     if (!is_long && item->produce == NULL) {
         rc = decode(stream, item, &err);
     }
@@ -510,7 +510,7 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
         return false;
     }
     if (rc == STI_OK && item->produce->record_bytes > 0 && !item->encoded) {
-        rc = gsv_produce_encode(stream->rpc, &item->arena, item->produce, &item->batches, &err);
+        rc = rpc_produce_encode(stream->rpc, &item->arena, item->produce, &item->batches, &err);
         item->encoded = rc == STI_OK;
     }
     if (rc == STI_E_THROTTLED && wait_for_memory(stream, item)) {
@@ -524,7 +524,7 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
     stream->admit.resume = on_admitted;
     stream->admit.request = &item->request;
     stream->current = item; /* on_admitted may come before admit returns */
-    if (gsv_broker(gsv)->admit(gsv->broker.self, &stream->admit) != STI_OK) {
+    if (rpc_broker(api)->admit(api->broker.self, &stream->admit) != STI_OK) {
         return false;
     }
     stream->current = NULL;
@@ -535,9 +535,9 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
 /* Run queued requests. The caller has set stream->busy. */
 static void run_from(struct stream *stream, enum place place)
 {
-    struct gsv_rpc *rpc = stream->rpc;
+    struct rpc_call *rpc = stream->rpc;
     struct item *item = stream->current;
-    uint64_t ends_us = place == ON_EXECUTOR ? sti_now_us(rpc->gsv->host) + FAIR_SLICE_US : 0;
+    uint64_t ends_us = place == ON_EXECUTOR ? sti_now_us(rpc->api->host) + FAIR_SLICE_US : 0;
     stream->current = NULL;
     for (;;) {
         if (item != NULL && !advance(stream, item, place)) {
@@ -554,7 +554,7 @@ static void run_from(struct stream *stream, enum place place)
         stream->queued_count--;
         read_start(stream);
         pthread_mutex_unlock(&rpc->mu);
-        if (place == ON_EXECUTOR && sti_now_us(rpc->gsv->host) >= ends_us) {
+        if (place == ON_EXECUTOR && sti_now_us(rpc->api->host) >= ends_us) {
             pass_on(stream, item);
             return;
         }
@@ -565,7 +565,7 @@ static void run_from(struct stream *stream, enum place place)
 
 /* ---- the call ---- */
 
-void gsv_produce_stream_closed(struct gsv_rpc *rpc)
+void rpc_produce_stream_closed(struct rpc_call *rpc)
 {
     struct stream *stream = rpc->state;
     if (stream == NULL) { /* it was refused */
@@ -582,33 +582,33 @@ void gsv_produce_stream_closed(struct gsv_rpc *rpc)
     settle_unlock(stream);
 }
 
-void gsv_produce_stream_drain(struct gsv_rpc *rpc)
+void rpc_produce_stream_drain(struct rpc_call *rpc)
 {
     struct stream *stream = rpc->state;
     struct sti_err err;
-    int rc = gsv_context_continues(rpc, &err);
+    int rc = rpc_context_continues(rpc, &err);
     pthread_mutex_lock(&rpc->mu);
     end_locked(stream, rc, &err);
     pause_cut(stream);
     settle_unlock(stream);
 }
 
-void gsv_produce_stream_handle(struct gsv_rpc *rpc)
+void rpc_produce_stream_handle(struct rpc_call *rpc)
 {
     struct stream *stream = net_arena_alloc(&rpc->arena, 1, sizeof *stream);
     if (stream == NULL) {
-        gsv_rpc_no_memory(rpc);
-        gsv_rpc_unref(rpc);
+        rpc_no_memory(rpc);
+        rpc_unref(rpc);
         return;
     }
     stream->rpc = rpc;
     rpc->state = stream;
-    gsv_park(rpc);
+    rpc_park(rpc);
     rpc->wire->open(rpc);
     pthread_mutex_lock(&rpc->mu);
     read_start(stream);
     pthread_mutex_unlock(&rpc->mu);
-    if (atomic_load(&rpc->gsv->draining)) { /* a drain may have missed this stream in the list */
-        gsv_produce_stream_drain(rpc);
+    if (atomic_load(&rpc->api->draining)) { /* a drain may have missed this stream in the list */
+        rpc_produce_stream_drain(rpc);
     }
 }

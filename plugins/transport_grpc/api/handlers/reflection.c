@@ -17,7 +17,7 @@ enum { SERVICES_MAX = 16, RESPONSE_BYTES = 128 << 10 /* more than the largest de
 
 /* A response and what it points to. */
 struct answer {
-    struct gsv_rpc *rpc;
+    struct rpc_call *rpc;
     struct net_arena arena;
     response_type response;
     Grpc__Reflection__V1__ErrorResponse error;
@@ -29,13 +29,13 @@ struct answer {
 static void write_response(struct answer *answer)
 {
     struct sti_slice message;
-    if (!gsv_pack(&answer->arena, &answer->response.base, &message) ||
-        gsv_rpc_send(answer->rpc, &message, 1) != STI_OK) {
-        gsv_stream_end(answer->rpc, STI_E_NO_MEMORY, NULL);
+    if (!rpc_pack(&answer->arena, &answer->response.base, &message) ||
+        rpc_send(answer->rpc, &message, 1) != STI_OK) {
+        rpc_stream_end(answer->rpc, STI_E_NO_MEMORY, NULL);
     }
 }
 
-static void respond_error(struct answer *answer, enum gsv_grpc_code code, const char *message)
+static void respond_error(struct answer *answer, enum rpc_grpc_code code, const char *message)
 {
     grpc__reflection__v1__error_response__init(&answer->error);
     answer->error.error_code = (int32_t)code;
@@ -49,7 +49,7 @@ static void respond_error(struct answer *answer, enum gsv_grpc_code code, const 
 static void respond_file(struct answer *answer, bool found, const struct sti_slice *file)
 {
     if (!found) {
-        respond_error(answer, GSV_GRPC_NOT_FOUND, "there is no such file or symbol");
+        respond_error(answer, RPC_GRPC_NOT_FOUND, "there is no such file or symbol");
         return;
     }
     answer->file.len = (size_t)file->len;
@@ -87,11 +87,11 @@ static void respond_services(struct answer *answer)
 {
     struct service_list *list = net_arena_alloc(&answer->arena, 1, sizeof *list);
     if (list == NULL) {
-        respond_error(answer, GSV_GRPC_RESOURCE_EXHAUSTED, "no memory for the list");
+        respond_error(answer, RPC_GRPC_RESOURCE_EXHAUSTED, "no memory for the list");
         return;
     }
     list->arena = &answer->arena;
-    gsv_descriptor_services(service_add, list);
+    rpc_descriptor_services(service_add, list);
     grpc__reflection__v1__list_service_response__init(&answer->services);
     answer->services.n_service = list->count;
     answer->services.service = list->pointers;
@@ -109,10 +109,10 @@ static void respond(struct answer *answer, request_type *request)
     answer->response.original_request = request;
     switch (request->message_request_case) {
     case GRPC__REFLECTION__V1__SERVER_REFLECTION_REQUEST__MESSAGE_REQUEST_FILE_BY_FILENAME:
-        respond_file(answer, gsv_descriptor_by_name(request->file_by_filename, &file), &file);
+        respond_file(answer, rpc_descriptor_by_name(request->file_by_filename, &file), &file);
         return;
     case GRPC__REFLECTION__V1__SERVER_REFLECTION_REQUEST__MESSAGE_REQUEST_FILE_CONTAINING_SYMBOL:
-        respond_file(answer, gsv_descriptor_by_symbol(request->file_containing_symbol, &file),
+        respond_file(answer, rpc_descriptor_by_symbol(request->file_containing_symbol, &file),
                      &file);
         return;
     case GRPC__REFLECTION__V1__SERVER_REFLECTION_REQUEST__MESSAGE_REQUEST_LIST_SERVICES:
@@ -120,58 +120,59 @@ static void respond(struct answer *answer, request_type *request)
         return;
     case GRPC__REFLECTION__V1__SERVER_REFLECTION_REQUEST__MESSAGE_REQUEST_FILE_CONTAINING_EXTENSION:
     case GRPC__REFLECTION__V1__SERVER_REFLECTION_REQUEST__MESSAGE_REQUEST_ALL_EXTENSION_NUMBERS_OF_TYPE:
-        respond_error(answer, GSV_GRPC_NOT_FOUND, "proto3 messages have no extensions");
+        respond_error(answer, RPC_GRPC_NOT_FOUND, "proto3 messages have no extensions");
         return;
     default:
-        respond_error(answer, GSV_GRPC_INVALID_ARGUMENT, "the request is empty");
+        respond_error(answer, RPC_GRPC_INVALID_ARGUMENT, "the request is empty");
         return;
     }
 }
 
-void gsv_reflection_received(struct gsv_rpc *rpc)
+void rpc_reflection_received(struct rpc_call *rpc)
 {
     struct answer answer = {.rpc = rpc, .arena.account = rpc->arena.account};
     struct sti_err err;
     sti_err_clear(&err);
     if (rpc->payload.count == 0) { /* the client has finished sending */
-        gsv_stream_end(rpc, STI_OK, NULL);
+        rpc_stream_end(rpc, STI_OK, NULL);
         return;
     }
     request_type *request =
         net_arena_check(&answer.arena, RESPONSE_BYTES, &err) != STI_OK
             ? NULL
-            : gsv_unpack(rpc, &answer.arena,
-                         &grpc__reflection__v1__server_reflection_request__descriptor, &err);
+            : rpc_unpack_message(rpc, &answer.arena,
+                                 &grpc__reflection__v1__server_reflection_request__descriptor,
+                                 &err);
     if (request == NULL) {
-        gsv_payload_release(&rpc->payload);
-        gsv_stream_end(rpc, err.code, &err);
+        rpc_payload_release(&rpc->payload);
+        rpc_stream_end(rpc, err.code, &err);
     } else {
         respond(&answer, request);
     }
     net_arena_fini(&answer.arena);
 }
 
-void gsv_reflection_sent(struct gsv_rpc *rpc)
+void rpc_reflection_sent(struct rpc_call *rpc)
 {
     rpc->wire->read(rpc);
 }
 
-void gsv_reflection_closed(struct gsv_rpc *rpc)
+void rpc_reflection_closed(struct rpc_call *rpc)
 {
-    gsv_stream_end(rpc, STI_E_CANCELLED, NULL);
+    rpc_stream_end(rpc, STI_E_CANCELLED, NULL);
 }
 
-void gsv_reflection_drain(struct gsv_rpc *rpc)
+void rpc_reflection_drain(struct rpc_call *rpc)
 {
     struct sti_err err;
-    if (atomic_load(&rpc->gsv->ended)) {
-        gsv_rpc_cut(rpc, gsv_shutting_down(rpc->gsv, &err), &err);
+    if (atomic_load(&rpc->api->ended)) {
+        rpc_cut(rpc, rpc_shutting_down(rpc->api, &err), &err);
     }
 }
 
-void gsv_reflection_handle(struct gsv_rpc *rpc)
+void rpc_reflection_handle(struct rpc_call *rpc)
 {
-    gsv_park(rpc);
-    gsv_reflection_drain(rpc); /* gsv_end may have missed this stream */
+    rpc_park(rpc);
+    rpc_reflection_drain(rpc); /* rpc_end may have missed this stream */
     rpc->wire->read(rpc);
 }

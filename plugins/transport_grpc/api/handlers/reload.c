@@ -3,24 +3,24 @@
 
 struct operation {
     struct sti_plugins_call call;
-    struct gsv_list rows;
+    struct rpc_list rows;
 };
 
 static void visit(struct sti_plugins_call *call, const struct sti_instance_info *info)
 {
-    struct gsv_list *rows = &STI_CONTAINER_OF(call, struct operation, call)->rows;
-    Streamit__V1__PluginInstance *row = gsv_list_add(rows, sizeof *row);
+    struct rpc_list *rows = &STI_CONTAINER_OF(call, struct operation, call)->rows;
+    Streamit__V1__PluginInstance *row = rpc_list_add(rows, sizeof *row);
     if (row != NULL) {
         streamit__v1__plugin_instance__init(row);
-        row->name = gsv_list_text(rows, info->name);
-        row->plugin = gsv_list_text(rows, info->plugin);
-        row->file = gsv_list_text(rows, info->file);
-        row->version = gsv_list_text(rows, info->version);
+        row->name = rpc_list_text(rows, info->name);
+        row->plugin = rpc_list_text(rows, info->plugin);
+        row->file = rpc_list_text(rows, info->file);
+        row->version = rpc_list_text(rows, info->version);
         row->generation = info->generation;
-        row->action = gsv_list_text(rows, info->action);
-        row->reason = gsv_list_text(rows, info->reason);
+        row->action = rpc_list_text(rows, info->action);
+        row->reason = rpc_list_text(rows, info->reason);
         if (STI_HAS(info, host)) {
-            row->host = gsv_list_text(rows, info->host);
+            row->host = rpc_list_text(rows, info->host);
             row->port = info->port;
         }
     }
@@ -28,25 +28,25 @@ static void visit(struct sti_plugins_call *call, const struct sti_instance_info 
 
 static void on_done(struct sti_plugins_call *call)
 {
-    const struct gsv_list *rows = &STI_CONTAINER_OF(call, struct operation, call)->rows;
-    struct gsv_rpc *rpc = call->user;
+    const struct rpc_list *rows = &STI_CONTAINER_OF(call, struct operation, call)->rows;
+    struct rpc_call *rpc = call->user;
     Streamit__V1__PluginsResponse response = STREAMIT__V1__PLUGINS_RESPONSE__INIT;
     if (call->status == STI_OK && rows->no_memory) {
         call->status = sti_err_set(&call->err, STI_E_NO_MEMORY, "no memory for a response");
         call->err.traits = STI_TRAIT_INDEFINITE;
     }
     if (call->status != STI_OK) {
-        gsv_rpc_finish(rpc, call->status, &call->err);
+        rpc_finish(rpc, call->status, &call->err);
     } else {
-        response.node_id = rpc->gsv->host->node->node_id;
+        response.node_id = rpc->api->host->node->node_id;
         response.instances = (Streamit__V1__PluginInstance **)rows->rows;
         response.n_instances = rows->count;
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
-static void begin(struct gsv_rpc *rpc, enum sti_plugins_operation operation)
+static void begin(struct rpc_call *rpc, enum sti_plugins_operation operation)
 {
     struct operation *op = net_arena_alloc(&rpc->arena, 1, sizeof *op);
     struct sti_err err;
@@ -59,22 +59,22 @@ static void begin(struct gsv_rpc *rpc, enum sti_plugins_operation operation)
                                              .visit = visit,
                                              .done = on_done,
                                              .user = rpc};
-        rc = gsv_broker(rpc->gsv)->plugins(rpc->gsv->broker.self, &op->call, &err);
+        rc = rpc_broker(rpc->api)->plugins(rpc->api->broker.self, &op->call, &err);
     }
     if (rc != STI_OK) {
-        gsv_rpc_finish(rpc, rc, &err);
-        gsv_rpc_unref(rpc);
+        rpc_finish(rpc, rc, &err);
+        rpc_unref(rpc);
     }
 }
 
-void gsv_list_plugins_handle(struct gsv_rpc *rpc)
+void rpc_list_plugins_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(ListPluginsRequest, list_plugins_request)
+    RPC_REQUEST(ListPluginsRequest, list_plugins_request)
     begin(rpc, STI_PLUGINS_LIST);
 }
 
-void gsv_reload_handle(struct gsv_rpc *rpc)
+void rpc_reload_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(ReloadRequest, reload_request)
+    RPC_REQUEST(ReloadRequest, reload_request)
     begin(rpc, request->dry_run ? STI_PLUGINS_DRY_RUN : STI_PLUGINS_RELOAD);
 }

@@ -10,32 +10,32 @@
 
 struct operation {
     struct sti_remote_call call;
-    struct gsv_list topics, partitions;
+    struct rpc_list topics, partitions;
     size_t len;         /* of the rows, when they are packed */
     struct sti_err err; /* why the lists are incomplete */
 };
 
-void gsv_remote_drain(struct gsv_rpc *rpc)
+void rpc_remote_drain(struct rpc_call *rpc)
 {
     __atomic_store_n(&rpc->request.cancelled, 1, __ATOMIC_RELAXED);
 }
 
 /* Count a new row. If the response is too long, the rest of the work is useless. The response to a
  * restore is always sent; the limit on the partitions of a topic bounds it. */
-static void count_row(struct operation *op, const struct gsv_list *list,
+static void count_row(struct operation *op, const struct rpc_list *list,
                       const ProtobufCMessage *row)
 {
-    struct gsv_rpc *rpc = op->call.user;
+    struct rpc_call *rpc = op->call.user;
     if (list->no_memory) {
         (void)sti_err_set(&op->err, STI_E_NO_MEMORY, "no memory for a response");
     } else if (!rpc->method->changes) {
         op->len += protobuf_c_message_get_packed_size(row);
-        (void)gsv_rpc_check_reply(rpc, op->len, &op->err);
+        (void)rpc_check_reply(rpc, op->len, &op->err);
     }
     if (op->err.code != STI_OK && rpc->method->changes) {
         op->err.traits = STI_TRAIT_INDEFINITE;
     } else if (op->err.code != STI_OK) {
-        gsv_remote_drain(rpc);
+        rpc_remote_drain(rpc);
     }
 }
 
@@ -49,11 +49,11 @@ static void visit_topic(struct sti_remote_call *call, const struct sti_remote_to
         Streamit__V1__RemoteTopic topic; /* first */
         uint8_t id[16];
         char *settings[];
-    } *row = gsv_list_add(&op->topics, sizeof *row + info->setting_count * sizeof(char *));
+    } *row = rpc_list_add(&op->topics, sizeof *row + info->setting_count * sizeof(char *));
     if (row != NULL) {
         streamit__v1__remote_topic__init(&row->topic);
         memcpy(row->id, info->id, sizeof row->id);
-        row->topic.name = gsv_list_text(&op->topics, info->name);
+        row->topic.name = rpc_list_text(&op->topics, info->name);
         row->topic.log_id = (ProtobufCBinaryData){.len = sizeof row->id, .data = row->id};
         row->topic.partition_count = info->partition_count;
         row->topic.bytes = info->bytes;
@@ -62,7 +62,7 @@ static void visit_topic(struct sti_remote_call *call, const struct sti_remote_to
         row->topic.n_settings = info->setting_count;
         row->topic.settings = row->settings;
         for (uint32_t i = 0; i < info->setting_count; i++) {
-            row->settings[i] = gsv_list_text(&op->topics, info->settings[i]);
+            row->settings[i] = rpc_list_text(&op->topics, info->settings[i]);
         }
     }
     count_row(op, &op->topics, (const ProtobufCMessage *)row);
@@ -74,7 +74,7 @@ static void visit_partition(struct sti_remote_call *call, const struct sti_remot
     if (op->err.code != STI_OK) {
         return;
     }
-    Streamit__V1__RemotePartition *row = gsv_list_add(&op->partitions, sizeof *row);
+    Streamit__V1__RemotePartition *row = rpc_list_add(&op->partitions, sizeof *row);
     if (row != NULL) {
         streamit__v1__remote_partition__init(row);
         row->partition = info->partition;
@@ -83,7 +83,7 @@ static void visit_partition(struct sti_remote_call *call, const struct sti_remot
         row->objects = info->objects;
         row->bytes = info->bytes;
         if (info->err.code != STI_OK) {
-            row->error = gsv_error_new(op->partitions.arena, info->err.code, &info->err);
+            row->error = rpc_error_new(op->partitions.arena, info->err.code, &info->err);
             op->partitions.no_memory |= row->error == NULL;
         }
     }
@@ -93,17 +93,17 @@ static void visit_partition(struct sti_remote_call *call, const struct sti_remot
 static void on_done(struct sti_remote_call *call)
 {
     struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
-    struct gsv_rpc *rpc = call->user;
+    struct rpc_call *rpc = call->user;
     Streamit__V1__RemoteResponse response = STREAMIT__V1__REMOTE_RESPONSE__INIT;
-    gsv_unpark(rpc);
+    rpc_unpark(rpc);
     /* Name the cause, so that the client continues elsewhere. A restore may have had an effect. */
     if (op->err.code == STI_OK && call->status == STI_E_CANCELLED && !rpc->method->changes) {
-        (void)gsv_context_continues(rpc, &op->err);
+        (void)rpc_context_continues(rpc, &op->err);
     }
     if (op->err.code != STI_OK) {
-        gsv_rpc_finish(rpc, op->err.code, &op->err);
+        rpc_finish(rpc, op->err.code, &op->err);
     } else if (call->status != STI_OK) {
-        gsv_rpc_finish(rpc, call->status, &call->err);
+        rpc_finish(rpc, call->status, &call->err);
     } else {
         response.topics = (Streamit__V1__RemoteTopic **)op->topics.rows;
         response.n_topics = op->topics.count;
@@ -112,16 +112,16 @@ static void on_done(struct sti_remote_call *call)
         if (call->operation == STI_REMOTE_RESTORE && (call->flags & STI_REMOTE_DRY_RUN) == 0) {
             response.topic_id = (ProtobufCBinaryData){sizeof call->topic_id, call->topic_id};
         }
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 /* Start an operation like `given`. @param id  selects the remote log; NULL: none */
-static void begin(struct gsv_rpc *rpc, const struct sti_remote_call *given,
+static void begin(struct rpc_call *rpc, const struct sti_remote_call *given,
                   const ProtobufCBinaryData *id)
 {
-    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    const struct sti_broker *broker = rpc_broker(rpc->api);
     struct operation *op = net_arena_alloc(&rpc->arena, 1, sizeof *op);
     size_t id_len = id == NULL ? 0 : id->len;
     struct sti_err err;
@@ -142,29 +142,29 @@ static void begin(struct gsv_rpc *rpc, const struct sti_remote_call *given,
         if (id_len != 0) {
             memcpy(op->call.id, id->data, id_len);
         }
-        gsv_park(rpc); /* first, so that a drain either finds the call or is seen here */
-        rc = atomic_load(&rpc->gsv->draining)
-                 ? gsv_shutting_down(rpc->gsv, &err)
-                 : broker->remote(rpc->gsv->broker.self, &op->call, &err);
+        rpc_park(rpc); /* first, so that a drain either finds the call or is seen here */
+        rc = atomic_load(&rpc->api->draining)
+                 ? rpc_shutting_down(rpc->api, &err)
+                 : broker->remote(rpc->api->broker.self, &op->call, &err);
     }
     if (rc != STI_OK) {
-        gsv_unpark(rpc);
-        gsv_rpc_finish(rpc, rc, &err);
-        gsv_rpc_unref(rpc);
+        rpc_unpark(rpc);
+        rpc_finish(rpc, rc, &err);
+        rpc_unref(rpc);
     }
 }
 
-void gsv_list_remote_handle(struct gsv_rpc *rpc)
+void rpc_list_remote_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(ListRemoteRequest, list_remote_request)
+    RPC_REQUEST(ListRemoteRequest, list_remote_request)
     struct sti_remote_call call = {
         .operation = STI_REMOTE_LIST, .topic = request->topic, .new_name = ""};
     begin(rpc, &call, NULL);
 }
 
-void gsv_verify_remote_handle(struct gsv_rpc *rpc)
+void rpc_verify_remote_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(VerifyRemoteRequest, verify_remote_request)
+    RPC_REQUEST(VerifyRemoteRequest, verify_remote_request)
     struct sti_remote_call call = {.operation = STI_REMOTE_VERIFY,
                                    .topic = request->topic,
                                    .new_name = "",
@@ -174,9 +174,9 @@ void gsv_verify_remote_handle(struct gsv_rpc *rpc)
     begin(rpc, &call, NULL);
 }
 
-void gsv_restore_topic_handle(struct gsv_rpc *rpc)
+void rpc_restore_topic_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(RestoreTopicRequest, restore_topic_request)
+    RPC_REQUEST(RestoreTopicRequest, restore_topic_request)
     struct sti_remote_call call = {.operation = STI_REMOTE_RESTORE,
                                    .topic = request->name,
                                    .new_name = request->new_name,

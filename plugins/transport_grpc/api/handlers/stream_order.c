@@ -8,7 +8,7 @@
 
 enum { ENTRY_EXTRA_BYTES = 32 /* for malloc and the buckets */ };
 
-struct gsv_order {
+struct rpc_order {
     struct sti_produce_order order; /* must be the first member: row->order points here */
     int32_t epoch, sequence;        /* the numbers that the next row will get */
     uint64_t began;                 /* id of the request that started the epoch */
@@ -20,7 +20,7 @@ struct gsv_order {
     char topic[];
 };
 
-static size_t entry_bytes(const struct gsv_order *order)
+static size_t entry_bytes(const struct rpc_order *order)
 {
     return sizeof *order + strlen(order->topic) + ENTRY_EXTRA_BYTES;
 }
@@ -32,7 +32,7 @@ static uint64_t row_hash(const struct sti_produce_row *row)
                                  : siphash_slot(partition, row->topic_id, sizeof row->topic_id);
 }
 
-static bool matches(const struct gsv_order *order, const struct sti_produce_row *row, uint64_t hash)
+static bool matches(const struct rpc_order *order, const struct sti_produce_row *row, uint64_t hash)
 {
     return order->node.hash == hash && order->partition == row->partition &&
            strcmp(order->topic, row->topic) == 0 &&
@@ -42,9 +42,9 @@ static bool matches(const struct gsv_order *order, const struct sti_produce_row 
 
 /* Remove the entries that have no rows in progress and no failure after `answered`, the last
  * response that the client has read. */
-static void sweep(struct gsv_order_table *table, uint64_t answered)
+static void sweep(struct rpc_order_table *table, uint64_t answered)
 {
-    HASH_FOR_EACH (order, &table->entries, struct gsv_order, node) {
+    HASH_FOR_EACH (order, &table->entries, struct rpc_order, node) {
         if (order->rows == 0 && order->failed <= answered) {
             hash_table_remove(&table->entries, &order->node);
             table->bytes -= entry_bytes(order);
@@ -53,10 +53,10 @@ static void sweep(struct gsv_order_table *table, uint64_t answered)
     }
 }
 
-static struct gsv_order *find(const struct gsv_order_table *table,
+static struct rpc_order *find(const struct rpc_order_table *table,
                               const struct sti_produce_row *row, uint64_t hash)
 {
-    HASH_FOR_BUCKET (order, &table->entries, hash, struct gsv_order, node) {
+    HASH_FOR_BUCKET (order, &table->entries, hash, struct rpc_order, node) {
         if (matches(order, row, hash)) {
             return order;
         }
@@ -64,11 +64,11 @@ static struct gsv_order *find(const struct gsv_order_table *table,
     return NULL;
 }
 
-static struct gsv_order *add(struct gsv_order_table *table, const struct sti_produce_row *row,
+static struct rpc_order *add(struct rpc_order_table *table, const struct sti_produce_row *row,
                              uint64_t hash)
 {
     size_t len = strlen(row->topic);
-    struct gsv_order *order = calloc(1, sizeof *order + len + 1);
+    struct rpc_order *order = calloc(1, sizeof *order + len + 1);
     if (order == NULL || !hash_table_add(&table->entries, &order->node, hash)) {
         free(order);
         return NULL;
@@ -82,7 +82,7 @@ static struct gsv_order *add(struct gsv_order_table *table, const struct sti_pro
     return order;
 }
 
-static void number(struct gsv_order *order, const struct gsv_produce *produce,
+static void number(struct rpc_order *order, const struct rpc_produce *produce,
                    struct sti_produce_row *row)
 {
     if (order->failed != 0 && order->failed <= produce->answered) {
@@ -99,14 +99,14 @@ static void number(struct gsv_order *order, const struct gsv_produce *produce,
     order->sequence = (int32_t)(((uint32_t)order->sequence + 1) & INT32_MAX);
 }
 
-int gsv_order_table_take(struct gsv_order_table *table, struct gsv_produce *produce,
+int rpc_order_table_take(struct rpc_order_table *table, struct rpc_produce *produce,
                          size_t count_max, struct sti_err *err)
 {
     int rc = STI_OK;
     for (uint32_t i = 0; rc == STI_OK && i < produce->call.row_count; i++) {
         struct sti_produce_row *row = &produce->rows[i].row;
         uint64_t hash = row_hash(row);
-        struct gsv_order *order = find(table, row, hash);
+        struct rpc_order *order = find(table, row, hash);
         if (order == NULL && (table->entries.count >= table->entries.bucket_count ||
                               table->entries.count >= count_max)) {
             sweep(table, produce->answered); /* before the table grows */
@@ -124,16 +124,16 @@ int gsv_order_table_take(struct gsv_order_table *table, struct gsv_produce *prod
         }
     }
     if (rc != STI_OK) {
-        gsv_order_table_drop(produce);
+        rpc_order_table_drop(produce);
     }
     return rc;
 }
 
-void gsv_order_table_drop(struct gsv_produce *produce)
+void rpc_order_table_drop(struct rpc_produce *produce)
 {
     for (uint32_t i = 0; i < produce->call.row_count; i++) {
         struct sti_produce_row *row = &produce->rows[i].row;
-        struct gsv_order *order = (struct gsv_order *)(void *)row->order;
+        struct rpc_order *order = (struct rpc_order *)(void *)row->order;
         if (order == NULL) {
             continue;
         }
@@ -146,9 +146,9 @@ void gsv_order_table_drop(struct gsv_produce *produce)
     }
 }
 
-void gsv_order_table_fini(struct gsv_order_table *table)
+void rpc_order_table_fini(struct rpc_order_table *table)
 {
-    HASH_FOR_EACH (order, &table->entries, struct gsv_order, node) {
+    HASH_FOR_EACH (order, &table->entries, struct rpc_order, node) {
         free(order);
     }
     hash_table_fini(&table->entries);

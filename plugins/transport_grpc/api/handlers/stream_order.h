@@ -12,19 +12,19 @@
 #include "lib/base/hash_table.h"
 
 /* All zero is an empty table. */
-struct gsv_order_table {
+struct rpc_order_table {
     struct hash_table entries;
     size_t bytes; /* about the memory of the entries and their buckets */
 };
 
-/* Number each row of a request, and keep its partition's entry until gsv_order_table_drop.
+/* Number each row of a request, and keep its partition's entry until rpc_order_table_drop.
  * @param count_max  the most partitions that the table may hold
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY: no row holds an entry */
-int gsv_order_table_take(struct gsv_order_table *table, struct gsv_produce *produce,
+int rpc_order_table_take(struct rpc_order_table *table, struct rpc_produce *produce,
                          size_t count_max, struct sti_err *err);
 /* Release the entries of a request that is complete or abandoned. */
-void gsv_order_table_drop(struct gsv_produce *produce);
+void rpc_order_table_drop(struct rpc_produce *produce);
 /* Free the table. No row may be in progress. */
-void gsv_order_table_fini(struct gsv_order_table *table);
+void rpc_order_table_fini(struct rpc_order_table *table);
 
 #endif /* STREAMIT_GRPC_HANDLERS_STREAM_ORDER_H */

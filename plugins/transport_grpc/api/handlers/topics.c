@@ -11,7 +11,7 @@ enum { RESULT_BYTES = 512 }; /* memory for the result of a row, with an error */
 
 static void on_offsets(struct sti_list_offsets *call)
 {
-    struct gsv_rpc *rpc = call->user;
+    struct rpc_call *rpc = call->user;
     Streamit__V1__ListOffsetsResponse response = STREAMIT__V1__LIST_OFFSETS_RESPONSE__INIT;
     Streamit__V1__ListOffsetsResult *results =
         net_arena_alloc(&rpc->arena, call->row_count, sizeof *results);
@@ -27,33 +27,33 @@ static void on_offsets(struct sti_list_offsets *call)
         results[i].found_ms = row->found_ms;
         results[i].leader_epoch = row->leader_epoch;
         if (row->status != STI_OK) {
-            results[i].error = gsv_error_new(&rpc->arena, row->status, &row->err);
+            results[i].error = rpc_error_new(&rpc->arena, row->status, &row->err);
             complete = results[i].error != NULL;
-            gsv_error_retry(results[i].error, row->retry_after_ms);
+            rpc_error_retry(results[i].error, row->retry_after_ms);
         }
         response.partitions[i] = &results[i];
     }
     response.n_partitions = call->row_count;
     if (complete) {
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     } else {
-        gsv_rpc_no_memory(rpc);
+        rpc_no_memory(rpc);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 /* Allocate a call with `count` rows, which row_set fills. */
-static int offsets_new(struct gsv_rpc *rpc, size_t count, struct sti_list_offsets **out,
+static int offsets_new(struct rpc_call *rpc, size_t count, struct sti_list_offsets **out,
                        struct sti_err *err)
 {
     if (count == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: the request names no partition",
                            rpc->method->label);
     }
-    if (count > (size_t)rpc->gsv->conf->partitions_per_call_max) {
+    if (count > (size_t)rpc->api->conf->partitions_per_call_max) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "%s: %zu partitions, at most %lld in one call", rpc->method->label,
-                           count, (long long)rpc->gsv->conf->partitions_per_call_max);
+                           count, (long long)rpc->api->conf->partitions_per_call_max);
     }
     if (net_arena_reserve(&rpc->arena, count * (sizeof(struct sti_list_offsets_row) + RESULT_BYTES),
                           err) != STI_OK) {
@@ -80,7 +80,7 @@ static int offsets_new(struct gsv_rpc *rpc, size_t count, struct sti_list_offset
     return STI_OK;
 }
 
-static int row_set(struct gsv_rpc *rpc, struct sti_list_offsets_row *row, const char *topic,
+static int row_set(struct rpc_call *rpc, struct sti_list_offsets_row *row, const char *topic,
                    int32_t partition, const ProtobufCBinaryData *topic_id, struct sti_err *err)
 {
     *row = (struct sti_list_offsets_row){.struct_size = sizeof *row,
@@ -99,20 +99,20 @@ static int row_set(struct gsv_rpc *rpc, struct sti_list_offsets_row *row, const 
 }
 
 /* Finish a call that the broker has refused; its `done` never runs. */
-static void offsets_refused(struct gsv_rpc *rpc, int status, const struct sti_err *err)
+static void offsets_refused(struct rpc_call *rpc, int status, const struct sti_err *err)
 {
-    gsv_rpc_finish(rpc, status, err);
-    gsv_rpc_unref(rpc);
+    rpc_finish(rpc, status, err);
+    rpc_unref(rpc);
 }
 
-void gsv_list_offsets_handle(struct gsv_rpc *rpc)
+void rpc_list_offsets_handle(struct rpc_call *rpc)
 {
     struct sti_list_offsets *call = NULL;
     struct sti_err err;
     Streamit__V1__ListOffsetsRequest *request =
-        gsv_rpc_unpack(rpc, &streamit__v1__list_offsets_request__descriptor);
+        rpc_unpack(rpc, &streamit__v1__list_offsets_request__descriptor);
     if (request == NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         return;
     }
     sti_err_clear(&err);
@@ -124,22 +124,22 @@ void gsv_list_offsets_handle(struct gsv_rpc *rpc)
         call->rows[i]->flags = request->read_committed ? STI_OFFSETS_COMMITTED : 0;
     }
     if (rc == STI_OK) {
-        rc = gsv_broker(rpc->gsv)->list_offsets(rpc->gsv->broker.self, call, &err);
+        rc = rpc_broker(rpc->api)->list_offsets(rpc->api->broker.self, call, &err);
     }
     if (rc != STI_OK) {
         offsets_refused(rpc, rc, &err);
     }
 }
 
-void gsv_delete_records_handle(struct gsv_rpc *rpc)
+void rpc_delete_records_handle(struct rpc_call *rpc)
 {
-    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_list_offsets *call = NULL;
     struct sti_err err;
     Streamit__V1__DeleteRecordsRequest *request =
-        gsv_rpc_unpack(rpc, &streamit__v1__delete_records_request__descriptor);
+        rpc_unpack(rpc, &streamit__v1__delete_records_request__descriptor);
     if (request == NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         return;
     }
     sti_err_clear(&err);
@@ -150,17 +150,17 @@ void gsv_delete_records_handle(struct gsv_rpc *rpc)
         call->rows[i]->offset = from->before_offset;
     }
     if (rc == STI_OK) {
-        rc = broker->delete_records(rpc->gsv->broker.self, call, &err);
+        rc = broker->delete_records(rpc->api->broker.self, call, &err);
     }
     if (rc != STI_OK) {
         offsets_refused(rpc, rc, &err);
     }
 }
 
-void gsv_upload_records_handle(struct gsv_rpc *rpc)
+void rpc_upload_records_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(UploadRecordsRequest, upload_records_request)
-    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    RPC_REQUEST(UploadRecordsRequest, upload_records_request)
+    const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_list_offsets *call = NULL;
     struct sti_err err;
     sti_err_clear(&err);
@@ -171,7 +171,7 @@ void gsv_upload_records_handle(struct gsv_rpc *rpc)
         call->rows[i]->offset = STI_OFFSET_LATEST;
     }
     if (rc == STI_OK) {
-        rc = broker->upload_records(rpc->gsv->broker.self, call, &err);
+        rc = broker->upload_records(rpc->api->broker.self, call, &err);
     }
     if (rc != STI_OK) {
         offsets_refused(rpc, rc, &err);
@@ -182,7 +182,7 @@ void gsv_upload_records_handle(struct gsv_rpc *rpc)
 
 typedef int (*change_fn)(void *self, struct sti_topic_change *call, struct sti_err *err);
 
-static struct sti_topic_change *change_new(struct gsv_rpc *rpc, const char *name,
+static struct sti_topic_change *change_new(struct rpc_call *rpc, const char *name,
                                            uint32_t timeout_ms, bool validate_only,
                                            void (*done)(struct sti_topic_change *call))
 {
@@ -201,7 +201,7 @@ static struct sti_topic_change *change_new(struct gsv_rpc *rpc, const char *name
     return change;
 }
 
-const struct sti_config_entry **gsv_config_entries(struct gsv_rpc *rpc, size_t count,
+const struct sti_config_entry **rpc_config_entries(struct rpc_call *rpc, size_t count,
                                                    Streamit__V1__ConfigEntry *const *entries)
 {
     struct sti_config_entry *config = net_arena_alloc(&rpc->arena, count, sizeof *config);
@@ -218,63 +218,63 @@ const struct sti_config_entry **gsv_config_entries(struct gsv_rpc *rpc, size_t c
     return pointers;
 }
 
-static bool config_fill(struct gsv_rpc *rpc, struct sti_topic_change *change, size_t count,
+static bool config_fill(struct rpc_call *rpc, struct sti_topic_change *change, size_t count,
                         Streamit__V1__ConfigEntry *const *entries)
 {
-    change->config = gsv_config_entries(rpc, count, entries);
+    change->config = rpc_config_entries(rpc, count, entries);
     change->config_count = (uint32_t)count;
     return change->config != NULL;
 }
 
-static void change_begin(struct gsv_rpc *rpc, struct sti_topic_change *change, change_fn fn)
+static void change_begin(struct rpc_call *rpc, struct sti_topic_change *change, change_fn fn)
 {
     struct sti_err err;
     sti_err_clear(&err);
-    int rc = fn(rpc->gsv->broker.self, change, &err);
+    int rc = fn(rpc->api->broker.self, change, &err);
     if (rc != STI_OK) {
-        gsv_rpc_finish(rpc, rc, &err);
-        gsv_rpc_unref(rpc);
+        rpc_finish(rpc, rc, &err);
+        rpc_unref(rpc);
     }
 }
 
 /* Finish the call if the change has failed. @return true if it has */
-static bool change_failed(struct gsv_rpc *rpc, const struct sti_topic_change *change)
+static bool change_failed(struct rpc_call *rpc, const struct sti_topic_change *change)
 {
     if (change->status == STI_OK) {
         return false;
     }
     rpc->retry_after_ms = change->retry_after_ms;
-    gsv_rpc_finish(rpc, change->status, &change->err);
+    rpc_finish(rpc, change->status, &change->err);
     return true;
 }
 
 static void on_created(struct sti_topic_change *change)
 {
-    struct gsv_rpc *rpc = change->user;
+    struct rpc_call *rpc = change->user;
     if (!change_failed(rpc, change)) {
         Streamit__V1__CreateTopicResponse response = STREAMIT__V1__CREATE_TOPIC_RESPONSE__INIT;
         response.topic_id.data = change->topic_id;
         response.topic_id.len = sizeof change->topic_id;
         response.partitions = change->partition_count;
         response.replication = change->replication_factor;
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
-void gsv_create_topic_handle(struct gsv_rpc *rpc)
+void rpc_create_topic_handle(struct rpc_call *rpc)
 {
     Streamit__V1__CreateTopicRequest *request =
-        gsv_rpc_unpack(rpc, &streamit__v1__create_topic_request__descriptor);
+        rpc_unpack(rpc, &streamit__v1__create_topic_request__descriptor);
     if (request == NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         return;
     }
     struct sti_topic_change *change =
         change_new(rpc, request->name, request->timeout_ms, request->validate_only, on_created);
     if (change == NULL || !config_fill(rpc, change, request->n_config, request->config)) {
-        gsv_rpc_no_memory(rpc);
-        gsv_rpc_unref(rpc);
+        rpc_no_memory(rpc);
+        rpc_unref(rpc);
         return;
     }
     change->partitions = request->partitions == 0 ? -1 : request->partitions;
@@ -282,73 +282,73 @@ void gsv_create_topic_handle(struct gsv_rpc *rpc)
     if (request->topic_id.len == sizeof change->topic_id) {
         memcpy(change->topic_id, request->topic_id.data, sizeof change->topic_id);
     }
-    change_begin(rpc, change, gsv_broker(rpc->gsv)->create_topic);
+    change_begin(rpc, change, rpc_broker(rpc->api)->create_topic);
 }
 
 static void on_altered(struct sti_topic_change *change)
 {
-    struct gsv_rpc *rpc = change->user;
+    struct rpc_call *rpc = change->user;
     if (!change_failed(rpc, change)) {
         Streamit__V1__AlterTopicResponse response = STREAMIT__V1__ALTER_TOPIC_RESPONSE__INIT;
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
-void gsv_alter_topic_handle(struct gsv_rpc *rpc)
+void rpc_alter_topic_handle(struct rpc_call *rpc)
 {
     Streamit__V1__AlterTopicRequest *request =
-        gsv_rpc_unpack(rpc, &streamit__v1__alter_topic_request__descriptor);
+        rpc_unpack(rpc, &streamit__v1__alter_topic_request__descriptor);
     if (request == NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         return;
     }
     struct sti_topic_change *change =
         change_new(rpc, request->name, request->timeout_ms, request->validate_only, on_altered);
     if (change == NULL || !config_fill(rpc, change, request->n_config, request->config)) {
-        gsv_rpc_no_memory(rpc);
-        gsv_rpc_unref(rpc);
+        rpc_no_memory(rpc);
+        rpc_unref(rpc);
         return;
     }
     change->partitions = request->partitions == 0 ? -1 : request->partitions;
     change->flags |= request->defaults ? STI_TOPIC_DEFAULTS : 0;
     change->flags |= request->allow_data_loss ? STI_TOPIC_ALLOW_DATA_LOSS : 0;
-    change_begin(rpc, change, gsv_broker(rpc->gsv)->alter_topic);
+    change_begin(rpc, change, rpc_broker(rpc->api)->alter_topic);
 }
 
 static void on_deleted(struct sti_topic_change *change)
 {
-    struct gsv_rpc *rpc = change->user;
+    struct rpc_call *rpc = change->user;
     if (!change_failed(rpc, change)) {
         Streamit__V1__DeleteTopicResponse response = STREAMIT__V1__DELETE_TOPIC_RESPONSE__INIT;
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
-void gsv_delete_topic_handle(struct gsv_rpc *rpc)
+void rpc_delete_topic_handle(struct rpc_call *rpc)
 {
     Streamit__V1__DeleteTopicRequest *request =
-        gsv_rpc_unpack(rpc, &streamit__v1__delete_topic_request__descriptor);
+        rpc_unpack(rpc, &streamit__v1__delete_topic_request__descriptor);
     if (request == NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         return;
     }
     struct sti_topic_change *change =
         change_new(rpc, request->name, request->timeout_ms, false, on_deleted);
     if (change == NULL) {
-        gsv_rpc_no_memory(rpc);
-        gsv_rpc_unref(rpc);
+        rpc_no_memory(rpc);
+        rpc_unref(rpc);
         return;
     }
-    change_begin(rpc, change, gsv_broker(rpc->gsv)->delete_topic);
+    change_begin(rpc, change, rpc_broker(rpc->api)->delete_topic);
 }
 
 /* ---- list, describe ---- */
 
 /* The response that the visits of one call build. */
 struct gather {
-    struct gsv_rpc *rpc;
+    struct rpc_call *rpc;
     bool failed; /* memory ran out */
     Streamit__V1__TopicSummary **topics;
     size_t count, capacity;
@@ -419,7 +419,7 @@ static void gather_summary(void *arg, const struct sti_topic_info *topic)
 struct query {
     struct sti_task task;
     void (*step)(struct query *query); /* runs in the next turn */
-    struct gsv_rpc *rpc;
+    struct rpc_call *rpc;
     const void *request;
     struct sti_await await; /* DescribeTopic waits for the partitions of its topic */
 };
@@ -428,58 +428,58 @@ struct query {
 static void query_on_turn(struct sti_task *task)
 {
     struct query *query = STI_CONTAINER_OF(task, struct query, task);
-    struct gsv_rpc *rpc = query->rpc;
+    struct rpc_call *rpc = query->rpc;
     if (__atomic_load_n(&rpc->request.cancelled, __ATOMIC_RELAXED) == 0) {
         query->step(query);
         return;
     }
-    gsv_rpc_finish(rpc, STI_E_CANCELLED, NULL);
-    gsv_rpc_unref(rpc);
+    rpc_finish(rpc, STI_E_CANCELLED, NULL);
+    rpc_unref(rpc);
 }
 
 /* Decode the request, and post `step`, which takes over the handler's reference. */
-static void query_post(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *descriptor,
+static void query_post(struct rpc_call *rpc, const ProtobufCMessageDescriptor *descriptor,
                        void (*step)(struct query *query))
 {
-    const void *request = gsv_rpc_unpack(rpc, descriptor);
+    const void *request = rpc_unpack(rpc, descriptor);
     if (request == NULL) {
-        gsv_rpc_unref(rpc);
+        rpc_unref(rpc);
         return;
     }
     struct query *query = net_arena_alloc(&rpc->arena, 1, sizeof *query);
     if (query == NULL) {
-        gsv_rpc_no_memory(rpc);
-        gsv_rpc_unref(rpc);
+        rpc_no_memory(rpc);
+        rpc_unref(rpc);
         return;
     }
     *query =
         (struct query){.task.run = query_on_turn, .step = step, .rpc = rpc, .request = request};
-    gsv_rpc_post(rpc, &query->task);
+    rpc_post(rpc, &query->task);
 }
 
 static void list_topics(struct query *query)
 {
-    struct gsv_rpc *rpc = query->rpc;
-    struct gsv *gsv = rpc->gsv;
+    struct rpc_call *rpc = query->rpc;
+    struct rpc_api *api = rpc->api;
     struct gather g = {.rpc = rpc};
     struct sti_err err;
     sti_err_clear(&err);
     int rc =
-        gsv_broker(gsv)->list_topics(gsv->broker.self, &rpc->request, gather_summary, &g, &err);
+        rpc_broker(api)->list_topics(api->broker.self, &rpc->request, gather_summary, &g, &err);
     if (rc != STI_OK) {
-        gsv_rpc_finish(rpc, rc, &err);
+        rpc_finish(rpc, rc, &err);
     } else if (g.failed) {
-        gsv_rpc_no_memory(rpc);
+        rpc_no_memory(rpc);
     } else {
         Streamit__V1__ListTopicsResponse response = STREAMIT__V1__LIST_TOPICS_RESPONSE__INIT;
         response.n_topics = g.count;
         response.topics = g.topics;
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
-void gsv_list_topics_handle(struct gsv_rpc *rpc)
+void rpc_list_topics_handle(struct rpc_call *rpc)
 {
     query_post(rpc, &streamit__v1__list_topics_request__descriptor, list_topics);
 }
@@ -496,13 +496,13 @@ static int32_t *keep_nodes(struct gather *g, const int32_t *nodes, size_t count)
 /* Add a node's address to the response, once. It is left out if it is unknown. */
 static void gather_node(struct gather *g, int32_t node_id)
 {
-    char host[GSV_HOST_SIZE];
+    char host[RPC_HOST_SIZE];
     int32_t port;
     size_t i = 0;
     while (i < g->node_count && g->nodes[i]->node_id != node_id) {
         i++;
     }
-    if (i < g->node_count || node_id < 0 || !gsv_node_address(g->rpc, node_id, host, &port)) {
+    if (i < g->node_count || node_id < 0 || !rpc_node_address(g->rpc, node_id, host, &port)) {
         return;
     }
     if ((g->node_count & (g->node_count - 1)) == 0) { /* the array is full at each power of two */
@@ -569,7 +569,7 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
         (void)sti_err_set(&err, info->status, "topic %s, partition %d: %s", topic,
                           (int)info->partition,
                           info->leader < 0 ? "it has no leader" : sti_status_text(info->status));
-        out->error = gsv_error_new(&g->rpc->arena, info->status, &err);
+        out->error = rpc_error_new(&g->rpc->arena, info->status, &err);
         g->failed = g->failed || out->error == NULL;
     }
     return out;
@@ -627,32 +627,32 @@ static bool is_known_topic(const struct gather *g, const ProtobufCBinaryData *kn
 static void describe_topic(struct query *query)
 {
     const Streamit__V1__DescribeTopicRequest *request = query->request;
-    struct gsv_rpc *rpc = query->rpc;
+    struct rpc_call *rpc = query->rpc;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
-    struct gsv *gsv = rpc->gsv;
+    struct rpc_api *api = rpc->api;
     struct gather g = {.rpc = rpc};
     struct sti_err err;
     sti_err_clear(&err);
-    int rc = gsv_broker(gsv)->describe_topic(gsv->broker.self, &rpc->request, request->name,
+    int rc = rpc_broker(api)->describe_topic(api->broker.self, &rpc->request, request->name,
                                              gather_description, &g, &err);
     if (rpc->other_cluster && (rc != STI_OK || !is_known_topic(&g, &request->known_topic_id))) {
-        rc = gsv_other_cluster(rpc, &err);
+        rc = rpc_other_cluster(rpc, &err);
     }
     if (rc != STI_OK) {
-        gsv_rpc_finish(rpc, rc, &err);
+        rpc_finish(rpc, rc, &err);
     } else if (g.failed) {
-        gsv_rpc_no_memory(rpc);
+        rpc_no_memory(rpc);
     } else {
         Streamit__V1__DescribeTopicResponse response = STREAMIT__V1__DESCRIBE_TOPIC_RESPONSE__INIT;
         response.topic = g.description;
         response.n_nodes = g.node_count;
         response.nodes = g.nodes;
-        response.node_id = gsv->host->node->node_id;
-        gsv->host->cluster_id(gsv->host->ctx, cluster_id);
+        response.node_id = api->host->node->node_id;
+        api->host->cluster_id(api->host->ctx, cluster_id);
         response.cluster_id = cluster_id;
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 /* Take another turn: the waits of thousands of calls can end at once, on any thread. */
@@ -660,16 +660,16 @@ static void on_awaited(struct sti_await *await)
 {
     struct query *query = STI_CONTAINER_OF(await, struct query, await);
     query->step = describe_topic;
-    gsv_rpc_post(query->rpc, &query->task);
+    rpc_post(query->rpc, &query->task);
 }
 
 /* Wait for the topic's partitions first. Their offsets are unknown until they are open. */
 static void await_topic(struct query *query)
 {
     const Streamit__V1__DescribeTopicRequest *request = query->request;
-    struct gsv_rpc *rpc = query->rpc;
-    struct gsv *gsv = rpc->gsv;
-    const struct sti_broker *broker = gsv_broker(gsv);
+    struct rpc_call *rpc = query->rpc;
+    struct rpc_api *api = rpc->api;
+    const struct sti_broker *broker = rpc_broker(api);
     struct sti_await *await = &query->await;
     struct sti_err err;
     *await = (struct sti_await){.struct_size = sizeof *await,
@@ -677,12 +677,12 @@ static void await_topic(struct query *query)
                                 .topic = request->name,
                                 .done = on_awaited};
     sti_err_clear(&err);
-    if (broker->await_topic(gsv->broker.self, await, &err) != STI_OK) {
+    if (broker->await_topic(api->broker.self, await, &err) != STI_OK) {
         describe_topic(query); /* reports the error, if there is one */
     }
 }
 
-void gsv_describe_topic_handle(struct gsv_rpc *rpc)
+void rpc_describe_topic_handle(struct rpc_call *rpc)
 {
     query_post(rpc, &streamit__v1__describe_topic_request__descriptor, await_topic);
 }

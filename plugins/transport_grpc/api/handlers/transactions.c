@@ -4,38 +4,38 @@
 #include "rpc.h"
 
 /* Finish a call that has failed, and drop the handler's reference. */
-static void fail(struct gsv_rpc *rpc, int status, const struct sti_err *err)
+static void fail(struct rpc_call *rpc, int status, const struct sti_err *err)
 {
-    gsv_rpc_finish(rpc, status, err);
-    gsv_rpc_unref(rpc);
+    rpc_finish(rpc, status, err);
+    rpc_unref(rpc);
 }
 
 /* EndTransactionResponse has the same fields as InitProducerResponse. */
-static void reply_producer(struct gsv_rpc *rpc, int64_t producer_id, int32_t epoch)
+static void reply_producer(struct rpc_call *rpc, int64_t producer_id, int32_t epoch)
 {
     Streamit__V1__InitProducerResponse response = STREAMIT__V1__INIT_PRODUCER_RESPONSE__INIT;
     response.producer_id = producer_id;
     response.producer_epoch = epoch;
-    gsv_rpc_reply(rpc, &response.base);
+    rpc_reply(rpc, &response.base);
 }
 
 /* ---- idempotent producers ---- */
 
 static void on_id(struct sti_init_producer *call)
 {
-    struct gsv_rpc *rpc = call->user;
+    struct rpc_call *rpc = call->user;
     if (call->status != STI_OK) {
         rpc->retry_after_ms = call->retry_after_ms;
         fail(rpc, call->status, &call->err);
         return;
     }
     reply_producer(rpc, call->producer_id, call->producer_epoch);
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
-static void init_idempotent(struct gsv_rpc *rpc)
+static void init_idempotent(struct rpc_call *rpc)
 {
-    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_err err;
     sti_err_clear(&err);
     struct sti_init_producer *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
@@ -48,7 +48,7 @@ static void init_idempotent(struct gsv_rpc *rpc)
                                            .producer_id = -1,
                                            .done = on_id,
                                            .user = rpc};
-        rc = broker->init_producer(rpc->gsv->broker.self, call, &err);
+        rc = broker->init_producer(rpc->api->broker.self, call, &err);
     }
     if (rc != STI_OK) {
         fail(rpc, rc, &err);
@@ -59,10 +59,10 @@ static void init_idempotent(struct gsv_rpc *rpc)
 
 struct operation {
     struct sti_transaction_call call; /* first */
-    struct gsv_rpc *rpc;
+    struct rpc_call *rpc;
     const char *topic; /* list only transactions with this topic; NULL: all */
     struct sti_transaction_row row, *rows[1];
-    struct gsv_list found;
+    struct rpc_list found;
     size_t found_len;   /* of the rows, when they are packed */
     struct sti_err err; /* why `found` is incomplete */
 };
@@ -76,7 +76,7 @@ static void count_row(struct operation *op, const ProtobufCMessage *row)
         return;
     }
     op->found_len += protobuf_c_message_get_packed_size(row);
-    (void)gsv_rpc_check_reply(op->rpc, op->found_len, &op->err);
+    (void)rpc_check_reply(op->rpc, op->found_len, &op->err);
 }
 
 static bool has_topic(const struct sti_transaction_info *info, const char *topic)
@@ -91,12 +91,12 @@ static bool has_topic(const struct sti_transaction_info *info, const char *topic
 static void partitions_out(struct operation *op, const struct sti_transaction_info *info,
                            Streamit__V1__TransactionDescription *out)
 {
-    struct gsv_list list = {.arena = op->found.arena};
+    struct rpc_list list = {.arena = op->found.arena};
     char *topic = NULL;
     for (uint32_t i = 0; i < info->row_count && !list.no_memory; i++) {
-        Streamit__V1__TransactionPartition *row = gsv_list_add(&list, sizeof *row);
+        Streamit__V1__TransactionPartition *row = rpc_list_add(&list, sizeof *row);
         if (topic == NULL || strcmp(topic, info->rows[i]->topic) != 0) {
-            topic = gsv_list_text(&list, info->rows[i]->topic);
+            topic = rpc_list_text(&list, info->rows[i]->topic);
         }
         if (row != NULL) {
             streamit__v1__transaction_partition__init(row);
@@ -119,10 +119,10 @@ static void visit_transaction(struct sti_transaction_call *call,
     struct {
         Streamit__V1__TransactionDescription description; /* first */
         Streamit__V1__Transaction name;
-    } *row = gsv_list_add(&op->found, sizeof *row);
+    } *row = rpc_list_add(&op->found, sizeof *row);
     if (row != NULL) {
         streamit__v1__transaction__init(&row->name);
-        row->name.id = gsv_list_text(&op->found, info->id);
+        row->name.id = rpc_list_text(&op->found, info->id);
         row->name.producer_id = info->producer_id;
         row->name.epoch = info->epoch;
         streamit__v1__transaction_description__init(&row->description);
@@ -141,7 +141,7 @@ static void visit_producer(struct sti_transaction_call *call, const struct sti_p
     if (op->err.code != STI_OK) {
         return;
     }
-    Streamit__V1__ProducerDescription *row = gsv_list_add(&op->found, sizeof *row);
+    Streamit__V1__ProducerDescription *row = rpc_list_add(&op->found, sizeof *row);
     if (row != NULL) {
         streamit__v1__producer_description__init(row);
         row->producer_id = info->producer_id;
@@ -156,19 +156,19 @@ static void visit_producer(struct sti_transaction_call *call, const struct sti_p
 
 static void reply_list(struct operation *op)
 {
-    struct gsv_rpc *rpc = op->rpc;
+    struct rpc_call *rpc = op->rpc;
     Streamit__V1__ListTransactionsResponse response =
         STREAMIT__V1__LIST_TRANSACTIONS_RESPONSE__INIT;
     response.transactions = (Streamit__V1__TransactionDescription **)op->found.rows;
     response.n_transactions = op->found.count;
-    response.next_node = gsv_leader_hint(rpc, &rpc->arena, op->call.leader_hint);
+    response.next_node = rpc_leader_hint(rpc, &rpc->arena, op->call.leader_hint);
     if (response.next_node != NULL) {
-        gsv_rpc_reply(rpc, &response.base);
+        rpc_reply(rpc, &response.base);
         return;
     }
     (void)sti_err_set(&op->err, STI_E_UNAVAILABLE,
                       "this node does not know the coordinators: connect to another node");
-    gsv_rpc_finish(rpc, op->err.code, &op->err);
+    rpc_finish(rpc, op->err.code, &op->err);
 }
 
 static void reply(struct operation *op)
@@ -188,35 +188,35 @@ static void reply(struct operation *op)
     case STI_TRANSACTION_PRODUCERS:
         producers.producers = (Streamit__V1__ProducerDescription **)op->found.rows;
         producers.n_producers = op->found.count;
-        gsv_rpc_reply(op->rpc, &producers.base);
+        rpc_reply(op->rpc, &producers.base);
         break;
     default: /* an abort finds nothing, and its response has no fields */
         one.transaction = op->found.count > 0 ? op->found.rows[0] : NULL;
-        gsv_rpc_reply(op->rpc, &one.base);
+        rpc_reply(op->rpc, &one.base);
     }
 }
 
 static void on_called(struct sti_transaction_call *call)
 {
     struct operation *op = call->user;
-    struct gsv_rpc *rpc = op->rpc;
+    struct rpc_call *rpc = op->rpc;
     if (call->status == STI_E_COORDINATOR_MOVED || call->status == STI_E_NOT_LEADER) {
-        rpc->leader_hint = gsv_leader_hint(rpc, &rpc->arena, call->leader_hint);
+        rpc->leader_hint = rpc_leader_hint(rpc, &rpc->arena, call->leader_hint);
     }
     if (call->status != STI_OK) {
         rpc->retry_after_ms = call->retry_after_ms;
-        gsv_rpc_finish(rpc, call->status, &call->err);
+        rpc_finish(rpc, call->status, &call->err);
     } else if (op->err.code != STI_OK) {
-        gsv_rpc_finish(rpc, op->err.code, &op->err);
+        rpc_finish(rpc, op->err.code, &op->err);
     } else {
         reply(op);
     }
-    gsv_rpc_unref(rpc);
+    rpc_unref(rpc);
 }
 
 /* ---- requests ---- */
 
-struct sti_transaction gsv_transaction_of(const Streamit__V1__Transaction *from)
+struct sti_transaction rpc_transaction_of(const Streamit__V1__Transaction *from)
 {
     return from == NULL ? (struct sti_transaction){.id = "", .producer_id = -1, .epoch = -1}
                         : (struct sti_transaction){.id = from->id,
@@ -225,9 +225,9 @@ struct sti_transaction gsv_transaction_of(const Streamit__V1__Transaction *from)
 }
 
 /* Start an operation like `given`. It has a row if that has a topic. */
-static void begin(struct gsv_rpc *rpc, const struct operation *given)
+static void begin(struct rpc_call *rpc, const struct operation *given)
 {
-    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    const struct sti_broker *broker = rpc_broker(rpc->api);
     struct operation *op = net_arena_alloc(&rpc->arena, 1, sizeof *op);
     struct sti_err err;
     sti_err_clear(&err);
@@ -246,18 +246,18 @@ static void begin(struct gsv_rpc *rpc, const struct operation *given)
         op->call.visit_producer = visit_producer;
         op->call.done = on_called;
         op->call.user = op;
-        rc = broker->transaction(rpc->gsv->broker.self, &op->call, &err);
+        rc = broker->transaction(rpc->api->broker.self, &op->call, &err);
     }
     if (rc != STI_OK) {
         fail(rpc, rc, &err);
     }
 }
 
-void gsv_init_producer_handle(struct gsv_rpc *rpc)
+void rpc_init_producer_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(InitProducerRequest, init_producer_request)
+    RPC_REQUEST(InitProducerRequest, init_producer_request)
     struct operation op = {.call = {.operation = STI_TRANSACTION_INIT,
-                                    .transaction = gsv_transaction_of(request->previous),
+                                    .transaction = rpc_transaction_of(request->previous),
                                     .timeout_ms = request->timeout_ms}};
     op.call.transaction.id = request->transactional_id;
     if (request->transactional_id[0] == '\0' && request->previous == NULL) {
@@ -267,44 +267,44 @@ void gsv_init_producer_handle(struct gsv_rpc *rpc)
     }
 }
 
-void gsv_end_transaction_handle(struct gsv_rpc *rpc)
+void rpc_end_transaction_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(EndTransactionRequest, end_transaction_request)
+    RPC_REQUEST(EndTransactionRequest, end_transaction_request)
     begin(rpc, &(struct operation){.call = {.operation = STI_TRANSACTION_END,
-                                            .transaction = gsv_transaction_of(request->transaction),
+                                            .transaction = rpc_transaction_of(request->transaction),
                                             .commit = request->commit != 0}});
 }
 
-void gsv_list_transactions_handle(struct gsv_rpc *rpc)
+void rpc_list_transactions_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(ListTransactionsRequest, list_transactions_request)
+    RPC_REQUEST(ListTransactionsRequest, list_transactions_request)
     int64_t age_ms = (int64_t)MIN(request->older_than_ms, (uint64_t)INT64_MAX);
     begin(rpc,
           &(struct operation){.call = {.operation = STI_TRANSACTION_LIST,
-                                       .transaction = gsv_transaction_of(NULL),
+                                       .transaction = rpc_transaction_of(NULL),
                                        .age_min_ms = request->all && age_ms == 0 ? -1 : age_ms},
                               .topic = request->topic[0] == '\0' ? NULL : request->topic});
 }
 
-void gsv_describe_transaction_handle(struct gsv_rpc *rpc)
+void rpc_describe_transaction_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(DescribeTransactionRequest, describe_transaction_request)
+    RPC_REQUEST(DescribeTransactionRequest, describe_transaction_request)
     begin(rpc, &(struct operation){
                    .call = {.operation = STI_TRANSACTION_DESCRIBE, .transaction.id = request->id}});
 }
 
-void gsv_abort_transaction_handle(struct gsv_rpc *rpc)
+void rpc_abort_transaction_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(AbortTransactionRequest, abort_transaction_request)
+    RPC_REQUEST(AbortTransactionRequest, abort_transaction_request)
     begin(rpc, &(struct operation){
                    .call = {.operation = STI_TRANSACTION_ABORT, .transaction.id = request->id}});
 }
 
-void gsv_describe_producers_handle(struct gsv_rpc *rpc)
+void rpc_describe_producers_handle(struct rpc_call *rpc)
 {
-    GSV_REQUEST(DescribeProducersRequest, describe_producers_request)
+    RPC_REQUEST(DescribeProducersRequest, describe_producers_request)
     begin(rpc,
           &(struct operation){.call = {.operation = STI_TRANSACTION_PRODUCERS,
-                                       .transaction = gsv_transaction_of(NULL)},
+                                       .transaction = rpc_transaction_of(NULL)},
                               .row = {.topic = request->topic, .partition = request->partition}});
 }

@@ -202,5 +202,5 @@ void served_await(struct served *f, size_t field, uint64_t value)
 int served_drain(struct served *f, uint32_t wait_ms, struct sti_err *err)
 {
     __atomic_store_n(&served_node_state, STI_NODE_DRAINING, __ATOMIC_RELEASE);
-    return f->plugin->life->drain(f->self, wait_ms * GSV_STOP_PART, err);
+    return f->plugin->life->drain(f->self, wait_ms * RPC_STOP_PART, err);
 }

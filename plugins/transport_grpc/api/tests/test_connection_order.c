@@ -19,19 +19,19 @@
 enum { CALLS = 400, CONNECTIONS = 3, LARGE = 50000, SMALL = 10 };
 
 struct call {
-    struct gsv_rpc rpc; /* first */
-    int64_t offset;     /* that it was answered with */
+    struct rpc_call rpc; /* first */
+    int64_t offset;      /* that it was answered with */
 };
 
 static struct call calls[CALLS];
 static atomic_int answered, freed, charged;
 
-static void no_event(struct gsv_rpc *rpc)
+static void no_event(struct rpc_call *rpc)
 {
     (void)rpc;
 }
 
-static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count,
+static int wire_finish(struct rpc_call *rpc, struct sti_slice *slices, size_t count,
                        const struct h2_status *status)
 {
     assert_int_equal(status->code, H2_GRPC_OK);
@@ -45,13 +45,13 @@ static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t cou
     return STI_OK;
 }
 
-static void wire_cut(struct gsv_rpc *rpc, const struct h2_status *status)
+static void wire_cut(struct rpc_call *rpc, const struct h2_status *status)
 {
     (void)rpc;
     fail_msg("%s", status->message);
 }
 
-static void wire_free(struct gsv_rpc *rpc)
+static void wire_free(struct rpc_call *rpc)
 {
     (void)rpc;
     (void)atomic_fetch_add(&freed, 1);
@@ -72,7 +72,7 @@ static uint32_t charge_time(void *self, const struct sti_request *request, uint6
     return 0;
 }
 
-static const struct gsv_wire wire = {
+static const struct rpc_wire wire = {
     .read = no_event, .open = no_event, .finish = wire_finish, .cut = wire_cut, .free = wire_free};
 
 /* A message that stays until the end of the test. */
@@ -128,21 +128,21 @@ static void await(atomic_int *count)
 
 static void test_order(void **state)
 {
-    const struct gsv_conf conf = {.host = "127.0.0.1",
+    const struct rpc_conf conf = {.host = "127.0.0.1",
                                   .max_message_bytes = 1 << 20,
                                   .calls_in_flight_max = 2 * CALLS,
                                   .partitions_per_call_max = 1};
     struct test_host *th = test_host_new("/", 4);
     struct fake_broker *fb = fake_broker_new(test_host_for(th, "broker"));
     struct sti_slice messages[4 * CONNECTIONS];
-    struct gsv *gsv;
+    struct rpc_api *api;
     struct sti_err err;
     int64_t next[CONNECTIONS] = {0};
     (void)state;
     fake_broker_topic(fb, "orders", CONNECTIONS);
     test_host_provide(th, "broker", fake_broker_iface(), fb);
-    assert_int_equal(gsv_new(test_host_for(th, "transport"), &conf, &wire, &gsv, &err), STI_OK);
-    assert_int_equal(gsv_start(gsv, &err), STI_OK);
+    assert_int_equal(rpc_new(test_host_for(th, "transport"), &conf, &wire, &api, &err), STI_OK);
+    assert_int_equal(rpc_start(api, &err), STI_OK);
     for (int i = 0; i < 4 * CONNECTIONS; i++) {
         uint8_t *request;
         size_t len = request_pack(i % 4, i / 4, &request);
@@ -154,19 +154,19 @@ static void test_order(void **state)
         const struct h2_request request = {.path = "/streamit.v1.StreamIt/Produce",
                                            .authority = "",
                                            .peer = "",
-                                           .connection = (uint64_t)connection * GSV_SHARDS,
+                                           .connection = (uint64_t)connection * RPC_SHARDS,
                                            .deadline_us = UINT64_MAX};
-        gsv_begin(gsv, &calls[i].rpc, &request);
-        gsv_received(&calls[i].rpc, &messages[connection * 4 + (i * 7 + i / 5) % 4], 1);
+        rpc_begin(api, &calls[i].rpc, &request);
+        rpc_received(&calls[i].rpc, &messages[connection * 4 + (i * 7 + i / 5) % 4], 1);
     }
     await(&answered);
     for (int i = 0; i < CALLS; i++) {
         assert_int_equal(calls[i].offset, next[i % CONNECTIONS]++);
-        gsv_closed(&calls[i].rpc);
+        rpc_closed(&calls[i].rpc);
     }
     await(&freed);
-    assert_int_equal(gsv_wait(gsv, 5000, &err), STI_OK);
-    gsv_free(gsv);
+    assert_int_equal(rpc_wait(api, 5000, &err), STI_OK);
+    rpc_free(api);
     test_host_free(th);
     fake_broker_free(fb);
     for (int i = 0; i < 4 * CONNECTIONS; i++) {
@@ -177,7 +177,7 @@ static void test_order(void **state)
 static void test_many_errors_are_encoded_in_a_turn(void **state)
 {
     enum { ROWS = 9, ROW_LEN = 5 };
-    const struct gsv_conf conf = {.host = "127.0.0.1",
+    const struct rpc_conf conf = {.host = "127.0.0.1",
                                   .max_message_bytes = 1 << 20,
                                   .calls_in_flight_max = 2 * CALLS,
                                   .partitions_per_call_max = ROWS};
@@ -189,7 +189,7 @@ static void test_many_errors_are_encoded_in_a_turn(void **state)
     struct fake_broker *fb = fake_broker_new(test_host_for(th, "broker"));
     uint8_t rows[ROWS][ROW_LEN];
     struct sti_slice message = sti_slice_borrow(rows, sizeof rows);
-    struct gsv *gsv;
+    struct rpc_api *api;
     (void)state;
     for (int i = 0; i < ROWS; i++) { /* partition 0 of the unknown topic x */
         memcpy(rows[i], (uint8_t[]){0x7a, 3, 0x0a, 1, 'x'}, ROW_LEN);
@@ -200,20 +200,20 @@ static void test_many_errors_are_encoded_in_a_turn(void **state)
     broker.limits_time = limits_time;
     broker.charge_time = charge_time;
     test_host_provide(th, "broker", &broker.iface, fb);
-    assert_int_equal(gsv_new(test_host_for(th, "transport"), &conf, &wire, &gsv, NULL), STI_OK);
-    assert_int_equal(gsv_start(gsv, NULL), STI_OK);
+    assert_int_equal(rpc_new(test_host_for(th, "transport"), &conf, &wire, &api, NULL), STI_OK);
+    assert_int_equal(rpc_start(api, NULL), STI_OK);
     for (int i = 0; i < CALLS; i++) {
-        gsv_begin(gsv, &calls[i].rpc, &request);
-        gsv_received(&calls[i].rpc, &message, 1);
+        rpc_begin(api, &calls[i].rpc, &request);
+        rpc_received(&calls[i].rpc, &message, 1);
     }
     await(&answered);
     await(&charged);
     for (int i = 0; i < CALLS; i++) {
-        gsv_closed(&calls[i].rpc);
+        rpc_closed(&calls[i].rpc);
     }
     await(&freed);
-    assert_int_equal(gsv_wait(gsv, 5000, NULL), STI_OK);
-    gsv_free(gsv);
+    assert_int_equal(rpc_wait(api, 5000, NULL), STI_OK);
+    rpc_free(api);
     test_host_free(th);
     fake_broker_free(fb);
 }
@@ -238,7 +238,7 @@ static uint64_t slow_clock_us(void *ctx, int clock_id)
 
 static void test_queued_calls_do_not_extend_a_turn(void **state)
 {
-    const struct gsv_conf conf = {.host = "127.0.0.1",
+    const struct rpc_conf conf = {.host = "127.0.0.1",
                                   .max_message_bytes = 1 << 20,
                                   .calls_in_flight_max = 2 * CALLS,
                                   .partitions_per_call_max = 1};
@@ -250,7 +250,7 @@ static void test_queued_calls_do_not_extend_a_turn(void **state)
     struct fake_broker *fb = fake_broker_new(test_host_for(th, "broker"));
     uint8_t *bytes[2];
     const size_t lens[] = {request_pack(3, 0, &bytes[0]), request_pack(2, 0, &bytes[1])};
-    struct gsv *gsv;
+    struct rpc_api *api;
     int turns = 0;
     (void)state;
     memset(calls, 0, sizeof calls);
@@ -260,12 +260,12 @@ static void test_queued_calls_do_not_extend_a_turn(void **state)
     struct sti_host host = *test_host_for(th, "transport");
     host.post = post_one;
     host.clock_us = slow_clock_us;
-    assert_int_equal(gsv_new(&host, &conf, &wire, &gsv, NULL), STI_OK);
-    assert_int_equal(gsv_start(gsv, NULL), STI_OK);
+    assert_int_equal(rpc_new(&host, &conf, &wire, &api, NULL), STI_OK);
+    assert_int_equal(rpc_start(api, NULL), STI_OK);
     for (int i = 0; i < CALLS; i++) { /* only the first one needs the executor */
         struct sti_slice message = sti_slice_borrow(bytes[i > 0], lens[i > 0]);
-        gsv_begin(gsv, &calls[i].rpc, &request);
-        gsv_received(&calls[i].rpc, &message, 1);
+        rpc_begin(api, &calls[i].rpc, &request);
+        rpc_received(&calls[i].rpc, &message, 1);
     }
     for (struct sti_task *task; (task = posted) != NULL; turns++) {
         posted = NULL;
@@ -274,11 +274,11 @@ static void test_queued_calls_do_not_extend_a_turn(void **state)
     await(&answered);
     for (int i = 0; i < CALLS; i++) {
         assert_int_equal(calls[i].offset, i);
-        gsv_closed(&calls[i].rpc);
+        rpc_closed(&calls[i].rpc);
     }
     await(&freed);
-    assert_int_equal(gsv_wait(gsv, UINT32_MAX, NULL), STI_OK);
-    gsv_free(gsv);
+    assert_int_equal(rpc_wait(api, UINT32_MAX, NULL), STI_OK);
+    rpc_free(api);
     test_host_free(th);
     fake_broker_free(fb);
     free(bytes[0]);

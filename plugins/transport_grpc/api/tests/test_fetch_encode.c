@@ -45,7 +45,7 @@ static void check_layout(const unsigned counts[ROWS], size_t size, bool owned)
 {
     static struct sti_fetch_row rows[ROWS];
     struct sti_fetch_row *row_pointers[ROWS];
-    struct gsv_fetch_out outs[ROWS];
+    struct rpc_fetch_out outs[ROWS];
     Streamit__V1__FetchResult full[ROWS];
     Streamit__V1__FetchResult *full_pointers[ROWS];
     Streamit__V1__FetchResponse response = STREAMIT__V1__FETCH_RESPONSE__INIT;
@@ -54,7 +54,7 @@ static void check_layout(const unsigned counts[ROWS], size_t size, bool owned)
     for (unsigned r = 0; r < ROWS; r++) {
         memset(&rows[r], 0, sizeof rows[r]);
         row_pointers[r] = &rows[r];
-        outs[r] = (struct gsv_fetch_out){.row = &rows[r], .records = {.fd = -1}};
+        outs[r] = (struct rpc_fetch_out){.row = &rows[r], .records = {.fd = -1}};
         Streamit__V1__FetchResult *result = &outs[r].result;
         streamit__v1__fetch_result__init(result);
         result->topic = (char *)(r == 1 ? "" : "orders");
@@ -75,7 +75,7 @@ static void check_layout(const unsigned counts[ROWS], size_t size, bool owned)
     (void)streamit__v1__fetch_response__pack(&response, expected);
 
     size_t count, at = 0;
-    struct sti_slice *slices = gsv_fetch_encode(&arena, outs, ROWS, &count);
+    struct sti_slice *slices = rpc_fetch_encode(&arena, outs, ROWS, &count);
     assert_non_null(slices);
     assert_int_equal(sti_slices_len(slices, count), len);
     assert_int_equal(refs, owned ? counts[0] + counts[1] + counts[2] + counts[3] : 0);
@@ -112,14 +112,14 @@ static void test_layouts(void **state)
 static void test_in_place(void **state)
 {
     struct sti_fetch_row row;
-    struct gsv_fetch_out out = {
+    struct rpc_fetch_out out = {
         .row = &row, .result = STREAMIT__V1__FETCH_RESULT__INIT, .records = {.fd = -1}};
     struct net_arena arena = {.blocks = NULL};
     size_t count;
     (void)state;
     memset(&row, 0, sizeof row);
     slice_add(&row, 100, 100000, true);
-    struct sti_slice *slices = gsv_fetch_encode(&arena, &out, 1, &count);
+    struct sti_slice *slices = rpc_fetch_encode(&arena, &out, 1, &count);
     assert_int_equal(count, 2);
     assert_ptr_equal(slices[1].data, memory + 100);
     sti_slice_release(&slices[1]);

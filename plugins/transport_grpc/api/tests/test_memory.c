@@ -22,13 +22,13 @@
 enum { SHARE = 4 << 20, CALLS_MAX = 200, ROWS = 1000, BYTES_MAX = 1 << 20 };
 
 struct call {
-    struct gsv_rpc rpc; /* first */
-    atomic_int code;    /* the gRPC status; -1: not finished */
+    struct rpc_call rpc; /* first */
+    atomic_int code;     /* the gRPC status; -1: not finished */
     char text[320];
     uint64_t answer_bytes;
 };
 
-static const struct gsv_conf conf = {.host = "127.0.0.1",
+static const struct rpc_conf conf = {.host = "127.0.0.1",
                                      .max_message_bytes = BYTES_MAX,
                                      .fetch_response_bytes_max = BYTES_MAX,
                                      .calls_in_flight_max = CALLS_MAX,
@@ -38,7 +38,7 @@ static const struct gsv_conf conf = {.host = "127.0.0.1",
                                      .memory_bytes_max = 2 * (int64_t)SHARE};
 static struct test_host *th;
 static struct fake_broker *fb;
-static struct gsv *gsv;
+static struct rpc_api *api;
 static struct call calls[CALLS_MAX + 1];
 static size_t call_count, request_len;
 static uint8_t request[BYTES_MAX];
@@ -46,24 +46,24 @@ static atomic_int reads;
 
 /* ---- the transport ---- */
 
-static void no_event(struct gsv_rpc *rpc)
+static void no_event(struct rpc_call *rpc)
 {
     (void)rpc;
 }
 
-static void wire_read(struct gsv_rpc *rpc)
+static void wire_read(struct rpc_call *rpc)
 {
     (void)rpc;
     (void)atomic_fetch_add(&reads, 1);
 }
 
-static bool wire_later(struct gsv_rpc *rpc)
+static bool wire_later(struct rpc_call *rpc)
 {
     (void)rpc;
     return false;
 }
 
-static int wire_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
+static int wire_send(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
 {
     ((struct call *)(void *)rpc)->answer_bytes = sti_slices_len(slices, count);
     for (size_t i = 0; i < count; i++) {
@@ -72,7 +72,7 @@ static int wire_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count
     return STI_OK;
 }
 
-static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count,
+static int wire_finish(struct rpc_call *rpc, struct sti_slice *slices, size_t count,
                        const struct h2_status *status)
 {
     struct call *call = (struct call *)(void *)rpc;
@@ -82,12 +82,12 @@ static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t cou
     return STI_OK;
 }
 
-static void wire_cut(struct gsv_rpc *rpc, const struct h2_status *status)
+static void wire_cut(struct rpc_call *rpc, const struct h2_status *status)
 {
     (void)wire_finish(rpc, NULL, 0, status);
 }
 
-static const struct gsv_wire wire = {.read = wire_read,
+static const struct rpc_wire wire = {.read = wire_read,
                                      .open = no_event,
                                      .send = wire_send,
                                      .finish = wire_finish,
@@ -104,9 +104,9 @@ static int setup(void **state)
     fb = fake_broker_new(test_host_for(th, "broker"));
     fake_broker_topic(fb, "t", 1);
     test_host_provide(th, "broker", fake_broker_iface(), fb);
-    assert_int_equal(gsv_new(test_host_for(th, "grpc"), &conf, &wire, &gsv, NULL), STI_OK);
-    gsv->claims.pools[NET_CLAIM_WAITING].pool.limits.per_client = 0; /* every call may wait */
-    assert_int_equal(gsv_start(gsv, NULL), STI_OK);
+    assert_int_equal(rpc_new(test_host_for(th, "grpc"), &conf, &wire, &api, NULL), STI_OK);
+    api->claims.pools[NET_CLAIM_WAITING].pool.limits.per_client = 0; /* every call may wait */
+    assert_int_equal(rpc_start(api, NULL), STI_OK);
     return 0;
 }
 
@@ -116,12 +116,12 @@ static int teardown(void **state)
     fake_broker_release(fb);
     for (size_t i = 0; i < call_count; i++) {
         if (!calls[i].rpc.closed) {
-            gsv_closed(&calls[i].rpc);
+            rpc_closed(&calls[i].rpc);
         }
     }
-    assert_int_equal(gsv_wait(gsv, UINT32_MAX, NULL), STI_OK);
-    assert_int_equal(gsv_memory_bytes(gsv), 0);
-    gsv_free(gsv);
+    assert_int_equal(rpc_wait(api, UINT32_MAX, NULL), STI_OK);
+    assert_int_equal(rpc_memory_bytes(api), 0);
+    rpc_free(api);
     test_host_free(th);
     fake_broker_free(fb);
     return 0;
@@ -144,7 +144,7 @@ static void add(const char *bytes, size_t len, size_t times)
 static void deliver(struct call *call)
 {
     struct sti_slice message = sti_slice_borrow(request, request_len);
-    gsv_received(&call->rpc, &message, 1);
+    rpc_received(&call->rpc, &message, 1);
 }
 
 /* Begin a call on a connection of its own, and deliver the request unless it is refused. */
@@ -155,7 +155,7 @@ static struct call *start(const char *peer, const char *method)
     struct call *call = &calls[call_count++];
     atomic_store(&call->code, -1);
     (void)snprintf(path, sizeof path, "/streamit.v1.StreamIt/%s", method);
-    gsv_begin(gsv, &call->rpc,
+    rpc_begin(api, &call->rpc,
               &(struct h2_request){.path = path,
                                    .authority = "",
                                    .peer = peer,
@@ -174,14 +174,14 @@ static void flood(const char *method)
     struct call *call;
     do {
         call = start("10.0.0.1:1", method);
-        assert_true(gsv_memory_bytes(gsv) < SHARE + SHARE / 4);
-    } while (atomic_load(&call->code) != GSV_GRPC_RESOURCE_EXHAUSTED);
+        assert_true(rpc_memory_bytes(api) < SHARE + SHARE / 4);
+    } while (atomic_load(&call->code) != RPC_GRPC_RESOURCE_EXHAUSTED);
     assert_true(call_count > 1);
     assert_string_equal(call->text,
                         "THROTTLED: 10.0.0.1 would exceed its share of bytes of memory for calls "
                         "(node.client_share_percent of plugins.grpc.memory_bytes_max = 4194304)");
     assert_int_not_equal(atomic_load(&start("10.0.0.2:1", method)->code),
-                         GSV_GRPC_RESOURCE_EXHAUSTED);
+                         RPC_GRPC_RESOURCE_EXHAUSTED);
 }
 
 /* ---- tests ---- */
@@ -192,8 +192,8 @@ static void test_unread_answers_keep_no_rows(void **state)
     ADD(ACKS_LEADER, 1);
     ADD("\x7a\x06\x0a\x01u\x7a\x01x", ROWS); /* to an unknown topic */
     struct call *call = start("10.0.0.1:1", "Produce");
-    assert_int_equal(atomic_load(&call->code), GSV_GRPC_OK);
-    assert_in_range(gsv_memory_bytes(gsv), call->answer_bytes, call->answer_bytes + 4096);
+    assert_int_equal(atomic_load(&call->code), RPC_GRPC_OK);
+    assert_in_range(rpc_memory_bytes(api), call->answer_bytes, call->answer_bytes + 4096);
     flood("Produce");
 }
 
@@ -206,7 +206,7 @@ static void test_many_offsets_are_encoded_in_a_turn(void **state)
     while (atomic_load(&call->code) == -1) {
         (void)sched_yield();
     }
-    assert_int_equal(atomic_load(&call->code), GSV_GRPC_OK);
+    assert_int_equal(atomic_load(&call->code), RPC_GRPC_OK);
     assert_non_null(call->rpc.posted);
 }
 
@@ -215,9 +215,9 @@ static void test_request_above_the_share_is_served_alone(void **state)
     (void)state;
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", 5 * (size_t)ROWS);
     assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), -1);
-    assert_true(gsv_memory_bytes(gsv) > SHARE);
+    assert_true(rpc_memory_bytes(api) > SHARE);
     assert_int_equal(atomic_load(&start("10.0.0.1:2", "Produce")->code),
-                     GSV_GRPC_RESOURCE_EXHAUSTED);
+                     RPC_GRPC_RESOURCE_EXHAUSTED);
     assert_null(calls[1].rpc.arena.blocks); /* a refused call keeps none of its headers */
     assert_string_equal(calls[1].rpc.request.peer, "");
 }
@@ -227,10 +227,10 @@ static void test_unread_refusals_take_no_place(void **state)
     (void)state;
     for (int i = 0; i < CALLS_MAX; i++) {
         assert_int_equal(atomic_load(&start("10.0.0.1:1", "Unknown")->code),
-                         GSV_GRPC_UNIMPLEMENTED);
+                         RPC_GRPC_UNIMPLEMENTED);
     }
     ADD(ACKS_LEADER "\x7a\x06\x0a\x01u\x7a\x01x", 1);
-    assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), GSV_GRPC_OK);
+    assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), RPC_GRPC_OK);
 }
 
 static void test_cancelled_calls_stay_in_the_share(void **state)
@@ -238,14 +238,14 @@ static void test_cancelled_calls_stay_in_the_share(void **state)
     (void)state;
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", 1);
     for (int i = 0; i < CALLS_MAX / 2; i++) {
-        gsv_closed(&start("10.0.0.1:1", "Produce")->rpc);
+        rpc_closed(&start("10.0.0.1:1", "Produce")->rpc);
     }
     assert_string_equal(start("10.0.0.1:1", "Produce")->text,
                         "THROTTLED: 10.0.0.1 would exceed its share of calls in flight "
                         "(node.client_share_percent of plugins.grpc.calls_in_flight_max = 100)");
     assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), -1);
     fake_broker_release(fb);
-    while (atomic_load(&gsv->active) > 2) {
+    while (atomic_load(&api->active) > 2) {
         (void)sched_yield();
     }
     assert_string_equal(start("10.0.0.1:1", "Produce")->text, "");
@@ -254,7 +254,7 @@ static void test_cancelled_calls_stay_in_the_share(void **state)
 static struct call *watch(const char *peer, uint64_t address)
 {
     struct call *call = &calls[call_count++];
-    gsv_begin(gsv, &call->rpc,
+    rpc_begin(api, &call->rpc,
               &(struct h2_request){.path = "/grpc.health.v1.Health/Watch",
                                    .authority = "",
                                    .peer = peer,
@@ -274,9 +274,9 @@ static void test_trace_ids_do_not_reveal_the_number_of_calls(void **state)
 
 static void test_largest_address_loses_its_calls_without_credentials(void **state)
 {
-    enum { LIMIT = CALLS_MAX / GSV_PUBLIC_CALLS_PART + 1 };
+    enum { LIMIT = CALLS_MAX / RPC_PUBLIC_CALLS_PART + 1 };
     (void)state;
-    gsv->auth = true;
+    api->auth = true;
     struct call *oldest = watch("10.0.0.1:1", 1);
     for (int i = 0; i < 3 * LIMIT; i++) {
         (void)watch("10.0.0.2:1", 2);
@@ -294,9 +294,9 @@ static void test_largest_address_loses_its_calls_without_credentials(void **stat
 
 static void test_waiting_logins_of_one_address_do_not_keep_out_another(void **state)
 {
-    enum { LIMIT = CALLS_MAX / GSV_PUBLIC_CALLS_PART + 1 };
+    enum { LIMIT = CALLS_MAX / RPC_PUBLIC_CALLS_PART + 1 };
     (void)state;
-    gsv->auth = true;
+    api->auth = true;
     for (int i = 0; i < LIMIT; i++) {
         net_claim_pin(&watch("10.0.0.1:1", 1)->rpc.claim, true); /* as a login that waits */
     }
@@ -308,9 +308,9 @@ static void test_calls_without_credentials_take_no_memory_of_clients(void **stat
 {
     uint64_t total = (uint64_t)conf.memory_bytes_max;
     (void)state;
-    gsv->auth = true;
+    api->auth = true;
     struct pool_account *unauthenticated = watch("10.0.0.1:1", 1)->rpc.arena.account;
-    gsv->auth = false; /* the next call needs no credentials */
+    api->auth = false; /* the next call needs no credentials */
     pool_force(unauthenticated, total);
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", 5 * (size_t)ROWS);
     assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), -1);
@@ -321,10 +321,10 @@ static void test_a_client_far_beyond_its_share_leaves_the_reserve(void **state)
 {
     uint64_t total = (uint64_t)conf.memory_bytes_max;
     (void)state;
-    struct pool_account *large = net_memory_open(&gsv->memory, "10.0.0.1");
+    struct pool_account *large = net_memory_open(&api->memory, "10.0.0.1");
     pool_force(large, total);
     ADD(ACKS_LEADER "\x7a\x06\x0a\x01u\x7a\x01x", 1);
-    assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), GSV_GRPC_OK);
+    assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), RPC_GRPC_OK);
     pool_give(large, total);
     pool_close(large);
 }
@@ -332,14 +332,14 @@ static void test_a_client_far_beyond_its_share_leaves_the_reserve(void **state)
 static struct pool_account *last_account; /* borrowed from a call */
 static uint64_t last_key;
 
-static void wire_charge(struct gsv_rpc *rpc, struct pool_account *account, uint64_t key)
+static void wire_charge(struct rpc_call *rpc, struct pool_account *account, uint64_t key)
 {
     (void)rpc;
     last_account = account;
     last_key = key;
 }
 
-static struct pool_account *wire_last_account(struct gsv_rpc *rpc, uint64_t key)
+static struct pool_account *wire_last_account(struct rpc_call *rpc, uint64_t key)
 {
     (void)rpc;
     return key == last_key ? last_account : NULL;
@@ -347,12 +347,12 @@ static struct pool_account *wire_last_account(struct gsv_rpc *rpc, uint64_t key)
 
 static void test_last_account_serves_only_its_client(void **state)
 {
-    static struct gsv_wire keeping;
+    static struct rpc_wire keeping;
     (void)state;
     keeping = wire;
     keeping.charge = wire_charge;
     keeping.last_account = wire_last_account;
-    gsv->wire = &keeping;
+    api->wire = &keeping;
     ADD(ACKS_LEADER "\x7a\x06\x0a\x01u\x7a\x01x", 1);
     assert_string_equal(start("10.0.0.1:1", "Produce")->rpc.arena.account->owner, "10.0.0.1");
     assert_string_equal(watch("10.0.0.1:1", '1')->rpc.arena.account->owner, "unauthenticated");
@@ -384,7 +384,7 @@ static void produce_large(void)
     ADD("\x0a\x01t\x7a", 1);
     add_length(len);
     add((const char *)data, len, 1);
-    assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), GSV_GRPC_OK);
+    assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), RPC_GRPC_OK);
     sti_batch_builder_free(builder);
     request_len = 0;
 }
@@ -402,8 +402,8 @@ static void test_a_fetch_of_a_large_batch_waits_in_another_queue(void **state)
 {
     static struct fair_queue large;
     (void)state;
-    fair_queue_init(&large, gsv->host, 1, 1);
-    gsv->large = &large;
+    fair_queue_init(&large, api->host, 1, 1);
+    api->large = &large;
     produce_large();
     ADD("\x30\x01\x2a\x03\x0a\x01t", 1); /* decode */
     for (int streamed = 0; streamed < 2; streamed++) {
@@ -414,7 +414,7 @@ static void test_a_fetch_of_a_large_batch_waits_in_another_queue(void **state)
             waits = !list_is_empty(&large.waiting);
             pthread_mutex_unlock(&large.mu);
         }
-        wait_for_running(&gsv->turns, 0);
+        wait_for_running(&api->turns, 0);
         fair_queue_leave(&large, 0);
         wait_for_running(&large, 0);
         assert_true(call->answer_bytes > STI_BATCH_SMALL_MAX / 256);
@@ -437,12 +437,12 @@ static void test_errors_of_a_stream_must_fit_into_the_share(void **state)
     struct call *call = start("10.0.0.1:1", "FetchStream");
     pool_force(call->rpc.arena.account, SHARE);
     for (int i = 0; i < ROWS; i++) {
-        ((struct gsv_fetch *)call->rpc.state)->rows[i].offset = 1; /* out of range */
+        ((struct rpc_fetch *)call->rpc.state)->rows[i].offset = 1; /* out of range */
     }
-    gsv_fetch_drain(&call->rpc); /* ends the wait */
+    rpc_fetch_drain(&call->rpc); /* ends the wait */
     pool_give(call->rpc.arena.account, SHARE);
     assert_int_equal(call->answer_bytes, 0);
-    assert_int_equal(atomic_load(&call->code), GSV_GRPC_RESOURCE_EXHAUSTED);
+    assert_int_equal(atomic_load(&call->code), RPC_GRPC_RESOURCE_EXHAUSTED);
 }
 
 static void test_waiting_fetch_gives_back_its_message(void **state)
@@ -452,7 +452,7 @@ static void test_waiting_fetch_gives_back_its_message(void **state)
     ADD("\x2a\x03\x0a\x01t", 1);
     struct call *call = start("10.0.0.1:1", "Fetch");
     assert_int_equal(atomic_load(&call->code), -1);
-    assert_int_equal(gsv_memory_bytes(gsv), call->rpc.arena.charged);
+    assert_int_equal(rpc_memory_bytes(api), call->rpc.arena.charged);
 }
 
 static void test_record_beyond_max_bytes_is_charged(void **state)
@@ -461,7 +461,7 @@ static void test_record_beyond_max_bytes_is_charged(void **state)
     ADD(ACKS_LEADER, 1);
     ADD("\x7a\x6b\x0a\x01t\x72\x66\x12\x64", 1);
     ADD("x", 100);
-    assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), GSV_GRPC_OK);
+    assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), RPC_GRPC_OK);
     request_len = 0;
     ADD("\x18\x01\x30\x01\x2a\x03\x0a\x01t", 1); /* decode one byte */
     assert_true(start("10.0.0.1:1", "Fetch")->rpc.claim.unread.bytes > 100);
@@ -472,15 +472,15 @@ static void test_refused_raise_keeps_the_charge(void **state)
     struct sti_err err;
     (void)state;
     ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
-    struct gsv_rpc *rpc = &start("10.0.0.1:1", "Fetch")->rpc;
+    struct rpc_call *rpc = &start("10.0.0.1:1", "Fetch")->rpc;
     assert_int_equal(
-        gsv_client_charge(&start("10.0.0.1:2", "Fetch")->rpc, SHARE / 2, 0, true, &err), STI_OK);
-    uint64_t before = gsv_memory_bytes(gsv);
-    assert_int_equal(gsv_client_charge(rpc, SHARE / 4, 0, true, &err), STI_OK);
-    assert_int_equal(gsv_client_charge(rpc, SHARE / 3, 0, true, &err), STI_OK);
-    assert_int_equal(gsv_client_charge(rpc, SHARE, 0, true, &err), STI_E_THROTTLED);
+        rpc_client_charge(&start("10.0.0.1:2", "Fetch")->rpc, SHARE / 2, 0, true, &err), STI_OK);
+    uint64_t before = rpc_memory_bytes(api);
+    assert_int_equal(rpc_client_charge(rpc, SHARE / 4, 0, true, &err), STI_OK);
+    assert_int_equal(rpc_client_charge(rpc, SHARE / 3, 0, true, &err), STI_OK);
+    assert_int_equal(rpc_client_charge(rpc, SHARE, 0, true, &err), STI_E_THROTTLED);
     assert_int_equal(rpc->claim.unread.bytes, SHARE / 3);
-    assert_int_equal(gsv_memory_bytes(gsv), before + SHARE / 3);
+    assert_int_equal(rpc_memory_bytes(api), before + SHARE / 3);
 }
 
 static void test_stream_is_slowed_down(void **state)
@@ -496,7 +496,7 @@ static void test_stream_is_slowed_down(void **state)
         }
         deliver(call);
     }
-    assert_in_range(gsv_memory_bytes(gsv), SHARE / 2, SHARE);
+    assert_in_range(rpc_memory_bytes(api), SHARE / 2, SHARE);
     assert_int_equal(fake_broker_facts(fb).held, 3);
     assert_int_equal(atomic_load(&call->code), -1);
 }
@@ -506,7 +506,7 @@ static void test_stream_waits_for_memory(void **state)
     (void)state;
     ADD("\x08\x01", 1); /* the id */
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", ROWS);
-    struct pool_account *account = net_memory_open(&gsv->memory, "10.0.0.1");
+    struct pool_account *account = net_memory_open(&api->memory, "10.0.0.1");
     pool_force(account, SHARE - SHARE / 16);
     struct call *call = start("10.0.0.1:1", "ProduceStream");
     int held = (int)fake_broker_facts(fb).held;
@@ -526,9 +526,9 @@ static void do_nothing(struct sti_task *task)
 
 static bool a_turn_waits(void)
 {
-    pthread_mutex_lock(&gsv->turns.mu);
-    bool waits = !list_is_empty(&gsv->turns.waiting);
-    pthread_mutex_unlock(&gsv->turns.mu);
+    pthread_mutex_lock(&api->turns.mu);
+    bool waits = !list_is_empty(&api->turns.waiting);
+    pthread_mutex_unlock(&api->turns.mu);
     return waits;
 }
 
@@ -553,14 +553,14 @@ static void test_cancelled_fetch_keeps_no_rows_while_it_waits(void **state)
     produce_large();
     ADD("\x30\x01\x2a\x03\x0a\x01t", 1); /* decode */
     static struct fair_queue large;
-    fair_queue_init(&large, gsv->host, 2, 1);
-    gsv->large = &large;
+    fair_queue_init(&large, api->host, 2, 1);
+    api->large = &large;
     occupy(&large, true);
     for (int streamed = 0; streamed < 2; streamed++) {
         struct call *call = start("10.0.0.1:1", streamed ? "FetchStream" : "Fetch");
-        wait_for_running(&gsv->turns, 0);
+        wait_for_running(&api->turns, 0);
         assert_int_equal(fake_broker_facts(fb).slices_out, 1);
-        gsv_closed(&call->rpc);
+        rpc_closed(&call->rpc);
         assert_int_equal(fake_broker_facts(fb).slices_out, 0);
     }
     occupy(&large, false);
@@ -571,14 +571,14 @@ static void test_queries_end_when_their_caller_has_gone(void **state)
     (void)state;
     ADD("\x0a\x01t", 1);
     for (int lists = 0; lists < 2; lists++) {
-        occupy(&gsv->turns, true);
+        occupy(&api->turns, true);
         struct call *gone = start("10.0.0.1:1", lists ? "ListTopics" : "DescribeTopic");
         struct call *open = start("10.0.0.1:1", lists ? "ListTopics" : "DescribeTopic");
-        gsv_closed(&gone->rpc);
-        occupy(&gsv->turns, false);
-        wait_for_running(&gsv->turns, 0);
-        assert_int_equal(atomic_load(&gone->code), GSV_GRPC_CANCELLED);
-        assert_int_equal(atomic_load(&open->code), GSV_GRPC_OK);
+        rpc_closed(&gone->rpc);
+        occupy(&api->turns, false);
+        wait_for_running(&api->turns, 0);
+        assert_int_equal(atomic_load(&gone->code), RPC_GRPC_CANCELLED);
+        assert_int_equal(atomic_load(&open->code), RPC_GRPC_OK);
     }
 }
 
@@ -589,12 +589,12 @@ static void test_files_of_a_waiting_fetch_are_charged(void **state)
     struct sti_fetch_row row = {.slices = {file}, .slice_count = 1}, *rows = &row;
     struct sti_err err;
     (void)state;
-    gsv->claims.pools[NET_CLAIM_UNREAD].pool.limits.per_client = 4 << 16;
+    api->claims.pools[NET_CLAIM_UNREAD].pool.limits.per_client = 4 << 16;
     ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
     for (int i = 0; i < 5; i++) {
-        struct gsv_fetch fetch = {.rpc = &start("10.0.0.1:1", "Fetch")->rpc,
+        struct rpc_fetch fetch = {.rpc = &start("10.0.0.1:1", "Fetch")->rpc,
                                   .call = {.rows = &rows, .row_count = 1}};
-        assert_int_equal(gsv_fetch_charge_files(&fetch, NULL, &err),
+        assert_int_equal(rpc_fetch_charge_files(&fetch, NULL, &err),
                          i < 4 ? STI_OK : STI_E_THROTTLED);
     }
 }
@@ -603,20 +603,20 @@ static void test_many_fields_are_decoded_in_a_turn(void **state)
 {
     (void)state;
     ADD("\x08\x01\x7a\x09\x0a\x04hold\x7a\x01x", 1); /* 1 is the id or acks */
-    ADD("\x40\x00", GSV_PARSE_INLINE_BYTES / 2);
-    occupy(&gsv->turns, true);
+    ADD("\x40\x00", RPC_PARSE_INLINE_BYTES / 2);
+    occupy(&api->turns, true);
     (void)start("10.0.0.1:1", "Produce");
     (void)start("10.0.0.1:1", "ProduceStream");
     uint64_t produces = fake_broker_facts(fb).produces;
-    occupy(&gsv->turns, false);
+    occupy(&api->turns, false);
     assert_int_equal(produces, 0);
-    wait_for_running(&gsv->turns, 0);
+    wait_for_running(&api->turns, 0);
     assert_int_equal(fake_broker_facts(fb).held, 2);
 }
 
 static void test_only_bytes_outside_of_batches_make_a_message_long(void **state)
 {
-    enum { LEN = 2 * GSV_PARSE_INLINE_BYTES };
+    enum { LEN = 2 * RPC_PARSE_INLINE_BYTES };
     (void)state;
     for (int records = 0; records < 2; records++) {
         request_len = 0;
@@ -625,7 +625,7 @@ static void test_only_bytes_outside_of_batches_make_a_message_long(void **state)
         add(records ? "\x72" : "\x7a", 1, 1);
         add_length(LEN);
         struct sti_slice message = sti_slice_borrow(request, request_len + LEN);
-        assert_int_equal(gsv_produce_is_long(&message, 1), records);
+        assert_int_equal(rpc_produce_is_long(&message, 1), records);
     }
 }
 
@@ -656,29 +656,29 @@ static void test_two_large_clients_leave_places_for_a_small_one(void **state)
 static void test_unread_answer_does_not_outlive_its_token(void **state)
 {
     (void)state;
-    gsv->auth = true;
+    api->auth = true;
     ADD("\x2a\x03\x0a\x01t", 1);
     struct call *stolen = start("10.0.0.1:1", "Fetch"), *other = start("10.0.0.2:1", "Fetch");
     atomic_store(&stolen->rpc.revoked, true);
-    for (int i = 0; i < GSV_REVOKED_SWEEPS; i++) {
-        assert_int_equal(atomic_load(&stolen->code), GSV_GRPC_OK);
-        gsv_sweep_credentials(gsv);
+    for (int i = 0; i < RPC_REVOKED_SWEEPS; i++) {
+        assert_int_equal(atomic_load(&stolen->code), RPC_GRPC_OK);
+        rpc_sweep_credentials(api);
     }
-    assert_int_equal(atomic_load(&stolen->code), GSV_GRPC_UNAUTHENTICATED);
-    assert_int_equal(atomic_load(&other->code), GSV_GRPC_OK);
+    assert_int_equal(atomic_load(&stolen->code), RPC_GRPC_UNAUTHENTICATED);
+    assert_int_equal(atomic_load(&other->code), RPC_GRPC_OK);
 }
 
 static void test_throttled_stream_repeats_in_turns(void **state)
 {
     (void)state;
-    occupy(&gsv->turns, true);
+    occupy(&api->turns, true);
     ADD("\x08\xe0\xa7\x12\x2a\x0b\x0a\x09throttled", 1); /* wait for 300 s */
     (void)start("10.0.0.1:1", "FetchStream");
     while (!a_turn_waits() && fake_broker_facts(fb).fetches == 1) {
         (void)sched_yield();
     }
     uint64_t fetches = fake_broker_facts(fb).fetches;
-    occupy(&gsv->turns, false);
+    occupy(&api->turns, false);
     assert_int_equal(fetches, 1);
     while (fake_broker_facts(fb).fetches == 1) {
         (void)sched_yield();
@@ -689,8 +689,8 @@ static void test_throttled_stream_repeats_in_turns(void **state)
 static void test_rows_of_records_keep_no_builders(void **state)
 {
     struct net_arena arena = {.blocks = NULL};
-    struct gsv_produce *produce;
-    struct gsv_batches batches;
+    struct rpc_produce *produce;
+    struct rpc_batches batches;
     struct sti_err err;
     uint64_t copied;
     (void)state;
@@ -698,12 +698,12 @@ static void test_rows_of_records_keep_no_builders(void **state)
     ADD("\x7a\x02\x72\x00", 5);
     struct sti_slice message = sti_slice_borrow(request, request_len);
     assert_int_equal(
-        gsv_produce_decode(&arena, GSV_PRODUCE_UNARY, &message, 1, ROWS, &produce, &err), STI_OK);
-    assert_int_equal(gsv_records_encode(&arena, produce, 1000, 1, &batches, &copied, &err), STI_OK);
+        rpc_produce_decode(&arena, RPC_PRODUCE_UNARY, &message, 1, ROWS, &produce, &err), STI_OK);
+    assert_int_equal(rpc_records_encode(&arena, produce, 1000, 1, &batches, &copied, &err), STI_OK);
     assert_int_equal(batches.count, 0);
-    assert_int_equal(gsv_records_encode(&arena, produce, 100, 1, &batches, &copied, &err),
+    assert_int_equal(rpc_records_encode(&arena, produce, 100, 1, &batches, &copied, &err),
                      STI_E_MESSAGE_TOO_LARGE); /* all rows together */
-    gsv_batches_free(&batches);
+    rpc_batches_free(&batches);
     net_arena_fini(&arena);
 }
 
@@ -739,8 +739,8 @@ static void test_followers_keep_no_message_that_loses_its_charge(void **state)
     Streamit__V1__ProducePartition row = STREAMIT__V1__PRODUCE_PARTITION__INIT, *rows = &row;
     Streamit__V1__ProduceRequest message = STREAMIT__V1__PRODUCE_REQUEST__INIT;
     struct sti_slice_owner owner = {.ref = NULL};
-    struct gsv_payload payload = {.whole = {.data = request, .owner = &owner}, .count = 1};
-    struct gsv_produce *produce;
+    struct rpc_payload payload = {.whole = {.data = request, .owner = &owner}, .count = 1};
+    struct rpc_produce *produce;
     struct resource_pool pool;
     (void)state;
     row.topic = (char[]){"t"};
@@ -753,7 +753,7 @@ static void test_followers_keep_no_message_that_loses_its_charge(void **state)
     for (int by_services = 0; by_services < 2; by_services++) {
         struct net_arena arena = {.account = account};
         payload.account = by_services ? account : NULL;
-        assert_int_equal(gsv_produce_read(&(struct gsv_rpc){.gsv = gsv}, &arena, GSV_PRODUCE_UNARY,
+        assert_int_equal(rpc_produce_read(&(struct rpc_call){.api = api}, &arena, RPC_PRODUCE_UNARY,
                                           &payload, &produce, NULL),
                          STI_OK);
         assert_ptr_equal(produce->rows[0].row.slices[0].owner, by_services ? NULL : &owner);

@@ -51,7 +51,7 @@ static void assert_batch(const struct sti_produce_row *row, const uint8_t *bytes
     }
 }
 
-static void assert_sample(const struct gsv_produce *produce)
+static void assert_sample(const struct rpc_produce *produce)
 {
     static const uint8_t none[16] = {0};
     const struct sti_produce *call = &produce->call;
@@ -73,11 +73,11 @@ static void assert_sample(const struct gsv_produce *produce)
 }
 
 static int decode(struct net_arena *arena, const struct sti_slice *spans, size_t count,
-                  struct gsv_produce **out)
+                  struct rpc_produce **out)
 {
     struct sti_err err;
     sti_err_clear(&err);
-    int rc = gsv_produce_decode(arena, GSV_PRODUCE_UNARY, spans, count, 100, out, &err);
+    int rc = rpc_produce_decode(arena, RPC_PRODUCE_UNARY, spans, count, 100, out, &err);
     assert_int_equal(err.code, rc);
     assert_int_equal(*out == NULL, rc != STI_OK);
     assert_int_equal(err.msg[0] == '\0', rc == STI_OK);
@@ -88,7 +88,7 @@ static int decode_bytes(const void *bytes, size_t len)
 {
     struct sti_slice span = sti_slice_borrow(bytes, len);
     struct net_arena arena = {.blocks = NULL};
-    struct gsv_produce *produce;
+    struct rpc_produce *produce;
     int rc = decode(&arena, &span, 1, &produce);
     net_arena_fini(&arena);
     return rc;
@@ -105,7 +105,7 @@ static void test_every_split(void **state)
             sti_slice_borrow(bytes, first), sti_slice_borrow(bytes + first, second - first),
             sti_slice_borrow(bytes, 0), sti_slice_borrow(bytes + second, len - second)};
         struct net_arena arena = {.blocks = NULL};
-        struct gsv_produce *produce;
+        struct rpc_produce *produce;
         assert_int_equal(decode(&arena, spans, 4, &produce), STI_OK);
         assert_sample(produce);
         net_arena_fini(&arena);
@@ -118,7 +118,7 @@ static void test_one_byte_spans(void **state)
     struct sti_slice spans[BYTES_MAX];
     size_t len = sample(bytes);
     struct net_arena arena = {.blocks = NULL};
-    struct gsv_produce *produce;
+    struct rpc_produce *produce;
     (void)state;
     for (size_t i = 0; i < len; i++) {
         spans[i] = sti_slice_borrow(bytes + i, 1);
@@ -135,7 +135,7 @@ static void test_in_place(void **state)
     size_t len = sample(bytes);
     struct sti_slice span = sti_slice_borrow(bytes, len);
     struct net_arena arena = {.blocks = NULL};
-    struct gsv_produce *produce;
+    struct rpc_produce *produce;
     (void)state;
     assert_int_equal(decode(&arena, &span, 1, &produce), STI_OK);
     assert_int_equal(produce->call.rows[0]->slice_count, 1);
@@ -218,7 +218,7 @@ static void test_unknown_and_repeated(void **state)
     };
     struct sti_slice span = sti_slice_borrow(bytes, sizeof bytes);
     struct net_arena arena = {.blocks = NULL};
-    struct gsv_produce *produce;
+    struct rpc_produce *produce;
     (void)state;
     assert_int_equal(decode(&arena, &span, 1, &produce), STI_OK);
     assert_int_equal(produce->call.acks, STI_ACKS_LEADER);
@@ -237,7 +237,7 @@ static void test_mutations(void **state)
     (void)state;
     for (int round = 0; round < 20000; round++) {
         struct net_arena arena = {.blocks = NULL};
-        struct gsv_produce *produce;
+        struct rpc_produce *produce;
         memcpy(mutated, bytes, len);
         for (int i = 0; i < 3; i++) {
             seed = seed * 1664525u + 1013904223u;

@@ -81,7 +81,7 @@ static void check_record(const Streamit__V1__FetchedRecord *r, size_t i, int64_t
     }
 }
 
-static Streamit__V1__FetchResult *result_of(const struct gsv_decoding *d)
+static Streamit__V1__FetchResult *result_of(const struct rpc_decoding *d)
 {
     Streamit__V1__FetchResult *result =
         streamit__v1__fetch_result__unpack(NULL, (size_t)d->records.len, d->records.data);
@@ -95,18 +95,18 @@ static size_t encode(int codec, size_t piece, int64_t base, uint8_t *out)
     static uint8_t bytes[BYTES_MAX];
     static struct sti_slice spans[BYTES_MAX];
     struct net_arena arena = {.blocks = NULL};
-    struct gsv_batches batches;
-    struct gsv_produce *produce;
+    struct rpc_batches batches;
+    struct rpc_produce *produce;
     struct sti_err err;
     uint64_t copied;
     size_t count = 0, len = request(bytes, codec);
     for (size_t at = 0; at < len; at += piece) {
         spans[count++] = sti_slice_borrow(bytes + at, len - at < piece ? len - at : piece);
     }
-    assert_int_equal(gsv_produce_decode(&arena, GSV_PRODUCE_UNARY, spans, count, 1, &produce, &err),
+    assert_int_equal(rpc_produce_decode(&arena, RPC_PRODUCE_UNARY, spans, count, 1, &produce, &err),
                      STI_OK);
     assert_int_equal(produce->rows[0].record_count, RECORDS);
-    assert_int_equal(gsv_records_encode(&arena, produce, BYTES_MAX, 1234, &batches, &copied, &err),
+    assert_int_equal(rpc_records_encode(&arena, produce, BYTES_MAX, 1234, &batches, &copied, &err),
                      STI_OK);
     assert_true(copied > 0);
     const struct sti_produce_row *row = &produce->rows[0].row;
@@ -120,7 +120,7 @@ static size_t encode(int codec, size_t piece, int64_t base, uint8_t *out)
     size_t batch_len = (size_t)row->slices[0].len;
     memcpy(out, row->slices[0].data, batch_len);
     sti_batch_patch(out, base, batch_len, 5);
-    gsv_batches_free(&batches);
+    rpc_batches_free(&batches);
     net_arena_fini(&arena);
     return batch_len;
 }
@@ -136,10 +136,10 @@ static void test_there_and_back(void **state)
             size_t len = encode(codec, pieces[p], 100, batch);
             struct sti_slice halves[2] = {sti_slice_borrow(batch, len / 2),
                                           sti_slice_borrow(batch + len / 2, len - len / 2)};
-            struct gsv_decoding d = {
+            struct rpc_decoding d = {
                 .slices = halves, .slice_count = 2, .offset = 110, .bytes_max = BYTES_MAX};
-            assert_int_equal(gsv_batches_compressed(halves, 2), codec != STI_CODEC_NONE);
-            assert_int_equal(gsv_batches_decode(&d, &err), STI_OK);
+            assert_int_equal(rpc_batches_compressed(halves, 2), codec != STI_CODEC_NONE);
+            assert_int_equal(rpc_batches_decode(&d, &err), STI_OK);
             assert_int_equal(d.next_offset, 100 + RECORDS);
             assert_int_equal(d.last_epoch, 5);
             Streamit__V1__FetchResult *result = result_of(&d);
@@ -161,19 +161,19 @@ static void test_limits(void **state)
     (void)state;
     size_t len = encode(STI_CODEC_LZ4, BYTES_MAX, 0, batches);
     struct sti_slice slice = sti_slice_borrow(batches, len - 1);
-    assert_false(gsv_batches_compressed(&slice, 1)); /* cut: none that could be decoded */
+    assert_false(rpc_batches_compressed(&slice, 1)); /* cut: none that could be decoded */
     len += encode(STI_CODEC_NONE, BYTES_MAX, RECORDS, batches + len);
     slice = sti_slice_borrow(batches, len);
-    assert_true(gsv_batches_compressed(&slice, 1));
+    assert_true(rpc_batches_compressed(&slice, 1));
     for (uint64_t max = 0; max < 4000; max += 37) {
         int64_t offset = 0;
         while (offset < 2 * RECORDS) {
-            struct gsv_decoding d = {.slices = &slice,
+            struct rpc_decoding d = {.slices = &slice,
                                      .slice_count = 1,
                                      .offset = offset,
                                      .bytes_max = max,
                                      .allow_oversized = true};
-            assert_int_equal(gsv_batches_decode(&d, &err), STI_OK);
+            assert_int_equal(rpc_batches_decode(&d, &err), STI_OK);
             Streamit__V1__FetchResult *result = result_of(&d);
             assert_true(result->n_records == 1 || d.records.len <= max);
             assert_int_equal(d.next_offset, offset + (int64_t)result->n_records);
@@ -183,8 +183,8 @@ static void test_limits(void **state)
             streamit__v1__fetch_result__free_unpacked(result, NULL);
             sti_slice_release(&d.records);
         }
-        struct gsv_decoding none = {.slices = &slice, .slice_count = 1, .offset = 3};
-        assert_int_equal(gsv_batches_decode(&none, &err), STI_OK);
+        struct rpc_decoding none = {.slices = &slice, .slice_count = 1, .offset = 3};
+        assert_int_equal(rpc_batches_decode(&none, &err), STI_OK);
         assert_int_equal(none.next_offset, 3);
         assert_int_equal(none.records.len, 0);
     }
@@ -206,12 +206,12 @@ static void test_damage(void **state)
         for (int from = 0; from <= RECORDS; from += RECORDS) {
             size_t skip = from == 0 ? 0 : first;
             struct sti_slice slice = sti_slice_borrow(batches + skip, len - skip);
-            struct gsv_decoding d = {.slices = &slice,
+            struct rpc_decoding d = {.slices = &slice,
                                      .slice_count = 1,
                                      .offset = from,
                                      .bytes_max = BYTES_MAX * 4,
                                      .allow_oversized = true};
-            int rc = gsv_batches_decode(&d, &err);
+            int rc = rpc_batches_decode(&d, &err);
             bool outside_crc = i < 16; /* offset, length, epoch: not covered by the checksum */
             if (from == 0) {
                 assert_int_equal(rc, STI_OK);
@@ -240,9 +240,9 @@ static void test_control(void **state)
         batches[17 + i] = (uint8_t)(crc >> (24 - 8 * i));
     }
     struct sti_slice slice = sti_slice_borrow(batches, len);
-    struct gsv_decoding d = {
+    struct rpc_decoding d = {
         .slices = &slice, .slice_count = 1, .offset = 0, .bytes_max = BYTES_MAX};
-    assert_int_equal(gsv_batches_decode(&d, &err), STI_OK);
+    assert_int_equal(rpc_batches_decode(&d, &err), STI_OK);
     Streamit__V1__FetchResult *result = result_of(&d);
     assert_int_equal(result->n_records, RECORDS);
     assert_int_equal(result->records[0]->offset, RECORDS);
@@ -250,7 +250,7 @@ static void test_control(void **state)
     sti_slice_release(&d.records);
     slice.len = first;
     sti_batch_patch(batches, 0, first, 7);
-    assert_int_equal(gsv_batches_decode(&d, &err), STI_OK);
+    assert_int_equal(rpc_batches_decode(&d, &err), STI_OK);
     assert_int_equal(d.records.len, 0);
     assert_int_equal(d.next_offset, RECORDS);
     assert_int_equal(d.last_epoch, 7);
@@ -283,18 +283,18 @@ static void test_a_large_record_needs_its_queue_and_admission(void **state)
         STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     struct sti_slice slice = sti_slice_borrow(data, len);
-    struct gsv_decoding d = {.slices = &slice,
+    struct rpc_decoding d = {.slices = &slice,
                              .slice_count = 1,
                              .allow_oversized = true,
                              .small_only = true,
                              .admit = admit,
                              .arg = &admission};
-    assert_int_equal(gsv_batches_decode(&d, &err), GSV_FOUND_LARGE);
+    assert_int_equal(rpc_batches_decode(&d, &err), RPC_FOUND_LARGE);
     d.small_only = false;
-    assert_int_equal(gsv_batches_decode(&d, &err), STI_E_THROTTLED);
+    assert_int_equal(rpc_batches_decode(&d, &err), STI_E_THROTTLED);
     assert_true(d.next_offset == 0 && d.copied == 0);
     admission.verdict = STI_OK;
-    assert_int_equal(gsv_batches_decode(&d, &err), STI_OK);
+    assert_int_equal(rpc_batches_decode(&d, &err), STI_OK);
     assert_true(d.next_offset == 1 && d.records.len > STI_BATCH_SMALL_MAX);
     sti_slice_release(&d.records);
     sti_batch_builder_free(builder);

@@ -14,8 +14,8 @@
 enum { ROWS = 3 };
 
 struct request {
-    struct gsv_produce produce;
-    struct gsv_produce_row rows[ROWS];
+    struct rpc_produce produce;
+    struct rpc_produce_row rows[ROWS];
 };
 
 static struct request *request_new(uint64_t id, uint64_t answered, const char *topic,
@@ -41,7 +41,7 @@ static void done(struct request *r, int failed)
     for (int i = 0; i < ROWS; i++) {
         r->rows[i].row.base_offset = i == failed ? -1 : 0;
     }
-    gsv_order_table_drop(&r->produce);
+    rpc_order_table_drop(&r->produce);
     assert_null(r->rows[0].row.order);
     free(r);
 }
@@ -55,18 +55,18 @@ static void check_numbers(const struct request *r, int i, int32_t epoch, int32_t
 
 static void test_keys(void **state)
 {
-    struct gsv_order_table orders = {.bytes = 0};
+    struct rpc_order_table orders = {.bytes = 0};
     struct sti_err err;
     (void)state;
     struct request *a = request_new(1, 0, "a", 0), *b = request_new(2, 0, "b", 0);
     struct request *again = request_new(3, 0, "a", 1);
     struct request *by_id = request_new(4, 0, "", 0), *other_id = request_new(5, 0, "", 0);
     memset(other_id->rows[0].row.topic_id, 7, 16);
-    assert_int_equal(gsv_order_table_take(&orders, &a->produce, 100, &err), STI_OK);
-    assert_int_equal(gsv_order_table_take(&orders, &b->produce, 100, &err), STI_OK);
-    assert_int_equal(gsv_order_table_take(&orders, &again->produce, 100, &err), STI_OK);
-    assert_int_equal(gsv_order_table_take(&orders, &by_id->produce, 100, &err), STI_OK);
-    assert_int_equal(gsv_order_table_take(&orders, &other_id->produce, 100, &err), STI_OK);
+    assert_int_equal(rpc_order_table_take(&orders, &a->produce, 100, &err), STI_OK);
+    assert_int_equal(rpc_order_table_take(&orders, &b->produce, 100, &err), STI_OK);
+    assert_int_equal(rpc_order_table_take(&orders, &again->produce, 100, &err), STI_OK);
+    assert_int_equal(rpc_order_table_take(&orders, &by_id->produce, 100, &err), STI_OK);
+    assert_int_equal(rpc_order_table_take(&orders, &other_id->produce, 100, &err), STI_OK);
     assert_ptr_equal(a->rows[1].row.order, again->rows[0].row.order);
     assert_ptr_not_equal(a->rows[0].row.order, b->rows[0].row.order);
     assert_ptr_not_equal(by_id->rows[0].row.order, other_id->rows[0].row.order);
@@ -80,16 +80,16 @@ static void test_keys(void **state)
     done(again, -1);
     done(by_id, -1);
     done(other_id, -1);
-    gsv_order_table_fini(&orders);
+    rpc_order_table_fini(&orders);
     assert_int_equal(orders.entries.count, 0);
 }
 
-static struct request *take(struct gsv_order_table *orders, uint64_t id, uint64_t answered,
+static struct request *take(struct rpc_order_table *orders, uint64_t id, uint64_t answered,
                             const char *topic, int32_t partition)
 {
     struct sti_err err;
     struct request *r = request_new(id, answered, topic, partition);
-    assert_int_equal(gsv_order_table_take(orders, &r->produce, 100, &err), STI_OK);
+    assert_int_equal(rpc_order_table_take(orders, &r->produce, 100, &err), STI_OK);
     return r;
 }
 
@@ -97,7 +97,7 @@ static struct request *take(struct gsv_order_table *orders, uint64_t id, uint64_
  * progress when it began does not begin another. */
 static void test_epochs(void **state)
 {
-    struct gsv_order_table orders = {.bytes = 0};
+    struct rpc_order_table orders = {.bytes = 0};
     struct request *r[8];
     (void)state;
     for (uint64_t i = 1; i < 5; i++) {
@@ -121,14 +121,14 @@ static void test_epochs(void **state)
     r[1] = take(&orders, 8, 7, "t", 0);
     check_numbers(r[1], 0, 2, 0);
     done(r[1], -1);
-    gsv_order_table_fini(&orders);
+    rpc_order_table_fini(&orders);
 }
 
 /* 10,000 partitions pass, and few are kept; one with a failure is, until the client has read of it.
  */
 static void test_what_is_kept(void **state)
 {
-    struct gsv_order_table orders = {.bytes = 0};
+    struct rpc_order_table orders = {.bytes = 0};
     (void)state;
     done(take(&orders, 1, 0, "failed", 0), 2);
     for (uint64_t id = 2; id < 3500; id++) {
@@ -145,31 +145,31 @@ static void test_what_is_kept(void **state)
     late = take(&orders, 6000, 1, "failed", 0);
     check_numbers(late, 2, 0, 0);
     done(late, -1);
-    gsv_order_table_fini(&orders);
+    rpc_order_table_fini(&orders);
 }
 
 static void test_limit(void **state)
 {
-    struct gsv_order_table orders = {.bytes = 0};
+    struct rpc_order_table orders = {.bytes = 0};
     struct request *held[33];
     struct sti_err err;
     (void)state;
     for (uint64_t i = 0; i < 33; i++) {
         held[i] = request_new(i + 1, 0, "t", (int32_t)i * ROWS);
-        assert_int_equal(gsv_order_table_take(&orders, &held[i]->produce, 99, &err), STI_OK);
+        assert_int_equal(rpc_order_table_take(&orders, &held[i]->produce, 99, &err), STI_OK);
     }
     struct request *more = request_new(100, 0, "t", 98);
-    assert_int_equal(gsv_order_table_take(&orders, &more->produce, 99, &err),
+    assert_int_equal(rpc_order_table_take(&orders, &more->produce, 99, &err),
                      STI_E_RESOURCE_EXHAUSTED);
     assert_null(more->rows[0].row.order); /* which exists, and was let go */
     assert_non_null(strstr(err.msg, "99"));
     done(held[0], -1);
-    assert_int_equal(gsv_order_table_take(&orders, &more->produce, 99, &err), STI_OK);
+    assert_int_equal(rpc_order_table_take(&orders, &more->produce, 99, &err), STI_OK);
     done(more, -1);
     for (size_t i = 1; i < 33; i++) {
         done(held[i], -1);
     }
-    gsv_order_table_fini(&orders);
+    rpc_order_table_fini(&orders);
 }
 
 int main(void)

@@ -15,7 +15,7 @@
 static bool varint(const uint8_t *bytes, size_t len, uint64_t *out)
 {
     struct cursor cur = cursor_of_bytes(bytes, len);
-    return gsv_read_varint(&cur, out) && cur.left == 0;
+    return rpc_read_varint(&cur, out) && cur.left == 0;
 }
 
 static void test_varint(void **state)
@@ -50,7 +50,7 @@ static void test_keys(void **state)
     for (size_t i = 0; i < sizeof lens / sizeof lens[0]; i++) {
         struct cursor cur = cursor_of_bytes(bad[i], lens[i]);
         uint32_t number, type;
-        assert_false(gsv_read_key(&cur, &number, &type));
+        assert_false(rpc_read_key(&cur, &number, &type));
     }
 }
 
@@ -65,12 +65,12 @@ static void test_bytes_over_spans(void **state)
                                      sti_slice_borrow(text + split, 10 - split)};
         struct cursor cur = cursor_of_slices(spans, 3), value;
         char out[7];
-        assert_true(gsv_read_nested(&cur, &value));
+        assert_true(rpc_read_nested(&cur, &value));
         assert_int_equal(cursor_count_slices(&value, 7), split > 1 && split < 8 ? 2 : 1);
         assert_true(cursor_copy(&value, out, 7));
         assert_memory_equal(out, "3456789", 7);
         assert_false(cursor_copy(&value, out, 1));
-        assert_false(gsv_read_nested(&cur, &value));
+        assert_false(rpc_read_nested(&cur, &value));
     }
 }
 
@@ -82,12 +82,12 @@ static void test_text(void **state)
                                       "\xf4\x90\x80\x80", "\xe2\x82",         "\x80",
                                       "\xe0\x9f\xbf",     "\xf0\x8f\xbf\xbf", "a\xc3"};
     for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
-        assert_true(gsv_text_valid((const uint8_t *)good[i], strlen(good[i])));
+        assert_true(rpc_text_valid((const uint8_t *)good[i], strlen(good[i])));
     }
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
-        assert_false(gsv_text_valid((const uint8_t *)bad[i], strlen(bad[i])));
+        assert_false(rpc_text_valid((const uint8_t *)bad[i], strlen(bad[i])));
     }
-    assert_false(gsv_text_valid((const uint8_t *)"a\0b", 3));
+    assert_false(rpc_text_valid((const uint8_t *)"a\0b", 3));
 }
 
 static size_t sample(uint8_t *out)
@@ -108,7 +108,7 @@ static int check(const uint8_t *data, size_t len, size_t fields_max)
 {
     struct sti_err err;
     sti_err_clear(&err);
-    return gsv_wire_check(&streamit__v1__create_topic_request__descriptor, data, len, fields_max,
+    return rpc_wire_check(&streamit__v1__create_topic_request__descriptor, data, len, fields_max,
                           &err);
 }
 
@@ -150,7 +150,7 @@ static void test_check_mutations(void **state)
             continue;
         }
         struct net_arena arena = {.blocks = NULL};
-        ProtobufCAllocator allocator = gsv_arena_allocator(&arena);
+        ProtobufCAllocator allocator = rpc_arena_allocator(&arena);
         accepted += protobuf_c_message_unpack(&streamit__v1__create_topic_request__descriptor,
                                               &allocator, cut, mutated) != NULL;
         net_arena_fini(&arena);

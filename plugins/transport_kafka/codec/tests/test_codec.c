@@ -21,7 +21,7 @@ static int free_arena(void **state)
 }
 
 /* Turn hexadecimal digits into bytes in the arena. Spaces are ignored. */
-static struct kfk_bytes unhex(const char *text)
+static struct kafka_bytes unhex(const char *text)
 {
     uint8_t *bytes = net_arena_alloc(&arena, strlen(text), 1);
     uint32_t len = 0;
@@ -31,70 +31,70 @@ static struct kfk_bytes unhex(const char *text)
             text++;
         }
     }
-    return (struct kfk_bytes){bytes, len};
+    return (struct kafka_bytes){bytes, len};
 }
 
-static struct kfk_bytes join(const struct kfk_encoded *encoded)
+static struct kafka_bytes join(const struct kafka_encoded *encoded)
 {
     struct cursor in = cursor_of_slices(encoded->slices, encoded->count);
     assert_int_equal(in.left, encoded->len);
     uint8_t *bytes = net_arena_alloc(&arena, encoded->len, 1);
     cursor_copy(&in, bytes, encoded->len);
-    return (struct kfk_bytes){bytes, (uint32_t)encoded->len};
+    return (struct kafka_bytes){bytes, (uint32_t)encoded->len};
 }
 
-static void assert_same(struct kfk_bytes found, struct kfk_bytes expected)
+static void assert_same(struct kafka_bytes found, struct kafka_bytes expected)
 {
     assert_int_equal(found.len, expected.len);
     assert_memory_equal(found.data, expected.data, expected.len);
 }
 
-static struct kfk_bytes encode(const struct kfk_schema *schema, const struct kfk_type *type,
-                               int16_t version, const void *message)
+static struct kafka_bytes encode(const struct kafka_schema *schema, const struct kafka_type *type,
+                                 int16_t version, const void *message)
 {
-    struct kfk_encoded encoded;
-    assert_int_equal(kfk_encode(schema, type, version, message, &arena, &encoded), STI_OK);
+    struct kafka_encoded encoded;
+    assert_int_equal(kafka_encode(schema, type, version, message, &arena, &encoded), STI_OK);
     return join(&encoded);
 }
 
 /* Decode the body of a request, and expect a status. */
-static void *decode(const struct kfk_schema *schema, int16_t version, const char *hex, int status)
+static void *decode(const struct kafka_schema *schema, int16_t version, const char *hex, int status)
 {
-    struct kfk_bytes bytes = unhex(hex);
+    struct kafka_bytes bytes = unhex(hex);
     struct cursor in = cursor_of_bytes(bytes.data, bytes.len);
     void *request;
-    assert_int_equal(kfk_decode(schema, schema->request, version, &in, &arena, 1 << 20, &request),
+    assert_int_equal(kafka_decode(schema, schema->request, version, &in, &arena, 1 << 20, &request),
                      status);
     return request;
 }
 
-static void *decode_frame(struct cursor in, struct kfk_header *header)
+static void *decode_frame(struct cursor in, struct kafka_header *header)
 {
     void *request;
-    assert_true(kfk_decode_header(&in, header));
-    assert_int_equal(kfk_decode_request(kfk_schema_find(header->key), header->version, &in, &arena,
-                                        UINT64_MAX, &request),
+    assert_true(kafka_decode_header(&in, header));
+    assert_int_equal(kafka_decode_request(kafka_schema_find(header->key), header->version, &in,
+                                          &arena, UINT64_MAX, &request),
                      STI_OK);
     assert_int_equal(in.left, 0);
     return request;
 }
 
-static void assert_frame(const struct kfk_schema *schema, int16_t version, const void *response,
+static void assert_frame(const struct kafka_schema *schema, int16_t version, const void *response,
                          const char *hex)
 {
-    struct kfk_encoded encoded;
+    struct kafka_encoded encoded;
     assert_int_equal(
-        kfk_encode_response(schema, version, 3, response, &arena, UINT64_MAX, &encoded), STI_OK);
+        kafka_encode_response(schema, version, 3, response, &arena, UINT64_MAX, &encoded), STI_OK);
     assert_same(join(&encoded), unhex(hex));
 }
 
 static void api_versions_of_librdkafka(void **state)
 {
     (void)state;
-    struct kfk_bytes bytes = unhex("0012 0003 00000001 0007 72646b61666b61 00"
-                                   "0b 6c696272646b61666b61 06 322e302e32 00");
-    struct kfk_header header;
-    const struct kfk_api_versions_request *request =
+    struct kafka_bytes bytes = unhex("0012 0003 00000001 0007 72646b61666b61 00"
+                                     "0b 6c696272646b61666b61 06 322e302e32 00");
+    struct kafka_header header;
+    const struct kafka_api_versions_request *request =
         decode_frame(cursor_of_bytes(bytes.data, bytes.len), &header);
     assert_int_equal(header.correlation_id, 1);
     assert_same(header.client_id, unhex("72646b61666b61"));
@@ -105,36 +105,37 @@ static void api_versions_of_librdkafka(void **state)
 static void produce_of_kcat(void **state)
 {
     (void)state;
-    struct kfk_bytes bytes = unhex("0000 0007 00000003 ffff  ffff ffff 00007530"
-                                   "00000001 0002 7431 00000001 00000005 00000003 aabbcc");
+    struct kafka_bytes bytes = unhex("0000 0007 00000003 ffff  ffff ffff 00007530"
+                                     "00000001 0002 7431 00000001 00000005 00000003 aabbcc");
     struct sti_slice_owner owner = {0};
     struct sti_slice frame = {.data = bytes.data, .len = bytes.len, .owner = &owner, .fd = -1};
-    struct kfk_header header;
-    const struct kfk_produce_request *request = decode_frame(cursor_of_slices(&frame, 1), &header);
+    struct kafka_header header;
+    const struct kafka_produce_request *request =
+        decode_frame(cursor_of_slices(&frame, 1), &header);
     assert_null(header.client_id.data);
     assert_null(request->transactional_id);
     assert_int_equal(request->acks, -1);
     assert_string_equal(request->topic_data[0].name, "t1");
-    const struct kfk_records *records = &request->topic_data[0].partition_data[0].records;
+    const struct kafka_records *records = &request->topic_data[0].partition_data[0].records;
     assert_int_equal(records->count, 1);
     assert_ptr_equal(records->slices[0].data, bytes.data + bytes.len - 3);
     assert_null(records->slices[0].owner); /* only net_arena_share may name it */
 
-    struct kfk_produce_response_partition_responses *row =
-        kfk_new(&arena, &kfk_produce_response_partition_responses_type, 1);
+    struct kafka_produce_response_partition_responses *row =
+        kafka_new(&arena, &kafka_produce_response_partition_responses_type, 1);
     row->base_offset = 42;
     row->log_start_offset = 0;
-    struct kfk_produce_response_responses topic = {
+    struct kafka_produce_response_responses topic = {
         .name = "t1", .partition_responses = row, .partition_responses_count = 1};
-    struct kfk_produce_response response = {.responses = &topic, .responses_count = 1};
-    assert_frame(&kfk_schema_produce, 7, &response,
+    struct kafka_produce_response response = {.responses = &topic, .responses_count = 1};
+    assert_frame(&kafka_schema_produce, 7, &response,
                  "00000032 00000003 00000001 0002 7431 00000001 00000000 0000 000000000000002a"
                  "ffffffffffffffff 0000000000000000 00000000");
 
     /* Version 10 is flexible, and has the new leader in a tagged field. */
     row->current_leader.leader_id = 2;
-    kfk_set_throttle_time(&kfk_schema_produce, &response, 7);
-    assert_frame(&kfk_schema_produce, 10, &response,
+    kafka_set_throttle_time(&kafka_schema_produce, &response, 7);
+    assert_frame(&kafka_schema_produce, 10, &response,
                  "0000003c 00000003 00 02 03 7431 02 00000000 0000 000000000000002a"
                  "ffffffffffffffff 0000000000000000 01 00 01 00 09 00000002 ffffffff 00"
                  "00 00000007 00");
@@ -143,7 +144,8 @@ static void produce_of_kcat(void **state)
 static void the_header_of_api_versions_is_never_flexible(void **state)
 {
     (void)state;
-    assert_frame(&kfk_schema_api_versions, 3, kfk_new(&arena, &kfk_api_versions_response_type, 1),
+    assert_frame(&kafka_schema_api_versions, 3,
+                 kafka_new(&arena, &kafka_api_versions_response_type, 1),
                  "0000000c 00000003 0000 01 00000000 00");
 }
 
@@ -151,15 +153,16 @@ static void records_are_not_copied(void **state)
 {
     (void)state;
     struct sti_slice files[] = {{.len = 100, .fd = 7}, {.len = 0, .fd = 8}, {.len = 50, .fd = 9}};
-    struct kfk_fetch_response_partitions *rows =
-        kfk_new(&arena, &kfk_fetch_response_partitions_type, 3);
-    rows[0].records = (struct kfk_records){files, 3};
-    rows[2].records = (struct kfk_records){files, 1};
-    struct kfk_fetch_response_responses topic = {.partitions = rows, .partitions_count = 3};
-    struct kfk_fetch_response response = {.responses = &topic, .responses_count = 1};
-    struct kfk_encoded out;
+    struct kafka_fetch_response_partitions *rows =
+        kafka_new(&arena, &kafka_fetch_response_partitions_type, 3);
+    rows[0].records = (struct kafka_records){files, 3};
+    rows[2].records = (struct kafka_records){files, 1};
+    struct kafka_fetch_response_responses topic = {.partitions = rows, .partitions_count = 3};
+    struct kafka_fetch_response response = {.responses = &topic, .responses_count = 1};
+    struct kafka_encoded out;
     assert_int_equal(
-        kfk_encode_response(&kfk_schema_fetch, 4, 1, &response, &arena, UINT64_MAX, &out), STI_OK);
+        kafka_encode_response(&kafka_schema_fetch, 4, 1, &response, &arena, UINT64_MAX, &out),
+        STI_OK);
     const int fds[] = {-1, 7, 9, -1, 7};
     assert_int_equal(out.count, 5);
     for (size_t i = 0; i < out.count; i++) {
@@ -169,15 +172,15 @@ static void records_are_not_copied(void **state)
 
     files[0].len = INT32_MAX / 2;
     assert_int_equal(
-        kfk_encode_response(&kfk_schema_fetch, 4, 1, &response, &arena, UINT64_MAX, &out),
+        kafka_encode_response(&kafka_schema_fetch, 4, 1, &response, &arena, UINT64_MAX, &out),
         STI_E_MESSAGE_TOO_LARGE);
 }
 
 static void null_differs_from_empty(void **state)
 {
     (void)state;
-    const struct kfk_schema *schema = &kfk_schema_metadata;
-    const struct kfk_metadata_request *request = decode(schema, 1, "00000000", STI_OK);
+    const struct kafka_schema *schema = &kafka_schema_metadata;
+    const struct kafka_metadata_request *request = decode(schema, 1, "00000000", STI_OK);
     assert_non_null(request->topics);
     assert_true(request->allow_auto_topic_creation); /* the default */
     request = decode(schema, 1, "ffffffff", STI_OK);
@@ -191,8 +194,8 @@ static void null_differs_from_empty(void **state)
 static void a_zero_byte_does_not_end_a_name(void **state)
 {
     (void)state;
-    const struct kfk_schema *schema = &kfk_schema_sasl_handshake;
-    const struct kfk_sasl_handshake_request *request = decode(schema, 0, "0004 6100c000", STI_OK);
+    const struct kafka_schema *schema = &kafka_schema_sasl_handshake;
+    const struct kafka_sasl_handshake_request *request = decode(schema, 0, "0004 6100c000", STI_OK);
     assert_string_equal(request->mechanism, "a\xc0\x80\xc0\xc0\x80");
     assert_same(encode(schema, schema->request, 0, request), unhex("0004 6100c000"));
     decode(schema, 0, "0003 61c080", STI_E_INVALID_ARGUMENT);
@@ -201,15 +204,15 @@ static void a_zero_byte_does_not_end_a_name(void **state)
 static void a_long_string_is_not_cut(void **state)
 {
     (void)state;
-    char *text = net_arena_alloc(&arena, KFK_STRING_LEN_MAX + 2, 1);
-    memset(text, 'x', KFK_STRING_LEN_MAX + 1);
-    const struct kfk_schema *schema = &kfk_schema_sasl_handshake;
-    struct kfk_sasl_handshake_request request = {text};
-    struct kfk_encoded out;
-    assert_int_equal(kfk_encode(schema, schema->request, 0, &request, &arena, &out),
+    char *text = net_arena_alloc(&arena, KAFKA_STRING_LEN_MAX + 2, 1);
+    memset(text, 'x', KAFKA_STRING_LEN_MAX + 1);
+    const struct kafka_schema *schema = &kafka_schema_sasl_handshake;
+    struct kafka_sasl_handshake_request request = {text};
+    struct kafka_encoded out;
+    assert_int_equal(kafka_encode(schema, schema->request, 0, &request, &arena, &out),
                      STI_E_MESSAGE_TOO_LARGE);
     request.mechanism++;
-    assert_int_equal(kfk_encode(schema, schema->request, 0, &request, &arena, &out), STI_OK);
+    assert_int_equal(kafka_encode(schema, schema->request, 0, &request, &arena, &out), STI_OK);
 }
 
 static void unknown_tags_are_skipped(void **state)
@@ -217,66 +220,67 @@ static void unknown_tags_are_skipped(void **state)
     (void)state;
 #define FETCH_12 "ffffffff 00000000 00000000 00000000 00 00000000 ffffffff 01 01 01"
     /* Tag 0 is the cluster ID. Tag 1 does not exist in version 12. */
-    const struct kfk_fetch_request *request =
-        decode(&kfk_schema_fetch, 12, FETCH_12 "03 00 02 0263 01 01 ff e807 00", STI_OK);
+    const struct kafka_fetch_request *request =
+        decode(&kafka_schema_fetch, 12, FETCH_12 "03 00 02 0263 01 01 ff e807 00", STI_OK);
     assert_string_equal(request->cluster_id, "c");
     assert_int_equal(request->replica_state.replica_id, -1);
-    decode(&kfk_schema_fetch, 12, FETCH_12 "01 00 01 0263", STI_E_INVALID_ARGUMENT);
-    decode(&kfk_schema_fetch, 12, FETCH_12 "ffffffff0f 05 00", STI_E_INVALID_ARGUMENT);
-    decode(&kfk_schema_fetch, 12, FETCH_12 "808080808000", STI_E_INVALID_ARGUMENT);
+    decode(&kafka_schema_fetch, 12, FETCH_12 "01 00 01 0263", STI_E_INVALID_ARGUMENT);
+    decode(&kafka_schema_fetch, 12, FETCH_12 "ffffffff0f 05 00", STI_E_INVALID_ARGUMENT);
+    decode(&kafka_schema_fetch, 12, FETCH_12 "808080808000", STI_E_INVALID_ARGUMENT);
 }
 
 static void memory_is_limited(void **state)
 {
     (void)state;
-    const struct kfk_schema *schema = &kfk_schema_metadata;
+    const struct kafka_schema *schema = &kafka_schema_metadata;
     decode(schema, 1, "7fffffff 0000", STI_E_INVALID_ARGUMENT);
     assert_true(arena.spent < 4096);
 
     enum { TOPICS = 1000, LEN = 4 + 2 * TOPICS };
     const uint8_t bytes[LEN] = {0, 0, TOPICS >> 8, TOPICS & 0xff};
-    const uint64_t rows_len = TOPICS * sizeof(struct kfk_metadata_request_topics);
+    const uint64_t rows_len = TOPICS * sizeof(struct kafka_metadata_request_topics);
     struct cursor in = cursor_of_bytes(bytes, LEN), again = in;
     void *request;
-    assert_int_equal(kfk_decode(schema, schema->request, 1, &in, &arena, rows_len, &request),
+    assert_int_equal(kafka_decode(schema, schema->request, 1, &in, &arena, rows_len, &request),
                      STI_E_RESOURCE_EXHAUSTED);
     assert_true(arena.spent < 4096);
     assert_int_equal(
-        kfk_decode(schema, schema->request, 1, &again, &arena, rows_len + 100, &request), STI_OK);
+        kafka_decode(schema, schema->request, 1, &again, &arena, rows_len + 100, &request), STI_OK);
 }
 
 /* Items of arrays and tagged fields count together. Zeros are empty names, and empty tags. */
 static void items_are_limited(void **state)
 {
     (void)state;
-    static uint8_t bytes[8 + 2 * KFK_ITEMS_MAX + 8];
+    static uint8_t bytes[8 + 2 * KAFKA_ITEMS_MAX + 8];
     void *request;
     for (uint32_t extra = 0; extra < 2; extra++) {
-        const struct kfk_schema *schema = &kfk_schema_metadata;
+        const struct kafka_schema *schema = &kafka_schema_metadata;
         int expected = extra == 0 ? STI_OK : STI_E_MESSAGE_TOO_LARGE;
-        uint32_t count = KFK_ITEMS_MAX + extra;
+        uint32_t count = KAFKA_ITEMS_MAX + extra;
         memset(bytes, 0, sizeof bytes);
         store_be32(bytes, count);
         struct cursor in = cursor_of_bytes(bytes, sizeof bytes);
-        assert_int_equal(kfk_decode(schema, schema->request, 1, &in, &arena, UINT64_MAX, &request),
-                         expected);
+        assert_int_equal(
+            kafka_decode(schema, schema->request, 1, &in, &arena, UINT64_MAX, &request), expected);
 
-        schema = &kfk_schema_list_groups; /* version 3 has only tagged fields */
+        schema = &kafka_schema_list_groups; /* version 3 has only tagged fields */
         const uint8_t varint[] = {(uint8_t)(count | 0x80), (uint8_t)(count >> 7 | 0x80),
                                   (uint8_t)(count >> 14), 0};
         memcpy(bytes, varint, sizeof varint);
         struct cursor body = cursor_of_bytes(bytes, sizeof bytes), header = body;
-        assert_int_equal(kfk_decode(schema, schema->request, 3, &body, &arena, 4096, &request),
+        assert_int_equal(kafka_decode(schema, schema->request, 3, &body, &arena, 4096, &request),
                          expected);
-        assert_int_equal(kfk_decode_request(schema, 3, &header, &arena, 4096, &request), expected);
+        assert_int_equal(kafka_decode_request(schema, 3, &header, &arena, 4096, &request),
+                         expected);
     }
 }
 
 static void zero_bytes_count_as_items(void **state)
 {
-    enum { NAMES = 4, LEN = KFK_ITEMS_MAX / NAMES };
+    enum { NAMES = 4, LEN = KAFKA_ITEMS_MAX / NAMES };
     static uint8_t bytes[4 + NAMES * (2 + LEN)];
-    const struct kfk_schema *schema = &kfk_schema_metadata;
+    const struct kafka_schema *schema = &kafka_schema_metadata;
     void *request;
     (void)state;
     for (size_t i = 0; i < NAMES; i++) {
@@ -285,18 +289,19 @@ static void zero_bytes_count_as_items(void **state)
     for (uint32_t count = NAMES - 1; count <= NAMES; count++) {
         store_be32(bytes, count);
         struct cursor in = cursor_of_bytes(bytes, sizeof bytes);
-        assert_int_equal(kfk_decode(schema, schema->request, 1, &in, &arena, UINT64_MAX, &request),
-                         count < NAMES ? STI_OK : STI_E_MESSAGE_TOO_LARGE);
+        assert_int_equal(
+            kafka_decode(schema, schema->request, 1, &in, &arena, UINT64_MAX, &request),
+            count < NAMES ? STI_OK : STI_E_MESSAGE_TOO_LARGE);
     }
 }
 
 /* Give each field of the version a value that is not its default, and each array two items. */
-static void fill(const struct kfk_type *type, int16_t version, uint8_t *object)
+static void fill(const struct kafka_type *type, int16_t version, uint8_t *object)
 {
     static const char *const texts[] = {"a", "bc", "def"};
     static uint8_t next;
     for (size_t i = 0; i < type->field_count; i++) {
-        const struct kfk_field *field = &type->fields[i];
+        const struct kafka_field *field = &type->fields[i];
         uint8_t *member = object + field->offset;
         const char *text = texts[++next % 3];
         if ((field->versions >> version & 1) == 0) {
@@ -304,35 +309,36 @@ static void fill(const struct kfk_type *type, int16_t version, uint8_t *object)
         }
         if (fixed_len(field) > 0) {
             for (size_t at = 0; at < fixed_len(field); at++) {
-                member[at] = field->kind == KFK_KIND_BOOL ? !member[at] : (uint8_t)(next + at) | 1;
+                member[at] =
+                    field->kind == KAFKA_KIND_BOOL ? !member[at] : (uint8_t)(next + at) | 1;
             }
-        } else if (field->kind == KFK_KIND_STRUCT) {
+        } else if (field->kind == KAFKA_KIND_STRUCT) {
             fill(field->type, version, member);
         } else if (field->type != NULL) {
-            uint8_t *items = kfk_new(&arena, field->type, 2);
+            uint8_t *items = kafka_new(&arena, field->type, 2);
             fill(field->type, version, items);
             fill(field->type, version, items + field->type->size);
             store_pointer(member, items);
-        } else if (field->kind == KFK_KIND_RECORDS) {
+        } else if (field->kind == KAFKA_KIND_RECORDS) {
             struct sti_slice *slice = net_arena_alloc(&arena, 1, sizeof *slice);
             *slice = sti_slice_borrow(text, strlen(text));
             store_pointer(member, slice);
         } else {
             store_pointer(member, text);
         }
-        if (field->kind == KFK_KIND_ARRAY) {
+        if (field->kind == KAFKA_KIND_ARRAY) {
             store_count(member, 2);
-        } else if (field->kind >= KFK_KIND_TEXT && field->kind <= KFK_KIND_RECORDS) {
+        } else if (field->kind >= KAFKA_KIND_TEXT && field->kind <= KAFKA_KIND_RECORDS) {
             store_count(member, 1);
         }
     }
 }
 
 /* A message survives a round trip, and no shorter part of it is valid. */
-static void check_message(const struct kfk_schema *schema, const struct kfk_type *type,
+static void check_message(const struct kafka_schema *schema, const struct kafka_type *type,
                           int16_t version, const void *message)
 {
-    struct kfk_bytes bytes = encode(schema, type, version, message);
+    struct kafka_bytes bytes = encode(schema, type, version, message);
     for (uint32_t len = 0; len <= bytes.len; len++) {
         uint8_t *part = malloc(len + 1); /* the sanitizer sees a read after its end */
         assert_non_null(part);
@@ -340,7 +346,7 @@ static void check_message(const struct kfk_schema *schema, const struct kfk_type
         struct cursor in = cursor_of_bytes(part + 1, len);
         struct net_arena memory = {0};
         void *copy;
-        assert_int_equal(kfk_decode(schema, type, version, &in, &memory, UINT64_MAX, &copy),
+        assert_int_equal(kafka_decode(schema, type, version, &in, &memory, UINT64_MAX, &copy),
                          len < bytes.len ? STI_E_INVALID_ARGUMENT : STI_OK);
         if (len == bytes.len) {
             assert_int_equal(in.left, 0);
@@ -354,20 +360,20 @@ static void check_message(const struct kfk_schema *schema, const struct kfk_type
 static void every_message_in_every_version(void **state)
 {
     (void)state;
-    for (size_t i = 0; kfk_schemas[i] != NULL; i++) {
-        const struct kfk_schema *schema = kfk_schemas[i];
-        assert_ptr_equal(kfk_schema_find(schema->key), schema);
+    for (size_t i = 0; kafka_schemas[i] != NULL; i++) {
+        const struct kafka_schema *schema = kafka_schemas[i];
+        assert_ptr_equal(kafka_schema_find(schema->key), schema);
         for (int16_t version = schema->version_min; version <= schema->version_max; version++) {
             for (int side = 0; side < 2; side++) {
-                const struct kfk_type *type = side == 0 ? schema->request : schema->response;
-                void *message = kfk_new(&arena, type, 1);
+                const struct kafka_type *type = side == 0 ? schema->request : schema->response;
+                void *message = kafka_new(&arena, type, 1);
                 check_message(schema, type, version, message);
                 fill(type, version, message);
                 check_message(schema, type, version, message);
             }
         }
     }
-    assert_null(kfk_schema_find(-1));
+    assert_null(kafka_schema_find(-1));
 }
 
 int main(void)
