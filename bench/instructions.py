@@ -26,7 +26,7 @@ import record_batch  # noqa: E402
 COUNT, RECORDS = 2000, 10
 BATCH = record_batch.encode([record_batch.Record(value=b"x" * 100, timestamp=int(time.time() * 1000))] * RECORDS)
 ACCOUNTING = re.compile(r"pool_|net_(claim|slices|client_key)|net_unread|net_arena_(check|reserve|cover|set_account)|h2_call_set_client|"
-                        r"rpc_client_|rpc_fetch_charge|answer_charge|broker_(budget|admission)_")
+                        r"rpc_client_|rpc_fetch_charge|response_charge|broker_(budget|admission)_")
 
 
 def produce(client):

@@ -27,20 +27,20 @@ static int locate_partition(struct broker *broker, const struct catalog_image *i
 }
 
 /* Only an authorized call may create the journal's topic, so this does not. */
-static int locate_coordinator(struct broker_journal_topic *journal,
-                              const struct catalog_image *image, struct sti_location *at)
+static int locate_coordinator(struct state_topic *state_topic, const struct catalog_image *image,
+                              struct sti_location *at)
 {
     int32_t index;
-    return catalog_find(image, journal->name) == NULL
+    return catalog_find(image, state_topic->name) == NULL
                ? STI_E_NOT_FOUND
-               : broker_journal_find(journal, at->name, &index, &at->node_id, NULL);
+               : state_topic_find(state_topic, at->name, &index, &at->node_id, NULL);
 }
 
 static int locate_node(const struct catalog_image *image, struct sti_location *at)
 {
     const struct catalog_node *found = NULL;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct catalog_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->nodes[i];
         if (!node->fenced && node->id >= at->index && (found == NULL || node->id < found->id)) {
             found = node;
         }

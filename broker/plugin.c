@@ -8,7 +8,7 @@
  * four exceptions:
  *   - cluster/ starts after all notes are loaded, because a node that has joined opens partitions.
  *     It leaves and stops first, so the node still serves while it hands over its partitions.
- *   - topics/ drains last: it answers the waiting requests when no module adds more.
+ *   - topics/ drains last: it responds to the waiting requests when no module adds more.
  *   - The partitions close between `stop` and `wait`, because that ends the writes of coordinators.
  *   - tiering/ is awaited after the metadata is closed, because only that ends its proposals.
  */
@@ -241,18 +241,19 @@ static void on_role(struct broker_partition *part)
     MODULES_CALL(FORWARD, on_role, part);
 }
 
-static struct sti_task *on_news(struct broker_reader *reader, enum broker_news news, int64_t grown,
-                                bool may_inline)
+static struct sti_task *on_reader_change(struct broker_reader *reader,
+                                         enum broker_reader_change change, int64_t grown,
+                                         bool may_inline)
 {
-    if (reader->row == NULL) {
-        broker_queues_on_news(reader);
+    if (reader->data == NULL) {
+        broker_queues_on_change(reader);
         return NULL;
     }
-    return broker_fetch_on_news(reader, news, grown, may_inline);
+    return broker_fetch_on_change(reader, change, grown, may_inline);
 }
 
 static const struct broker_partitions_callbacks partition_callbacks = {
-    .news = on_news,
+    .reader_changed = on_reader_change,
     .settled = broker_topic_settled,
     .schedule_recovery = broker_recovery_schedule,
     .schedule_moves = broker_moves_schedule,
@@ -300,19 +301,20 @@ static const struct broker_cluster_callbacks cluster_callbacks = {.joined = on_j
 static bool create_internal_topic(struct broker *broker, const char *name)
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
-    struct broker_journal_topic *journal = NULL;
+    struct state_topic *state_topic = NULL;
     if (strcmp(name, CATALOG_OFFSETS_TOPIC) == 0) {
-        journal = &broker->groups->coordinator.topic;
+        state_topic = &broker->groups->coordinator.topic;
     } else if (strcmp(name, CATALOG_TRANSACTIONS_TOPIC) == 0 &&
                catalog_level_finalized(image, CATALOG_LEVEL_TRANSACTIONS)) {
-        journal = &broker->transactions->coordinator.topic;
+        state_topic = &broker->transactions->coordinator.topic;
     }
     catalog_unref(image);
-    if (journal != NULL) {
+    if (state_topic != NULL) {
         int32_t index, leader;
-        (void)broker_journal_find(journal, "", &index, &leader, NULL); /* creates a missing topic */
+        (void)state_topic_find(state_topic, "", &index, &leader,
+                               NULL); /* creates a missing topic */
     }
-    return journal != NULL;
+    return state_topic != NULL;
 }
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */

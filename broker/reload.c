@@ -114,7 +114,8 @@ static struct providers providers_of(struct reload_bindings planned, const char 
                                      const char *name)
 {
     struct providers found = {.count = 0};
-    for (const struct sti_binding *row = planned.rows; row < planned.rows + planned.count; row++) {
+    for (const struct sti_binding *row = planned.bindings; row < planned.bindings + planned.count;
+         row++) {
         if (strcmp(row->vtable->id, iface) == 0) {
             found.count++;
             found.caps |= row->vtable->caps;
@@ -142,7 +143,7 @@ static int storage_check(struct broker *broker, const char *name, struct reload_
 {
     const struct broker_disks *disks = broker->limits->disks;
     for (uint32_t i = 0; i < disks->count; i++) {
-        const char *present = disks->rows[i]->storage.name;
+        const char *present = disks->disks[i]->storage.name;
         if (providers_of(planned, STI_STORAGE_ID, present).chosen == NULL &&
             broker_storage_is_used(broker, present)) {
             return sti_err_set(

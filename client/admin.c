@@ -284,7 +284,7 @@ static void describe_from_leaders(struct sti_client *client, struct description_
     uint64_t due = client_due_us(LEADERS_WAIT_MS);
     for (size_t i = 0; topic != NULL && i < block->description.partition_count; i++) {
         const struct sti_admin_partition *row = &block->partitions[i];
-        struct sti_admin_description *answer = NULL;
+        struct sti_admin_description *response = NULL;
         bool queried = row->leader < 0 || row->leader == block->message->node_id;
         for (size_t before = 0; !queried && before < i; before++) {
             queried = block->partitions[before].leader == row->leader;
@@ -292,8 +292,8 @@ static void describe_from_leaders(struct sti_client *client, struct description_
         uint64_t before_us = atomic_load(&topic->throttled_us);
         bool wanted = !queried && client_topic_ensure(topic, due, NULL) == STI_OK;
         due += atomic_load(&topic->throttled_us) - before_us;
-        if (wanted && describe(client, topic->name, (int32_t)i, &due, &answer, NULL) == STI_OK) {
-            rows_take(block, block_of(answer));
+        if (wanted && describe(client, topic->name, (int32_t)i, &due, &response, NULL) == STI_OK) {
+            rows_take(block, block_of(response));
         }
     }
 }

@@ -21,7 +21,7 @@ static const char *state_word(Streamit__V1__GroupState state)
 /* The result, and the messages that its strings point into. */
 struct groups_block {
     struct sti_admin_groups groups;
-    struct client_reply *replies;
+    struct client_response *responses;
     struct sti_admin_group rows[];
 };
 
@@ -33,19 +33,21 @@ static int by_name(const void *a, const void *b)
 
 /* Merge the responses into one sorted list. A group that has moved meanwhile appears once. Returns
  * NULL if memory runs out. */
-static struct groups_block *groups_gather(struct client_reply *replies)
+static struct groups_block *groups_gather(struct client_response *responses)
 {
     size_t count = 0, kept = 0;
-    for (const struct client_reply *reply = replies; reply != NULL; reply = reply->next) {
-        count += ((const Streamit__V1__ListGroupsResponse *)reply->message)->n_groups;
+    for (const struct client_response *response = responses; response != NULL;
+         response = response->next) {
+        count += ((const Streamit__V1__ListGroupsResponse *)response->message)->n_groups;
     }
     struct groups_block *block = calloc(1, sizeof *block + (count + 1) * sizeof block->rows[0]);
     if (block == NULL) {
         return NULL;
     }
     count = 0;
-    for (const struct client_reply *reply = replies; reply != NULL; reply = reply->next) {
-        const Streamit__V1__ListGroupsResponse *m = (const void *)reply->message;
+    for (const struct client_response *response = responses; response != NULL;
+         response = response->next) {
+        const Streamit__V1__ListGroupsResponse *m = (const void *)response->message;
         for (size_t i = 0; i < m->n_groups; i++) {
             const Streamit__V1__GroupSummary *g = m->groups[i];
             block->rows[count++] = (struct sti_admin_group){
@@ -61,7 +63,7 @@ static struct groups_block *groups_gather(struct client_reply *replies)
             block->rows[kept++] = block->rows[i];
         }
     }
-    block->replies = replies;
+    block->responses = responses;
     block->groups = (struct sti_admin_groups){.count = kept, .groups = block->rows};
     return block;
 }
@@ -70,11 +72,11 @@ int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **o
                           struct sti_err *err)
 {
     Streamit__V1__ListGroupsRequest request = STREAMIT__V1__LIST_GROUPS_REQUEST__INIT;
-    struct client_reply *replies;
-    int rc = client_request_all_nodes(client, CLIENT_LIST_GROUPS, &request.base, &replies, err);
-    struct groups_block *block = rc == STI_OK ? groups_gather(replies) : NULL;
+    struct client_response *responses;
+    int rc = client_request_all_nodes(client, CLIENT_LIST_GROUPS, &request.base, &responses, err);
+    struct groups_block *block = rc == STI_OK ? groups_gather(responses) : NULL;
     if (rc == STI_OK && block == NULL) {
-        client_replies_free(replies);
+        client_responses_free(responses);
         rc = client_no_memory(err);
     }
     *out = block == NULL ? NULL : &block->groups;
@@ -85,7 +87,7 @@ void sti_admin_groups_free(struct sti_admin_groups *groups)
 {
     if (groups != NULL) {
         struct groups_block *block = STI_CONTAINER_OF(groups, struct groups_block, groups);
-        client_replies_free(block->replies);
+        client_responses_free(block->responses);
         free(block);
     }
 }

@@ -12,17 +12,17 @@
 /* The result, and the messages that its strings point into. The partitions follow the rows. */
 struct transactions_block {
     struct sti_admin_transactions result;
-    struct client_reply *replies;
+    struct client_response *responses;
     struct sti_admin_transaction rows[];
 };
 
 /* Return the transactions of a response to ListTransactions or DescribeTransaction. */
-static Streamit__V1__TransactionDescription *const *described(const struct client_reply *reply,
-                                                              size_t *count)
+static Streamit__V1__TransactionDescription *const *
+described(const struct client_response *response, size_t *count)
 {
-    const Streamit__V1__ListTransactionsResponse *list = (const void *)reply->message;
-    const Streamit__V1__DescribeTransactionResponse *one = (const void *)reply->message;
-    if (reply->message->descriptor == &streamit__v1__list_transactions_response__descriptor) {
+    const Streamit__V1__ListTransactionsResponse *list = (const void *)response->message;
+    const Streamit__V1__DescribeTransactionResponse *one = (const void *)response->message;
+    if (response->message->descriptor == &streamit__v1__list_transactions_response__descriptor) {
         *count = list->n_transactions;
         return list->transactions;
     }
@@ -56,12 +56,13 @@ static int by_id(const void *a, const void *b)
 }
 
 /* Merge responses into one sorted list, which takes them over. Each id appears once. */
-static int transactions_gather(struct client_reply *replies, struct sti_admin_transactions **out,
-                               struct sti_err *err)
+static int transactions_gather(struct client_response *responses,
+                               struct sti_admin_transactions **out, struct sti_err *err)
 {
     size_t rows = 0, partitions = 0, count, kept = 0;
-    for (const struct client_reply *reply = replies; reply != NULL; reply = reply->next) {
-        Streamit__V1__TransactionDescription *const *from = described(reply, &count);
+    for (const struct client_response *response = responses; response != NULL;
+         response = response->next) {
+        Streamit__V1__TransactionDescription *const *from = described(response, &count);
         for (size_t i = 0; i < count; i++, rows++) {
             partitions += from[i]->n_partitions;
         }
@@ -70,13 +71,14 @@ static int transactions_gather(struct client_reply *replies, struct sti_admin_tr
     struct transactions_block *block =
         calloc(1, sizeof *block + rows * sizeof *block->rows + partitions * sizeof *next);
     if (block == NULL) {
-        client_replies_free(replies);
+        client_responses_free(responses);
         return client_no_memory(err);
     }
     next = (void *)(block->rows + rows);
     rows = 0;
-    for (const struct client_reply *reply = replies; reply != NULL; reply = reply->next) {
-        Streamit__V1__TransactionDescription *const *from = described(reply, &count);
+    for (const struct client_response *response = responses; response != NULL;
+         response = response->next) {
+        Streamit__V1__TransactionDescription *const *from = described(response, &count);
         for (size_t i = 0; i < count; i++) {
             if (from[i]->transaction != NULL) {
                 block->rows[rows++] = row_of(from[i], next);
@@ -90,7 +92,7 @@ static int transactions_gather(struct client_reply *replies, struct sti_admin_tr
             block->rows[kept++] = block->rows[i];
         }
     }
-    block->replies = replies;
+    block->responses = responses;
     block->result = (struct sti_admin_transactions){.count = kept, .transactions = block->rows};
     *out = &block->result;
     return STI_OK;
@@ -101,7 +103,7 @@ int sti_admin_list_transactions(struct sti_client *client, const char *topic,
                                 struct sti_admin_transactions **out, struct sti_err *err)
 {
     Streamit__V1__ListTransactionsRequest request = STREAMIT__V1__LIST_TRANSACTIONS_REQUEST__INIT;
-    struct client_reply *replies;
+    struct client_response *responses;
     *out = NULL;
     if (topic != NULL) {
         request.topic = (char *)(uintptr_t)topic;
@@ -109,8 +111,8 @@ int sti_admin_list_transactions(struct sti_client *client, const char *topic,
     request.older_than_ms = older_than_ms;
     request.all = all;
     int rc =
-        client_request_all_nodes(client, CLIENT_LIST_TRANSACTIONS, &request.base, &replies, err);
-    return rc == STI_OK ? transactions_gather(replies, out, err) : rc;
+        client_request_all_nodes(client, CLIENT_LIST_TRANSACTIONS, &request.base, &responses, err);
+    return rc == STI_OK ? transactions_gather(responses, out, err) : rc;
 }
 
 int sti_admin_describe_transaction(struct sti_client *client, const char *id,
@@ -123,7 +125,7 @@ int sti_admin_describe_transaction(struct sti_client *client, const char *id,
                                  .message = &request.base,
                                  .idempotent = true,
                                  .coordinator = &coordinator,
-                                 .parse = client_parse_reply};
+                                 .parse = client_parse_response};
     *out = NULL;
     request.id = (char *)(uintptr_t)id;
     int rc = client_request_run(client, &req, err);
@@ -143,7 +145,7 @@ void sti_admin_transactions_free(struct sti_admin_transactions *transactions)
     if (transactions != NULL) {
         struct transactions_block *block =
             STI_CONTAINER_OF(transactions, struct transactions_block, result);
-        client_replies_free(block->replies);
+        client_responses_free(block->responses);
         free(block);
     }
 }

@@ -15,7 +15,7 @@ static int compare(const void *a, const void *b)
 }
 
 bool client_assignment_update(struct client_assignment *assignment,
-                              struct client_assignment_entry *answer, size_t count)
+                              struct client_assignment_entry *response, size_t count)
 {
     struct client_assignment_entry *rows = malloc((assignment->count + count + 1) * sizeof *rows);
     size_t old = 0, new = 0, out = 0;
@@ -23,18 +23,18 @@ bool client_assignment_update(struct client_assignment *assignment,
         return false;
     }
     if (count > 0) {
-        qsort(answer, count, sizeof *answer, compare);
+        qsort(response, count, sizeof *response, compare);
     }
     while (old < assignment->count || new < count) {
         int order = old == assignment->count ? 1
                     : new == count           ? -1
-                                             : compare(&assignment->rows[old], &answer[new]);
+                                             : compare(&assignment->rows[old], &response[new]);
         bool begun = order <= 0 && assignment->rows[old].state != ENTRY_ASSIGNED;
         if (begun) {
             rows[out] = assignment->rows[old];
             rows[out++].state = order == 0 ? ENTRY_READING : ENTRY_REVOKED;
         } else if (order >= 0) {
-            rows[out] = answer[new];
+            rows[out] = response[new];
             rows[out].reader = NULL;
             rows[out++].state = ENTRY_ASSIGNED;
         }

@@ -33,10 +33,10 @@ struct client_assignment {
     size_t count;
 };
 
-/* Apply a response of the coordinator. `answer` is borrowed, and sorted in place.
+/* Apply a response of the coordinator. `response` is borrowed, and sorted in place.
  * @return false if memory runs out; nothing has changed then */
 bool client_assignment_update(struct client_assignment *assignment,
-                              struct client_assignment_entry *answer, size_t count);
+                              struct client_assignment_entry *response, size_t count);
 /* Return the number of entries in a state. */
 size_t client_assignment_count(const struct client_assignment *assignment,
                                enum client_entry_state state);

@@ -38,7 +38,7 @@ void client_failure_from_error(struct client_failure *out, const Streamit__V1__E
         out->retry_after_ms = THROTTLE_MAX_MS;
     }
     out->leader_epoch = 0;
-    out->answered = !error->other_cluster;
+    out->has_response = !error->other_cluster;
     out->other_cluster = error->other_cluster;
     out->at_once = false;
     (void)snprintf(out->leader_hint, sizeof out->leader_hint, "%s", error->leader_hint);
@@ -50,9 +50,9 @@ struct sti_err client_refusal_update(struct client_refusal *refusal, const struc
     int code = failure->err.code;
     /* A server that only points to another one does not name the cause. */
     bool redirect = failure->leader_hint[0] != '\0' || code == STI_E_UNAUTHENTICATED;
-    if (failure->answered && !redirect) {
+    if (failure->has_response && !redirect) {
         *refusal = (struct client_refusal){.from = from, .err = failure->err};
-    } else if (failure->answered || from == refusal->from) {
+    } else if (failure->has_response || from == refusal->from) {
         refusal->from = NULL;
     }
     if (refusal->from == NULL) {
@@ -96,7 +96,7 @@ void client_failure_from_status(struct client_failure *out, const char *address,
     if (error != NULL && error->code != STREAMIT__V1__ERROR_CODE__OK) {
         client_failure_from_error(out, error);
     } else if (status == GRPC_STATUS_DEADLINE_EXCEEDED) {
-        sti_err_set(&out->err, STI_E_TIMED_OUT, "%.120s: no answer in time", address);
+        sti_err_set(&out->err, STI_E_TIMED_OUT, "%.120s: no response in time", address);
     } else {
         char text[151];
         int code = code_of_status(status);
@@ -281,7 +281,7 @@ void client_call_start(struct client_call *call, struct client_conn *conn,
 {
     call->tag = (struct client_tag){.complete = call_complete};
     call->method = method;
-    call->due_us = call->answer_due_us != 0 ? call->answer_due_us : due_us;
+    call->due_us = call->response_due_us != 0 ? call->response_due_us : due_us;
     call->out = out;
     call->in = NULL;
     call->details = grpc_empty_slice();

@@ -337,7 +337,7 @@ static const struct {
     {"Socket closed", closed},
     {"reset by peer", closed},
     {"Broken pipe", closed},
-    {"before receiving SETTINGS", "connected, but the server does not answer"},
+    {"before receiving SETTINGS", "connected, but the server does not respond"},
     {"handshaker shutdown", "cannot connect in time"},
     {"certificate verify failed",
      "TLS: the server's certificate has expired or is not signed by a trusted CA"},

@@ -256,7 +256,7 @@ int consumer_header(const struct client_cursor *at, struct sti_batch_header *hea
 static int data_loss(const struct reader *r, int64_t offset, const struct sti_err *cause,
                      struct sti_err *err)
 {
-    return sti_err_set(err, STI_E_DATA_LOSS, "%s-%d: the batch at offset %lld is damaged: %.120s",
+    return sti_err_set(err, STI_E_DATA_LOSS, "%s-%d: the batch at offset %lld is corrupt: %.120s",
                        r->topic->name, r->partition, (long long)offset, cause->msg);
 }
 

@@ -101,7 +101,7 @@ struct fstream {
     enum fstream_state state;
     bool dirty; /* the set of partitions has changed, so the call must be reopened */
     bool has_status, receiving, overdue;
-    bool answered; /* the current call has delivered a message */
+    bool has_response; /* the current call has delivered a message */
     uint32_t failures;
     uint64_t recv_since_us;   /* start of the current receive */
     uint64_t silent_since_us; /* when it was found to take too long; 0: it was not */

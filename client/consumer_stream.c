@@ -231,7 +231,7 @@ static void reader_failed(struct reader *r, const struct client_failure *failure
 /* Handle OFFSET_OUT_OF_RANGE in a group. If unread records were deleted, continue at the start of
  * the log. If the log has lost records that were read, and their leader epoch is not known,
  * continue at its end. Returns false if neither applies, or memory runs out. */
-static bool reader_reset_offset(struct reader *r, const struct client_fetch_row *row)
+static bool reader_reset_offset(struct reader *r, const struct client_fetch_partition *row)
 {
     struct sti_consumer *c = r->consumer;
     int64_t end = row->high_watermark;
@@ -292,7 +292,7 @@ static void stream_failed(struct fstream *s, const struct client_failure *failur
 
 /* Find the partition of a row, or return NULL if it was dropped. Rows arrive in the order of the
  * request, so the search starts after the previous match. */
-static struct reader *call_reader_find(struct fstream *s, const struct client_fetch_row *row)
+static struct reader *call_reader_find(struct fstream *s, const struct client_fetch_partition *row)
 {
     for (size_t i = 0; i < s->call_reader_count; i++) {
         size_t at = (s->call_reader_pos + i) % s->call_reader_count;
@@ -328,7 +328,7 @@ struct row_context {
 
 /* Queue one row of a response.
  * @locks consumer->mu held */
-static void row_take(void *arg, struct client_fetch_row *row)
+static void row_take(void *arg, struct client_fetch_partition *row)
 {
     struct row_context *row_context = arg;
     struct reader *r = call_reader_find(row_context->s, row);
@@ -390,18 +390,18 @@ static void message_take(struct fstream *s, grpc_byte_buffer *buffer)
                                    &row_context);
     }
     /* The first message has the errors, so the partitions that remain in the call are served. */
-    bool resumed = !s->answered || s->silent_since_us != 0;
+    bool resumed = !s->has_response || s->silent_since_us != 0;
     for (size_t i = 0; good && resumed && i < s->call_reader_count; i++) {
         if (s->call_readers[i] != NULL) {
             reader_recovered(s->call_readers[i]);
         }
     }
-    s->answered = true;
+    s->has_response = true;
     s->silent_since_us = 0;
     if (!good) {
         s->state = FSTREAM_ENDING;
         (void)grpc_call_cancel_with_status(s->call, GRPC_STATUS_INTERNAL,
-                                           "the answer cannot be understood", NULL);
+                                           "the response cannot be understood", NULL);
     }
     if (message == NULL || --message->refs == 0) {
         grpc_byte_buffer_destroy(buffer);
@@ -450,7 +450,7 @@ static bool calls_shrink(const struct fstream *s, const struct sti_err *err)
 static struct client_failure silence_failure(const struct fstream *s)
 {
     struct client_failure failure = {.retry_after_ms = 0};
-    sti_err_set(&failure.err, STI_E_TIMED_OUT, "%.100s: the server does not answer",
+    sti_err_set(&failure.err, STI_E_TIMED_OUT, "%.100s: the server does not respond",
                 s->conn->address);
     return failure;
 }
@@ -678,7 +678,7 @@ static void stream_start(struct fstream *s)
         return;
     }
     s->state = FSTREAM_OPEN;
-    s->has_status = s->overdue = s->answered = false;
+    s->has_status = s->overdue = s->has_response = false;
     s->silent_since_us = 0;
     s->in = NULL;
     s->details = grpc_empty_slice();

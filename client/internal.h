@@ -279,7 +279,7 @@ grpc_slice client_secret_slice(size_t len);
 struct client_failure {
     struct sti_err err;
     uint32_t retry_after_ms;
-    bool answered;        /* a server of the cluster has sent this error */
+    bool has_response;    /* a server of the cluster has sent this error */
     bool other_cluster;   /* the server is of another cluster, and has executed nothing */
     bool over_quota;      /* the wait before the retry is throttle time, which no timeout counts */
     bool at_once;         /* an expired token or a drained stream: no backoff, and no failure */
@@ -310,9 +310,9 @@ struct client_call {
     struct client_connect connect;
     enum client_method method;
     uint64_t due_us;
-    uint64_t answer_due_us; /* set before the start: replaces due_us once connected; 0: none */
-    grpc_call *call;        /* @locks client->call_mu */
-    bool cancelled;         /* @locks client->call_mu */
+    uint64_t response_due_us; /* set before the start: replaces due_us once connected; 0: none */
+    grpc_call *call;          /* @locks client->call_mu */
+    bool cancelled;           /* @locks client->call_mu */
     grpc_byte_buffer *out, *in;
     grpc_metadata_array initial, trailing;
     grpc_metadata metadata[CLIENT_METADATA_MAX];
@@ -429,18 +429,18 @@ void *client_result_new(struct client_request *req, size_t size);
 void client_result_free(void *result);
 
 /* An unpacked response, in a list. */
-struct client_reply {
-    struct client_reply *next;
+struct client_response {
+    struct client_response *next;
     ProtobufCMessage *message;
 };
 /* A `parse` callback that puts the response in front of the list in req->result. */
-int client_parse_reply(struct client_request *req);
-void client_replies_free(struct client_reply *replies);
+int client_parse_response(struct client_request *req);
+void client_responses_free(struct client_response *responses);
 /* Send a request to all nodes that can be coordinators. A node may respond twice.
  * @param method  its response has a field `next_node`
  * @return STI_OK, or a request error (client.h) */
 int client_request_all_nodes(struct sti_client *client, enum client_method method,
-                             const ProtobufCMessage *message, struct client_reply **out,
+                             const ProtobufCMessage *message, struct client_response **out,
                              struct sti_err *err);
 
 /* ---- settings and offsets (admin.c) ---- */
@@ -473,8 +473,9 @@ size_t client_encode_produce_head(uint8_t to[CLIENT_PRODUCE_HEAD_MAX],
                                   const struct client_produce_head *head);
 /* Encode the fields of a row that precede its batch. Returns the length.
  * @param topic_id  all zero: not known */
-size_t client_encode_produce_row(uint8_t to[CLIENT_PRODUCE_ROW_MAX], const char *topic,
-                                 int32_t partition, const uint8_t topic_id[16], size_t batch_len);
+size_t client_encode_produce_partition(uint8_t to[CLIENT_PRODUCE_ROW_MAX], const char *topic,
+                                       int32_t partition, const uint8_t topic_id[16],
+                                       size_t batch_len);
 
 /* A read position in a message that is scattered over gRPC slices. It borrows the slices. */
 struct client_cursor {
@@ -492,7 +493,7 @@ bool client_cursor_copy(struct client_cursor *at, void *to, size_t len);
 size_t client_cursor_take(struct client_cursor *at, size_t len, struct sti_slice *pieces);
 
 /* One row of a FetchResponse. */
-struct client_fetch_row {
+struct client_fetch_partition {
     char topic[256];
     int32_t partition;
     bool has_error;
@@ -505,11 +506,11 @@ struct client_fetch_row {
     struct client_cursor fields; /* the whole row */
 };
 /* Decode the row's aborted transactions into an array of `aborted_count` elements. */
-void client_decode_aborted(const struct client_fetch_row *row, struct sti_aborted *to);
+void client_decode_aborted(const struct client_fetch_partition *row, struct sti_aborted *to);
 /* Decode a FetchResponse, and call `row` for each row. Returns false if the message is malformed;
  * earlier rows have then been delivered. */
 bool client_decode_fetch(struct client_cursor message,
-                         void (*row)(void *arg, struct client_fetch_row *row), void *arg);
+                         void (*row)(void *arg, struct client_fetch_partition *row), void *arg);
 
 /* ---- topics (topic.c) ---- */
 

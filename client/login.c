@@ -28,8 +28,8 @@
 struct client_login {
     struct client_request req;
     bool running;
-    struct sti_admin_token answer; /* result of the running login */
-    struct client_failure failure; /* failure of the latest login; STI_OK: none */
+    struct sti_admin_token response; /* result of the running login */
+    struct client_failure failure;   /* failure of the latest login; STI_OK: none */
     uint64_t not_before_us;
 };
 
@@ -85,7 +85,7 @@ static void token_set(struct client_auth *auth, const char *token)
 
 static int login_parse(struct client_request *req)
 {
-    struct sti_admin_token *out = &STI_CONTAINER_OF(req, struct client_login, req)->answer;
+    struct sti_admin_token *out = &STI_CONTAINER_OF(req, struct client_login, req)->response;
     const Streamit__V1__LoginResponse *m = req->response;
     bool good = token_valid(m->token, sizeof out->token - 1);
     if (good) {
@@ -143,10 +143,10 @@ static void login_done(struct client_request *req, const struct sti_err *err)
     pthread_mutex_lock(&client->mu);
     login->running = false;
     if (err == NULL) {
-        uint64_t life_ms = login->answer.expires_in_ms;
+        uint64_t life_ms = login->response.expires_in_ms;
         uint64_t use_us = (life_ms > LIFE_MS_MAX ? LIFE_MS_MAX : life_ms) * 1000u / 4u * 3u;
-        token_set(&client->auth, login->answer.token);
-        explicit_bzero(login->answer.token, sizeof login->answer.token);
+        token_set(&client->auth, login->response.token);
+        explicit_bzero(login->response.token, sizeof login->response.token);
         client->auth.issuer = req->conn;
         renew_at(client, client_now_us() + (use_us < RENEW_US ? RENEW_US : use_us));
     } else {
@@ -237,7 +237,7 @@ static void wait_fire(struct client_timer *timer, bool cancelled)
     } else if (conn->login->failure.err.code != STI_OK) {
         failure = conn->login->failure;
     } else {
-        (void)sti_err_set(&failure.err, STI_E_UNAVAILABLE, "%.120s: no answer to the login",
+        (void)sti_err_set(&failure.err, STI_E_UNAVAILABLE, "%.120s: no response to the login",
                           conn->address);
     }
     pthread_mutex_unlock(&client->mu);
@@ -339,7 +339,7 @@ int sti_admin_login(struct sti_client *client, struct sti_admin_token *out, stru
     int rc = client->auth.logs_in
                  ? client_request_run(client, &login.req, err)
                  : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a login needs a user and a password");
-    *out = login.answer;
-    explicit_bzero(&login.answer, sizeof login.answer);
+    *out = login.response;
+    explicit_bzero(&login.response, sizeof login.response);
     return rc;
 }

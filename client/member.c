@@ -9,7 +9,7 @@
 
 enum {
     IMMEDIATE_RETRIES_MAX = 3, /* retries at a new coordinator without backoff */
-    ANSWER_US = 1000000,       /* extra time for a response; at least a sixth of the session */
+    RESPONSE_US = 1000000,     /* extra time for a response; at least a sixth of the session */
     JOIN_MS = 2000,            /* how long a close waits for the member id, to leave with it */
     READ_ERRORS_MAX = 1024,    /* in one request, because a server limits its number of fields */
     PAUSE_US = 50000           /* delay after an unchanged response that came at once */
@@ -128,7 +128,8 @@ static void poll_fire(struct client_timer *timer, bool cancelled)
     bool wanted = !m->ended && !m->poll_expired && !m->calling;
     grpc_byte_buffer *out = wanted ? request_make(m) : NULL;
     if (out != NULL) {
-        uint64_t answer_us = heartbeat_us(m) / 2 > ANSWER_US ? heartbeat_us(m) / 2 : ANSWER_US;
+        uint64_t response_us =
+            heartbeat_us(m) / 2 > RESPONSE_US ? heartbeat_us(m) / 2 : RESPONSE_US;
         struct client_conn *conn =
             client_coordinator_conn(c->client, &m->coordinator, m->call.connect.conn);
         memset(&m->call, 0, sizeof m->call);
@@ -139,7 +140,7 @@ static void poll_fire(struct client_timer *timer, bool cancelled)
         c->pending++;
         pthread_mutex_unlock(&c->mu);
         client_call_start(&m->call, conn, CLIENT_POLL_ASSIGNMENT, out,
-                          m->called_us + heartbeat_us(m) + answer_us);
+                          m->called_us + heartbeat_us(m) + response_us);
         pthread_mutex_lock(&c->mu);
     } else if (wanted) {
         arm(m, client_now_us() + PAUSE_US);
@@ -247,12 +248,12 @@ static uint64_t on_failure(struct member *m, const struct client_failure *failur
 /* Convert the partitions of a response to entries, and start lookups of new topics. Returns NULL if
  * memory runs out. */
 static struct client_assignment_entry *
-response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentResponse *answer)
+response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentResponse *response)
 {
-    struct client_assignment_entry *entries = calloc(answer->n_assigned + 1, sizeof *entries);
+    struct client_assignment_entry *entries = calloc(response->n_assigned + 1, sizeof *entries);
     const struct client_topic *before = NULL;
-    for (size_t i = 0; entries != NULL && i < answer->n_assigned; i++) {
-        const Streamit__V1__GroupPartition *row = answer->assigned[i];
+    for (size_t i = 0; entries != NULL && i < response->n_assigned; i++) {
+        const Streamit__V1__GroupPartition *row = response->assigned[i];
         struct client_topic *topic = before != NULL && strcmp(before->name, row->topic) == 0
                                          ? (struct client_topic *)(uintptr_t)before
                                          : client_topic_get(client, row->topic);
@@ -277,21 +278,22 @@ response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentRe
 }
 
 /* Handle a response. Returns the time of the next call. */
-static uint64_t on_assignment(struct member *m, const Streamit__V1__PollAssignmentResponse *answer,
+static uint64_t on_assignment(struct member *m,
+                              const Streamit__V1__PollAssignmentResponse *response,
                               struct client_assignment_entry *entries, uint64_t now)
 {
     m->failures = 0;
     (void)client_coordinator_update(m->consumer->client, &m->coordinator, m->call.connect.conn,
                                     NULL);
-    (void)snprintf(m->id, sizeof m->id, "%s", answer->member_id);
-    if (answer->unchanged) {
+    (void)snprintf(m->id, sizeof m->id, "%s", response->member_id);
+    if (response->unchanged) {
         if (now < m->called_us + PAUSE_US) {
             now += PAUSE_US;
         }
     } else if (m->busy) {
         m->missed = true;
-    } else if (client_assignment_update(&m->assignment, entries, answer->n_assigned)) {
-        m->epoch = answer->member_epoch;
+    } else if (client_assignment_update(&m->assignment, entries, response->n_assigned)) {
+        m->epoch = response->member_epoch;
         notify_poll(m);
     } else {
         now += PAUSE_US;
@@ -307,16 +309,16 @@ static void poll_done(struct client_call *call, grpc_byte_buffer *in,
 {
     struct member *m = STI_CONTAINER_OF(call, struct member, call);
     struct sti_consumer *c = m->consumer;
-    Streamit__V1__PollAssignmentResponse *answer = NULL;
+    Streamit__V1__PollAssignmentResponse *response = NULL;
     struct client_assignment_entry *entries = NULL;
     struct client_failure own = {.retry_after_ms = 0};
     if (failure == NULL) {
         size_t len = 0;
         uint8_t *data = client_gather(in, &len);
-        answer =
+        response =
             data == NULL ? NULL : streamit__v1__poll_assignment_response__unpack(NULL, len, data);
         free(data);
-        entries = answer == NULL ? NULL : response_entries(c->client, answer);
+        entries = response == NULL ? NULL : response_entries(c->client, response);
         if (entries == NULL) {
             sti_err_set(&own.err, STI_E_NO_MEMORY, "PollAssignment: no memory for the answer");
             failure = &own;
@@ -329,16 +331,16 @@ static void poll_done(struct client_call *call, grpc_byte_buffer *in,
     m->calling = false;
     if (!m->ended && !m->poll_expired && !m->stale) {
         next = failure != NULL ? on_failure(m, failure, next)
-                               : on_assignment(m, answer, entries, next);
+                               : on_assignment(m, response, entries, next);
     }
     if (!m->ended && !m->poll_expired) {
         arm(m, next);
-    } else if (answer != NULL) {
-        (void)snprintf(m->id, sizeof m->id, "%s", answer->member_id); /* LeaveGroup needs it */
+    } else if (response != NULL) {
+        (void)snprintf(m->id, sizeof m->id, "%s", response->member_id); /* LeaveGroup needs it */
     }
     free(entries);
-    if (answer != NULL) {
-        streamit__v1__poll_assignment_response__free_unpacked(answer, NULL);
+    if (response != NULL) {
+        streamit__v1__poll_assignment_response__free_unpacked(response, NULL);
     }
     consumer_pending_end(c);
 }

@@ -148,7 +148,7 @@ struct pstream {
     struct sti_producer *producer;
     struct client_conn *conn;
     enum pstream_state state;
-    bool answered;     /* the current call has delivered a result */
+    bool has_response; /* the current call has delivered a result */
     uint32_t failures; /* consecutive failures */
     uint64_t not_before_us;
     /* The value of client->elections at the failure. The backoff ends early when that changes. */

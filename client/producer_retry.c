@@ -475,11 +475,11 @@ static void expiry_reason(const struct batch *b, struct sti_err *err)
                           part->topic->topic->name, part->index,
                           producer->config.delivery_timeout_ms, silent == NULL ? "" : ": ",
                           silent == NULL ? "" : silent->address,
-                          silent == NULL ? "" : " does not answer");
+                          silent == NULL ? "" : " does not respond");
     }
     err->traits &= ~STI_TRAIT_INDEFINITE; /* producer_batch_end sets it for a batch in doubt */
     if (producer_in_doubt(b) && err->code != b->last.code) {
-        (void)sti_err_wrap(err, err->code, "%s-%d: no answer, the records may be stored",
+        (void)sti_err_wrap(err, err->code, "%s-%d: no response, the records may be stored",
                            part->topic->topic->name, part->index);
     }
 }
@@ -498,7 +498,7 @@ static bool batch_expire(struct batch *b)
         if (client_now_us() < producer_batch_due_us(b) + CLIENT_DEADLINE_SLACK_US) {
             return false; /* give the server time to report its own timeout */
         }
-        (void)sti_err_set(&err, STI_E_TIMED_OUT, "%.100s-%d: no answer from %.80s within %u ms",
+        (void)sti_err_set(&err, STI_E_TIMED_OUT, "%.100s-%d: no response from %.80s within %u ms",
                           part->topic->topic->name, part->index, part->stream->conn->address,
                           producer->config.delivery_timeout_ms);
         producer_batch_report(b, NULL, &err);

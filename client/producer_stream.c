@@ -242,7 +242,7 @@ static void stream_connected(struct client_connect *connect, const struct client
         stream_release(s); /* schedules a retry if the leader is unchanged */
     } else {
         s->state = PSTREAM_OPEN;
-        s->has_status = s->sending = s->purged = s->answered = false;
+        s->has_status = s->sending = s->purged = s->has_response = false;
         s->receiving = true;
         s->opened_id = s->last_id;
         s->in = s->out = NULL;
@@ -280,7 +280,7 @@ static void stream_open(struct pstream *s)
 
 /* ---- sending ------------------------------------------------------------------------------- */
 
-static uint64_t stream_answered(const struct pstream *s)
+static uint64_t stream_responded(const struct pstream *s)
 {
     return s->requests == NULL ? s->last_id : s->requests->id - 1;
 }
@@ -307,7 +307,7 @@ static bool can_join_request(struct pstream *s, struct partition *part)
         s->producer->moved = true;
         return false;
     }
-    if (part->resume_id > stream_answered(s)) {
+    if (part->resume_id > stream_responded(s)) {
         ready_push(s, part); /* it waits for an outstanding response */
         return false;
     }
@@ -419,8 +419,8 @@ static grpc_byte_buffer *request_encode(const struct pstream *s, const struct re
     len = client_encode_produce_head(text, &head);
     for (size_t i = 0; i < req->count; i++) {
         struct batch *b = req->rows[i];
-        len += client_encode_produce_row(text + len, b->part->topic->topic->name, b->part->index,
-                                         b->topic_id, b->len);
+        len += client_encode_produce_partition(text + len, b->part->topic->topic->name,
+                                               b->part->index, b->topic_id, b->len);
         len += put_header(text + len, b);
         slices[count++] = grpc_slice_from_copied_buffer((const char *)text, len);
         slices[count++] = producer_batch_slice(b);
@@ -519,7 +519,7 @@ static void send_end(struct pstream *s)
 static bool stream_write(struct pstream *s)
 {
     struct sti_producer *producer = s->producer;
-    uint64_t answered = stream_answered(s) > s->opened_id ? stream_answered(s) : 0;
+    uint64_t answered = stream_responded(s) > s->opened_id ? stream_responded(s) : 0;
     struct request *req = request_gather(s);
     if (req == NULL) {
         return false;
@@ -596,7 +596,7 @@ static void send_complete(struct client_tag *tag, bool ok)
 /* ---- responses ------------------------------------------------------------------------------- */
 
 /* Handle the results in a response. Returns false if they do not match the requests. */
-static bool answer_take(struct pstream *s, const Streamit__V1__ProduceStreamResponse *m)
+static bool response_take(struct pstream *s, const Streamit__V1__ProduceStreamResponse *m)
 {
     for (size_t i = 0; i < m->n_results; i++) {
         const Streamit__V1__ProduceStreamResult *result = m->results[i];
@@ -609,7 +609,7 @@ static bool answer_take(struct pstream *s, const Streamit__V1__ProduceStreamResp
         }
         request_unlink(s, req);
         s->failures = 0;
-        s->answered = true;
+        s->has_response = true;
         for (size_t row = 0; row < req->count; row++) {
             producer_on_result(req->rows[row], result->partitions[row], NULL);
         }
@@ -657,12 +657,12 @@ static void recv_complete(struct client_tag *tag, bool ok)
         s->last_response_us = client_now_us();
         client_conn_record_status(s->conn, STI_OK);
         s->answering = true;
-        bool understood = m != NULL && answer_take(s, m);
+        bool understood = m != NULL && response_take(s, m);
         s->answering = false;
         if (!understood && s->state == PSTREAM_OPEN) {
             s->state = PSTREAM_ENDING;
             (void)grpc_call_cancel_with_status(s->call, GRPC_STATUS_INTERNAL,
-                                               "the answer cannot be understood", NULL);
+                                               "the response cannot be understood", NULL);
         }
         stream_pump(s);
         receive_next(s);
@@ -739,7 +739,7 @@ static void stream_end_failure(struct pstream *s, struct client_failure *out)
     client_auth_on_failure(&s->connect, out);
     /* A listener drains its streams when a reload replaces it, and its successor is ready then. The
      * delay that every UNAVAILABLE asks for applies only if the next stream delivers no result. */
-    if (s->answered && out->answered && out->err.code == STI_E_UNAVAILABLE) {
+    if (s->has_response && out->has_response && out->err.code == STI_E_UNAVAILABLE) {
         out->at_once = true;
     }
     if (s->status == GRPC_STATUS_OK) {
@@ -787,7 +787,7 @@ static void requests_fail(struct pstream *s, const struct client_failure *failur
             } else if (failure->err.code != STI_E_PERMISSION_DENIED &&
                        failure->err.code != STI_E_UNSUPPORTED) {
                 (void)sti_err_set(&lost.err, STI_E_CONNECTION_LOST,
-                                  "%s-%d: no answer, the records may be stored: %.150s",
+                                  "%s-%d: no response, the records may be stored: %.150s",
                                   b->part->topic->topic->name, b->part->index, failure->err.msg);
             }
             lost.err.traits |= STI_TRAIT_INDEFINITE;

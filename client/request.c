@@ -133,12 +133,12 @@ static bool may_repeat(struct client_request *req, uint64_t *wait_us)
         client_all_servers_refuse(req->client, req->began_us, &req->failure.err)) {
         return false;
     }
-    if (req->store_due_us != 0 && err->code == STI_E_UNAVAILABLE && req->failure.answered &&
+    if (req->store_due_us != 0 && err->code == STI_E_UNAVAILABLE && req->failure.has_response &&
         !others && client_now_us() > req->began_us + STORE_RETRY_US) {
         return false;
     }
     /* The new coordinator of a queue group refuses these for a whole session timeout. */
-    if (req->failure.answered && err->code == STI_E_UNAVAILABLE &&
+    if (req->failure.has_response && err->code == STI_E_UNAVAILABLE &&
         (req->method == CLIENT_RESET_OFFSETS || req->method == CLIENT_DELETE_GROUP ||
          req->method == CLIENT_DELETE_OFFSETS)) {
         client_notify_refused(req->client, req->began_us, err->msg);
@@ -256,7 +256,7 @@ static void attempt(struct client_request *req)
         due = MIN(due, most);
     }
     req->call.done = attempt_done;
-    req->call.answer_due_us = req->store_due_us;
+    req->call.response_due_us = req->store_due_us;
     client_call_start(&req->call, req->conn, req->method,
                       grpc_raw_byte_buffer_create(&req->packed, 1), due + CLIENT_DEADLINE_SLACK_US);
 }
@@ -399,38 +399,39 @@ void client_result_free(void *result)
     }
 }
 
-int client_parse_reply(struct client_request *req)
+int client_parse_response(struct client_request *req)
 {
-    const struct client_reply newest = {.next = req->result, .message = req->response};
-    struct client_reply *reply = client_result_new(req, sizeof *reply);
-    if (reply == NULL) {
+    const struct client_response newest = {.next = req->result, .message = req->response};
+    struct client_response *response = client_result_new(req, sizeof *response);
+    if (response == NULL) {
         return STI_E_NO_MEMORY;
     }
-    *reply = newest;
+    *response = newest;
     return STI_OK;
 }
 
-void client_replies_free(struct client_reply *replies)
+void client_responses_free(struct client_response *responses)
 {
-    while (replies != NULL) {
-        struct client_reply *next = replies->next;
-        client_result_free(replies);
-        replies = next;
+    while (responses != NULL) {
+        struct client_response *next = responses->next;
+        client_result_free(responses);
+        responses = next;
     }
 }
 
-static const char *next_node(const struct client_reply *reply)
+static const char *next_node(const struct client_response *response)
 {
     const ProtobufCFieldDescriptor *field =
-        protobuf_c_message_descriptor_get_field_by_name(reply->message->descriptor, "next_node");
-    return *(char *const *)(const void *)((const char *)reply->message + field->offset);
+        protobuf_c_message_descriptor_get_field_by_name(response->message->descriptor, "next_node");
+    return *(char *const *)(const void *)((const char *)response->message + field->offset);
 }
 
 /* Return true if the newest response names a next node that an earlier one has named. */
-static bool ring_closed(const struct client_reply *newest)
+static bool ring_closed(const struct client_response *newest)
 {
-    for (const struct client_reply *reply = newest->next; reply != NULL; reply = reply->next) {
-        if (strcmp(next_node(reply), next_node(newest)) == 0) {
+    for (const struct client_response *response = newest->next; response != NULL;
+         response = response->next) {
+        if (strcmp(next_node(response), next_node(newest)) == 0) {
             return true;
         }
     }
@@ -440,7 +441,7 @@ static bool ring_closed(const struct client_reply *newest)
 /* Collect the responses of all nodes. Each names the next node, so the nodes form a ring.
  * Throttle time is added to the deadline of `any`. */
 static int ring_run(struct sti_client *client, struct client_request *any,
-                    struct client_reply **out, struct sti_err *err)
+                    struct client_response **out, struct sti_err *err)
 {
     struct client_request req = *any;
     int rc = client_request_run(client, &req, err);
@@ -452,9 +453,9 @@ static int ring_run(struct sti_client *client, struct client_request *any,
                              "a server is too old to list groups: upgrade servers before clients");
             break;
         }
-        struct client_reply *replies = req.result;
+        struct client_response *responses = req.result;
         req = *any;
-        req.result = replies;
+        req.result = responses;
         uint64_t due_us = MIN(client_due_us(NODE_WAIT_MS), any->due_us);
         req.due_us = due_us;
         req.conn = client_conn_get(client, address);
@@ -463,21 +464,21 @@ static int ring_run(struct sti_client *client, struct client_request *any,
         any->due_us += req.due_us - due_us;
     }
     if (rc != STI_OK) {
-        client_replies_free(req.result);
+        client_responses_free(req.result);
     }
     *out = rc == STI_OK ? req.result : NULL;
     return rc;
 }
 
 int client_request_all_nodes(struct sti_client *client, enum client_method method,
-                             const ProtobufCMessage *message, struct client_reply **out,
+                             const ProtobufCMessage *message, struct client_response **out,
                              struct sti_err *err)
 {
     struct client_request any = {.method = method,
                                  .message = message,
                                  .idempotent = true,
                                  .due_us = client_due_us(client->config.timeout_ms),
-                                 .parse = client_parse_reply};
+                                 .parse = client_parse_response};
     struct sti_err own;
     int rc;
     do { /* the next attempt skips a node that has failed */

@@ -42,8 +42,9 @@ size_t client_encode_produce_head(uint8_t to[CLIENT_PRODUCE_HEAD_MAX],
     return n;
 }
 
-size_t client_encode_produce_row(uint8_t to[CLIENT_PRODUCE_ROW_MAX], const char *topic,
-                                 int32_t partition, const uint8_t topic_id[16], size_t batch_len)
+size_t client_encode_produce_partition(uint8_t to[CLIENT_PRODUCE_ROW_MAX], const char *topic,
+                                       int32_t partition, const uint8_t topic_id[16],
+                                       size_t batch_len)
 {
     static const uint8_t no_id[16];
     bool has_id = memcmp(topic_id, no_id, sizeof no_id) != 0;
@@ -177,7 +178,7 @@ static bool get_field(struct client_cursor *at, struct field *f)
 }
 
 /* Decode the Error of a row. Returns false if it is malformed or memory runs out. */
-static bool row_error(struct client_cursor at, struct client_fetch_row *row)
+static bool row_error(struct client_cursor at, struct client_fetch_partition *row)
 {
     size_t len = at.left;
     uint8_t *copy = len > (1u << 20) ? NULL : malloc(len + 1);
@@ -215,7 +216,7 @@ static bool decode_aborted(struct client_cursor at, struct sti_aborted *out)
     return true;
 }
 
-void client_decode_aborted(const struct client_fetch_row *row, struct sti_aborted *to)
+void client_decode_aborted(const struct client_fetch_partition *row, struct sti_aborted *to)
 {
     struct client_cursor at = row->fields;
     struct field f;
@@ -226,7 +227,7 @@ void client_decode_aborted(const struct client_fetch_row *row, struct sti_aborte
     }
 }
 
-static bool decode_row(struct client_cursor at, struct client_fetch_row *row)
+static bool decode_row(struct client_cursor at, struct client_fetch_partition *row)
 {
     struct field f;
     struct sti_aborted aborted;
@@ -273,9 +274,9 @@ static bool decode_row(struct client_cursor at, struct client_fetch_row *row)
 }
 
 bool client_decode_fetch(struct client_cursor message,
-                         void (*row)(void *arg, struct client_fetch_row *row), void *arg)
+                         void (*row)(void *arg, struct client_fetch_partition *row), void *arg)
 {
-    struct client_fetch_row out;
+    struct client_fetch_partition out;
     struct field f;
     while (message.left > 0) {
         if (!get_field(&message, &f)) {

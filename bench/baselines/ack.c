@@ -9,7 +9,7 @@
  *
  *     grpc      the client uses gRPC's C core, instead of writing HTTP/2 frames by hand
  *     thread    a second thread writes, syncs and answers, so the network thread never blocks
- *     loop      the same, but the network thread sends the answer
+ *     loop      the same, but the network thread sends the response
  *     padded    the file is new, and the server writes padding ahead of the records
  *     two       two requests are in flight
  *     app       an application thread sleeps until each record is due, and hands it to the client
@@ -280,7 +280,7 @@ static void request(size_t len)
     grpc_byte_buffer_destroy(out);
 }
 
-/* Wait for an answer. @return the number of records that are stored */
+/* Wait for a response. @return the number of records that are stored */
 static uint64_t response(void)
 {
     uint64_t stored;

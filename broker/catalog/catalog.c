@@ -100,8 +100,8 @@ static int limits_check(const struct catalog_image *image, const Streamit__Inter
     }
     const struct catalog_limits limits = {.topics = m->topics,
                                           .partitions = m->partitions,
-                                          .topics_share = m->topics_share,
-                                          .partitions_share = m->partitions_share};
+                                          .topics_per_client = m->topics_per_client,
+                                          .partitions_per_client = m->partitions_per_client};
     return catalog_check_limits(image, &limits, name, owner, topics, (uint32_t)partitions, err);
 }
 
@@ -516,11 +516,11 @@ static int topic_write(const struct catalog_topic *topic, const struct sti_metad
     m.replication = topic->replication;
     m.deleted = topic->deleted;
     m.n_settings = topic->setting_count;
-    m.settings = catalog_setting_rows(topic->settings, m.n_settings);
+    m.settings = catalog_settings_to_proto(topic->settings, m.n_settings);
     m.n_partitions = (size_t)topic->partition_count;
-    m.partitions = catalog_alloc_rows(m.n_partitions, sizeof **m.partitions);
+    m.partitions = catalog_alloc_repeated(m.n_partitions, sizeof **m.partitions);
     m.n_remotes = topic->remotes == NULL ? 0 : m.n_partitions;
-    m.remotes = catalog_remote_rows(topic->remotes, m.n_remotes);
+    m.remotes = catalog_remotes_to_proto(topic->remotes, m.n_remotes);
     m.remote_generation = topic->remote_generation;
     m.taken = (char *)(uintptr_t)topic->taken;
     m.sources = (char *)(uintptr_t)topic->sources;
@@ -534,7 +534,7 @@ static int topic_write(const struct catalog_topic *topic, const struct sti_metad
         m.partitions[i]->added = from->added;
         m.partitions[i]->out_of_sync = catalog_replica_mask(from->replica_count) & ~from->isr;
         m.partitions[i]->eligible = from->eligible;
-        m.partitions[i]->doubtful = from->doubtful;
+        m.partitions[i]->doubtful = from->may_lack_records;
         m.partitions[i]->target = from->target;
         m.partitions[i]->joining = from->joining;
         m.partitions[i]->unsynced = from->unsynced;
@@ -611,12 +611,12 @@ int catalog_snapshot(const struct catalog_image *image, const struct sti_metadat
         head.access = &access;
     }
     head.n_defaults = image->defaults == NULL ? 0 : image->defaults->setting_count;
-    head.defaults = catalog_setting_rows(head.n_defaults == 0 ? NULL : image->defaults->settings,
-                                         head.n_defaults);
+    head.defaults = catalog_settings_to_proto(
+        head.n_defaults == 0 ? NULL : image->defaults->settings, head.n_defaults);
     int rc = head.defaults != NULL ? piece_write(&head, sink, err) : catalog_no_memory(err);
     free(head.defaults);
     for (uint32_t i = 0; rc == STI_OK && image->nodes != NULL && i < image->nodes->count; i++) {
-        rc = node_write(image->nodes->rows[i], sink, err);
+        rc = node_write(image->nodes->nodes[i], sink, err);
     }
     while (rc == STI_OK && (topic = catalog_next(image, &at)) != NULL) {
         rc = topic_write(topic, sink, err);
@@ -676,7 +676,7 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
                                                    .loss_epoch = p->loss_epoch - 1,
                                                    .isr = all & ~p->out_of_sync,
                                                    .eligible = p->eligible & all,
-                                                   .doubtful = p->doubtful & all,
+                                                   .may_lack_records = p->doubtful & all,
                                                    .target = p->target,
                                                    .joining = p->joining & all,
                                                    .unsynced = p->unsynced & all,

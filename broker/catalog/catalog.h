@@ -105,8 +105,8 @@ int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog
 /* The limits that apply to a command which adds partitions. 0: no limit. Options can differ between
  * nodes, so the command carries them. Any other value than 0 needs CATALOG_LEVEL_TOPIC_LIMITS. */
 struct catalog_limits {
-    uint32_t topics, partitions;             /* of the cluster */
-    uint32_t topics_share, partitions_share; /* of the topic's owner */
+    uint32_t topics, partitions;                       /* of the cluster */
+    uint32_t topics_per_client, partitions_per_client; /* of the topic's owner */
 };
 
 struct catalog_create {
@@ -175,8 +175,8 @@ uint8_t *catalog_encode_isr(const struct catalog_isr *rows, uint32_t count, size
 /* This enum, catalog_node_end and catalog_node_action mirror the enums in cluster.proto. */
 enum catalog_replica_state {
     CATALOG_BEHIND = 0,
-    CATALOG_DOUBTFUL = 1,
-    CATALOG_FAULTY = 2,
+    CATALOG_MAY_LACK_RECORDS = 1,
+    CATALOG_UNWRITABLE = 2,
     CATALOG_LOST = 3
 };
 
@@ -189,7 +189,7 @@ struct catalog_report {
     enum catalog_replica_state state;
 };
 
-/* Report that a replica is behind, doubtful, faulty or lost. */
+/* Report that a replica is behind, doubtful, unwritable or lost. */
 uint8_t *catalog_encode_report(const struct catalog_report *report, size_t *len);
 
 enum catalog_node_end {
@@ -274,7 +274,7 @@ struct catalog_commit {
     int32_t partition;
     uint32_t generation; /* the row is refused unless this, `replaces` and row.epoch are current */
     uint64_t replaces;   /* a version */
-    struct catalog_remote row;
+    struct catalog_remote remote;
 };
 
 /* Commit remote logs. Each row is applied or refused by itself. */
@@ -333,7 +333,7 @@ bool catalog_allows_unclean(const struct catalog_topic *topic);
 #define CATALOG_TRANSACTIONS_TOPIC "__transaction_state"
 
 /* True for the name of a topic in which coordinators store their state. */
-static inline bool catalog_is_journal(const char *name)
+static inline bool catalog_is_state_topic(const char *name)
 {
     return strcmp(name, CATALOG_OFFSETS_TOPIC) == 0 ||
            strcmp(name, CATALOG_TRANSACTIONS_TOPIC) == 0;
@@ -375,7 +375,7 @@ int catalog_check_move(const struct catalog_image *image, const struct catalog_t
 
 /* Allocate a repeated field for protobuf-c: an array of `count` pointers, each to a zeroed message
  * of `size` bytes. Returns one block that the caller frees, or NULL if out of memory. */
-void *catalog_alloc_rows(size_t count, size_t size);
+void *catalog_alloc_repeated(size_t count, size_t size);
 
 /* Encode a protobuf message. Returns bytes that the caller frees, or NULL if out of memory. */
 uint8_t *catalog_pack(const struct ProtobufCMessage *message, size_t *len);
@@ -395,7 +395,7 @@ struct catalog_selection {
 /* The moves of a reassignment. `rows` is one block that the caller frees, or NULL if it is
  * empty. */
 struct catalog_plan {
-    struct catalog_move *rows;
+    struct catalog_move *moves;
     uint32_t count;
 };
 

@@ -36,7 +36,7 @@ static ProtobufCBinaryData id_bytes(const uint8_t id[16])
     return (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)id};
 }
 
-void *catalog_alloc_rows(size_t count, size_t size)
+void *catalog_alloc_repeated(size_t count, size_t size)
 {
     char *block = calloc(count + 1, sizeof(void *) + size);
     void **rows = (void **)(void *)block;
@@ -46,11 +46,11 @@ void *catalog_alloc_rows(size_t count, size_t size)
     return rows;
 }
 
-Streamit__Internal__Setting **catalog_setting_rows(const struct catalog_setting *settings,
-                                                   size_t count)
+Streamit__Internal__Setting **catalog_settings_to_proto(const struct catalog_setting *settings,
+                                                        size_t count)
 {
     static char empty[] = "";
-    Streamit__Internal__Setting **rows = catalog_alloc_rows(count, sizeof **rows);
+    Streamit__Internal__Setting **rows = catalog_alloc_repeated(count, sizeof **rows);
     for (size_t i = 0; rows != NULL && i < count; i++) {
         streamit__internal__setting__init(rows[i]);
         rows[i]->key = (char *)(uintptr_t)settings[i].key;
@@ -63,7 +63,8 @@ Streamit__Internal__Setting **catalog_setting_rows(const struct catalog_setting 
 Streamit__Internal__Listener **catalog_node_message(const struct catalog_node *node,
                                                     Streamit__Internal__Node *m)
 {
-    Streamit__Internal__Listener **rows = catalog_alloc_rows(node->listener_count, sizeof **rows);
+    Streamit__Internal__Listener **rows =
+        catalog_alloc_repeated(node->listener_count, sizeof **rows);
     streamit__internal__node__init(m);
     m->node_id = node->id;
     m->disk_id = (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)node->disk_id};
@@ -121,9 +122,10 @@ void catalog_remote_message(const struct catalog_remote *row, Streamit__Internal
     m->first_bytes = row->first_bytes;
 }
 
-Streamit__Internal__RemoteRow **catalog_remote_rows(const struct catalog_remote *rows, size_t count)
+Streamit__Internal__RemoteRow **catalog_remotes_to_proto(const struct catalog_remote *rows,
+                                                         size_t count)
 {
-    Streamit__Internal__RemoteRow **messages = catalog_alloc_rows(count, sizeof **messages);
+    Streamit__Internal__RemoteRow **messages = catalog_alloc_repeated(count, sizeof **messages);
     for (size_t i = 0; messages != NULL && i < count; i++) {
         catalog_remote_message(&rows[i], messages[i]);
     }
@@ -143,9 +145,11 @@ static Streamit__Internal__TopicLimits *limits_message(const struct catalog_limi
     streamit__internal__topic_limits__init(m);
     m->topics = limits->topics;
     m->partitions = limits->partitions;
-    m->topics_share = limits->topics_share;
-    m->partitions_share = limits->partitions_share;
-    return (m->topics | m->partitions | m->topics_share | m->partitions_share) != 0 ? m : NULL;
+    m->topics_per_client = limits->topics_per_client;
+    m->partitions_per_client = limits->partitions_per_client;
+    return (m->topics | m->partitions | m->topics_per_client | m->partitions_per_client) != 0
+               ? m
+               : NULL;
 }
 
 uint8_t *catalog_encode_create(const struct catalog_create *create, size_t *len)
@@ -153,7 +157,7 @@ uint8_t *catalog_encode_create(const struct catalog_create *create, size_t *len)
     Streamit__Internal__CreateTopic topic = STREAMIT__INTERNAL__CREATE_TOPIC__INIT;
     Streamit__Internal__TopicLimits limits;
     Streamit__Internal__Setting **rows =
-        catalog_setting_rows(create->settings, create->setting_count);
+        catalog_settings_to_proto(create->settings, create->setting_count);
     topic.name = (char *)(uintptr_t)create->name;
     topic.owner = (char *)(uintptr_t)(create->owner == NULL ? "" : create->owner);
     topic.topic_id = id_bytes(create->id);
@@ -167,7 +171,7 @@ uint8_t *catalog_encode_create(const struct catalog_create *create, size_t *len)
     topic.taken = (char *)(uintptr_t)(create->taken == NULL ? "" : create->taken);
     topic.sources = (char *)(uintptr_t)(create->sources == NULL ? "" : create->sources);
     topic.n_remotes = create->remotes == NULL ? 0 : (size_t)create->partitions;
-    topic.remotes = catalog_remote_rows(create->remotes, topic.n_remotes);
+    topic.remotes = catalog_remotes_to_proto(create->remotes, topic.n_remotes);
     uint8_t *data =
         rows == NULL || topic.remotes == NULL ? NULL : pack(KIND(CREATE_TOPIC), &topic, 0, len);
     free(topic.remotes);
@@ -180,7 +184,7 @@ uint8_t *catalog_encode_alter(const struct catalog_alter *alter, size_t *len)
     Streamit__Internal__AlterTopic m = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
     Streamit__Internal__TopicLimits limits;
     Streamit__Internal__Setting **rows =
-        catalog_setting_rows(alter->settings, alter->setting_count);
+        catalog_settings_to_proto(alter->settings, alter->setting_count);
     if (alter->id != NULL) {
         m.topic_id = id_bytes(alter->id);
     }
@@ -192,7 +196,7 @@ uint8_t *catalog_encode_alter(const struct catalog_alter *alter, size_t *len)
     m.limits = limits_message(&alter->limits, &limits);
     m.paid_partitions = alter->paid_partitions;
     m.n_expected = alter->expected_count;
-    m.expected = catalog_setting_rows(alter->expected, alter->expected_count);
+    m.expected = catalog_settings_to_proto(alter->expected, alter->expected_count);
     uint8_t *data =
         rows == NULL || m.expected == NULL
             ? NULL
@@ -239,7 +243,7 @@ uint8_t *catalog_encode_isr(const struct catalog_isr *rows, uint32_t count, size
 {
     Streamit__Internal__ChangeIsr change = STREAMIT__INTERNAL__CHANGE_ISR__INIT;
     change.n_rows = count;
-    change.rows = catalog_alloc_rows(count, sizeof **change.rows);
+    change.rows = catalog_alloc_repeated(count, sizeof **change.rows);
     for (uint32_t i = 0; change.rows != NULL && i < count; i++) {
         Streamit__Internal__IsrRow *row = change.rows[i];
         streamit__internal__isr_row__init(row);
@@ -311,7 +315,7 @@ uint8_t *catalog_encode_elect(const struct catalog_elect *rows, uint32_t count, 
 {
     Streamit__Internal__Elect elect = STREAMIT__INTERNAL__ELECT__INIT;
     elect.n_rows = count;
-    elect.rows = catalog_alloc_rows(count, sizeof **elect.rows);
+    elect.rows = catalog_alloc_repeated(count, sizeof **elect.rows);
     for (uint32_t i = 0; elect.rows != NULL && i < count; i++) {
         streamit__internal__elect_row__init(elect.rows[i]);
         elect.rows[i]->topic_id = id_bytes(rows[i].id);
@@ -331,7 +335,7 @@ uint8_t *catalog_encode_reassign(const struct catalog_move *rows, uint32_t count
 {
     Streamit__Internal__Reassign move = STREAMIT__INTERNAL__REASSIGN__INIT;
     move.n_rows = count;
-    move.rows = catalog_alloc_rows(count, sizeof **move.rows);
+    move.rows = catalog_alloc_repeated(count, sizeof **move.rows);
     for (uint32_t i = 0; move.rows != NULL && i < count; i++) {
         streamit__internal__reassign_row__init(move.rows[i]);
         move.rows[i]->topic_id = id_bytes(rows[i].id);
@@ -374,7 +378,7 @@ void catalog_group_message(const struct catalog_group_change *change,
     m->owner = (char *)(uintptr_t)change->owner;
     m->principal = (char *)(uintptr_t)change->principal;
     m->n_settings = change->setting_count;
-    m->settings = catalog_setting_rows(change->settings, change->setting_count);
+    m->settings = catalog_settings_to_proto(change->settings, change->setting_count);
 }
 
 uint8_t *catalog_encode_group(const struct catalog_group_change *change, size_t *len)
@@ -403,11 +407,11 @@ uint8_t *catalog_encode_commit(const struct catalog_commit *const *rows, uint32_
     };
     Streamit__Internal__CommitRemote m = STREAMIT__INTERNAL__COMMIT_REMOTE__INIT;
     m.n_rows = count;
-    m.rows = catalog_alloc_rows(count, sizeof(struct both));
+    m.rows = catalog_alloc_repeated(count, sizeof(struct both));
     for (uint32_t i = 0; m.rows != NULL && i < count; i++) {
         struct both *to = (struct both *)(void *)m.rows[i];
         streamit__internal__commit_row__init(&to->commit);
-        catalog_remote_message(&rows[i]->row, &to->row);
+        catalog_remote_message(&rows[i]->remote, &to->row);
         to->commit.topic_id = id_bytes(rows[i]->id);
         to->commit.partition = rows[i]->partition;
         to->commit.generation = rows[i]->generation;

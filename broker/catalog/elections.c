@@ -116,7 +116,7 @@ static void set_leader(struct catalog_partition *p, int replica, bool loss)
     if (loss) {
         p->loss_epoch = p->leader_epoch;
         p->isr = bit(replica);
-        p->eligible = p->doubtful = 0;
+        p->eligible = p->may_lack_records = 0;
     }
 }
 
@@ -136,7 +136,7 @@ void catalog_elect_leader(const struct catalog_image *image, struct catalog_part
         p->isr = bit(next);
     }
     if (next < 0 && (p->isr | p->eligible) == 0 && p->replica_count == 1) {
-        next = first_up(image, p, p->doubtful, avoid); /* there is no other copy */
+        next = first_up(image, p, p->may_lack_records, avoid); /* there is no other copy */
         loss = next >= 0;
     }
     if (next < 0 ? p->leader >= 0 : !leads || next != old_leader) {
@@ -171,12 +171,12 @@ void catalog_demote(const struct catalog_image *image, struct catalog_partition 
     case STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL:
         p->isr &= ~own;
         p->eligible &= ~own;
-        p->doubtful |= known ? own : 0;
+        p->may_lack_records |= known ? own : 0;
         break;
     default:
         p->isr &= ~own;
         p->eligible &= ~own;
-        p->doubtful &= ~own;
+        p->may_lack_records &= ~own;
         break;
     }
 }
@@ -189,12 +189,12 @@ void catalog_finish_change(const struct catalog_image *image, const struct catal
         p->replica_count = p->target;
         p->isr = wanted;
         p->unsynced &= wanted;
-        p->eligible = p->doubtful = p->target = p->joining = 0;
+        p->eligible = p->may_lack_records = p->target = p->joining = 0;
         catalog_elect_leader(image, p, -1);
     }
     p->min_insync = catalog_min_insync_of(topic, p);
     if (p->leader >= 0 && count_of(p->isr) >= p->min_insync) {
-        p->eligible = p->doubtful = 0;
+        p->eligible = p->may_lack_records = 0;
     }
     p->restarted &= p->isr | p->eligible;
 }
@@ -205,7 +205,7 @@ void catalog_finish_change(const struct catalog_image *image, const struct catal
 static uint32_t *leads_of(const struct catalog_image *image, uint32_t *leads, int32_t node)
 {
     uint32_t row = 0;
-    while (row < image->nodes->count && image->nodes->rows[row]->id != node) {
+    while (row < image->nodes->count && image->nodes->nodes[row]->id != node) {
         row++;
     }
     return &leads[row];
@@ -320,7 +320,7 @@ static bool isr_change(void *ctx, const struct catalog_image *image, struct cata
     p->isr = change->isr;
     p->restarted &= ~p->isr;
     p->eligible &= ~p->isr;
-    p->doubtful &= ~p->isr;
+    p->may_lack_records &= ~p->isr;
     if (count_of(p->isr) < rules.min_insync) {
         p->eligible |= leaving;
     }
@@ -404,7 +404,7 @@ static bool report_change(void *ctx, const struct catalog_image *image, struct c
     if (had_complete && (p->isr | p->eligible) == 0 &&
         catalog_level_finalized(image, CATALOG_LEVEL_COMPARE_LOGS)) {
         /* The last complete replica has lost records. Any other replica may have them. */
-        p->doubtful = catalog_replica_mask(p->replica_count);
+        p->may_lack_records = catalog_replica_mask(p->replica_count);
     }
     catalog_elect_leader(image, p, -1);
     catalog_finish_change(image, topic, p);
@@ -439,7 +439,7 @@ static void elect_compared(struct catalog_partition *p, int replica, uint32_t sh
     uint32_t doubted = others & p->restarted & shorter;
     p->isr = bit(replica);
     p->eligible = others & ~doubted;
-    p->doubtful = (p->doubtful | doubted) & ~p->isr;
+    p->may_lack_records = (p->may_lack_records | doubted) & ~p->isr;
     set_leader(p, replica, false);
 }
 
@@ -452,7 +452,7 @@ static bool elect_change(void *ctx, const struct catalog_image *image, struct ca
     if (replica < 0 &&
         /* Only old metadata logs accept a loss without naming the leader. */
         row->accept_loss) {
-        replica = first_up(image, p, p->doubtful, -1);
+        replica = first_up(image, p, p->may_lack_records, -1);
         if (replica < 0) {
             replica = first_up(image, p, UINT32_MAX, -1);
         }
@@ -530,7 +530,8 @@ static bool move_change(void *ctx, const struct catalog_image *image, struct cat
     for (uint32_t i = 0; i < previous.replica_count; i++) {
         /* A replica that an earlier reassignment added is dropped at once if it never caught up. */
         bool needed =
-            ((~previous.joining | previous.isr | previous.eligible | previous.doubtful) >> i &
+            ((~previous.joining | previous.isr | previous.eligible | previous.may_lack_records) >>
+                 i &
              1u) != 0;
         if (needed && catalog_replica_index(p, previous.replicas[i]) < 0) {
             move->replicas[p->replica_count++] = previous.replicas[i];
@@ -538,7 +539,7 @@ static bool move_change(void *ctx, const struct catalog_image *image, struct cat
     }
     p->isr = set_map(&previous, previous.isr, p);
     p->eligible = set_map(&previous, previous.eligible, p);
-    p->doubtful = set_map(&previous, previous.doubtful, p);
+    p->may_lack_records = set_map(&previous, previous.may_lack_records, p);
     p->unsynced = set_map(&previous, previous.unsynced, p);
     p->restarted = set_map(&previous, previous.restarted, p);
     uint32_t all = catalog_replica_mask(p->replica_count),

@@ -25,10 +25,10 @@ static const struct catalog_group *search(const struct catalog_image *image, con
     const struct catalog_group_page *page = image->groups[at->page];
     for (uint32_t end = page == NULL ? 0 : page->count; at->slot < end;) {
         uint32_t middle = at->slot + (end - at->slot) / 2;
-        int order = strcmp(page->rows[middle]->name, name);
+        int order = strcmp(page->groups[middle]->name, name);
         if (order == 0) {
             at->slot = middle;
-            return page->rows[middle];
+            return page->groups[middle];
         }
         if (order < 0) {
             at->slot = middle + 1;
@@ -58,7 +58,7 @@ const struct catalog_group *catalog_group_next(const struct catalog_image *image
     for (; at->page < CATALOG_GROUP_PAGES; at->page++, at->slot = 0) {
         const struct catalog_group_page *page = image->groups[at->page];
         if (page != NULL && at->slot < page->count) {
-            return page->rows[at->slot++];
+            return page->groups[at->slot++];
         }
     }
     return NULL;

@@ -125,8 +125,8 @@ const struct catalog_listener *catalog_node_listener(const struct catalog_node *
 const struct catalog_node *catalog_node(const struct catalog_image *image, int32_t id)
 {
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        if (image->nodes->rows[i]->id == id) {
-            return image->nodes->rows[i];
+        if (image->nodes->nodes[i]->id == id) {
+            return image->nodes->nodes[i];
         }
     }
     return NULL;
@@ -245,12 +245,12 @@ static void free_all(struct catalog_image *image)
     free_topics(image->deleted);
     for (int i = 0; i < CATALOG_GROUP_PAGES; i++) {
         for (uint32_t k = 0; image->groups[i] != NULL && k < image->groups[i]->count; k++) {
-            free((void *)(uintptr_t)image->groups[i]->rows[k]);
+            free((void *)(uintptr_t)image->groups[i]->groups[k]);
         }
         free(image->groups[i]);
     }
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        free((void *)(uintptr_t)image->nodes->rows[i]);
+        free((void *)(uintptr_t)image->nodes->nodes[i]);
     }
     free(image->nodes);
     free((void *)(uintptr_t)image->defaults);
@@ -475,24 +475,24 @@ bool catalog_image_put_node(struct catalog_image *image, const struct catalog_no
                             const struct catalog_node *value)
 {
     uint32_t count = image->nodes == NULL ? 0 : image->nodes->count, at = 0;
-    struct catalog_nodes *nodes = malloc(sizeof *nodes + (count + 1u) * sizeof nodes->rows[0]);
+    struct catalog_nodes *nodes = malloc(sizeof *nodes + (count + 1u) * sizeof nodes->nodes[0]);
     const struct catalog_node *node = value == NULL ? NULL : node_copy(value);
     if (nodes == NULL || (value != NULL && node == NULL)) {
         free(nodes);
         return false;
     }
     for (uint32_t i = 0; i < count; i++) {
-        const struct catalog_node *row = image->nodes->rows[i];
+        const struct catalog_node *row = image->nodes->nodes[i];
         if (node != NULL && row->id >= node->id) {
-            nodes->rows[at++] = node;
+            nodes->nodes[at++] = node;
             node = NULL;
         }
         if (row != old) {
-            nodes->rows[at++] = row;
+            nodes->nodes[at++] = row;
         }
     }
     if (node != NULL) {
-        nodes->rows[at++] = node;
+        nodes->nodes[at++] = node;
     }
     nodes->count = at;
     retire(image, old);
@@ -565,19 +565,20 @@ bool catalog_image_put_group(struct catalog_image *image, struct catalog_cursor 
 {
     struct catalog_group_page *from = image->groups[at.page];
     uint32_t count = from == NULL ? 0 : from->count, removed = old != NULL, added = group != NULL;
-    struct catalog_group_page *page = malloc(sizeof *page + (count + added) * sizeof page->rows[0]);
+    struct catalog_group_page *page =
+        malloc(sizeof *page + (count + added) * sizeof page->groups[0]);
     if (page == NULL) {
         return false;
     }
     page->index = image->index;
     page->count = count + added - removed;
     if (from != NULL) {
-        memcpy(page->rows, from->rows, at.slot * sizeof page->rows[0]);
-        memcpy(&page->rows[at.slot + added], &from->rows[at.slot + removed],
-               (count - at.slot - removed) * sizeof page->rows[0]);
+        memcpy(page->groups, from->groups, at.slot * sizeof page->groups[0]);
+        memcpy(&page->groups[at.slot + added], &from->groups[at.slot + removed],
+               (count - at.slot - removed) * sizeof page->groups[0]);
     }
     if (group != NULL) {
-        page->rows[at.slot] = group;
+        page->groups[at.slot] = group;
     }
     if (from != NULL && from->index == image->index) {
         free(from); /* no reader has seen it */

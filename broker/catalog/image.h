@@ -43,7 +43,7 @@ struct catalog_partition {
     int32_t loss_epoch;   /* the last leader epoch that began with an unclean election; -1: none */
     uint32_t isr;         /* in-sync replicas */
     uint32_t eligible;    /* replicas that left the ISR but have every acknowledged record */
-    uint32_t doubtful;    /* former in-sync or eligible replicas that may have lost records */
+    uint32_t may_lack_records; /* former in-sync or eligible replicas that may have lost records */
     /* During a reassignment, the first `target` replicas stay; the others are removed once these
      * are in sync. 0 if there is no reassignment. */
     uint32_t target;
@@ -123,7 +123,7 @@ static inline bool catalog_node_avoids_leading(const struct catalog_node *node)
 struct catalog_nodes {
     struct catalog_block block; /* must be first */
     uint32_t count;
-    const struct catalog_node *rows[];
+    const struct catalog_node *nodes[];
 };
 
 /* A topic. It is allocated in one block with its partitions, settings and name. */
@@ -165,7 +165,7 @@ struct catalog_group_page {
     struct catalog_block block; /* must be first */
     uint64_t index;             /* index of the image that this copy was made for */
     uint32_t count;
-    const struct catalog_group *rows[];
+    const struct catalog_group *groups[];
 };
 
 /* A list of strings, allocated in one block. */

@@ -50,12 +50,12 @@ Streamit__Internal__Listener **catalog_node_message(const struct catalog_node *n
 void catalog_group_message(const struct catalog_group_change *change,
                            Streamit__Internal__GroupSettings *m);
 /* Convert settings to a repeated field, which the caller frees. Returns NULL if out of memory. */
-Streamit__Internal__Setting **catalog_setting_rows(const struct catalog_setting *settings,
-                                                   size_t count);
+Streamit__Internal__Setting **catalog_settings_to_proto(const struct catalog_setting *settings,
+                                                        size_t count);
 
 /* Convert rows to a repeated field, which the caller frees. Returns NULL if out of memory. */
-Streamit__Internal__RemoteRow **catalog_remote_rows(const struct catalog_remote *rows,
-                                                    size_t count);
+Streamit__Internal__RemoteRow **catalog_remotes_to_proto(const struct catalog_remote *rows,
+                                                         size_t count);
 
 /* ---- remote_logs.c: false means out of memory ----------------------------------------------- */
 
@@ -86,14 +86,14 @@ uint32_t catalog_min_insync_of(const struct catalog_topic *topic,
  * @param avoid  a node that leads only if no other can; -1: none */
 void catalog_elect_leader(const struct catalog_image *image, struct catalog_partition *p,
                           int32_t avoid);
-/* Remove a replica from the ISR, and record in `eligible` and `doubtful` what it still has. The
- * last member stays if it is only behind, or faulty without an eligible replacement. The caller
+/* Remove a replica from the ISR, and record in `eligible` and `may_lack_records` what it still has. The
+ * last member stays if it is only behind, or unwritable without an eligible replacement. The caller
  * then calls catalog_elect_leader. */
 void catalog_demote(const struct catalog_image *image, struct catalog_partition *p,
                     const struct catalog_rules *rules, int replica,
                     Streamit__Internal__ReplicaState state);
 /* The last step of each change of a partition. Complete a reassignment whose replicas are all in
- * sync, update min_insync, and clear `eligible` and `doubtful` if the ISR is large enough. */
+ * sync, update min_insync, and clear `eligible` and `may_lack_records` if the ISR is large enough. */
 void catalog_finish_change(const struct catalog_image *image, const struct catalog_topic *topic,
                            struct catalog_partition *p);
 /* After a command has elected new leaders for the partitions of `node`, spread these over the

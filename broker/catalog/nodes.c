@@ -84,7 +84,7 @@ static Streamit__Internal__ReplicaState start_state(const struct start *start,
     if (start->unknown) {
         /* An election that waits for this replica must still see its log. */
         bool awaited =
-            start->compare_logs && start->same_disk && (p->doubtful >> replica & 1u) != 0;
+            start->compare_logs && start->same_disk && (p->may_lack_records >> replica & 1u) != 0;
         return awaited ? STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL
                        : STREAMIT__INTERNAL__REPLICA_STATE__LOST;
     }
@@ -116,7 +116,7 @@ static bool start_change(void *ctx, const struct catalog_image *image, struct ca
     if (start->recovered && p->replica_count > 1) {
         /* The metadata may be old, so any replica may have the newest records. */
         p->isr = p->eligible = p->restarted = 0;
-        p->doubtful = catalog_replica_mask(p->replica_count);
+        p->may_lack_records = catalog_replica_mask(p->replica_count);
         p->leader = -1;
     }
     if (replica >= 0) {
@@ -316,7 +316,7 @@ int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__Fi
     char old[128] = "";
     size_t len = 0;
     for (uint32_t i = 0; next->nodes != NULL && i < next->nodes->count; i++) {
-        const struct catalog_node *node = next->nodes->rows[i];
+        const struct catalog_node *node = next->nodes->nodes[i];
         if (node->level < c->level && len < sizeof old) {
             len += (size_t)snprintf(old + len, sizeof old - len, "%snode %d", len == 0 ? "" : ", ",
                                     node->id);

@@ -116,7 +116,7 @@ static int32_t brokers(const struct catalog_image *image)
 {
     int32_t count = 0;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        count += is_broker(image->nodes->rows[i]);
+        count += is_broker(image->nodes->nodes[i]);
     }
     return count;
 }
@@ -136,14 +136,14 @@ static bool placer_init(struct placer *placer, const struct catalog_image *image
         return false;
     }
     for (size_t i = 0; i < nodes; i++) {
-        const struct catalog_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->nodes[i];
         if (!node->fenced && is_broker(node) && node->id != excluded_node) {
             all[count++] =
                 (struct candidate){.node = node, .inherits = placer->inherits + i * nodes};
         }
     }
     for (size_t i = 0; count > 0 && count < wanted && i < nodes; i++) {
-        const struct catalog_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->nodes[i];
         if (node->fenced && is_broker(node)) {
             all[count++] =
                 (struct candidate){.node = node, .inherits = placer->inherits + i * nodes};
@@ -643,7 +643,7 @@ int catalog_check_replication(const struct catalog_image *image, uint32_t expect
 {
     uint32_t nodes = 0;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        nodes += image->nodes->rows[i]->controller_only ? 0 : 1;
+        nodes += image->nodes->nodes[i]->controller_only ? 0 : 1;
     }
     nodes = MAX(nodes, expected);
     if (nodes > 0 && (uint32_t)replication > nodes) {
@@ -846,15 +846,15 @@ static int plan_end(const struct planned *list, uint32_t planned, struct catalog
     for (uint32_t i = 0; i < planned; i++) {
         count += needs_move(&list[i]);
     }
-    size_t row = sizeof *out->rows + sizeof list->replicas;
-    out->rows = count == 0 ? NULL : malloc(count * row);
-    out->count = out->rows == NULL ? 0 : count;
-    int32_t *replicas = (int32_t *)(void *)(out->rows + out->count);
-    for (uint32_t i = 0; out->rows != NULL && i < planned; i++) {
+    size_t row = sizeof *out->moves + sizeof list->replicas;
+    out->moves = count == 0 ? NULL : malloc(count * row);
+    out->count = out->moves == NULL ? 0 : count;
+    int32_t *replicas = (int32_t *)(void *)(out->moves + out->count);
+    for (uint32_t i = 0; out->moves != NULL && i < planned; i++) {
         const struct planned *p = &list[i];
         if (needs_move(p)) {
             memcpy(replicas, p->replicas, sizeof p->replicas);
-            out->rows[at++] =
+            out->moves[at++] =
                 (struct catalog_move){.id = p->topic->id,
                                       .partition = (int32_t)(p->now - p->topic->partitions),
                                       .partition_epoch = p->now->epoch,
@@ -863,8 +863,8 @@ static int plan_end(const struct planned *list, uint32_t planned, struct catalog
             replicas += CATALOG_REPLICATION_MAX;
         }
     }
-    return count > 0 && out->rows == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-                                          : STI_OK;
+    return count > 0 && out->moves == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
+                                           : STI_OK;
 }
 
 static int selection_check(const struct catalog_image *image,

@@ -59,12 +59,12 @@ int catalog_check_limits(const struct catalog_image *image, const struct catalog
 {
     struct room of_topics = {.what = "topics",
                              .total = limits->topics,
-                             .per_client = limits->topics_share,
+                             .per_client = limits->topics_per_client,
                              .used = (uint64_t)image->topic_count + topics,
                              .held = topics};
     struct room of_partitions = {.what = "partitions",
                                  .total = limits->partitions,
-                                 .per_client = limits->partitions_share,
+                                 .per_client = limits->partitions_per_client,
                                  .used = (uint64_t)image->partition_count + partitions,
                                  .held = partitions};
     struct catalog_cursor at = {0};

@@ -43,7 +43,7 @@ void broker_barrier(struct broker *broker, void (*done)(void *ctx, bool confirme
     bool stopped = c->barriers_stopped;
     if (!stopped) {
         list_push_back(&c->barriers, &barrier->node);
-        broker_ticker_schedule(&c->monitor, now);
+        broker_periodic_task_schedule(&c->monitor, now);
     }
     pthread_mutex_unlock(&c->mu);
     catalog_unref(image);
@@ -78,7 +78,7 @@ static bool barrier_check(struct broker *broker, struct barrier *barrier,
 
     barrier->confirmed = true;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct catalog_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->nodes[i];
         struct broker_member *member = broker_member_find(c, node->id); /* NULL: not dialed yet */
         if (member != NULL && !is_behind(member, node, barrier->index)) {
             continue;

@@ -12,20 +12,20 @@ bool broker_cluster_init(struct broker *broker, const void *conf)
     broker->cluster->conf = conf;
     broker_producer_ids_init(broker);
     broker_controller_init(broker);
-    broker_ticker_init(&broker->cluster->watchdog.ticker, broker->host, broker_watchdog_run,
-                       broker);
-    broker_ticker_init(&broker->cluster->recovery.ticker, broker->host, broker_unclean_recovery_run,
-                       broker);
-    broker_ticker_init(&broker->cluster->maintenance.ticker, broker->host, broker_maintenance_run,
-                       broker);
+    broker_periodic_task_init(&broker->cluster->watchdog.periodic_task, broker->host,
+                              broker_watchdog_run, broker);
+    broker_periodic_task_init(&broker->cluster->recovery.periodic_task, broker->host,
+                              broker_unclean_recovery_run, broker);
+    broker_periodic_task_init(&broker->cluster->maintenance.periodic_task, broker->host,
+                              broker_maintenance_run, broker);
     return broker_membership_init(broker);
 }
 
 void broker_cluster_fini(struct broker *broker)
 {
-    broker_ticker_fini(&broker->cluster->maintenance.ticker);
-    broker_ticker_fini(&broker->cluster->recovery.ticker);
-    broker_ticker_fini(&broker->cluster->watchdog.ticker);
+    broker_periodic_task_fini(&broker->cluster->maintenance.periodic_task);
+    broker_periodic_task_fini(&broker->cluster->recovery.periodic_task);
+    broker_periodic_task_fini(&broker->cluster->watchdog.periodic_task);
     broker_controller_fini(broker);
     broker_membership_fini(broker);
     pthread_mutex_destroy(&broker->cluster->producer_ids.mu);
@@ -48,7 +48,7 @@ int broker_cluster_bind(struct broker *broker, struct sti_err *err)
     }
     report_catching_up(broker, true);
     broker->cluster->controller.monitor.timer.strand = host->urgent;
-    broker->cluster->watchdog.ticker.timer.strand = host->urgent;
+    broker->cluster->watchdog.periodic_task.timer.strand = host->urgent;
     return host->bind(host->ctx, STI_PEER_ID, broker->cluster->conf->peer, STI_PEER_MAJOR, 0,
                       &broker->cluster->peer, err);
 }
@@ -64,10 +64,13 @@ int broker_cluster_start(struct broker *broker, struct sti_err *err)
     }
     if (broker->clustered && rc == STI_OK) {
         atomic_store(&broker->cluster->started, true);
-        broker_ticker_schedule(&broker->cluster->controller.connections, sti_now_us(broker->host));
+        broker_periodic_task_schedule(&broker->cluster->controller.connections,
+                                      sti_now_us(broker->host));
         broker_membership_start(broker);
-        broker_ticker_schedule(&broker->cluster->watchdog.ticker, sti_now_us(broker->host));
-        broker_ticker_schedule(&broker->cluster->recovery.ticker, sti_now_us(broker->host));
+        broker_periodic_task_schedule(&broker->cluster->watchdog.periodic_task,
+                                      sti_now_us(broker->host));
+        broker_periodic_task_schedule(&broker->cluster->recovery.periodic_task,
+                                      sti_now_us(broker->host));
     }
     return rc;
 }
@@ -76,10 +79,10 @@ void broker_cluster_stop(struct broker *broker)
 {
     broker_cluster_stats_stop(broker);
     if (broker->clustered) {
-        broker_ticker_stop(&broker->cluster->membership.ticker);
-        broker_ticker_stop(&broker->cluster->recovery.ticker);
-        broker_ticker_stop(&broker->cluster->maintenance.ticker);
-        broker_ticker_stop(&broker->cluster->watchdog.ticker);
+        broker_periodic_task_stop(&broker->cluster->membership.periodic_task);
+        broker_periodic_task_stop(&broker->cluster->recovery.periodic_task);
+        broker_periodic_task_stop(&broker->cluster->maintenance.periodic_task);
+        broker_periodic_task_stop(&broker->cluster->watchdog.periodic_task);
         broker_controller_stop(broker);
         broker_peer_service_stop(broker);
     }
@@ -173,7 +176,7 @@ void broker_cluster_before_publish(struct broker *broker, const struct catalog_i
         broker_fatal(broker, "out of memory while applying a committed change of the nodes");
     }
     for (uint32_t i = 0; i < count; i++) {
-        const struct catalog_node *node = after->nodes->rows[i];
+        const struct catalog_node *node = after->nodes->nodes[i];
         nodes[i] = (struct sti_replication_node){.struct_size = sizeof nodes[i],
                                                  .node_id = node->id,
                                                  .address = node->address,
@@ -194,11 +197,12 @@ void broker_cluster_after_publish(struct broker *broker)
     }
     uint64_t now = sti_now_us(broker->host);
     if (broker->clustered && broker->cluster->stats.leaderless > 0) {
-        broker_ticker_schedule(&broker->cluster->recovery.ticker, now + RECOVERY_DELAY_US);
+        broker_periodic_task_schedule(&broker->cluster->recovery.periodic_task,
+                                      now + RECOVERY_DELAY_US);
     }
     if (broker->cluster->nodes_changed) {
-        broker_ticker_schedule(&broker->cluster->membership.ticker, now);
-        broker_ticker_schedule(&broker->cluster->controller.connections, now);
-        broker_ticker_schedule(&broker->cluster->controller.monitor, now);
+        broker_periodic_task_schedule(&broker->cluster->membership.periodic_task, now);
+        broker_periodic_task_schedule(&broker->cluster->controller.connections, now);
+        broker_periodic_task_schedule(&broker->cluster->controller.monitor, now);
     }
 }

@@ -8,7 +8,7 @@
 #define STREAMIT_BROKER_CLUSTER_CLUSTER_H
 
 #include "broker/catalog/catalog.h"
-#include "broker/common/ticker.h"
+#include "broker/common/periodic_task.h"
 #include "broker/partition/partition.h"
 #include "streamit/broker.h"
 #include "streamit/internal/control.pb-c.h"
@@ -29,7 +29,7 @@ struct broker_cluster_conf {
 struct broker_cluster_callbacks {
     /* The node has registered, and may take roles. Runs once, on an executor thread. */
     void (*joined)(struct broker *broker);
-    /* Answer a peer call of another folder, on the peer plugin's thread. False: unknown method. */
+    /* Respond to a peer call of another folder, on the peer plugin's thread. False: unknown method. */
     bool (*serve)(struct broker *broker, struct sti_peer_incoming *incoming);
 };
 
@@ -50,14 +50,14 @@ struct broker_producer_ids {
 };
 
 struct broker_listeners {
-    struct catalog_listener *rows; /* owned, with their strings */
+    struct catalog_listener *entries; /* owned, with their strings */
     uint32_t count;
 };
 
 /* The registration of this node (membership.c). */
 struct broker_membership {
-    struct broker_ticker ticker;
-    /* Only the ticker uses the fields from here to known_count, once the node has started. */
+    struct broker_periodic_task periodic_task;
+    /* Only the periodic task uses the fields from here to known_count, once the node has started. */
     bool note_written, joined, handed_over, cut_off, listeners_differ;
     bool was_open;      /* this node has served anonymous clients, and has not refused them since */
     uint64_t resign_us; /* the earliest time to resign as metadata leader again */
@@ -92,13 +92,14 @@ struct broker_member {
     enum catalog_node_action action;        /* the action of that command */
     const struct catalog_image *before;     /* a reference to the state before that command */
     struct broker_member *decided; /* links the members that need a command, in monitor_run */
-    uint64_t dialed_incarnation; /* the process that the ticker `connections` last saw registered */
+    uint64_t
+        dialed_incarnation; /* the process that the periodic task `connections` last saw registered */
     /* The controller's mu protects the fields from here to timed_out. */
     /* Send times of the last ping, and of the last answered ping. */
-    uint64_t pinged_us, answered_us;
+    uint64_t pinged_us, responded_us;
     uint64_t sent_us;       /* send time of the ping in flight */
-    uint64_t remote_now_us; /* the node's monotonic clock in its last answer */
-    uint64_t heard_us;      /* time of the last answer, or the start of the session */
+    uint64_t remote_now_us; /* the node's monotonic clock in its last response */
+    uint64_t heard_us;      /* time of the last response, or the start of the session */
     uint64_t registered;    /* the incarnation to which the session belongs */
     uint64_t registered_us; /* when that incarnation was first seen */
     uint64_t unfenced_us;   /* when the node was last seen unfenced, or the sessions restarted */
@@ -107,29 +108,29 @@ struct broker_member {
     uint64_t hung_until_us; /* until then the node counts as hanging, even if it works again */
     uint64_t called_us;     /* when the last ping from the node arrived */
     uint64_t dead;          /* the incarnation of a process that seems to have ended; 0: none */
-    uint64_t incarnation;   /* from the last answer, like the next three fields */
-    uint64_t applied;       /* the node's applied index; 0: no answer in this term */
+    uint64_t incarnation;   /* from the last response, like the next three fields */
+    uint64_t applied;       /* the node's applied index; 0: no response in this term */
     int64_t clock_ms;       /* the node's wall clock minus the local wall clock */
     uint64_t missed_index;  /* of the last barrier whose timeout the node has missed */
     /* The controller's verdict on the node; other nodes have it from its last ping. */
     Streamit__Internal__Impairment impairment;
-    bool spared; /* the node hangs, but no healthier node can take over */
+    bool not_fenced; /* the node hangs, but no healthier node can take over */
     bool stopping, stalled, deposed, followers_lost;
     bool pinging, deciding;
     bool refused;   /* the last attempt to connect was refused */
     bool hangs;     /* the node is stalled, or has stopped applying commands */
     bool ended;     /* the registered process seems to have ended */
-    bool timed_out; /* the node has not answered for a session timeout */
+    bool timed_out; /* the node has not responded for a session timeout */
     int32_t id;
     char address[]; /* constant */
 };
 
 /* The monitoring of the other nodes (controller.c). */
 struct broker_controller {
-    struct broker_ticker monitor;     /* pings, fences and unfences nodes, as an urgent task */
-    struct broker_ticker connections; /* dials and hangs up, on the executor */
+    struct broker_periodic_task monitor; /* pings, fences and unfences nodes, as an urgent task */
+    struct broker_periodic_task connections; /* dials and hangs up, on the executor */
     pthread_mutex_t mu;            /* protects the fields below; held while a peer call is sent */
-    struct broker_member *members; /* only the ticker `connections` changes the list */
+    struct broker_member *members; /* only the periodic task `connections` changes the list */
     bool leads;                    /* this node is the controller */
     uint64_t term;                 /* the term of the last change of metadata leadership */
     uint64_t due_us;               /* the next run of `monitor`; 0 if none is planned */
@@ -145,10 +146,10 @@ struct broker_backoff {
 
 /* What keeps this node from its work (watchdog.c). */
 struct broker_watchdog {
-    struct broker_ticker ticker;
+    struct broker_periodic_task periodic_task;
     _Atomic bool disk_hangs, followers_lost;
     _Atomic bool stalled;                   /* the disk of a replicated partition hangs */
-    struct broker_backoff resign, handover; /* @thread ticker */
+    struct broker_backoff resign, handover; /* @thread periodic task */
 };
 
 struct broker_cluster {
@@ -172,17 +173,17 @@ struct broker_cluster {
     struct broker_controller controller;
     struct broker_watchdog watchdog;
     struct {
-        struct broker_ticker ticker;
+        struct broker_periodic_task periodic_task;
         _Atomic bool in_progress; /* a search or its election is in progress */
         uint32_t skip;            /* undecided partitions to skip, so that later ones get a turn */
     } recovery;                   /* unclean_recovery.c */
     struct {
-        struct broker_ticker ticker;
+        struct broker_periodic_task periodic_task;
         struct broker_proposal proposal; /* the command in flight while `busy` */
         _Atomic bool busy;
-        uint64_t balance_us;   /* when to elect preferred leaders again. @thread ticker */
-        uint32_t balance_rows; /* the elections left in this round. @thread ticker */
-    } maintenance;             /* maintenance.c */
+        uint64_t balance_us; /* when to elect preferred leaders again. @thread periodic task */
+        uint32_t balance_elections; /* the elections left in this round. @thread periodic task */
+    } maintenance;                  /* maintenance.c */
 };
 
 /* ---- cluster.c ------------------------------------------------------------------------------ */
@@ -203,7 +204,7 @@ void broker_cluster_leave(struct broker *broker, uint32_t deadline_ms);
 /* Implements shutdown_provider.hand_over: broker_cluster_leave, and then send the consumers of this
  * node's followers back to their leaders. @thread main */
 void broker_cluster_hand_over(void *self, uint32_t deadline_ms);
-/* Stop all tickers and peer calls. Afterwards only proposals complete, until the metadata
+/* Stop all periodic tasks and peer calls. Afterwards only proposals complete, until the metadata
  * closes. */
 void broker_cluster_stop(struct broker *broker);
 
@@ -229,15 +230,15 @@ bool broker_is_leaving(struct broker *broker);
  * node's partitions until a session timeout later. */
 void broker_record_contact(struct broker *broker, uint64_t when_us);
 
-/* Returns NULL if the node is not in the list. The caller holds c->mu, or is the ticker
+/* Returns NULL if the node is not in the list. The caller holds c->mu, or is the periodic task
  * `connections`. */
 struct broker_member *broker_member_find(const struct broker_controller *c, int32_t id);
 
 /* The state and the log end of a replica. */
 struct broker_replica_end {
     bool known;    /* the replica is online */
-    bool failed;   /* the replica is offline: it is damaged, or its disk has failed or is full */
-    bool damaged;  /* the replica is offline because its log is corrupted or missing */
+    bool failed;   /* the replica is offline: it is corrupt, or its disk has failed or is full */
+    bool corrupt;  /* the replica is offline because its log is corrupted or missing */
     int32_t epoch; /* the leader epoch of the last record; -1: none */
     int64_t start, end, high_watermark;
     int64_t compacted_end, purged_end; /* see struct broker_compacted */
@@ -252,15 +253,15 @@ struct broker_replica_end broker_replica_end_get(struct broker *broker, const ui
 
 enum { BROKER_IMPAIRED_MAX = 32 /* the most rows in a ping */ };
 
-/* On the controller, set `impairment` and `spared` of all members. @locks c->mu held */
+/* On the controller, set `impairment` and `not_fenced` of all members. @locks c->mu held */
 void broker_impairments_judge(struct broker_controller *c, const struct catalog_image *image,
                               uint64_t now);
 /* Storage for Ping.impaired. */
-struct broker_impaired_rows {
-    Streamit__Internal__ImpairedNode rows[BROKER_IMPAIRED_MAX], *pointers[BROKER_IMPAIRED_MAX];
+struct broker_impaired_nodes {
+    Streamit__Internal__ImpairedNode nodes[BROKER_IMPAIRED_MAX], *pointers[BROKER_IMPAIRED_MAX];
 };
 /* List the impaired members in a ping, which then points into `rows`. @locks c->mu held */
-void broker_impairments_put(const struct broker_controller *c, struct broker_impaired_rows *rows,
+void broker_impairments_put(const struct broker_controller *c, struct broker_impaired_nodes *rows,
                             Streamit__Internal__Ping *ping);
 /* Record that a node has reached this one.
  * @param ping  the ping if it is from the current controller, whose verdicts are then adopted;
@@ -272,7 +273,7 @@ const char *broker_impairment_of(struct broker *broker, int32_t node_id);
 
 /* The impairments of this node and of the others, as the watchdog needs them. */
 struct broker_surroundings {
-    bool spared;         /* this node stays leader although it hangs */
+    bool not_fenced;     /* this node stays leader although it hangs */
     bool broker_hangs;   /* a broker that is not fenced hangs */
     bool other_healthy;  /* another node is up and not impaired */
     bool reached_by_all; /* every other broker that is up has pinged this node lately */
@@ -327,7 +328,7 @@ void broker_barriers_stop(struct broker *broker);
 void broker_controller_init(struct broker *broker);
 void broker_controller_stop(struct broker *broker);
 void broker_controller_fini(struct broker *broker);
-/* Send a peer call to a node, on the connection of the pings. The node must answer it at once, and
+/* Send a peer call to a node, on the connection of the pings. The node must respond to it at once, and
  * clients must not be able to multiply it. call->done runs later, and only after STI_OK.
  * @return STI_OK, STI_E_UNAVAILABLE (no connection), or an error of sti_peer.call */
 int broker_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
@@ -384,7 +385,7 @@ void broker_replica_ends_query(struct broker *broker, struct broker_ends_query *
 
 /* ---- watchdog.c ----------------------------------------------------------------------------- */
 
-/* Ticker function: check the partitions of this node for stalls. @thread urgent */
+/* Periodic task function: check the partitions of this node for stalls. @thread urgent */
 uint64_t broker_watchdog_run(void *ctx);
 
 /* ---- restart_election.c --------------------------------------------------------------------- */
@@ -397,7 +398,7 @@ int broker_candidate_compare(const struct catalog_partition *p, const struct bro
 /* What the controller knows about a partition whose complete replicas have all restarted. */
 struct broker_restart {
     const struct catalog_partition *partition;
-    const struct broker_replica_end *ends; /* one for each replica; all zero without an answer */
+    const struct broker_replica_end *ends; /* one for each replica; all zero without a response */
     uint32_t up;                           /* the set of replicas whose nodes are up */
     uint64_t sessions;                     /* session timeouts since the last restart */
     bool newly_down;                       /* a replica has been down for less than a session */
@@ -408,19 +409,20 @@ void broker_restart_elect(const struct broker_restart *restart, struct catalog_e
 
 /* ---- unclean_recovery.c --------------------------------------------------------------------- */
 
-/* Ticker function: on the controller, start unclean elections where they are allowed. */
+/* Periodic task function: on the controller, start unclean elections where they are allowed. */
 uint64_t broker_unclean_recovery_run(void *ctx);
 /* Returns the set of a partition's replicas whose nodes are up. */
 uint32_t broker_replicas_up(const struct catalog_image *image, const struct catalog_partition *p);
 
 /* A search for the replicas with the longest logs. All fields are borrowed until `done` runs. */
 struct broker_log_search {
-    const struct catalog_image *image; /* must have nodes, and contain the partitions of `rows` */
-    struct catalog_elect *rows;        /* the caller sets `leader` to -1 */
+    const struct catalog_image
+        *image; /* must have nodes, and contain the partitions of `partitions` */
+    struct catalog_elect *partitions; /* the caller sets `leader` to -1 */
     uint32_t count;
     bool forced; /* an operator has accepted the loss of records */
     /* Runs once, on any thread, possibly inside broker_find_longest_logs. The status is STI_OK,
-     * STI_E_UNAVAILABLE (a replica did not answer) or STI_E_NO_MEMORY. Undecided rows keep `leader`
+     * STI_E_UNAVAILABLE (a replica did not respond) or STI_E_NO_MEMORY. Undecided rows keep `leader`
      * -1. */
     void (*done)(struct broker_log_search *search, int status, const struct sti_err *err);
 };
@@ -430,7 +432,7 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
 
 /* ---- maintenance.c -------------------------------------------------------------------------- */
 
-/* Ticker function: on the controller, continue the removal of nodes and elect preferred leaders. */
+/* Periodic task function: on the controller, continue the removal of nodes and elect preferred leaders. */
 uint64_t broker_maintenance_run(void *ctx);
 /* Implements sti_broker.change_cluster. After STI_OK, the result arrives through call->done.
  * @return STI_OK, STI_E_NO_MEMORY, or an error of broker_request_enter */
@@ -461,9 +463,9 @@ int broker_describe_cluster(void *self, const struct sti_request *request,
  * @return the message, which the caller frees; NULL if it is malformed or memory ran out */
 void *broker_peer_unpack(const struct ProtobufCMessageDescriptor *type,
                          const struct sti_slice *slices, uint32_t count);
-/* Answer a peer call with a message, or with STI_E_NO_MEMORY if it cannot be encoded. */
-void broker_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
-                       const struct ProtobufCMessage *message);
+/* Respond to a peer call with a message, or with STI_E_NO_MEMORY if it cannot be encoded. */
+void broker_peer_respond(struct broker *broker, struct sti_peer_incoming *incoming,
+                         const struct ProtobufCMessage *message);
 /* Start and stop answering peer calls. @return STI_OK, or an error of sti_peer.serve */
 int broker_peer_service_start(struct broker *broker, struct sti_err *err);
 void broker_peer_service_stop(struct broker *broker);

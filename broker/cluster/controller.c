@@ -4,10 +4,10 @@
  * which processes have ended. The controller pings each node, and proposes one of two commands:
  *
  *     fence     The node's process seems to have ended: its address refuses connections, or
- *               another process answers there. Or the node has not answered for a session timeout.
+ *               another process answers there. Or the node has not responded for a session timeout.
  *               Or its disk hangs: it says so, or it has stopped applying commands. Such a node
- *               is spared if no healthier node can take over (impairment.c).
- *     unfence   A fenced node answers again, and has applied the command that fenced it.
+ *               is not fenced if no healthier node can take over (impairment.c).
+ *     unfence   A fenced node responds again, and has applied the command that fenced it.
  *
  * The effect on partitions is computed when the command is applied (catalog/nodes.c). The command
  * names the controller's term and the node's incarnation, so an outdated command changes nothing.
@@ -38,7 +38,7 @@ enum {
 
 static void monitor_schedule(struct broker *broker, uint64_t due_us)
 {
-    broker_ticker_schedule(&broker->cluster->controller.monitor, due_us);
+    broker_periodic_task_schedule(&broker->cluster->controller.monitor, due_us);
 }
 
 static void member_unref(struct broker_member *member)
@@ -88,32 +88,32 @@ static void on_connection_state(void *ctx, struct sti_peer_connection *connectio
     }
 }
 
-/* Record the answer to a ping. @thread the peer plugin's */
+/* Record the response to a ping. @thread the peer plugin's */
 static void ping_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct broker_member *member = STI_CONTAINER_OF(call, struct broker_member, ping);
     struct broker *broker = member->broker;
     struct broker_controller *c = &broker->cluster->controller;
-    Streamit__Internal__PingAnswer *answer =
+    Streamit__Internal__PingResponse *response =
         status != STI_OK ? NULL
-                         : broker_peer_unpack(&streamit__internal__ping_answer__descriptor,
+                         : broker_peer_unpack(&streamit__internal__ping_response__descriptor,
                                               call->response, call->response_count);
     uint64_t now = sti_now_us(broker->host);
     (void)err;
     pthread_mutex_lock(&c->mu);
     member->pinging = false;
-    if (answer != NULL) {
+    if (response != NULL) {
         member->heard_us = now;
-        member->answered_us = member->sent_us; /* not `now`: this process may have been paused */
-        member->deposed = answer->deposed;
-        member->remote_now_us = answer->now_us;
-        member->incarnation = answer->incarnation;
-        member->applying_us = answer->applied > member->applied ? now : member->applying_us;
-        member->applied = answer->applied;
-        member->stalled = answer->stalled;
-        member->followers_lost = answer->followers_lost;
-        member->clock_ms = answer->clock_ms - sti_now_ms(broker->host);
-        member->stopping = answer->stopping;
+        member->responded_us = member->sent_us; /* not `now`: this process may have been paused */
+        member->deposed = response->deposed;
+        member->remote_now_us = response->now_us;
+        member->incarnation = response->incarnation;
+        member->applying_us = response->applied > member->applied ? now : member->applying_us;
+        member->applied = response->applied;
+        member->stalled = response->stalled;
+        member->followers_lost = response->followers_lost;
+        member->clock_ms = response->clock_ms - sti_now_ms(broker->host);
+        member->stopping = response->stopping;
 
         /* A new term resets `applied`, which must not make the node late for barriers again. */
         if (member->applied >= member->missed_index) {
@@ -121,13 +121,13 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
         }
     }
     pthread_mutex_unlock(&c->mu);
-    if (answer != NULL) {
-        streamit__internal__ping_answer__free_unpacked(answer, NULL);
+    if (response != NULL) {
+        streamit__internal__ping_response__free_unpacked(response, NULL);
     }
     monitor_schedule(broker, now);
 }
 
-/* Compute the median wall clock of the nodes that have answered, relative to the local clock.
+/* Compute the median wall clock of the nodes that have responded, relative to the local clock.
  * @return false if fewer than three nodes have answered
  * @locks c->mu held */
 static bool clock_median(const struct broker_controller *c, int64_t *median_ms)
@@ -157,7 +157,7 @@ static void ping(struct broker_controller *c, struct broker_member *member, uint
     STI_ASSERT_LOCKED(&c->mu);
     struct broker *broker = member->broker;
     Streamit__Internal__Ping m = STREAMIT__INTERNAL__PING__INIT;
-    struct broker_impaired_rows rows;
+    struct broker_impaired_nodes rows;
     uint8_t data[96 + BROKER_IMPAIRED_MAX * 24]; /* a row takes at most 17 bytes */
     int64_t median_ms = 0;
     m.term = c->leads ? c->term : 0;
@@ -237,7 +237,7 @@ static void decision_done(struct broker_proposal *proposal, int status, const st
     bool fence = member->action == CATALOG_FENCE;
     const struct catalog_image *before = member->before;
     const char *reason =
-        member->timed_out ? "a node does not answer: other nodes take over its partitions"
+        member->timed_out ? "a node does not respond: other nodes take over its partitions"
         : member->hangs ? "a node cannot write to its disk, or gets no metadata: other nodes take "
                           "over its partitions"
                         : "the process of a node has ended: other nodes take over its partitions";
@@ -279,9 +279,9 @@ static void member_assess(struct broker_member *member, const struct catalog_nod
     }
     member->hangs = member->stalled ||
                     now - member->applying_us > APPLY_SESSIONS * broker_session_us(member->broker);
-    /* Another process answers at the node's address. Only pings that were sent after the
+    /* Another process responds at the node's address. Only pings that were sent after the
      * registration was seen prove that. */
-    bool replaced = member->answered_us >= member->registered_us &&
+    bool replaced = member->responded_us >= member->registered_us &&
                     member->incarnation != node->incarnation &&
                     strcmp(member->address, node->address) == 0;
     member->ended = member->dead == node->incarnation || replaced;
@@ -296,7 +296,7 @@ static bool needs_command(struct broker_member *member, const struct catalog_nod
     bool answers = !gone && !member->hangs && !member->stopping &&
                    member->incarnation == node->incarnation && member->applied >= node->changed;
     member->action = node->fenced ? CATALOG_UNFENCE : CATALOG_FENCE;
-    return node->fenced ? answers : gone || (member->hangs && !member->spared);
+    return node->fenced ? answers : gone || (member->hangs && !member->not_fenced);
 }
 
 /* Update the member for this node, which always counts as answering. If this node's ID is
@@ -334,7 +334,7 @@ static void sessions_restart(struct broker_controller *c, uint64_t now)
     }
 }
 
-/* True if a connection has been up for a session timeout, but the node does not answer. The network
+/* True if a connection has been up for a session timeout, but the node does not respond. The network
  * may have dropped it without TCP noticing.
  * @locks c->mu held */
 static bool is_stuck(const struct broker_member *member, uint64_t now)
@@ -379,7 +379,7 @@ static struct broker_member *members_check(struct broker *broker, const struct c
     STI_ASSERT_LOCKED(&broker->cluster->controller.mu);
     struct broker_controller *c = &broker->cluster->controller;
     struct broker_member *decided = NULL;
-    uint64_t answered = 0; /* send time of the latest ping that any other node has answered */
+    uint64_t responded = 0; /* send time of the latest ping that any other node has responded */
     bool stuck = false, alone = true;
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member_check(c, member, image, now, next_us);
@@ -395,14 +395,14 @@ static struct broker_member *members_check(struct broker *broker, const struct c
         }
         stuck = stuck || is_stuck(member, now);
         if (!member->deposed) { /* a deposed controller may have missed its own fencing */
-            answered = MAX(answered, member->answered_us);
+            responded = MAX(responded, member->responded_us);
         }
         alone = alone && (member->id == broker->host->node->node_id ||
                           !catalog_node_is_up(image, member->id));
     }
-    broker_record_contact(broker, alone ? now : answered);
+    broker_record_contact(broker, alone ? now : responded);
     if (stuck) {
-        broker_ticker_schedule(&c->connections, now);
+        broker_periodic_task_schedule(&c->connections, now);
     }
     return decided;
 }
@@ -444,7 +444,7 @@ static uint64_t members_ping_for_barriers(struct broker_controller *c,
 
             /* This ping must not let the node serve beyond its session: see confirmed_us. */
             if (!c->leads && !controller_is_silent(member->broker, now)) {
-                member->sent_us = member->answered_us;
+                member->sent_us = member->responded_us;
             }
         }
         next = MIN(next, now + interval);
@@ -452,7 +452,7 @@ static uint64_t members_ping_for_barriers(struct broker_controller *c,
     return next;
 }
 
-/* The function of the ticker `monitor`. @thread urgent */
+/* The function of the periodic task `monitor`. @thread urgent */
 static uint64_t monitor_run(void *ctx)
 {
     struct broker *broker = ctx;
@@ -525,8 +525,8 @@ void broker_cluster_on_leadership(struct broker *broker, bool leads, uint64_t te
     }
     pthread_mutex_unlock(&c->mu);
     monitor_schedule(broker, now);
-    broker_ticker_schedule(&broker->cluster->recovery.ticker, now);
-    broker_ticker_schedule(&broker->cluster->maintenance.ticker, now);
+    broker_periodic_task_schedule(&broker->cluster->recovery.periodic_task, now);
+    broker_periodic_task_schedule(&broker->cluster->maintenance.periodic_task, now);
 }
 
 /* ---- connections ---------------------------------------------------------------------------- */
@@ -617,8 +617,8 @@ static uint64_t connections_run(void *ctx)
         at = &member->next;
     }
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        if (broker_member_find(c, image->nodes->rows[i]->id) == NULL) {
-            member_add(broker, image->nodes->rows[i]);
+        if (broker_member_find(c, image->nodes->nodes[i]->id) == NULL) {
+            member_add(broker, image->nodes->nodes[i]);
         }
     }
     catalog_unref(image);
@@ -694,7 +694,7 @@ static uint64_t confirmed_us(const struct broker_controller *c, const struct cat
     }
     bool not_ahead = member->incarnation == node->incarnation && member->applied > 0 &&
                      member->applied <= image->index;
-    return not_ahead ? member->answered_us : 0;
+    return not_ahead ? member->responded_us : 0;
 }
 
 bool broker_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count)
@@ -739,7 +739,7 @@ static int check_current(struct broker *broker, bool last_known, struct sti_err 
         const struct catalog_node *self = catalog_node(image, broker->host->node->node_id);
         current = self != NULL && self->incarnation == broker->host->node->incarnation;
         for (uint32_t i = 0; current && i < image->nodes->count; i++) {
-            const struct catalog_node *node = image->nodes->rows[i];
+            const struct catalog_node *node = image->nodes->nodes[i];
             current = node->fenced || node->controller_only ||
                       broker_confirm_leadership(broker, &node->id, 1) ||
                       (last_known && refuses_connections(broker, node->id));
@@ -812,15 +812,15 @@ void broker_controller_init(struct broker *broker)
     struct broker_controller *c = &broker->cluster->controller;
     pthread_mutex_init(&c->mu, NULL);
     c->barrier_timeout_us = BROKER_BARRIER_TIMEOUT_US;
-    broker_ticker_init(&c->monitor, broker->host, monitor_run, broker);
-    broker_ticker_init(&c->connections, broker->host, connections_run, broker);
+    broker_periodic_task_init(&c->monitor, broker->host, monitor_run, broker);
+    broker_periodic_task_init(&c->connections, broker->host, connections_run, broker);
 }
 
 void broker_controller_stop(struct broker *broker)
 {
     struct broker_controller *c = &broker->cluster->controller;
-    broker_ticker_stop(&c->connections);
-    broker_ticker_stop(&c->monitor);
+    broker_periodic_task_stop(&c->connections);
+    broker_periodic_task_stop(&c->monitor);
     broker_barriers_stop(broker);
     while (c->members != NULL) {
         member_remove(broker, &c->members);
@@ -830,7 +830,7 @@ void broker_controller_stop(struct broker *broker)
 void broker_controller_fini(struct broker *broker)
 {
     struct broker_controller *c = &broker->cluster->controller;
-    broker_ticker_fini(&c->monitor);
-    broker_ticker_fini(&c->connections);
+    broker_periodic_task_fini(&c->monitor);
+    broker_periodic_task_fini(&c->connections);
     pthread_mutex_destroy(&c->mu);
 }

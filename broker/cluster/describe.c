@@ -86,7 +86,7 @@ static void nodes_fill(struct broker *broker, const struct sti_request *request,
                        const struct catalog_image *image, struct sti_cluster_node *nodes)
 {
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct catalog_node *from = image->nodes->rows[i];
+        const struct catalog_node *from = image->nodes->nodes[i];
         const struct catalog_listener *listener = broker_listener_of(from, request);
         bool self = from->id == broker->host->node->node_id;
         nodes[i] = (struct sti_cluster_node){.struct_size = sizeof nodes[i],
@@ -109,7 +109,7 @@ static int32_t own_port(struct broker *broker, const struct sti_request *request
 {
     struct broker_membership *m = &broker->cluster->membership;
     pthread_mutex_lock(&m->mu);
-    const struct catalog_node self = {.listeners = m->listeners.rows,
+    const struct catalog_node self = {.listeners = m->listeners.entries,
                                       .listener_count = m->listeners.count};
     const struct catalog_listener *listener = broker_listener_of(&self, request);
     int32_t port = listener == NULL ? 0 : listener->port;
@@ -233,7 +233,7 @@ static void collect_leaders(const struct broker *broker, const struct catalog_im
     }
     for (uint32_t i = 0; i < count; i++) {
         nodes[i].node_id =
-            image->nodes == NULL ? broker->host->node->node_id : image->nodes->rows[i]->id;
+            image->nodes == NULL ? broker->host->node->node_id : image->nodes->nodes[i]->id;
     }
     (void)count_partitions(image, nodes, count);
     for (uint32_t i = 0; i < count; i++) {
@@ -258,7 +258,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     }
     const struct catalog_image *image = catalog_get(broker->catalog);
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct catalog_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->nodes[i];
         fenced += node->fenced;
         draining += !node->fenced && node->draining;
         up += !node->fenced && !node->draining;

@@ -7,7 +7,7 @@
  *
  * Nodes that share a slow disk or an overloaded machine hang together, and elections do not help
  * them. So a node that hangs is fenced only if one of its partitions works without it. Otherwise it
- * is spared, and keeps serving what it can.
+ * is not fenced, and keeps serving what it can.
  */
 #include "broker/cluster/cluster.h"
 
@@ -44,7 +44,7 @@ static bool works_without_hanging(const struct broker_controller *c,
         const struct broker_member *member = broker_member_find(c, p->replicas[i]);
         if (member != NULL) {
             healthy |= (uint32_t)is_healthy(member, image) << i;
-            /* A new controller must not take a node that has not answered yet for a dead one. */
+            /* A new controller must not take a node that has not responded yet for a dead one. */
             bool unknown = member->applied == 0 &&
                            member->impairment != STREAMIT__INTERNAL__IMPAIRMENT__UNREACHABLE;
             hanging += is_hanging(member) || unknown;
@@ -92,14 +92,14 @@ void broker_impairments_judge(struct broker_controller *c, const struct catalog_
         member_judge(member, now);
     }
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
-        member->spared = is_hanging(member) && catalog_node_is_up(image, member->id) &&
-                         !fencing_helps(c, image, member->id);
+        member->not_fenced = is_hanging(member) && catalog_node_is_up(image, member->id) &&
+                             !fencing_helps(c, image, member->id);
     }
 }
 
 /* ---- pings ---------------------------------------------------------------------------------- */
 
-void broker_impairments_put(const struct broker_controller *c, struct broker_impaired_rows *rows,
+void broker_impairments_put(const struct broker_controller *c, struct broker_impaired_nodes *rows,
                             Streamit__Internal__Ping *ping)
 {
     STI_ASSERT_LOCKED(&c->mu);
@@ -107,11 +107,11 @@ void broker_impairments_put(const struct broker_controller *c, struct broker_imp
     for (const struct broker_member *member = c->members; member != NULL; member = member->next) {
         if (member->impairment != STREAMIT__INTERNAL__IMPAIRMENT__UNIMPAIRED &&
             ping->n_impaired < BROKER_IMPAIRED_MAX) {
-            Streamit__Internal__ImpairedNode *row = &rows->rows[ping->n_impaired];
+            Streamit__Internal__ImpairedNode *row = &rows->nodes[ping->n_impaired];
             streamit__internal__impaired_node__init(row);
             row->node_id = member->id;
             row->cause = member->impairment;
-            row->spared = member->spared;
+            row->not_fenced = member->not_fenced;
             rows->pointers[ping->n_impaired++] = row;
         }
     }
@@ -130,18 +130,18 @@ void broker_impairments_receive(struct broker *broker, int32_t from,
             continue;
         }
         member->impairment = STREAMIT__INTERNAL__IMPAIRMENT__UNIMPAIRED;
-        member->spared = false;
+        member->not_fenced = false;
         for (size_t i = 0; i < ping->n_impaired; i++) {
             if (ping->impaired[i]->node_id == member->id) {
                 member->impairment = ping->impaired[i]->cause;
-                member->spared = ping->impaired[i]->spared;
+                member->not_fenced = ping->impaired[i]->not_fenced;
             }
         }
         probe = probe || member->impairment == STREAMIT__INTERNAL__IMPAIRMENT__FOLLOWERS_LOST;
     }
     pthread_mutex_unlock(&c->mu);
     if (probe) { /* the monitor pings such a node */
-        broker_ticker_schedule(&c->monitor, now);
+        broker_periodic_task_schedule(&c->monitor, now);
     }
 }
 
@@ -176,7 +176,7 @@ struct broker_surroundings broker_surroundings_get(struct broker *broker, uint64
         bool is_broker = node != NULL && !node->fenced && !node->controller_only;
         around.broker_hangs = around.broker_hangs || (is_broker && is_hanging(member));
         if (member->id == broker->host->node->node_id) {
-            around.spared = member->spared;
+            around.not_fenced = member->not_fenced;
             continue;
         }
         around.other_healthy = around.other_healthy || is_healthy(member, image);

@@ -108,7 +108,7 @@ static bool is_obstacle(const struct catalog_image *image, const struct catalog_
     }
     int replica = catalog_replica_index(p, call->node_id);
     return p->leader < 0 && replica >= 0 && !catalog_node_is_up(image, call->node_id) &&
-           (p->isr | p->eligible | p->doubtful) == 1u << replica;
+           (p->isr | p->eligible | p->may_lack_records) == 1u << replica;
 }
 
 /* Check the outcome of a drain or a removal. The node keeps its new state after an error.
@@ -233,7 +233,7 @@ static int row_move(struct change *change, const struct catalog_topic *topic,
             catalog_final_replica_count(p), row->replica_count);
     }
     if (rc == STI_OK) {
-        change->moves.rows[change->moves.count++] = move;
+        change->moves.moves[change->moves.count++] = move;
     }
     return rc;
 }
@@ -247,9 +247,10 @@ static int rows_plan(struct change *change, struct sti_err *err)
     if (call->operation == STI_CLUSTER_ELECT) {
         change->elects = calloc(room, sizeof *change->elects);
     } else {
-        change->moves.rows =
+        change->moves.moves =
             calloc(room, sizeof(struct catalog_move) + CATALOG_REPLICATION_MAX * sizeof *spare);
-        spare = change->moves.rows == NULL ? NULL : (int32_t *)(void *)(change->moves.rows + room);
+        spare =
+            change->moves.moves == NULL ? NULL : (int32_t *)(void *)(change->moves.moves + room);
     }
     if (change->elects == NULL && spare == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
@@ -322,7 +323,7 @@ static void change_end(struct change *change, int status, const struct sti_err *
                 STI_F_STR("peer", request == NULL ? "" : request->peer));
     }
     catalog_unref(change->image);
-    free(change->moves.rows);
+    free(change->moves.moves);
     free(change->elects);
     free(change);
 
@@ -348,7 +349,7 @@ static void change_next(struct broker_proposal *proposal, int status, const stru
     if (change->elects != NULL) {
         command = catalog_encode_elect(change->elects + change->at, count, 0, &len);
     } else {
-        command = catalog_encode_reassign(change->moves.rows + change->at, count, &len);
+        command = catalog_encode_reassign(change->moves.moves + change->at, count, &len);
     }
     change->at += count;
     broker_propose(proposal->broker, proposal, 0, command, len);
@@ -435,7 +436,7 @@ static uint32_t newest_level(const struct catalog_image *image)
 {
     uint32_t level = catalog_level();
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        level = MAX(level, image->nodes->rows[i]->level);
+        level = MAX(level, image->nodes->nodes[i]->level);
     }
     return level;
 }
@@ -502,7 +503,7 @@ static void change_start(struct change *change)
         broker_propose(broker, &change->proposal, 0, command, len);
     } else if (change->elect_count > 0) {
         change->search = (struct broker_log_search){.image = change->image,
-                                                    .rows = change->elects,
+                                                    .partitions = change->elects,
                                                     .count = change->elect_count,
                                                     .forced = true,
                                                     .done = change_search_done};
@@ -516,7 +517,7 @@ static void change_start_on_executor(struct sti_task *task)
 {
     struct change *change = STI_CONTAINER_OF(task, struct change, planning.task);
     struct broker *broker = change->proposal.broker;
-    uint64_t client = change->planning.owner;
+    uint64_t client = change->planning.client_key;
 
     change_start(change); /* may free it */
 
@@ -561,7 +562,7 @@ int broker_change_cluster(void *self, struct sti_cluster_change *call, struct st
     }
 
     change->planning.task.run = change_start_on_executor;
-    change->planning.owner = client_key_of(call->request);
+    change->planning.client_key = client_key_of(call->request);
     sti_work_begin(broker->pending);
     fair_queue_enter(&broker->fair_queues.cpu, &change->planning);
     return STI_OK;
@@ -645,10 +646,10 @@ static void evacuate_node(struct broker *broker, const struct catalog_image *ima
                     STI_F_INT("node_id", node->id));
         } else if (plan.count > 0) {
             uint32_t count = MIN(plan.count, MOVING_MAX - moving);
-            uint8_t *command = catalog_encode_reassign(plan.rows, count, &len);
+            uint8_t *command = catalog_encode_reassign(plan.moves, count, &len);
             maintenance_propose(broker, command, len);
         }
-        free(plan.rows);
+        free(plan.moves);
     }
 }
 
@@ -656,7 +657,7 @@ static void evacuate_node(struct broker *broker, const struct catalog_image *ima
  * its start, so it also ends if the elections fail. @return true if the round has ended */
 static bool balance_leaders(struct broker *broker, const struct catalog_image *image, uint64_t term)
 {
-    uint32_t *left = &broker->cluster->maintenance.balance_rows;
+    uint32_t *left = &broker->cluster->maintenance.balance_elections;
     uint32_t count;
     size_t len = 0;
     const struct elect_filter filter = {.drained = -1, .unless_impaired = broker};
@@ -679,7 +680,7 @@ uint64_t broker_maintenance_run(void *ctx)
     uint64_t now = sti_now_us(broker->host), term;
     if (!broker_is_controller(broker, &term)) {
         broker->cluster->maintenance.balance_us = 0;
-        broker->cluster->maintenance.balance_rows = 0;
+        broker->cluster->maintenance.balance_elections = 0;
         return BROKER_NEVER;
     }
     if (broker->cluster->maintenance.balance_us == 0) {
@@ -687,8 +688,8 @@ uint64_t broker_maintenance_run(void *ctx)
     }
     const struct catalog_image *image = catalog_get(broker->catalog);
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        if (image->nodes->rows[i]->leaving && !atomic_load(&broker->cluster->maintenance.busy)) {
-            evacuate_node(broker, image, image->nodes->rows[i], term);
+        if (image->nodes->nodes[i]->leaving && !atomic_load(&broker->cluster->maintenance.busy)) {
+            evacuate_node(broker, image, image->nodes->nodes[i], term);
         }
     }
     if (now >= broker->cluster->maintenance.balance_us &&

@@ -122,7 +122,7 @@ static void command_done(struct broker_proposal *proposal, int status, const str
                 STI_F_INT("node_id", broker->host->node->node_id),
                 STI_F_STR("code", sti_status_name(status)));
     }
-    broker_ticker_schedule(&m->ticker, stale ? now + FAST_CHECK_US : now);
+    broker_periodic_task_schedule(&m->periodic_task, stale ? now + FAST_CHECK_US : now);
 }
 
 /* Reserve m->proposal. Returns false if a command is in flight, or if the retry time has not
@@ -162,7 +162,7 @@ static uint8_t *registration_encode(struct broker *broker, const struct catalog_
     broker_disk_id(broker, row.disk_id);
     /* If the list is too long, report a power failure instead. That also makes these replicas
      * doubtful, because they never sync. If a cluster default has given one flush.policy=commit, its
-     * storage refuses to open it, and it is reported as faulty. */
+     * storage refuses to open it, and it is reported as unwritable. */
     bool listed = empty_count <= EMPTY_MAX;
     struct catalog_register reg = {.node = &row,
                                    .known = m->known,
@@ -174,7 +174,7 @@ static uint8_t *registration_encode(struct broker *broker, const struct catalog_
                                           : node->last_end == STI_END_ORDERLY ? CATALOG_END_STOPPED
                                                                               : CATALOG_END_KILLED};
     pthread_mutex_lock(&m->mu);
-    row.listeners = m->listeners.rows;
+    row.listeners = m->listeners.entries;
     row.listener_count = m->listeners.count;
     m->proposed_version = m->listeners_version;
     uint8_t *command = catalog_encode_register(&reg, len);
@@ -258,10 +258,10 @@ static void join(struct broker *broker)
 static void listeners_clear(struct broker_listeners *list)
 {
     for (uint32_t i = 0; i < list->count; i++) {
-        free((void *)(uintptr_t)list->rows[i].name);
-        free((void *)(uintptr_t)list->rows[i].host);
+        free((void *)(uintptr_t)list->entries[i].name);
+        free((void *)(uintptr_t)list->entries[i].host);
     }
-    free(list->rows);
+    free(list->entries);
 }
 
 /* Returns false if out of memory. */
@@ -269,8 +269,9 @@ static bool listeners_add(struct broker_listeners *list, const char *instance, c
                           int32_t port)
 {
     char *name = strdup(instance), *address = strdup(host);
-    struct catalog_listener *grown = realloc(list->rows, (list->count + 1u) * sizeof *list->rows);
-    list->rows = grown != NULL ? grown : list->rows;
+    struct catalog_listener *grown =
+        realloc(list->entries, (list->count + 1u) * sizeof *list->entries);
+    list->entries = grown != NULL ? grown : list->entries;
     if (grown == NULL || name == NULL || address == NULL) {
         free(name);
         free(address);
@@ -327,7 +328,7 @@ int broker_listeners_publish(struct broker *broker, struct sti_err *err)
 {
     struct broker_membership *m = &broker->cluster->membership;
     /* Only this thread changes the list. */
-    const struct catalog_node known = {.listeners = m->listeners.rows,
+    const struct catalog_node known = {.listeners = m->listeners.entries,
                                        .listener_count = m->listeners.count};
     struct endpoints found = {.known = &known};
     broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, endpoint_add, &found);
@@ -342,7 +343,7 @@ int broker_listeners_publish(struct broker *broker, struct sti_err *err)
     listeners_clear(&unused);
     if (changes && broker->clustered) {
         uint64_t now = sti_now_us(broker->host);
-        broker_ticker_schedule(&m->ticker, now);
+        broker_periodic_task_schedule(&m->periodic_task, now);
         while (!listeners_are_registered(m) && sti_now_us(broker->host) < now + PUBLISH_US) {
             (void)usleep(FAST_CHECK_US);
         }
@@ -400,7 +401,7 @@ void broker_finalize_new_standalone(struct broker *broker)
 
 /* ---- leaving -------------------------------------------------------------------------------- */
 
-/* End the handover, which wakes broker_cluster_leave. @thread ticker */
+/* End the handover, which wakes broker_cluster_leave. @thread periodic task */
 static void leave_end(struct broker_membership *m)
 {
     if (!m->handed_over) {
@@ -410,7 +411,7 @@ static void leave_end(struct broker_membership *m)
 }
 
 /* Take the next step of the handover: get this node fenced, then resign as metadata leader.
- * @thread ticker */
+ * @thread periodic task */
 static void leave_run(struct broker *broker, const struct catalog_image *image, uint64_t now)
 {
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
@@ -421,7 +422,7 @@ static void leave_run(struct broker *broker, const struct catalog_image *image, 
     uint64_t term;
     int32_t leader;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        others += image->nodes->rows[i]->id != self->node_id && !image->nodes->rows[i]->fenced;
+        others += image->nodes->nodes[i]->id != self->node_id && !image->nodes->nodes[i]->fenced;
     }
     if (node == NULL || node->incarnation != self->incarnation || others == 0 ||
         !broker_any_peer_connected(broker) || broker_is_cut_off(broker, now)) {
@@ -447,7 +448,7 @@ void broker_cluster_leave(struct broker *broker, uint32_t deadline_ms)
     if (broker->clustered && !m->handover_awaited) {
         m->handover_awaited = true;
         atomic_store(&m->leaving, true);
-        broker_ticker_schedule(&m->ticker, sti_now_us(broker->host));
+        broker_periodic_task_schedule(&m->periodic_task, sti_now_us(broker->host));
         if (sti_work_wait(m->handover, deadline_ms, NULL) != STI_OK) {
             sti_log(broker->host, STI_LOG_WARN, "handover_incomplete",
                     "this node stops before other nodes lead its partitions: they take over after "
@@ -456,11 +457,11 @@ void broker_cluster_leave(struct broker *broker, uint32_t deadline_ms)
     }
 }
 
-/* ---- the ticker ----------------------------------------------------------------------------- */
+/* ---- the periodic task ---------------------------------------------------------------------- */
 
 /* Wake all waiting fetches. After a loss of contact, their records may go to another leader. A
  * node that stops also gives up waiting for acknowledgements, since its transports wait for every
- * answer.
+ * response.
  * @return true if a follower on this node has served a consumer in the last seconds */
 static bool wake_requests(struct broker *broker)
 {
@@ -564,7 +565,7 @@ static int32_t secured_node(struct broker_membership *m, const struct catalog_im
     uint32_t count = image->nodes == NULL ? 0 : image->nodes->count, open = 0;
     int32_t secured = -1;
     for (uint32_t i = 0; i < count; i++) {
-        const struct catalog_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->nodes[i];
         open += serves_anonymous(node);
         secured = secured < 0 && node->secured && node != own ? node->id : secured;
     }
@@ -585,7 +586,7 @@ static void listeners_compare(struct broker *broker, const struct catalog_image 
     struct broker_membership *m = &broker->cluster->membership;
     char detail[192] = "";
     for (uint32_t i = 0; i < image->nodes->count; i++) {
-        const struct catalog_node *other = image->nodes->rows[i];
+        const struct catalog_node *other = image->nodes->nodes[i];
         for (uint32_t k = 0; !other->fenced && !other->controller_only && k < own->listener_count;
              k++) {
             const char *name = own->listeners[k].name;
@@ -654,14 +655,15 @@ void broker_membership_start(struct broker *broker)
     if (broker->host->node->last_end == STI_END_POWER_LOST) {
         (void)note_add(broker, &err);
     }
-    broker_ticker_schedule(&broker->cluster->membership.ticker, sti_now_us(broker->host));
+    broker_periodic_task_schedule(&broker->cluster->membership.periodic_task,
+                                  sti_now_us(broker->host));
 }
 
 bool broker_membership_init(struct broker *broker)
 {
     struct broker_membership *m = &broker->cluster->membership;
     pthread_mutex_init(&m->mu, NULL);
-    broker_ticker_init(&m->ticker, broker->host, membership_run, broker);
+    broker_periodic_task_init(&m->periodic_task, broker->host, membership_run, broker);
     m->handover = sti_work_new();
     if (m->handover != NULL) {
         sti_work_begin(m->handover);
@@ -674,7 +676,7 @@ void broker_membership_fini(struct broker *broker)
     struct broker_membership *m = &broker->cluster->membership;
     listeners_clear(&m->listeners);
     free(m->known);
-    broker_ticker_fini(&m->ticker);
+    broker_periodic_task_fini(&m->periodic_task);
     sti_work_free(m->handover);
     pthread_mutex_destroy(&m->mu);
 }

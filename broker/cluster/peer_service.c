@@ -1,4 +1,4 @@
-/* peer_service.c -- the peer service "cluster", which answers calls from other nodes.
+/* peer_service.c -- the peer service "cluster", which responds to calls from other nodes.
  *
  * "ping", "ends" and "heavy" are answered at once from memory, so they never wait for a disk. The
  * other calls go to the modules that plugin.c lists.
@@ -22,8 +22,8 @@ void *broker_peer_unpack(const ProtobufCMessageDescriptor *type, const struct st
     return message;
 }
 
-void broker_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
-                       const struct ProtobufCMessage *message)
+void broker_peer_respond(struct broker *broker, struct sti_peer_incoming *incoming,
+                         const struct ProtobufCMessage *message)
 {
     const struct sti_peer *peer = sti_peer_of(&broker->cluster->peer);
     size_t len;
@@ -55,7 +55,7 @@ void broker_clock_compare(struct broker *broker, int64_t ahead_ms)
 
 static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming)
 {
-    Streamit__Internal__PingAnswer m = STREAMIT__INTERNAL__PING_ANSWER__INIT;
+    Streamit__Internal__PingResponse m = STREAMIT__INTERNAL__PING_RESPONSE__INIT;
     const struct catalog_image *image = catalog_get(broker->catalog);
     uint64_t term;
     int32_t leader;
@@ -82,16 +82,16 @@ static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming
     m.stalled = atomic_load(&broker->cluster->watchdog.stalled);
     m.followers_lost = atomic_load(&broker->cluster->watchdog.followers_lost);
     m.now_us = sti_now_us(broker->host);
-    broker_peer_reply(broker, incoming, &m.base);
+    broker_peer_respond(broker, incoming, &m.base);
 }
 
 static void serve_ends(struct broker *broker, const struct sti_peer *peer,
                        struct sti_peer_incoming *incoming)
 {
-    Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
+    Streamit__Internal__EndsResponse m = STREAMIT__INTERNAL__ENDS_RESPONSE__INIT;
     Streamit__Internal__EndsRequest *request = broker_peer_unpack(
         &streamit__internal__ends_request__descriptor, incoming->request, incoming->request_count);
-    m.rows = request == NULL ? NULL : catalog_alloc_rows(request->n_rows, sizeof **m.rows);
+    m.rows = request == NULL ? NULL : catalog_alloc_repeated(request->n_rows, sizeof **m.rows);
     if (m.rows == NULL) {
         peer->respond(incoming, STI_E_INVALID_ARGUMENT, NULL, NULL, 0);
     } else {
@@ -105,7 +105,7 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
             streamit__internal__replica_end__init(m.rows[i]);
             m.rows[i]->known = end.known;
             m.rows[i]->failed = end.failed;
-            m.rows[i]->damaged = end.damaged;
+            m.rows[i]->damaged = end.corrupt;
             m.rows[i]->epoch = end.epoch;
             m.rows[i]->start = end.start;
             m.rows[i]->end = end.end;
@@ -114,7 +114,7 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
             m.rows[i]->purged_end = end.purged_end;
             m.rows[i]->partition_epoch = end.partition_epoch;
         }
-        broker_peer_reply(broker, incoming, &m.base);
+        broker_peer_respond(broker, incoming, &m.base);
     }
     free(m.rows);
     streamit__internal__ends_request__free_unpacked(request, NULL);

@@ -64,7 +64,7 @@ static bool block_request_begin(struct broker_producer_ids *ids)
 }
 
 /* Complete a call that has its serial number or its error. @locks none */
-static void answer(struct broker *broker, struct sti_init_producer *call)
+static void respond(struct broker *broker, struct sti_init_producer *call)
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
     if (call->status == STI_OK && catalog_has_producer_key(image)) {
@@ -76,11 +76,11 @@ static void answer(struct broker *broker, struct sti_init_producer *call)
     call->done(call);
 }
 
-static void answer_all(struct broker *broker, struct sti_init_producer *call)
+static void respond_to_all(struct broker *broker, struct sti_init_producer *call)
 {
     while (call != NULL) {
         struct sti_init_producer *next = state_of(call)->next;
-        answer(broker, call);
+        respond(broker, call);
         call = next;
     }
 }
@@ -90,7 +90,7 @@ static void answer_all(struct broker *broker, struct sti_init_producer *call)
 static bool block_request_end(struct broker_producer_ids *ids, int status,
                               const struct sti_err *err)
 {
-    struct sti_init_producer *answered = NULL;
+    struct sti_init_producer *responded = NULL;
     bool retry = status == STI_E_PRECONDITION; /* another node took these IDs first */
     pthread_mutex_lock(&ids->mu);
     if (status == STI_OK) {
@@ -104,8 +104,8 @@ static bool block_request_end(struct broker_producer_ids *ids, int status,
             break;
         }
         ids->waiting = state_of(call)->next;
-        state_of(call)->next = answered;
-        answered = call;
+        state_of(call)->next = responded;
+        responded = call;
         call->producer_id = id;
         call->status = status;
         if (status != STI_OK) {
@@ -115,7 +115,7 @@ static bool block_request_end(struct broker_producer_ids *ids, int status,
     ids->in_progress = retry;
     retry = retry || (status == STI_OK && block_request_begin(ids));
     pthread_mutex_unlock(&ids->mu);
-    answer_all(ids->broker, answered);
+    respond_to_all(ids->broker, responded);
     return retry;
 }
 
@@ -188,7 +188,7 @@ int broker_init_producer(void *self, struct sti_init_producer *call, struct sti_
         block_request(ids);
     }
     if (!waits) {
-        answer(broker, call);
+        respond(broker, call);
     }
     return STI_OK;
 }

@@ -6,10 +6,10 @@
 static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct broker_ends_query *query = STI_CONTAINER_OF(call, struct broker_ends_query, call);
-    Streamit__Internal__EndsAnswer *m = NULL;
+    Streamit__Internal__EndsResponse *m = NULL;
     (void)err;
     if (status == STI_OK) {
-        m = broker_peer_unpack(&streamit__internal__ends_answer__descriptor, call->response,
+        m = broker_peer_unpack(&streamit__internal__ends_response__descriptor, call->response,
                                call->response_count);
     }
     struct broker_replica_end *ends =
@@ -17,7 +17,7 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
     for (uint32_t i = 0; ends != NULL && i < query->count; i++) {
         ends[i] = (struct broker_replica_end){.known = m->rows[i]->known,
                                               .failed = m->rows[i]->failed,
-                                              .damaged = m->rows[i]->damaged,
+                                              .corrupt = m->rows[i]->damaged,
                                               .epoch = m->rows[i]->epoch,
                                               .start = m->rows[i]->start,
                                               .end = m->rows[i]->end,
@@ -26,7 +26,7 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
                                               .purged_end = m->rows[i]->purged_end,
                                               .partition_epoch = m->rows[i]->partition_epoch};
     }
-    streamit__internal__ends_answer__free_unpacked(m, NULL);
+    streamit__internal__ends_response__free_unpacked(m, NULL);
     query->done(query, ends);
     free(ends);
 }
@@ -37,7 +37,7 @@ void broker_replica_ends_query(struct broker *broker, struct broker_ends_query *
     Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
     size_t len = 0;
     m.n_rows = query->count;
-    m.rows = catalog_alloc_rows(m.n_rows, sizeof **m.rows);
+    m.rows = catalog_alloc_repeated(m.n_rows, sizeof **m.rows);
     for (size_t i = 0; m.rows != NULL && i < m.n_rows; i++) {
         streamit__internal__replica_of__init(m.rows[i]);
         m.rows[i]->topic_id = (ProtobufCBinaryData){16, (uint8_t *)(uintptr_t)ids[i].topic_id};

@@ -8,14 +8,14 @@
  * The wait begins again when one of them goes down, and with each new controller. A replica that
  * has left the ISR is then elected if its log has more than the complete one. Its log may also end
  * with records of a newer epoch that were never acknowledged, and lack older ones that were
- * acknowledged later. If the answers allow both readings, the election waits for a second complete
+ * acknowledged later. If the responses allow both readings, the election waits for a second complete
  * replica.
  *
- * Everything here is a pure function. unclean_recovery.c collects the answers.
+ * Everything here is a pure function. unclean_recovery.c collects the responses.
  */
 #include "broker/cluster/cluster.h"
 
-/* How long the election waits for a replica that is up, is not complete, and does not answer. */
+/* How long the election waits for a replica that is up, is not complete, and does not respond. */
 enum { SILENT_SESSIONS_MAX = 15 };
 
 /* An intact log without records has no epoch. Its records may have been deleted. */
@@ -34,7 +34,7 @@ static int replica_end_compare(const struct broker_replica_end *a,
     if (a->end != b->end) {
         return a->end > b->end ? 1 : -1;
     }
-    return (int)b->damaged - (int)a->damaged;
+    return (int)b->corrupt - (int)a->corrupt;
 }
 
 /* True if both logs end with the same records, and `b` has missed a deletion that `a` has made.

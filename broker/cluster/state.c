@@ -54,9 +54,9 @@ struct broker_replica_end broker_replica_end_get(struct broker *broker, const ui
         struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
         int code = snapshot.offline_code;
         end.known = snapshot.state == BROKER_PART_ONLINE;
-        end.damaged = code == STI_E_DATA_LOSS;
+        end.corrupt = code == STI_E_DATA_LOSS;
         end.failed =
-            end.damaged || code == STI_E_IO || code == STI_E_POISONED || code == STI_E_DISK_FULL;
+            end.corrupt || code == STI_E_IO || code == STI_E_POISONED || code == STI_E_DISK_FULL;
         end.epoch = snapshot.readable ? snapshot.last_epoch : -1;
         end.start = snapshot.local_start;
         end.end = snapshot.written_end - snapshot.unreadable;

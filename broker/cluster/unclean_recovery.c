@@ -6,12 +6,12 @@
  * that it lacks are lost, which the cluster state records in loss_epoch. There are three cases:
  *
  *   - Only doubtful replicas are left, and they are up. The controller decides. Each of them must
- *     answer, because any may have the longest log. A damaged log cannot win, and the winner must
+ *     respond, because any may have the longest log. A corrupt log cannot win, and the winner must
  *     have all that is known of it. Undecided partitions are retried.
  *   - The topic has unclean.leader.election.enable. The controller decides. Every replica that is
- *     up must answer. A failed replica is skipped, because it accepts no writes.
+ *     up must respond. A failed replica is skipped, because it accepts no writes.
  *   - An operator accepts a loss, on any node (maintenance.c). Every replica that is up must
- *     answer. A damaged log can win, with the records that are still readable.
+ *     respond. A corrupt log can win, with the records that are still readable.
  *
  * The same queries serve the elections after a restart, which lose nothing (restart_election.c).
  *
@@ -28,13 +28,13 @@ enum { ROWS_MAX = 1000, RETRY_US = 200000, REQUEST_TIMEOUT_MS = 2000 };
 struct undecided {
     struct catalog_elect *elect; /* `leader` is the best candidate so far */
     const struct catalog_topic *topic;
-    uint32_t awaited; /* the set of replicas whose answer is still required */
+    uint32_t awaited; /* the set of replicas whose response is still required */
     bool unclean;     /* the topic has unclean.leader.election.enable */
     struct broker_replica_end best;
-    /* What the winner must reach: the highest epoch and offset of the damaged, doubtful logs. */
+    /* What the winner must reach: the highest epoch and offset of the corrupt, doubtful logs. */
     int32_t needed_epoch;
     int64_t needed_end;
-    struct broker_replica_end *ends; /* after a restart: the answer of each replica; else NULL */
+    struct broker_replica_end *ends; /* after a restart: the response of each replica; else NULL */
 };
 
 struct round;
@@ -54,7 +54,7 @@ struct round {
     struct undecided partitions[];
 };
 
-/* ---- answers -------------------------------------------------------------------------------- */
+/* ---- responses ------------------------------------------------------------------------------ */
 
 /* Returns the set of restarted replicas that are up. */
 static uint32_t restarted_up(const struct catalog_image *image, const struct catalog_partition *p)
@@ -131,7 +131,7 @@ static void query_end(struct round *round)
     search->done(search, err.code, &err);
 }
 
-/* Record a node's answer for one partition. Among equal logs, the earlier replica in the list
+/* Record a node's response for one partition. Among equal logs, the earlier replica in the list
  * wins. */
 static void record_end(struct round *round, struct undecided *undecided, int32_t node,
                        const struct broker_replica_end *end)
@@ -140,12 +140,12 @@ static void record_end(struct round *round, struct undecided *undecided, int32_t
     int replica = catalog_replica_index(p, node);
     /* A log without readable records would only keep a returning replica from leading. */
     bool useful = end->end > end->start || p->replica_count == 1;
-    bool candidate = end->known || (end->damaged && round->search->forced && useful);
+    bool candidate = end->known || (end->corrupt && round->search->forced && useful);
     if (replica >= 0 && undecided->ends != NULL) {
         undecided->ends[replica] = *end; /* no lock: each node has its own element */
         return;
     }
-    if (replica < 0 || !(candidate || end->damaged || (end->failed && undecided->unclean))) {
+    if (replica < 0 || !(candidate || end->corrupt || (end->failed && undecided->unclean))) {
         return;
     }
     pthread_mutex_lock(&round->mu);
@@ -226,8 +226,8 @@ static void round_add(struct round *round, const struct broker_log_search *searc
             .topic = topic,
             .unclean = unclean,
             .ends = ends,
-            .awaited =
-                search->forced || unclean ? broker_replicas_up(search->image, p) : p->doubtful};
+            .awaited = search->forced || unclean ? broker_replicas_up(search->image, p)
+                                                 : p->may_lack_records};
     }
 }
 
@@ -247,8 +247,8 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
     }
     for (uint32_t i = 0; i < search->count; i++) {
         ids[round->count] =
-            (struct broker_replica_id){search->rows[i].id, search->rows[i].partition};
-        round_add(round, search, &search->rows[i]);
+            (struct broker_replica_id){search->partitions[i].id, search->partitions[i].partition};
+        round_add(round, search, &search->partitions[i]);
     }
     round->broker = broker;
     round->search = search;
@@ -256,8 +256,8 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
     pthread_mutex_init(&round->mu, NULL);
     atomic_init(&round->pending, 1);
     for (uint32_t i = 0; round->count > 0 && i < image->nodes->count; i++) {
-        if (!image->nodes->rows[i]->fenced) {
-            query_send(round, image->nodes->rows[i]->id, ids);
+        if (!image->nodes->nodes[i]->fenced) {
+            query_send(round, image->nodes->nodes[i]->id, ids);
         }
     }
     free(ids);
@@ -279,7 +279,8 @@ static void election_free(struct election *election)
     catalog_unref(election->search.image);
     free(election);
     atomic_store(&broker->cluster->recovery.in_progress, false);
-    broker_ticker_schedule(&broker->cluster->recovery.ticker, sti_now_us(broker->host) + RETRY_US);
+    broker_periodic_task_schedule(&broker->cluster->recovery.periodic_task,
+                                  sti_now_us(broker->host) + RETRY_US);
 }
 
 static void election_done(struct broker_proposal *proposal, int status, const struct sti_err *err)
@@ -338,7 +339,8 @@ static bool is_decidable(const struct catalog_image *image, const struct catalog
     }
     return catalog_allows_unclean(topic)
                ? up != 0
-               : (p->isr | p->eligible) == 0 && p->doubtful != 0 && (p->doubtful & ~up) == 0;
+               : (p->isr | p->eligible) == 0 && p->may_lack_records != 0 &&
+                     (p->may_lack_records & ~up) == 0;
 }
 
 /* Fill `rows` with the partitions that is_decidable accepts, omitting the first `skip` of them.
@@ -383,7 +385,7 @@ uint64_t broker_unclean_recovery_run(void *ctx)
     election->proposal.broker = broker;
     election->proposal.done = election_done;
     election->search = (struct broker_log_search){
-        .image = image, .rows = election->rows, .count = count, .done = search_done};
+        .image = image, .partitions = election->rows, .count = count, .done = search_done};
     atomic_store(&broker->cluster->recovery.in_progress, true);
     broker_find_longest_logs(broker, &election->search);
     return BROKER_NEVER;

@@ -1,6 +1,6 @@
 /* watchdog.c -- reacts when this node runs but cannot do its work (decisions/replication.md#gray-failures).
  *
- * If the disk of a replicated partition hangs, the node is stalled. It says so in its answers to
+ * If the disk of a replicated partition hangs, the node is stalled. It says so in its responses to
  * pings, so that the controller fences it. It refuses requests for such partitions, unless the
  * controller spares it. If it is the controller, it resigns, because its copy of the metadata may be
  * on the same disk.
@@ -8,7 +8,7 @@
  * A node that has handed over partitions to its followers says that too, and is then not elected as
  * preferred leader. That ends after a waiting time, once all brokers reach the node.
  *
- * The ticker runs as an urgent task, since a hung disk can block every executor thread.
+ * The periodic task runs as an urgent task, since a hung disk can block every executor thread.
  */
 #include <sys/param.h>
 
@@ -33,20 +33,20 @@ static bool backoff_start(struct broker_backoff *backoff, uint64_t first_us, uin
     return true;
 }
 
-/* A spared node stays ready, because clients have no better node to go to. */
+/* A hanging node that is not fenced stays ready, because clients have no better node to go to. */
 static void report_disk(struct broker *broker, const struct broker_progress_report *found,
-                        bool spared)
+                        bool not_fenced)
 {
     const struct sti_host *host = broker->host;
     struct broker_watchdog *w = &broker->cluster->watchdog;
-    bool hangs = found->hung > 0, refuses = found->replicated && !spared;
+    bool hangs = found->hung > 0, refuses = found->replicated && !not_fenced;
     bool changed = atomic_exchange(&w->disk_hangs, hangs) != hangs;
     const char *text = !hangs ? "the disk responds again"
-                       : spared
+                       : not_fenced
                            ? "a write or sync does not return, and no healthier node can take over"
                            : "a write or sync does not return: healthier replicas, if there are "
                              "any, take over the partitions of this node";
-    int level = !hangs ? STI_HEALTH_OK : spared ? STI_HEALTH_DEGRADED : STI_HEALTH_NOT_READY;
+    int level = !hangs ? STI_HEALTH_OK : not_fenced ? STI_HEALTH_DEGRADED : STI_HEALTH_NOT_READY;
     atomic_store(&w->stalled, found->replicated);
     if (changed) {
         sti_log(host, hangs ? STI_LOG_ERROR : STI_LOG_INFO, hangs ? "disk_hangs" : "disk_responds",
@@ -82,7 +82,7 @@ uint64_t broker_watchdog_run(void *ctx)
     uint64_t now = sti_now_us(broker->host), term;
     struct broker_surroundings around = broker_surroundings_get(broker, now);
     struct broker_progress_report found = broker_progress_check(broker, !around.broker_hangs);
-    report_disk(broker, &found, around.spared);
+    report_disk(broker, &found, around.not_fenced);
     report_followers(broker, &found, around.reached_by_all, now);
     if (found.replicated && around.other_healthy && broker_is_controller(broker, &term) &&
         STI_IFACE_HAS(metadata, resign) &&

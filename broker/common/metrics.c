@@ -69,7 +69,7 @@ static const struct {
      "Bytes of record batches that followers on this node returned to consumers"},
     {M(fetch_redirects), COUNTER, "streamit_fetch_redirects_total", NULL,
      "Times that a leader on this node sent a consumer to a follower in its rack"},
-    {M(fetches_parked), GAUGE, "streamit_fetch_parked", NULL,
+    {M(fetches_delayed), GAUGE, "streamit_fetch_parked", NULL,
      "Fetch requests that wait for records"},
     {M(denied), COUNTER, "streamit_permission_denied_total", NULL,
      "Operations that the auth plugin refused"},
@@ -154,10 +154,11 @@ void broker_metrics_register(struct broker *broker)
             broker_metric(broker, table[i].type, table[i].name, table[i].labels, table[i].help);
         memcpy((char *)m + table[i].at, &metric, sizeof(void *));
     }
-    m->produce_rows_ok = broker_metric(broker, COUNTER, call_metrics[BROKER_CALL_PRODUCE].name,
-                                       "code=\"OK\"", call_metrics[BROKER_CALL_PRODUCE].help);
-    m->fetch_rows_ok = broker_metric(broker, COUNTER, call_metrics[BROKER_CALL_FETCH].name,
-                                     "code=\"OK\"", call_metrics[BROKER_CALL_FETCH].help);
+    m->produce_partitions_ok =
+        broker_metric(broker, COUNTER, call_metrics[BROKER_CALL_PRODUCE].name, "code=\"OK\"",
+                      call_metrics[BROKER_CALL_PRODUCE].help);
+    m->fetch_partitions_ok = broker_metric(broker, COUNTER, call_metrics[BROKER_CALL_FETCH].name,
+                                           "code=\"OK\"", call_metrics[BROKER_CALL_FETCH].help);
     broker->timeouts.waiting = broker_metric(broker, GAUGE, "streamit_requests_waiting", NULL,
                                              "Requests that wait for acknowledgements or records");
     broker->timeouts.expired =

@@ -32,7 +32,7 @@ enum broker_produce_stage {
     BROKER_PRODUCE_APPEND,
     BROKER_PRODUCE_SYNC,
     BROKER_PRODUCE_ACK,
-    BROKER_PRODUCE_ANSWER,
+    BROKER_PRODUCE_RESPOND,
     BROKER_PRODUCE_STAGES
 };
 
@@ -71,13 +71,13 @@ enum broker_call { BROKER_CALL_PRODUCE = 0, BROKER_CALL_FETCH, BROKER_CALLS };
 enum { BROKER_CODES = 64 }; /* more than the number of status codes */
 
 struct broker_metrics {
-    struct sti_metric *produce_requests, *produce_rows_ok, *fetch_rows_ok;
+    struct sti_metric *produce_requests, *produce_partitions_ok, *fetch_partitions_ok;
     struct sti_metric *denied, *unauthenticated, *logins_throttled, *late;
     struct sti_metric *produce_bytes, *produce_batches, *produce_records, *appends, *appends_inline;
     struct sti_metric *coordinator_writes_delayed;
     struct sti_metric *fetch_requests, *fetch_bytes, *fetch_follower_bytes, *fetch_redirects;
     _Atomic(struct sti_metric *) failed[BROKER_CALLS][BROKER_CODES]; /* created at first use */
-    struct sti_metric *acks_waiting, *fetches_parked;
+    struct sti_metric *acks_waiting, *fetches_delayed;
     struct sti_metric *topics, *partitions, *partitions_offline, *trimmed_segments, *reopened;
     struct sti_metric *moving_replicas, *moved_bytes;
     struct sti_metric *repaired_bytes, *compared_bytes, *replica_differences;

@@ -1,4 +1,4 @@
-/* propose.c -- passes commands to the metadata plugin, and collects rows into commands. */
+/* propose.c -- passes commands to the metadata plugin, and collects entries into commands. */
 #include "broker/common/propose.h"
 
 #include <stdlib.h>
@@ -32,7 +32,7 @@ void broker_propose(struct broker *broker, struct broker_proposal *op, uint32_t 
     }
 }
 
-/* Propose the waiting rows that fit. A proposal can end at once, so `sending` avoids recursion.
+/* Propose the waiting entries that fit. A proposal can end at once, so `sending` avoids recursion.
  * @locks queue->mu held; it is released for each command */
 static void queue_send(struct broker_proposal_queue *queue, bool is_tick)
 {
@@ -42,7 +42,7 @@ static void queue_send(struct broker_proposal_queue *queue, bool is_tick)
         if (kind->interval_us > 0) {
             uint64_t now_us = sti_now_us(queue->broker->host);
             if (!is_tick || now_us < queue->next_us) {
-                broker_ticker_schedule(&queue->ticker, queue->next_us);
+                broker_periodic_task_schedule(&queue->periodic_task, queue->next_us);
                 return;
             }
             queue->next_us = now_us + kind->interval_us;
@@ -51,13 +51,13 @@ static void queue_send(struct broker_proposal_queue *queue, bool is_tick)
             STI_CONTAINER_OF(list_pop_front(&queue->idle), struct broker_command, node);
         uint32_t count = 0;
         size_t len = 0;
-        for (; count < kind->rows_max && !list_is_empty(&queue->waiting); count++) {
-            list_push_back(&command->rows, list_pop_front(&queue->waiting));
+        for (; count < kind->entries_max && !list_is_empty(&queue->waiting); count++) {
+            list_push_back(&command->entries, list_pop_front(&queue->waiting));
         }
         queue->sending = true;
         pthread_mutex_unlock(&queue->mu);
-        uint8_t *data = kind->encode(&command->rows, count, &len);
-        bool dropped = list_is_empty(&command->rows);
+        uint8_t *data = kind->encode(&command->entries, count, &len);
+        bool dropped = list_is_empty(&command->entries);
         if (!dropped) {
             broker_propose(queue->broker, &command->proposal, kind->flags, data, len);
         }
@@ -73,8 +73,8 @@ static void command_done(struct broker_proposal *proposal, int status, const str
 {
     struct broker_command *command = STI_CONTAINER_OF(proposal, struct broker_command, proposal);
     struct broker_proposal_queue *queue = command->queue;
-    queue->kind->done(queue->broker, &command->rows, status, err);
-    STI_ASSERT(list_is_empty(&command->rows));
+    queue->kind->done(queue->broker, &command->entries, status, err);
+    STI_ASSERT(list_is_empty(&command->entries));
     pthread_mutex_lock(&queue->mu);
     list_push_back(&queue->idle, &command->node);
     queue_send(queue, false);
@@ -97,7 +97,7 @@ void broker_proposals_init(struct broker_proposal_queue *queue, struct broker *b
     queue->broker = broker;
     queue->kind = kind;
     pthread_mutex_init(&queue->mu, NULL);
-    broker_ticker_init(&queue->ticker, broker->host, queue_tick, queue);
+    broker_periodic_task_init(&queue->periodic_task, broker->host, queue_tick, queue);
     for (uint32_t i = 0; i < kind->in_flight_max; i++) {
         queue->commands[i] = (struct broker_command){.proposal.done = command_done, .queue = queue};
         list_push_back(&queue->idle, &queue->commands[i].node);
@@ -106,16 +106,16 @@ void broker_proposals_init(struct broker_proposal_queue *queue, struct broker *b
 
 void broker_proposals_fini(struct broker_proposal_queue *queue)
 {
-    broker_ticker_fini(&queue->ticker);
+    broker_periodic_task_fini(&queue->periodic_task);
     pthread_mutex_destroy(&queue->mu);
 }
 
-bool broker_proposals_add(struct broker_proposal_queue *queue, struct list_node *row, bool urgent)
+bool broker_proposals_add(struct broker_proposal_queue *queue, struct list_node *entry, bool urgent)
 {
     pthread_mutex_lock(&queue->mu);
     bool accepted = !queue->stopped;
     if (accepted) {
-        (urgent ? list_push_front : list_push_back)(&queue->waiting, row);
+        (urgent ? list_push_front : list_push_back)(&queue->waiting, entry);
         queue_send(queue, false);
     }
     pthread_mutex_unlock(&queue->mu);
@@ -124,7 +124,7 @@ bool broker_proposals_add(struct broker_proposal_queue *queue, struct list_node 
 
 void broker_proposals_stop(struct broker_proposal_queue *queue, struct list *unsent)
 {
-    broker_ticker_stop(&queue->ticker);
+    broker_periodic_task_stop(&queue->periodic_task);
     pthread_mutex_lock(&queue->mu);
     queue->stopped = true;
     list_move_all(unsent, &queue->waiting);

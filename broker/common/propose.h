@@ -3,7 +3,7 @@
 #define STREAMIT_BROKER_COMMON_PROPOSE_H
 
 #include "broker/common/broker.h"
-#include "broker/common/ticker.h"
+#include "broker/common/periodic_task.h"
 #include "streamit/metadata.h"
 
 /* One proposal. The caller sets `done`, and keeps the memory until `done` runs. */
@@ -23,33 +23,35 @@ void broker_propose(struct broker *broker, struct broker_proposal *op, uint32_t 
 
 enum { BROKER_COMMANDS_MAX = 64 };
 
-/* How a queue turns its rows into commands. The functions run on any thread, without a lock. */
+/* How a queue turns its entries into commands. The functions run on any thread, without a lock. */
 struct broker_proposal_kind {
-    uint32_t rows_max;      /* in one command */
+    uint32_t entries_max;   /* in one command */
     uint32_t in_flight_max; /* commands; at most BROKER_COMMANDS_MAX */
     uint32_t interval_us;   /* the shortest time between two commands; 0: they are sent at once */
     uint32_t flags;         /* STI_PROPOSAL_* */
-    /* Return the command for broker_propose. To send nothing, remove all rows and return NULL. */
-    uint8_t *(*encode)(struct list *rows, uint32_t count, size_t *len);
-    /* Take the result of a command, and remove all of its rows from the list. */
-    void (*done)(struct broker *broker, struct list *rows, int status, const struct sti_err *err);
+    /* Return the command for broker_propose. To send nothing, remove all entries and return NULL. */
+    uint8_t *(*encode)(struct list *entries, uint32_t count, size_t *len);
+    /* Take the result of a command, and remove all of its entries from the list. */
+    void (*done)(struct broker *broker, struct list *entries, int status,
+                 const struct sti_err *err);
 };
 
 /* Rows that wait to be proposed, so that many partitions cannot flood the metadata log. */
 struct broker_proposal_queue {
     struct broker *broker;
     const struct broker_proposal_kind *kind;
-    struct broker_ticker ticker; /* sends the commands of a kind that has an interval */
-    pthread_mutex_t mu;          /* a leaf lock for the next five fields */
-    struct list waiting;         /* rows */
-    struct list idle;            /* commands that are not in flight */
-    uint64_t next_us;            /* the end of the interval */
+    struct broker_periodic_task
+        periodic_task;   /* sends the commands of a kind that has an interval */
+    pthread_mutex_t mu;  /* a leaf lock for the next five fields */
+    struct list waiting; /* entries */
+    struct list idle;    /* commands that are not in flight */
+    uint64_t next_us;    /* the end of the interval */
     bool sending, stopped;
     struct broker_command {
         struct broker_proposal proposal;
         struct broker_proposal_queue *queue;
         struct list_node node;
-        struct list rows;
+        struct list entries;
     } commands[BROKER_COMMANDS_MAX];
 };
 
@@ -57,10 +59,11 @@ struct broker_proposal_queue {
 void broker_proposals_init(struct broker_proposal_queue *queue, struct broker *broker,
                            const struct broker_proposal_kind *kind);
 void broker_proposals_fini(struct broker_proposal_queue *queue);
-/* Add a row, at the front if it is `urgent`. Without an interval, `done` may run inside this call.
- * @return false if the queue is stopped; the caller then keeps the row  @locks none */
-bool broker_proposals_add(struct broker_proposal_queue *queue, struct list_node *row, bool urgent);
-/* Refuse new rows, and move the waiting ones to `unsent`. A kind with an interval requires this. */
+/* Add an entry, at the front if it is `urgent`. Without an interval, `done` may run inside this call.
+ * @return false if the queue is stopped; the caller then keeps the entry  @locks none */
+bool broker_proposals_add(struct broker_proposal_queue *queue, struct list_node *entry,
+                          bool urgent);
+/* Refuse new entries, and move the waiting ones to `unsent`. A kind with an interval requires this. */
 void broker_proposals_stop(struct broker_proposal_queue *queue, struct list *unsent);
 
 #endif /* STREAMIT_BROKER_COMMON_PROPOSE_H */

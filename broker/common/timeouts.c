@@ -140,7 +140,7 @@ static uint64_t shard_run(struct broker_timeouts *t, struct broker_wheel_shard *
 static uint64_t timeouts_run(void *ctx)
 {
     struct broker_timeouts *t = ctx;
-    uint64_t now = sti_now_us(t->ticker.host) / BROKER_TICK_US, next = UINT64_MAX;
+    uint64_t now = sti_now_us(t->periodic_task.host) / BROKER_TICK_US, next = UINT64_MAX;
     for (int i = 0; i < BROKER_WHEEL_SHARDS; i++) {
         uint64_t at = shard_run(t, &t->shards[i], now);
         next = MIN(next, at);
@@ -161,7 +161,7 @@ void broker_timeout_start(struct broker_timeouts *t, struct broker_timeout *time
     timeout->due_tick = tick;
     slot_link(shard, timeout);
     pthread_mutex_unlock(&shard->mu);
-    broker_ticker_schedule(&t->ticker, tick * BROKER_TICK_US);
+    broker_periodic_task_schedule(&t->periodic_task, tick * BROKER_TICK_US);
 }
 
 bool broker_timeout_cancel(struct broker_timeouts *t, struct broker_timeout *timeout)
@@ -186,7 +186,7 @@ bool broker_timeout_cancel(struct broker_timeouts *t, struct broker_timeout *tim
 void broker_timeouts_init(struct broker_timeouts *t, const struct sti_host *host)
 {
     memset(t, 0, sizeof *t);
-    broker_ticker_init(&t->ticker, host, timeouts_run, t);
+    broker_periodic_task_init(&t->periodic_task, host, timeouts_run, t);
     for (int i = 0; i < BROKER_WHEEL_SHARDS; i++) {
         pthread_mutex_init(&t->shards[i].mu, NULL);
         t->shards[i].expired_tick = sti_now_us(host) / BROKER_TICK_US;
@@ -195,7 +195,7 @@ void broker_timeouts_init(struct broker_timeouts *t, const struct sti_host *host
 
 void broker_timeouts_stop(struct broker_timeouts *t)
 {
-    broker_ticker_stop(&t->ticker);
+    broker_periodic_task_stop(&t->periodic_task);
 }
 
 void broker_timeouts_fini(struct broker_timeouts *t)
@@ -203,5 +203,5 @@ void broker_timeouts_fini(struct broker_timeouts *t)
     for (int i = 0; i < BROKER_WHEEL_SHARDS; i++) {
         pthread_mutex_destroy(&t->shards[i].mu);
     }
-    broker_ticker_fini(&t->ticker);
+    broker_periodic_task_fini(&t->periodic_task);
 }

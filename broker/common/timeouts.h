@@ -1,10 +1,10 @@
-/* timeouts.h -- timeouts of waiting requests: a hashed timer wheel on one ticker.
+/* timeouts.h -- timeouts of waiting requests: a hashed timer wheel on one periodic task.
  *
  * Produce requests wait for acknowledgements, and fetches wait for records. Nearly all of them
  * finish before their timeout, so starting and cancelling must be cheap with any number of
  * requests. A timeout is a list node inside its request, linked into the slot of its tick. The
- * ticker runs at the earliest tick that has a timeout, and at least once per turn of the wheel.
- * Cancelling does not touch the ticker.
+ * periodic task runs at the earliest tick that has a timeout, and at least once per turn of the wheel.
+ * Cancelling does not touch the periodic task.
  *
  * The slots do not use lib/base/list.h, because every waiting request passes through them: with
  * list.h, a start and a cancel take 272 instructions instead of 253.
@@ -23,7 +23,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "broker/common/ticker.h"
+#include "broker/common/periodic_task.h"
 
 enum { BROKER_TICK_US = 4000, BROKER_WHEEL_SLOTS = 1024, BROKER_WHEEL_SHARDS = 4 };
 
@@ -48,7 +48,7 @@ struct broker_wheel_shard {
 struct broker_timeouts {
     struct sti_metric *waiting, *expired;
     struct broker_wheel_shard shards[BROKER_WHEEL_SHARDS];
-    struct broker_ticker ticker;
+    struct broker_periodic_task periodic_task;
 };
 
 /* Initialize an empty wheel. */

@@ -232,14 +232,14 @@ static void run_end(struct broker_job *job)
     }
     report(run);
     atomic_store(&broker_cleaner_of(part)->retry_us, now + retry_delay_us(job->status));
-    /* Clear `running` after retry_us is set: the ticker reads them in the opposite order. */
+    /* Clear `running` after retry_us is set: the periodic task reads them in the opposite order. */
     atomic_store(&broker_cleaner_of(part)->running, false);
     filter_fini(&run->filter);
     output_fini(&run->output);
     atomic_fetch_sub(&broker->compaction->heavy, run->heavy ? 1 : 0);
     atomic_store(&run->slot->taken, false);
     atomic_fetch_sub(&broker->compaction->running, 1);
-    broker_ticker_schedule(&broker->compaction->ticker, now); /* start the next run */
+    broker_periodic_task_schedule(&broker->compaction->periodic_task, now); /* start the next run */
     broker_job_finish(job, run);
 }
 
@@ -318,7 +318,7 @@ static int check_growth(struct run *run, uint64_t bytes)
 {
     uint64_t growth = bytes - MIN(bytes, run->room);
     run->room -= bytes - growth;
-    if (growth == 0 || catalog_is_journal(run->job.part->topic)) {
+    if (growth == 0 || catalog_is_state_topic(run->job.part->topic)) {
         return STI_OK;
     }
     int rc = broker_disk_check_append(run->job.log->disk, growth, &run->job.err);
@@ -621,7 +621,7 @@ static void on_horizon(struct broker_horizon *horizon)
     run->filter.safe_end = atomic_load(&horizon->end);
     run->filter.markers_end = MIN(run->filter.safe_end, run->checkpoint.end);
     /* A replay may overlap this run: see coordinator/replay.c. */
-    if (catalog_is_journal(run->job.part->topic)) {
+    if (catalog_is_state_topic(run->job.part->topic)) {
         run->filter.safe_end = run->filter.markers_end;
     }
     run->purged_end = MIN(run->filter.safe_end, run->filter.end);

@@ -1,8 +1,8 @@
 /* compaction.c -- chooses the partitions to compact.
  *
- * A ticker checks all partitions of compacted topics, and starts a due one, until
+ * A periodic task checks all partitions of compacted topics, and starts a due one, until
  * compaction_parallel runs are in progress. One more slot is kept for an owner that has no run, so
- * the long runs of one owner do not block the others. The ticker also runs when a run ends.
+ * the long runs of one owner do not block the others. The periodic task also runs when a run ends.
  *
  * Owners take turns, and so do the partitions of an owner. The owner is the client that created the
  * topic. A topic that counts for no client is its own owner.
@@ -25,7 +25,7 @@
 
 enum {
     RATIO_ONE = 1000000, /* topic settings store ratios in millionths */
-    /* After a check that takes longer than CHECK_FREE_US, the ticker rests for a multiple of that. */
+    /* After a check that takes longer than CHECK_FREE_US, the periodic task rests for a multiple of that. */
     CHECK_FREE_US = 1000,
     REST_FACTOR = 3,
     REST_MAX_US = 500000
@@ -53,7 +53,7 @@ static void measure(struct broker_partition *part, struct broker_log *log, int64
     out->dirty_start = MAX(out->compacted.end, start);
     while (vt->segment(log->store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
         bool dirty = end > out->compacted.end;
-        if (dirty && values->min_compaction_lag_ms > 0 && !catalog_is_journal(part->topic) &&
+        if (dirty && values->min_compaction_lag_ms > 0 && !catalog_is_state_topic(part->topic) &&
             newest_ms > now_ms - values->min_compaction_lag_ms) {
             break;
         }
@@ -104,7 +104,7 @@ static bool goes_first(const struct broker_compaction *all, const struct candida
 {
     for (int64_t i = 0; candidate->running >= all->conf->parallel && i <= all->conf->parallel;
          i++) {
-        if (atomic_load(&all->slots[i].taken) && all->slots[i].owner == owner) {
+        if (atomic_load(&all->slots[i].taken) && all->slots[i].client_key == owner) {
             return false;
         }
     }
@@ -137,7 +137,8 @@ static void consider(struct candidate *candidate, struct broker_partition *part,
     }
 
     /* A run that hangs on a separate disk must not keep other disks from the additional slot. */
-    uint64_t owner = broker_partition_owner(part) + (disk != NULL ? (uintptr_t)disk->separate : 0);
+    uint64_t owner =
+        broker_partition_client_key(part) + (disk != NULL ? (uintptr_t)disk->separate : 0);
     struct broker_compact_plan plan = {
         .part = part,
         .log = broker_log_get(part),
@@ -213,7 +214,7 @@ static bool start(struct broker_compaction *all, struct candidate *candidate)
 {
     struct broker_partition *part = candidate->plan.part;
     struct broker_cleaner_slot *slot = candidate->plan.slot;
-    slot->owner = all->last_owner = candidate->owner;
+    slot->client_key = all->last_owner = candidate->owner;
     slot->dirty = candidate->dirty;
     atomic_store(&slot->taken, true);
     atomic_store(&broker_cleaner_of(part)->running, true);
@@ -266,36 +267,37 @@ bool broker_compaction_init(struct broker *broker, const void *conf)
     broker->compaction->conf = conf;
     broker->compaction->key = broker_partitions_extend(broker, sizeof(struct broker_cleaner));
     pthread_mutex_init(&broker->compaction->large_mu, NULL);
-    broker_ticker_init(&broker->compaction->ticker, broker->host, tick, broker);
-    broker_ticker_init(&broker->compaction->stale, broker->host, broker_stale_run, broker);
+    broker_periodic_task_init(&broker->compaction->periodic_task, broker->host, tick, broker);
+    broker_periodic_task_init(&broker->compaction->stale, broker->host, broker_stale_run, broker);
     return true;
 }
 
 void broker_compaction_fini(struct broker *broker)
 {
-    broker_ticker_fini(&broker->compaction->ticker);
-    broker_ticker_fini(&broker->compaction->stale);
+    broker_periodic_task_fini(&broker->compaction->periodic_task);
+    broker_periodic_task_fini(&broker->compaction->stale);
     pthread_mutex_destroy(&broker->compaction->large_mu);
 }
 
 void broker_compaction_start(struct broker *broker)
 {
-    broker_ticker_schedule(&broker->compaction->ticker,
-                           sti_now_us(broker->host) +
-                               (uint64_t)broker->compaction->conf->interval_ms * 1000u);
+    broker_periodic_task_schedule(&broker->compaction->periodic_task,
+                                  sti_now_us(broker->host) +
+                                      (uint64_t)broker->compaction->conf->interval_ms * 1000u);
 }
 
 void broker_compaction_stop(struct broker *broker)
 {
-    broker_ticker_stop(&broker->compaction->ticker);
-    broker_ticker_stop(&broker->compaction->stale);
+    broker_periodic_task_stop(&broker->compaction->periodic_task);
+    broker_periodic_task_stop(&broker->compaction->stale);
 }
 
 void broker_compaction_set_wanted(struct broker_partition *part, bool wanted)
 {
     atomic_store(&broker_cleaner_of(part)->wanted, wanted);
     if (wanted && !atomic_load(&broker_cleaner_of(part)->running)) {
-        broker_ticker_schedule(&part->broker->compaction->ticker, sti_now_us(part->broker->host));
+        broker_periodic_task_schedule(&part->broker->compaction->periodic_task,
+                                      sti_now_us(part->broker->host));
     }
 }
 

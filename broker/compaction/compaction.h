@@ -5,7 +5,7 @@
 
 #include "broker/catalog/image.h"
 #include "broker/cluster/cluster.h"
-#include "broker/common/ticker.h"
+#include "broker/common/periodic_task.h"
 #include "broker/compaction/filter.h"
 #include "broker/compaction/output.h"
 #include "broker/partition/partition.h"
@@ -29,23 +29,23 @@ static inline size_t broker_compaction_map_bytes(const struct sti_host *host,
 
 enum { BROKER_COMPACTION_PARALLEL_MAX = 64 };
 
-/* The slot of one run. The ticker takes it, and the run clears `taken` when it ends. */
+/* The slot of one run. The periodic task takes it, and the run clears `taken` when it ends. */
 struct broker_cleaner_slot {
     _Atomic bool taken;
-    uint64_t owner, dirty; /* of the partition; only the ticker uses them */
+    uint64_t client_key, dirty; /* of the partition; only the periodic task uses them */
 };
 
 struct broker_compaction {
     const struct broker_compaction_conf *conf;
     size_t key; /* of struct broker_cleaner in a partition */
-    struct broker_ticker ticker;
-    struct broker_ticker stale; /* stale_replica.c */
-    _Atomic uint32_t running;   /* at least the number of taken slots */
-    _Atomic uint32_t heavy;     /* runs that may decompress without a limit; at most `parallel` */
-    _Atomic bool crowded;       /* all slots are taken, and an owner without one waits */
-    uint64_t last_owner;        /* of the newest run; only the ticker uses it */
-    uint64_t rest_us;           /* the ticker checks no partitions before this time */
-    uint64_t roll_us;           /* and closes no segments before this one */
+    struct broker_periodic_task periodic_task;
+    struct broker_periodic_task stale; /* stale_replica.c */
+    _Atomic uint32_t running;          /* at least the number of taken slots */
+    _Atomic uint32_t heavy; /* runs that may decompress without a limit; at most `parallel` */
+    _Atomic bool crowded;   /* all slots are taken, and an owner without one waits */
+    uint64_t last_owner;    /* of the newest run; only the periodic task uses it */
+    uint64_t rest_us;       /* the periodic task checks no partitions before this time */
+    uint64_t roll_us;       /* and closes no segments before this one */
     /* One run at a time has a large batch. That can take seconds, so it does not use queues.large. */
     pthread_mutex_t large_mu;
     struct broker_cleaner_slot slots[BROKER_COMPACTION_PARALLEL_MAX + 1];
@@ -54,7 +54,7 @@ struct broker_compaction {
 /* The lifecycle of this folder: see struct broker_module in plugin.c. */
 bool broker_compaction_init(struct broker *broker, const void *conf);
 void broker_compaction_fini(struct broker *broker);
-/* Start the ticker that chooses partitions to compact. */
+/* Start the periodic task that chooses partitions to compact. */
 void broker_compaction_start(struct broker *broker);
 /* Start no more runs. A run in progress ends before its partition is closed. */
 void broker_compaction_stop(struct broker *broker);
@@ -104,7 +104,7 @@ void broker_horizon_query(struct broker_partition *part, struct broker_horizon *
 
 /* ---- stale_replica.c ------------------------------------------------------------------------ */
 
-/* Ticker function: ask the leaders of unchecked replicas how far they have removed tombstones. */
+/* Periodic task function: ask the leaders of unchecked replicas how far they have removed tombstones. */
 uint64_t broker_stale_run(void *ctx);
 /* A partition was opened or has a new role. Schedule its check, if it needs one. */
 void broker_stale_on_role(struct broker_partition *part);

@@ -6,7 +6,7 @@
 
 enum { ROWS_MIN = 64 };
 
-struct output_row {
+struct output_entry {
     struct sti_append_batch batch;
     struct sti_slice slice;
 };
@@ -21,28 +21,28 @@ void output_begin(struct output *out, int64_t offset)
 void output_fini(struct output *out)
 {
     free(out->bytes.data);
-    free(out->rows);
+    free(out->entries);
     free((void *)out->batches);
-    *out = (struct output){.rows = NULL};
+    *out = (struct output){.entries = NULL};
 }
 
 /* Grow the arrays so that they can take one more batch. */
 static int reserve(struct output *out)
 {
-    if (out->count == out->row_capacity) {
-        uint32_t capacity = out->row_capacity == 0 ? ROWS_MIN : out->row_capacity * 2;
-        struct output_row *rows = realloc(out->rows, capacity * sizeof *rows);
+    if (out->count == out->entry_capacity) {
+        uint32_t capacity = out->entry_capacity == 0 ? ROWS_MIN : out->entry_capacity * 2;
+        struct output_entry *rows = realloc(out->entries, capacity * sizeof *rows);
         if (rows == NULL) {
             return STI_E_NO_MEMORY;
         }
-        out->rows = rows;
+        out->entries = rows;
         struct sti_append_batch **batches =
             realloc((void *)out->batches, capacity * sizeof(*batches));
         if (batches == NULL) {
             return STI_E_NO_MEMORY;
         }
         out->batches = batches;
-        out->row_capacity = capacity;
+        out->entry_capacity = capacity;
     }
     return STI_OK;
 }
@@ -54,7 +54,7 @@ static int put(struct output *out, const uint8_t *data, const struct sti_batch_h
     if (out->bytes.failed || reserve(out) != STI_OK) {
         return STI_E_NO_MEMORY;
     }
-    struct sti_append_batch *batch = &out->rows[out->count++].batch;
+    struct sti_append_batch *batch = &out->entries[out->count++].batch;
     *batch = (struct sti_append_batch){.struct_size = sizeof *batch,
                                        .slice_count = 1,
                                        .len = len,
@@ -107,12 +107,12 @@ bool output_append(struct output *out)
 {
     const uint8_t *at = out->bytes.data;
     for (uint32_t i = 0; i < out->count; i++) {
-        struct output_row *row = &out->rows[i];
-        row->slice =
-            sti_slice_borrow(at + STI_BATCH_PATCH_LEN, row->batch.len - STI_BATCH_PATCH_LEN);
-        row->batch.slices = &row->slice;
-        out->batches[i] = &row->batch;
-        at += row->batch.len;
+        struct output_entry *entry = &out->entries[i];
+        entry->slice =
+            sti_slice_borrow(at + STI_BATCH_PATCH_LEN, entry->batch.len - STI_BATCH_PATCH_LEN);
+        entry->batch.slices = &entry->slice;
+        out->batches[i] = &entry->batch;
+        at += entry->batch.len;
     }
     out->append = (struct sti_storage_append){.struct_size = sizeof out->append,
                                               .batch_count = out->count,

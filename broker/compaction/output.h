@@ -10,17 +10,17 @@
 #include "lib/base/buffer.h"
 #include "streamit/storage.h"
 
-struct output_row;
+struct output_entry;
 
 struct output {
     struct sti_storage_append append;
-    int64_t next;            /* the offset after the last batch */
-    int64_t gap_end;         /* the end of the unwritten gap; `next` if there is none */
-    int32_t gap_epoch;       /* the leader epoch of the unwritten gap */
-    struct buffer bytes;     /* the collected batches */
-    struct output_row *rows; /* one for each batch */
+    int64_t next;                 /* the offset after the last batch */
+    int64_t gap_end;              /* the end of the unwritten gap; `next` if there is none */
+    int32_t gap_epoch;            /* the leader epoch of the unwritten gap */
+    struct buffer bytes;          /* the collected batches */
+    struct output_entry *entries; /* one for each batch */
     struct sti_append_batch **batches;
-    uint32_t count, row_capacity;
+    uint32_t count, entry_capacity;
 };
 
 /* Discard the collected batches, and continue at `offset`. The memory is reused. */

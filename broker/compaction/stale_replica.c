@@ -6,10 +6,10 @@
  * offset tombstones may be gone. If its own log ends before that offset, it copies the log again
  * (broker_replica_check_purged).
  *
- * An empty follower fetches at once, and only stores the leader's answer. With that offset it can
+ * An empty follower fetches at once, and only stores the leader's response. With that offset it can
  * continue its copy after a restart, and can answer as a leader.
  *
- * A ticker repeats the query until the leader has answered. A client can have thousands of such
+ * A periodic task repeats the query until the leader has responded. A client can have thousands of such
  * partitions, so one call asks for many of them, and it does not use the connection of the pings.
  */
 #include <stdlib.h>
@@ -30,7 +30,7 @@ struct check {
     struct list_node node;
     struct sti_task task;
     struct broker_partition *part;  /* holds a reference */
-    struct broker_cleaner *cleaner; /* of `part`, for an answer that comes after the stop */
+    struct broker_cleaner *cleaner; /* of `part`, for a response that comes after the stop */
     int32_t leader;
     int64_t purged_end;
 };
@@ -52,16 +52,16 @@ static void check_run(struct sti_task *task)
 {
     struct check *check = STI_CONTAINER_OF(task, struct check, task);
     broker_replica_check_purged(check->part, check->purged_end);
-    broker_log_release(check->part, BROKER_HOLD_TASK);
+    broker_log_resume_appends(check->part, BROKER_PAUSE_TASK);
     check_free(check);
 }
 
-/* Continue with the leader's answer. Without one, the next tick asks again. */
-static void check_end(struct check *check, const struct broker_replica_end *answer)
+/* Continue with the leader's response. Without one, the next tick asks again. */
+static void check_end(struct check *check, const struct broker_replica_end *response)
 {
-    bool answered = answer != NULL && (answer->known || answer->failed);
-    check->purged_end = answered ? answer->purged_end : 0;
-    if (!answered || !broker_log_try_hold(check->part, &check->task, BROKER_HOLD_TASK)) {
+    bool responded = response != NULL && (response->known || response->failed);
+    check->purged_end = responded ? response->purged_end : 0;
+    if (!responded || !broker_log_try_pause_appends(check->part, &check->task, BROKER_PAUSE_TASK)) {
         check_free(check);
     }
 }
@@ -150,6 +150,7 @@ void broker_stale_on_role(struct broker_partition *part)
     struct broker *broker = part->broker;
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     if (needs_check(&snapshot)) {
-        broker_ticker_schedule(&broker->compaction->stale, sti_now_us(broker->host) + DELAY_US);
+        broker_periodic_task_schedule(&broker->compaction->stale,
+                                      sti_now_us(broker->host) + DELAY_US);
     }
 }

@@ -3,7 +3,7 @@
  * The strand notes for which client it works. The measured time counts for that client's
  * `request_percentage` quota.
  */
-#include "broker/coordinator/journal.h"
+#include "broker/coordinator/state_topic.h"
 
 #include "lib/base/strand.h"
 #include "lib/limits/client_key.h"
@@ -12,13 +12,13 @@
  * them, so each small write of another client can take this much longer. */
 enum { SLICE_US = 100 };
 
-static struct broker_journal_lane *lane_of(struct broker_journal_queue *queue, uint64_t owner)
+static struct state_topic_subqueue *subqueue_of(struct state_topic_queue *queue, uint64_t owner)
 {
-    return &queue->lanes[client_key_slot(queue->owners, BROKER_JOURNAL_LANES, owner)];
+    return &queue->subqueues[client_key_slot(queue->owners, STATE_TOPIC_SUBQUEUES, owner)];
 }
 
 /* @locks queue->mu held */
-static void post(struct broker_journal_queue *queue)
+static void post(struct state_topic_queue *queue)
 {
     atomic_store(&queue->busy, true);
     if (!queue->posted) {
@@ -27,26 +27,26 @@ static void post(struct broker_journal_queue *queue)
     }
 }
 
-/* Take the first call of a lane, and end its turn. @locks queue->mu held */
-static struct sti_task *pop(struct broker_journal_queue *queue, struct broker_journal_lane *lane,
+/* Take the first call of a subqueue, and end its turn. @locks queue->mu held */
+static struct sti_task *pop(struct state_topic_queue *queue, struct state_topic_subqueue *subqueue,
                             uint64_t now)
 {
-    struct sti_task *task = lane->first;
-    lane->first = task->next;
+    struct sti_task *task = subqueue->first;
+    subqueue->first = task->next;
     queue->count--;
-    list_remove(&lane->node);
-    if (lane->first != NULL) {
-        list_push_back(&queue->waiting, &lane->node);
+    list_remove(&subqueue->node);
+    if (subqueue->first != NULL) {
+        list_push_back(&queue->waiting, &subqueue->node);
     }
-    if (task == lane->mark) {
-        lane->served_us = lane->mark_us;
-        lane->mark = lane->last;
-        lane->mark_us = now;
+    if (task == subqueue->mark) {
+        subqueue->served_us = subqueue->mark_us;
+        subqueue->mark = subqueue->last;
+        subqueue->mark_us = now;
     }
     return task;
 }
 
-void broker_journal_measure(struct broker_journal_queue *queue, const struct sti_request *request)
+void state_topic_measure(struct state_topic_queue *queue, const struct sti_request *request)
 {
     STI_ASSERT_ON_STRAND(queue->strand);
     if (queue->timer != NULL && request != &broker_internal_request) {
@@ -57,13 +57,13 @@ void broker_journal_measure(struct broker_journal_queue *queue, const struct sti
 /* Run as many calls as are waiting now, so that their changes share a batch. */
 static void run(struct sti_task *task)
 {
-    struct broker_journal_queue *queue = STI_CONTAINER_OF(task, struct broker_journal_queue, task);
+    struct state_topic_queue *queue = STI_CONTAINER_OF(task, struct state_topic_queue, task);
     uint64_t now = sti_now_us(queue->host), until_us = now + SLICE_US;
     pthread_mutex_lock(queue->mu);
     for (uint32_t left = queue->count; left > 0 && now < until_us; left--) {
-        struct broker_journal_lane *lane =
-            STI_CONTAINER_OF(list_first(&queue->waiting), struct broker_journal_lane, node);
-        struct sti_task *call = pop(queue, lane, now);
+        struct state_topic_subqueue *subqueue =
+            STI_CONTAINER_OF(list_first(&queue->waiting), struct state_topic_subqueue, node);
+        struct sti_task *call = pop(queue, subqueue, now);
         pthread_mutex_unlock(queue->mu);
         struct quota_timer timer;
         timer.quota = NULL;
@@ -86,24 +86,24 @@ static void run(struct sti_task *task)
 }
 
 /* @locks queue->mu held */
-static void push(struct broker_journal_queue *queue, uint64_t owner, struct sti_task *task)
+static void push(struct state_topic_queue *queue, uint64_t owner, struct sti_task *task)
 {
-    struct broker_journal_lane *lane = lane_of(queue, owner);
+    struct state_topic_subqueue *subqueue = subqueue_of(queue, owner);
     task->next = NULL;
-    if (lane->first == NULL) {
-        lane->first = lane->mark = task;
-        lane->served_us = lane->mark_us = sti_now_us(queue->host);
-        list_push_back(&queue->waiting, &lane->node);
+    if (subqueue->first == NULL) {
+        subqueue->first = subqueue->mark = task;
+        subqueue->served_us = subqueue->mark_us = sti_now_us(queue->host);
+        list_push_back(&queue->waiting, &subqueue->node);
         post(queue);
     } else {
-        lane->last->next = task;
+        subqueue->last->next = task;
     }
-    lane->last = task;
+    subqueue->last = task;
     queue->count++;
 }
 
-void broker_journal_enqueue(struct broker_journal_queue *queue, const struct sti_request *request,
-                            struct sti_task *task)
+void state_topic_enqueue(struct state_topic_queue *queue, const struct sti_request *request,
+                         struct sti_task *task)
 {
     STI_ASSERT_LOCKED(queue->mu);
     push(queue, client_key_of(request), task);
@@ -112,17 +112,17 @@ void broker_journal_enqueue(struct broker_journal_queue *queue, const struct sti
 /* A call that has found the strand idle. */
 struct attempt {
     struct sti_task task, *call;
-    struct broker_journal_queue *queue;
+    struct state_topic_queue *queue;
     uint64_t owner;
 };
 
 static void attempt_run(struct sti_task *task)
 {
     const struct attempt *attempt = STI_CONTAINER_OF(task, struct attempt, task);
-    struct broker_journal_queue *queue = attempt->queue;
-    struct broker_journal_lane *lane = lane_of(queue, attempt->owner);
+    struct state_topic_queue *queue = attempt->queue;
+    struct state_topic_subqueue *subqueue = subqueue_of(queue, attempt->owner);
     pthread_mutex_lock(queue->mu);
-    bool waits = lane->first != NULL;
+    bool waits = subqueue->first != NULL;
     if (waits) {
         push(queue, attempt->owner, attempt->call);
     }
@@ -133,25 +133,25 @@ static void attempt_run(struct sti_task *task)
     }
 }
 
-bool broker_journal_try_run(struct broker_journal_queue *queue, const struct sti_request *request,
-                            struct sti_task *task)
+bool state_topic_try_run(struct state_topic_queue *queue, const struct sti_request *request,
+                         struct sti_task *task)
 {
     struct attempt attempt = {
         .task.run = attempt_run, .call = task, .queue = queue, .owner = client_key_of(request)};
     return queue->host->strand_try_run(queue->host->ctx, queue->strand, &attempt.task);
 }
 
-bool broker_journal_is_behind(struct broker_journal_queue *queue, uint64_t owner, uint64_t at_us)
+bool state_topic_is_behind(struct state_topic_queue *queue, uint64_t owner, uint64_t at_us)
 {
-    const struct broker_journal_lane *lane = lane_of(queue, owner);
+    const struct state_topic_subqueue *subqueue = subqueue_of(queue, owner);
     pthread_mutex_lock(queue->mu);
-    bool behind = lane->first != NULL && lane->served_us < at_us;
+    bool behind = subqueue->first != NULL && subqueue->served_us < at_us;
     pthread_mutex_unlock(queue->mu);
     return behind;
 }
 
-void broker_journal_queue_init(struct broker_journal_queue *queue, struct broker *broker,
-                               struct sti_strand *strand, pthread_mutex_t *mu)
+void state_topic_queue_init(struct state_topic_queue *queue, struct broker *broker,
+                            struct sti_strand *strand, pthread_mutex_t *mu)
 {
     queue->host = broker->host;
     queue->broker = broker;
@@ -160,5 +160,5 @@ void broker_journal_queue_init(struct broker_journal_queue *queue, struct broker
     queue->task.run = run;
     queue->host->strand_init(queue->host->ctx, strand);
     /* As one owner, all coordinators together leave some threads for other work. */
-    strand_set_owner(strand, client_key("(coordinators)", sizeof "(coordinators)" - 1));
+    strand_set_client_key(strand, client_key("(coordinators)", sizeof "(coordinators)" - 1));
 }

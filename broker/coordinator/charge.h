@@ -14,7 +14,7 @@
 
 /* Like pool_take, with the rule above. The pool still counts a refusal when the rule applies, so
  * that `streamit doctor` reports the full node. Any thread. */
-static inline enum pool_verdict broker_journal_charge(struct pool_account *account, uint64_t bytes)
+static inline enum pool_verdict state_topic_charge(struct pool_account *account, uint64_t bytes)
 {
     const struct pool_limits *limits = &account->pool->limits;
     struct pool_usage usage;
@@ -44,7 +44,7 @@ static inline struct pool_account *broker_retained_account(struct pool_account *
  * neither abandoned nor inherited state stops a running application. Any thread. */
 static inline enum pool_verdict broker_charge_in_use(struct pool_account *account, uint64_t bytes)
 {
-    enum pool_verdict verdict = broker_journal_charge(account, bytes);
+    enum pool_verdict verdict = state_topic_charge(account, bytes);
     return verdict == POOL_OVER_CLIENT ? pool_overdraw(account, bytes) : verdict;
 }
 

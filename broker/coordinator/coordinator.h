@@ -14,7 +14,7 @@
 #ifndef STREAMIT_BROKER_COORDINATOR_COORDINATOR_H
 #define STREAMIT_BROKER_COORDINATOR_COORDINATOR_H
 
-#include "broker/coordinator/journal.h"
+#include "broker/coordinator/state_topic.h"
 
 struct ProtobufCMessage;
 struct sti_peer_call;
@@ -34,10 +34,10 @@ struct coordinator_shard {
     int32_t leader_epoch;
     bool draining, ending;
     struct sti_strand strand;
-    struct broker_journal_queue calls;
+    struct state_topic_queue calls;
     struct coordinator_replay replay;
     struct broker_backlog backlog;
-    struct broker_journal_writer writer;
+    struct state_topic_writer writer;
     uint32_t operations; /* the number of struct coordinator_operation in progress */
     struct sti_task check_task, end_task;
     bool check_posted; /* @locks coordinator->mu */
@@ -85,11 +85,11 @@ struct coordinator_ops {
 struct coordinator {
     struct broker *broker;
     const struct coordinator_ops *ops;
-    struct broker_journal_topic topic;
+    struct state_topic topic;
     struct sti_work *pending; /* running shards, and other work that the stop waits for */
     pthread_mutex_t mu; /* protects the fields below, and what other threads hand to a shard */
     struct coordinator_shard *shards[COORDINATOR_SHARDS_MAX]; /* created on first use */
-    struct list lanes;                                        /* see peer_window.c */
+    struct list subqueues;                                    /* see peer_window.c */
     bool draining, stopping;
 };
 
@@ -143,8 +143,8 @@ void coordinator_operation_begin(struct coordinator_shard *shard,
                                  struct coordinator_operation *operation,
                                  void (*done)(struct coordinator_operation *operation));
 /* Initialize a further writer of the shard: see `is_idle`. @return false if memory has run out */
-bool coordinator_writer_init(struct coordinator_shard *shard, struct broker_journal_writer *writer,
-                             void (*done)(struct broker_journal_writer *writer));
+bool coordinator_writer_init(struct coordinator_shard *shard, struct state_topic_writer *writer,
+                             void (*done)(struct state_topic_writer *writer));
 /* Make the timer fire at `due_us` or earlier, but not before `rest_us`. */
 void coordinator_schedule(struct coordinator_shard *shard, uint64_t due_us);
 /* Check that the shard is SERVING, and that this node still leads its partition.

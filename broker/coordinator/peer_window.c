@@ -1,8 +1,8 @@
 /* peer_window.c -- sends the calls of a coordinator to other nodes, without letting one client fill
  * the connection.
  *
- * A *lane* has the calls of one method, for one client and one node. Only some of them are in
- * flight, and the others wait in order. Markers have their own lanes, because a verification may wait
+ * A *subqueue* has the calls of one method, for one client and one node. Only some of them are in
+ * flight, and the others wait in order. Markers have their own subqueues, because a verification may wait
  * for them.
  */
 #include <stdlib.h>
@@ -13,8 +13,8 @@
 
 enum { FLYING_MAX = 128 /* an eighth of the default calls_in_flight_max of a peer plugin */ };
 
-struct lane {
-    struct list_node node; /* in coordinator->lanes */
+struct subqueue {
+    struct list_node node; /* in coordinator->subqueues */
     int32_t node_id;
     uint64_t owner;
     const char *method;
@@ -22,26 +22,27 @@ struct lane {
     struct list waiting;
 };
 
-struct lane_call {
+struct subqueue_call {
     struct sti_peer_call call;
     struct sti_task task;
     struct list_node node;
     struct coordinator *coordinator;
-    struct lane *lane;
+    struct subqueue *subqueue;
     struct sti_peer_call *original;
     uint64_t due_us;
     struct sti_slice request;
     uint8_t bytes[];
 };
 
-/* Give the place of a call to the next one of its lane. */
-static void lane_leave(struct coordinator *coordinator, struct lane *lane)
+/* Give the place of a call to the next one of its subqueue. */
+static void subqueue_leave(struct coordinator *coordinator, struct subqueue *subqueue)
 {
     pthread_mutex_lock(&coordinator->mu);
-    struct lane_call *next = LIST_OBJECT(list_pop_front(&lane->waiting), struct lane_call, node);
-    if (next == NULL && --lane->flying == 0) {
-        list_remove(&lane->node);
-        free(lane);
+    struct subqueue_call *next =
+        LIST_OBJECT(list_pop_front(&subqueue->waiting), struct subqueue_call, node);
+    if (next == NULL && --subqueue->flying == 0) {
+        list_remove(&subqueue->node);
+        free(subqueue);
     }
     pthread_mutex_unlock(&coordinator->mu);
     if (next != NULL) {
@@ -51,9 +52,9 @@ static void lane_leave(struct coordinator *coordinator, struct lane *lane)
 
 static void on_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct lane_call *r = STI_CONTAINER_OF(call, struct lane_call, call);
+    struct subqueue_call *r = STI_CONTAINER_OF(call, struct subqueue_call, call);
     struct sti_work *pending = r->coordinator->pending;
-    lane_leave(r->coordinator, r->lane);
+    subqueue_leave(r->coordinator, r->subqueue);
     r->original->response = call->response;
     r->original->response_count = call->response_count;
     r->original->done(r->original, status, err);
@@ -63,37 +64,38 @@ static void on_done(struct sti_peer_call *call, int status, const struct sti_err
 
 static void send_run(struct sti_task *task)
 {
-    struct lane_call *r = STI_CONTAINER_OF(task, struct lane_call, task);
+    struct subqueue_call *r = STI_CONTAINER_OF(task, struct subqueue_call, task);
     int rc = sti_now_us(r->coordinator->broker->host) >= r->due_us
                  ? STI_E_TIMED_OUT
-                 : broker_query_call(r->coordinator->broker, r->lane->node_id, &r->call);
+                 : broker_query_call(r->coordinator->broker, r->subqueue->node_id, &r->call);
     if (rc != STI_OK) {
         on_done(&r->call, STI_E_UNAVAILABLE, NULL);
     }
 }
 
-/* Find or add a lane. @return NULL if memory has run out @locks coordinator.mu held */
-static struct lane *lane_get(struct coordinator *coordinator, int32_t node_id, uint64_t owner,
-                             const char *method)
+/* Find or add a subqueue. @return NULL if memory has run out @locks coordinator.mu held */
+static struct subqueue *subqueue_get(struct coordinator *coordinator, int32_t node_id,
+                                     uint64_t owner, const char *method)
 {
-    LIST_FOR_EACH (lane, &coordinator->lanes, struct lane, node) {
-        if (lane->owner == owner && lane->node_id == node_id && strcmp(lane->method, method) == 0) {
-            return lane;
+    LIST_FOR_EACH (subqueue, &coordinator->subqueues, struct subqueue, node) {
+        if (subqueue->owner == owner && subqueue->node_id == node_id &&
+            strcmp(subqueue->method, method) == 0) {
+            return subqueue;
         }
     }
-    struct lane *lane = malloc(sizeof *lane);
-    if (lane != NULL) {
-        *lane = (struct lane){.node_id = node_id, .owner = owner, .method = method};
-        list_push_back(&coordinator->lanes, &lane->node);
+    struct subqueue *subqueue = malloc(sizeof *subqueue);
+    if (subqueue != NULL) {
+        *subqueue = (struct subqueue){.node_id = node_id, .owner = owner, .method = method};
+        list_push_back(&coordinator->subqueues, &subqueue->node);
     }
-    return lane;
+    return subqueue;
 }
 
 bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uint64_t owner,
                            struct sti_peer_call *call, const struct ProtobufCMessage *message)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
-    struct lane_call *r = calloc(1, sizeof *r + len);
+    struct subqueue_call *r = calloc(1, sizeof *r + len);
     if (r == NULL) {
         return false;
     }
@@ -110,21 +112,21 @@ bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uin
     r->original = call;
     r->due_us = sti_now_us(coordinator->broker->host) + call->timeout_ms * UINT64_C(1000);
     pthread_mutex_lock(&coordinator->mu);
-    struct lane *lane = r->lane =
-        coordinator->stopping ? NULL : lane_get(coordinator, node_id, owner, call->method);
-    bool sends = lane != NULL && lane->flying < FLYING_MAX;
-    if (lane != NULL) {
+    struct subqueue *subqueue = r->subqueue =
+        coordinator->stopping ? NULL : subqueue_get(coordinator, node_id, owner, call->method);
+    bool sends = subqueue != NULL && subqueue->flying < FLYING_MAX;
+    if (subqueue != NULL) {
         sti_work_begin(coordinator->pending);
-        lane->flying += sends;
+        subqueue->flying += sends;
     }
-    if (lane != NULL && !sends) {
-        list_push_back(&lane->waiting, &r->node);
+    if (subqueue != NULL && !sends) {
+        list_push_back(&subqueue->waiting, &r->node);
     }
     pthread_mutex_unlock(&coordinator->mu);
     if (sends) {
         send_run(&r->task);
-    } else if (lane == NULL) {
+    } else if (subqueue == NULL) {
         free(r);
     }
-    return lane != NULL;
+    return subqueue != NULL;
 }

@@ -8,7 +8,7 @@
  * replay across both would restore the key, so no run begins during a replay.
  */
 #include "broker/compaction/compaction.h"
-#include "broker/coordinator/journal.h"
+#include "broker/coordinator/state_topic.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -16,14 +16,14 @@
 
 enum { READ_BYTES = 1 << 20 };
 
-struct broker_partition *broker_journal_led(const struct broker_journal_topic *journal,
-                                            int32_t index, int32_t *epoch)
+struct broker_partition *state_topic_led(const struct state_topic *state_topic, int32_t index,
+                                         int32_t *epoch)
 {
     static const uint8_t any[16];
     struct broker_partition *part = NULL;
     struct sti_err err;
     *epoch = -1;
-    if (broker_lookup(journal->broker, journal->name, any, index, &part, &err) != STI_OK) {
+    if (broker_lookup(state_topic->broker, state_topic->name, any, index, &part, &err) != STI_OK) {
         return NULL;
     }
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);

@@ -24,7 +24,7 @@ static void flush(struct coordinator_shard *shard)
     while (shard->state == COORDINATOR_SERVING && !shard->writer.busy && ops->fill_batch(shard)) {
         shard->write_generation = shard->generation;
         bool ended = shard->writer.status != STI_OK ||
-                     broker_journal_write(&shard->writer, shard->part, NULL, NULL);
+                     state_topic_write(&shard->writer, shard->part, NULL, NULL);
         if (ops->write_started != NULL) {
             ops->write_started(shard);
         }
@@ -50,7 +50,7 @@ static void task_end(struct sti_strand *strand)
     }
 }
 
-static void call_ended(struct broker_journal_queue *queue)
+static void call_ended(struct state_topic_queue *queue)
 {
     struct coordinator_shard *shard = STI_CONTAINER_OF(queue, struct coordinator_shard, calls);
     if (shard->coordinator->ops->writes_after_each_call) {
@@ -58,22 +58,22 @@ static void call_ended(struct broker_journal_queue *queue)
     }
 }
 
-static void calls_ran(struct broker_journal_queue *queue)
+static void calls_ran(struct state_topic_queue *queue)
 {
     task_end(queue->strand);
 }
 
-static void written(struct broker_journal_writer *writer)
+static void written(struct state_topic_writer *writer)
 {
     struct coordinator_shard *shard = STI_CONTAINER_OF(writer, struct coordinator_shard, writer);
     shard->coordinator->ops->written(shard);
 }
 
-bool coordinator_writer_init(struct coordinator_shard *shard, struct broker_journal_writer *writer,
-                             void (*done)(struct broker_journal_writer *writer))
+bool coordinator_writer_init(struct coordinator_shard *shard, struct state_topic_writer *writer,
+                             void (*done)(struct state_topic_writer *writer))
 {
     writer->task_end = task_end;
-    return broker_journal_writer_init(writer, &shard->strand, done);
+    return state_topic_writer_init(writer, &shard->strand, done);
 }
 
 /* ---- leadership ------------------------------------------------------------------------------ */
@@ -150,8 +150,7 @@ static void follow_role(struct coordinator_shard *shard)
     uint64_t now = sti_now_us(host_of(shard));
     int32_t epoch = -1;
     struct broker_partition *part =
-        shard->draining ? NULL
-                        : broker_journal_led(&shard->coordinator->topic, shard->index, &epoch);
+        shard->draining ? NULL : state_topic_led(&shard->coordinator->topic, shard->index, &epoch);
     if (shard->state != COORDINATOR_UNLOADED &&
         (part != shard->part || epoch != shard->leader_epoch)) {
         unload(shard);
@@ -167,7 +166,7 @@ static void follow_role(struct coordinator_shard *shard)
         (now < shard->load_us || is_writing(shard) ||
          (ops->may_load != NULL && !ops->may_load(shard)) ||
          !coordinator_replay_start(&shard->replay, shard->part))) {
-        coordinator_schedule(shard, MAX(now + BROKER_JOURNAL_WAIT_US, shard->load_us));
+        coordinator_schedule(shard, MAX(now + STATE_TOPIC_WAIT_US, shard->load_us));
     }
 }
 
@@ -220,7 +219,7 @@ static void timer_run(struct sti_task *task)
     } else if (shard->state == COORDINATOR_SERVING) {
         uint64_t visited = 0, due_us = shard->coordinator->ops->tick(shard, &visited);
         flush(shard); /* the pause begins after this work too */
-        shard->rest_us = sti_now_us(host_of(shard)) + broker_journal_tick_gap_us(visited);
+        shard->rest_us = sti_now_us(host_of(shard)) + state_topic_tick_gap_us(visited);
         coordinator_schedule(shard, due_us);
     }
     task_end(&shard->strand);
@@ -231,7 +230,7 @@ static void timer_run(struct sti_task *task)
 int coordinator_route(struct coordinator *coordinator, const char *key, int32_t *index,
                       int32_t *leader, struct sti_err *err)
 {
-    int rc = broker_journal_find(&coordinator->topic, key, index, leader, err);
+    int rc = state_topic_find(&coordinator->topic, key, index, leader, err);
     if (rc == STI_OK && *leader != coordinator->broker->host->node->node_id) {
         return sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d coordinates %s %.120s", *leader,
                            coordinator->ops->key_name, key);
@@ -245,7 +244,7 @@ void coordinator_enqueue(struct coordinator_shard *shard, const struct sti_reque
 {
     pthread_mutex_t *mu = &shard->coordinator->mu;
     pthread_mutex_lock(mu);
-    broker_journal_enqueue(&shard->calls, request, task);
+    state_topic_enqueue(&shard->calls, request, task);
     pthread_mutex_unlock(mu);
 }
 
@@ -257,10 +256,10 @@ int coordinator_submit(struct coordinator *coordinator, int32_t index,
     pthread_mutex_lock(&coordinator->mu);
     struct coordinator_shard *found = *shard = coordinator_shard_get(coordinator, index);
     if (found != NULL && !quick) {
-        broker_journal_enqueue(&found->calls, request, task);
+        state_topic_enqueue(&found->calls, request, task);
     }
     pthread_mutex_unlock(&coordinator->mu);
-    if (found != NULL && quick && !broker_journal_try_run(&found->calls, request, task)) {
+    if (found != NULL && quick && !state_topic_try_run(&found->calls, request, task)) {
         coordinator_enqueue(found, request, task);
     }
     return found != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
@@ -336,7 +335,7 @@ struct coordinator_shard *coordinator_shard_get(struct coordinator *coordinator,
         .strand = &shard->strand, .apply = replay_record, .done = replay_done};
     shard->calls.call_ended = call_ended;
     shard->calls.ran = calls_ran;
-    broker_journal_queue_init(&shard->calls, coordinator->broker, &shard->strand, &coordinator->mu);
+    state_topic_queue_init(&shard->calls, coordinator->broker, &shard->strand, &coordinator->mu);
     coordinator->ops->init(shard);
     sti_work_begin(coordinator->pending);
     coordinator->shards[index] = shard;
@@ -355,7 +354,7 @@ bool coordinator_init(struct coordinator *coordinator, struct broker *broker,
 
 void coordinator_drain(struct coordinator *coordinator)
 {
-    broker_journal_topic_stop(&coordinator->topic);
+    state_topic_stop(&coordinator->topic);
     pthread_mutex_lock(&coordinator->mu);
     coordinator->draining = true;
     for (int i = 0; i < COORDINATOR_SHARDS_MAX; i++) {
@@ -384,11 +383,11 @@ void coordinator_fini(struct coordinator *coordinator)
     for (int i = 0; i < COORDINATOR_SHARDS_MAX; i++) {
         if (coordinator->shards[i] != NULL) {
             coordinator->ops->fini(coordinator->shards[i]);
-            broker_journal_writer_fini(&coordinator->shards[i]->writer);
+            state_topic_writer_fini(&coordinator->shards[i]->writer);
             free(coordinator->shards[i]);
         }
     }
-    broker_journal_topic_fini(&coordinator->topic);
+    state_topic_fini(&coordinator->topic);
     sti_work_free(coordinator->pending);
     pthread_mutex_destroy(&coordinator->mu);
 }

@@ -6,7 +6,7 @@
  * A storage engine that refuses the other settings gets only `storage` and `retention.ms`.
  */
 #include "broker/cluster/cluster.h"
-#include "broker/coordinator/journal.h"
+#include "broker/coordinator/state_topic.h"
 #include "broker/limits/limits.h"
 #include "broker/topics/admin.h"
 
@@ -24,7 +24,7 @@ enum {
 
 struct creation {
     struct sti_topic_change call;
-    struct broker_journal_topic *journal;
+    struct state_topic *state_topic;
     struct sti_config_entry entries[SETTINGS];
     const struct sti_config_entry *rows[SETTINGS];
 };
@@ -40,8 +40,8 @@ static const char *choose_storage(struct broker *broker)
     const char *name = broker->defaults->storage;
     const struct broker_disks *disks = broker->limits->disks;
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
-        if (!is_durable(broker_disk_find(broker, name)) && is_durable(disks->rows[i])) {
-            name = disks->rows[i]->storage.name;
+        if (!is_durable(broker_disk_find(broker, name)) && is_durable(disks->disks[i])) {
+            name = disks->disks[i]->storage.name;
         }
     }
     return name;
@@ -72,19 +72,19 @@ static void variable_settings(struct broker *broker, const struct catalog_image 
 static void created(struct sti_topic_change *call)
 {
     struct creation *creation = call->user;
-    struct broker_journal_topic *journal = creation->journal;
-    const struct sti_host *host = journal->broker->host;
+    struct state_topic *state_topic = creation->state_topic;
+    const struct sti_host *host = state_topic->broker->host;
     bool ok = call->status == STI_OK || call->status == STI_E_ALREADY_EXISTS;
     sti_log(host,
             ok                                  ? STI_LOG_INFO
             : call->status == STI_E_UNAVAILABLE ? STI_LOG_WARN
                                                 : STI_LOG_ERROR,
             ok ? "internal_topic_created" : "internal_topic_failed",
-            ok ? "created an internal topic" : call->err.msg, STI_F_STR("topic", journal->name),
+            ok ? "created an internal topic" : call->err.msg, STI_F_STR("topic", state_topic->name),
             STI_F_INT("partitions", call->partitions), STI_F_INT("replication", call->replication),
             STI_F_STR("code", sti_status_name(call->status)));
-    journal->minimal_config = journal->minimal_config || call->status == STI_E_UNSUPPORTED;
-    atomic_store(&journal->create_us, sti_now_us(host) + (ok ? 0 : RETRY_US));
+    state_topic->minimal_config = state_topic->minimal_config || call->status == STI_E_UNSUPPORTED;
+    atomic_store(&state_topic->create_us, sti_now_us(host) + (ok ? 0 : RETRY_US));
     free(creation);
 }
 
@@ -92,7 +92,7 @@ static void created(struct sti_topic_change *call)
 static uint32_t creation_settings(struct creation *creation, const struct catalog_image *image,
                                   int32_t replication)
 {
-    const char *storage = choose_storage(creation->journal->broker);
+    const char *storage = choose_storage(creation->state_topic->broker);
     struct catalog_setting all[SETTINGS] = {
         {.key = "storage", .value = storage},
         {.key = "retention.ms", .value = "-1"},
@@ -101,7 +101,7 @@ static uint32_t creation_settings(struct creation *creation, const struct catalo
         {.key = "delete.retention.ms", .value = "300000"},
         /* Segments are small, because a new coordinator replays at least one. */
         {.key = "segment.bytes", .value = "16777216"}};
-    variable_settings(creation->journal->broker, image, storage, replication,
+    variable_settings(creation->state_topic->broker, image, storage, replication,
                       &all[SETTINGS - SETTINGS_VARIABLE]);
     uint32_t count = 0;
     for (int i = 0; i < SETTINGS; i++) {
@@ -116,20 +116,20 @@ static uint32_t creation_settings(struct creation *creation, const struct catalo
 }
 
 /* Start to create the topic, unless that is in progress or has just failed. */
-static void create(struct broker_journal_topic *journal)
+static void create(struct state_topic *state_topic)
 {
-    struct broker *broker = journal->broker;
-    uint64_t allowed_us = atomic_load(&journal->create_us);
+    struct broker *broker = state_topic->broker;
+    uint64_t allowed_us = atomic_load(&state_topic->create_us);
     if (sti_now_us(broker->host) < allowed_us || atomic_load(&broker->state) == BROKER_STOPPED ||
-        !atomic_compare_exchange_strong(&journal->create_us, &allowed_us, BROKER_NEVER)) {
+        !atomic_compare_exchange_strong(&state_topic->create_us, &allowed_us, BROKER_NEVER)) {
         return;
     }
     struct creation *creation = calloc(1, sizeof *creation);
     if (creation == NULL) {
-        atomic_store(&journal->create_us, allowed_us);
+        atomic_store(&state_topic->create_us, allowed_us);
         return;
     }
-    creation->journal = journal;
+    creation->state_topic = state_topic;
     const struct catalog_image *image = catalog_get(broker->catalog);
     int32_t replication = broker_topic_default_replication(broker, image);
     uint32_t count = creation_settings(creation, image, replication);
@@ -137,11 +137,11 @@ static void create(struct broker_journal_topic *journal)
     creation->call = (struct sti_topic_change){
         .struct_size = sizeof creation->call,
         .flags = BROKER_TOPIC_INTERNAL,
-        .partitions = journal->partitions,
+        .partitions = state_topic->partitions,
         .replication = replication,
-        .name = journal->name,
+        .name = state_topic->name,
         .config = creation->rows,
-        .config_count = journal->minimal_config ? SETTINGS_MINIMAL : count,
+        .config_count = state_topic->minimal_config ? SETTINGS_MINIMAL : count,
         .done = created,
         .user = creation};
     /* Shutdown does not wait for this call: without a quorum it ends only when the metadata
@@ -162,32 +162,32 @@ static int32_t partition_of(const char *key, int32_t count)
     return (code == INT32_MIN ? 0 : code < 0 ? -code : code) % count;
 }
 
-int broker_journal_find(struct broker_journal_topic *journal, const char *key, int32_t *index,
-                        int32_t *leader, struct sti_err *err)
+int state_topic_find(struct state_topic *state_topic, const char *key, int32_t *index,
+                     int32_t *leader, struct sti_err *err)
 {
-    const struct catalog_image *image = catalog_get(journal->broker->catalog);
-    const struct catalog_topic *topic = catalog_find(image, journal->name);
+    const struct catalog_image *image = catalog_get(state_topic->broker->catalog);
+    const struct catalog_topic *topic = catalog_find(image, state_topic->name);
     *index = topic == NULL ? 0 : partition_of(key, topic->partition_count);
     *leader = topic == NULL ? -1 : topic->partitions[*index].leader;
     bool exists = topic != NULL;
     catalog_unref(image);
     if (!exists) {
-        create(journal);
+        create(state_topic);
         return sti_err_set(err, STI_E_UNAVAILABLE, "the topic %s is being created; try again",
-                           journal->name);
+                           state_topic->name);
     }
     if (*leader < 0) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d has no leader now", journal->name,
+        return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d has no leader now", state_topic->name,
                            *index);
     }
     return STI_OK;
 }
 
-int32_t broker_journal_next_node(const struct broker_journal_topic *journal)
+int32_t state_topic_next_node(const struct state_topic *state_topic)
 {
-    struct broker *broker = journal->broker;
+    struct broker *broker = state_topic->broker;
     const struct catalog_image *image = catalog_get(broker->catalog);
-    const struct catalog_topic *topic = catalog_find(image, journal->name);
+    const struct catalog_topic *topic = catalog_find(image, state_topic->name);
     int32_t self = broker->host->node->node_id, next = self;
     uint32_t nearest = UINT32_MAX;
     for (int32_t i = 0; topic != NULL && i < topic->partition_count; i++) {
@@ -210,15 +210,14 @@ static void on_proposed(struct broker_proposal *commit, int status, const struct
     if (status != STI_OK) {
         sti_log(broker->host, STI_LOG_DEBUG, "internal_topic_unchanged", err->msg);
     }
-    atomic_store(&STI_CONTAINER_OF(commit, struct broker_journal_topic, proposal)->proposing,
-                 false);
+    atomic_store(&STI_CONTAINER_OF(commit, struct state_topic, proposal)->proposing, false);
 }
 
 static int32_t brokers_up(const struct catalog_image *image)
 {
     int32_t count = 0;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct catalog_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->nodes[i];
         count += !node->fenced && !node->leaving && !node->controller_only;
     }
     return count;
@@ -267,81 +266,81 @@ static uint8_t *next_command(struct broker *broker, const struct catalog_image *
     }
     if (topic->replication < selection.replication) {
         uint8_t *command = catalog_plan(image, &selection, &plan, &err) == STI_OK && plan.count > 0
-                               ? catalog_encode_reassign(plan.rows, plan.count, len)
+                               ? catalog_encode_reassign(plan.moves, plan.count, len)
                                : NULL;
-        free(plan.rows);
+        free(plan.moves);
         return command;
     }
     return settings_command(broker, image, topic, len);
 }
 
 /* Tell `streamit doctor` if the topic is in memory although this node has durable storage. */
-static void report_storage(const struct broker_journal_topic *journal,
-                           const struct catalog_topic *topic)
+static void report_storage(const struct state_topic *state_topic, const struct catalog_topic *topic)
 {
-    struct broker *broker = journal->broker;
+    struct broker *broker = state_topic->broker;
     char detail[64];
     const struct broker_disk *disk = broker_disk_find(broker, own_value(topic, "storage"));
     bool in_memory = disk != NULL && !is_durable(disk) &&
                      is_durable(broker_disk_find(broker, choose_storage(broker)));
-    (void)snprintf(detail, sizeof detail, "the topic %s is in memory", journal->name);
-    broker->host->health(broker->host->ctx, journal->condition,
+    (void)snprintf(detail, sizeof detail, "the topic %s is in memory", state_topic->name);
+    broker->host->health(broker->host->ctx, state_topic->condition,
                          in_memory ? STI_HEALTH_ADVICE : STI_HEALTH_OK, detail);
 }
 
-/* The ticker that raises the replication of the topic, and checks its storage. */
+/* The periodic task that raises the replication of the topic, and checks its storage. */
 static uint64_t maintain(void *ctx)
 {
-    struct broker_journal_topic *journal = ctx;
-    struct broker *broker = journal->broker;
+    struct state_topic *state_topic = ctx;
+    struct broker *broker = state_topic->broker;
     uint64_t term;
     size_t len = 0;
     const struct catalog_image *image = catalog_get(broker->catalog);
-    const struct catalog_topic *topic = catalog_find(image, journal->name);
-    uint8_t *command =
-        topic != NULL && broker_is_controller(broker, &term) && !atomic_load(&journal->proposing)
-            ? next_command(broker, image, topic, &len)
-            : NULL;
+    const struct catalog_topic *topic = catalog_find(image, state_topic->name);
+    uint8_t *command = topic != NULL && broker_is_controller(broker, &term) &&
+                               !atomic_load(&state_topic->proposing)
+                           ? next_command(broker, image, topic, &len)
+                           : NULL;
     if (topic != NULL) {
-        report_storage(journal, topic);
+        report_storage(state_topic, topic);
     }
     catalog_unref(image);
     if (command != NULL) {
         sti_log(broker->host, STI_LOG_INFO, "internal_topic_replicated",
                 "an internal topic gets more replicas, or the settings for them",
-                STI_F_STR("topic", journal->name));
-        atomic_store(&journal->proposing, true);
-        journal->proposal.done = on_proposed;
-        broker_propose(broker, &journal->proposal, 0, command, len);
+                STI_F_STR("topic", state_topic->name));
+        atomic_store(&state_topic->proposing, true);
+        state_topic->proposal.done = on_proposed;
+        broker_propose(broker, &state_topic->proposal, 0, command, len);
     }
     return sti_now_us(broker->host) + CHECK_US;
 }
 
-void broker_journal_topic_init(struct broker_journal_topic *journal, struct broker *broker,
-                               const char *name, int32_t partitions, const char *condition)
+void state_topic_init(struct state_topic *state_topic, struct broker *broker, const char *name,
+                      int32_t partitions, const char *condition)
 {
-    journal->broker = broker;
-    journal->name = name;
-    journal->partitions = partitions;
-    journal->condition = condition;
-    broker_ticker_init(&journal->maintenance, broker->host, maintain, journal);
+    state_topic->broker = broker;
+    state_topic->name = name;
+    state_topic->partitions = partitions;
+    state_topic->condition = condition;
+    broker_periodic_task_init(&state_topic->maintenance, broker->host, maintain, state_topic);
 }
 
-void broker_journal_topic_start(struct broker_journal_topic *journal)
+void state_topic_start(struct state_topic *state_topic)
 {
-    if (journal->broker->clustered) {
-        broker_ticker_schedule(&journal->maintenance, sti_now_us(journal->broker->host));
+    if (state_topic->broker->clustered) {
+        broker_periodic_task_schedule(&state_topic->maintenance,
+                                      sti_now_us(state_topic->broker->host));
     } else {
-        (void)maintain(journal); /* only a restart changes the storage instances */
+        (void)maintain(state_topic); /* only a restart changes the storage instances */
     }
 }
 
-void broker_journal_topic_stop(struct broker_journal_topic *journal)
+void state_topic_stop(struct state_topic *state_topic)
 {
-    broker_ticker_stop(&journal->maintenance);
+    broker_periodic_task_stop(&state_topic->maintenance);
 }
 
-void broker_journal_topic_fini(struct broker_journal_topic *journal)
+void state_topic_fini(struct state_topic *state_topic)
 {
-    broker_ticker_fini(&journal->maintenance);
+    broker_periodic_task_fini(&state_topic->maintenance);
 }

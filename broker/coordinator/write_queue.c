@@ -8,7 +8,7 @@
  * A new coordinator must replay all that is not compacted. So while the log is too long, each client
  * may add only a part of the limit, and then gets THROTTLED until compaction advances.
  */
-#include "broker/coordinator/journal.h"
+#include "broker/coordinator/state_topic.h"
 
 #include <string.h>
 #include <sys/param.h>
@@ -25,24 +25,25 @@ enum {
     EXCESS_US = 60000000 /* and again after this time, so that a failing compaction stops nobody */
 };
 
-static struct broker_backlog_lane *first_lane(const struct broker_backlog *backlog)
+static struct broker_backlog_subqueue *first_subqueue(const struct broker_backlog *backlog)
 {
-    return LIST_OBJECT(list_first(&backlog->due), struct broker_backlog_lane, node);
+    return LIST_OBJECT(list_first(&backlog->due), struct broker_backlog_subqueue, node);
 }
 
-/* End the turn of a lane in this batch. */
-static void lane_rest(struct broker_backlog *backlog, struct broker_backlog_lane *lane)
+/* End the turn of a subqueue in this batch. */
+static void subqueue_rest(struct broker_backlog *backlog, struct broker_backlog_subqueue *subqueue)
 {
-    list_remove(&lane->node);
-    if (!list_is_empty(&lane->entries)) {
-        list_push_back(&backlog->resting, &lane->node);
+    list_remove(&subqueue->node);
+    if (!list_is_empty(&subqueue->entries)) {
+        list_push_back(&backlog->resting, &subqueue->node);
     }
 }
 
-static struct broker_backlog_lane *lane_of(struct broker_backlog *backlog, const char *owner)
+static struct broker_backlog_subqueue *subqueue_of(struct broker_backlog *backlog,
+                                                   const char *owner)
 {
     uint64_t key = client_key(owner, strlen(owner));
-    return &backlog->lanes[client_key_slot(backlog->owners, BROKER_JOURNAL_LANES, key)];
+    return &backlog->subqueues[client_key_slot(backlog->owners, STATE_TOPIC_SUBQUEUES, key)];
 }
 
 int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_request *request,
@@ -54,15 +55,15 @@ int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_reques
     struct broker *broker = backlog->broker;
     char owner[CLIENT_NAME_SIZE];
     client_name_of(request, owner);
-    struct broker_backlog_lane *lane = lane_of(backlog, owner);
+    struct broker_backlog_subqueue *subqueue = subqueue_of(backlog, owner);
     uint64_t max = (uint64_t)broker->partitions->conf->coordinator_log_bytes_max;
-    if (lane->excess <= max / EXCESS_PART || sti_now_us(broker->host) >= backlog->excess_us) {
+    if (subqueue->excess <= max / EXCESS_PART || sti_now_us(broker->host) >= backlog->excess_us) {
         return STI_OK;
     }
     sti_metric_add(broker->metrics.coordinator_writes_delayed, 1);
     sti_limit_reached(broker->host, "broker.coordinator_log_bytes_max", owner);
-    if (!lane->warned) {
-        lane->warned = true;
+    if (!subqueue->warned) {
+        subqueue->warned = true;
         sti_log(broker->host, STI_LOG_WARN, "coordinator_writes_delayed",
                 "over broker.coordinator_log_bytes_max are not compacted, so this client is "
                 "throttled: if this repeats, raise that option or broker.compaction_parallel",
@@ -78,10 +79,10 @@ int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_reques
 
 void broker_backlog_add(struct broker_backlog *backlog, const char *owner, struct list_node *entry)
 {
-    struct broker_backlog_lane *lane = lane_of(backlog, owner);
-    list_push_back(&lane->entries, entry);
-    if (!list_is_linked(&lane->node)) {
-        list_push_back(&backlog->due, &lane->node);
+    struct broker_backlog_subqueue *subqueue = subqueue_of(backlog, owner);
+    list_push_back(&subqueue->entries, entry);
+    if (!list_is_linked(&subqueue->node)) {
+        list_push_back(&backlog->due, &subqueue->node);
     }
 }
 
@@ -105,9 +106,9 @@ void broker_backlog_watch(struct broker_backlog *backlog, struct broker_partitio
         (!was_long || compacted != backlog->compacted || now >= backlog->excess_us)) {
         backlog->compacted = compacted;
         backlog->excess_us = now + EXCESS_US;
-        for (size_t i = 0; i < BROKER_JOURNAL_LANES; i++) {
-            backlog->lanes[i].excess = 0;
-            backlog->lanes[i].warned = false;
+        for (size_t i = 0; i < STATE_TOPIC_SUBQUEUES; i++) {
+            backlog->subqueues[i].excess = 0;
+            backlog->subqueues[i].warned = false;
         }
     }
 }
@@ -116,11 +117,11 @@ bool broker_backlog_begin(struct broker_backlog *backlog)
 {
     uint64_t now = sti_now_us(backlog->broker->host), lowest = UINT64_MAX;
     list_move_all(&backlog->due, &backlog->resting);
-    LIST_FOR_EACH_SAFE (lane, &backlog->due, struct broker_backlog_lane, node) {
-        if (list_is_empty(&lane->entries)) {
-            lane_rest(backlog, lane);
+    LIST_FOR_EACH_SAFE (subqueue, &backlog->due, struct broker_backlog_subqueue, node) {
+        if (list_is_empty(&subqueue->entries)) {
+            subqueue_rest(backlog, subqueue);
         } else {
-            lowest = MIN(lowest, lane->pos);
+            lowest = MIN(lowest, subqueue->pos);
         }
     }
     if (list_is_empty(&backlog->due)) {
@@ -128,17 +129,17 @@ bool broker_backlog_begin(struct broker_backlog *backlog)
     }
     backlog->start = MAX(backlog->end, lowest);
     backlog->end =
-        backlog->start + (now < backlog->shared_us ? SHARED_BYTES : BROKER_JOURNAL_BATCH_BYTES);
+        backlog->start + (now < backlog->shared_us ? SHARED_BYTES : STATE_TOPIC_BATCH_BYTES);
     return true;
 }
 
 struct list_node *broker_backlog_next(struct broker_backlog *backlog)
 {
-    for (struct broker_backlog_lane *lane; (lane = first_lane(backlog)) != NULL;) {
-        if (lane->pos < backlog->end && !list_is_empty(&lane->entries)) {
-            return list_pop_front(&lane->entries);
+    for (struct broker_backlog_subqueue *subqueue; (subqueue = first_subqueue(backlog)) != NULL;) {
+        if (subqueue->pos < backlog->end && !list_is_empty(&subqueue->entries)) {
+            return list_pop_front(&subqueue->entries);
         }
-        lane_rest(backlog, lane);
+        subqueue_rest(backlog, subqueue);
     }
     return NULL;
 }
@@ -146,13 +147,13 @@ struct list_node *broker_backlog_next(struct broker_backlog *backlog)
 void broker_backlog_charge(struct broker_backlog *backlog, size_t bytes)
 {
     struct broker *broker = backlog->broker;
-    struct broker_backlog_lane *lane = first_lane(backlog);
+    struct broker_backlog_subqueue *subqueue = first_subqueue(backlog);
     uint64_t now = sti_now_us(broker->host);
-    if (backlog->last != NULL && backlog->last != lane) {
+    if (backlog->last != NULL && backlog->last != subqueue) {
         backlog->shared_us = now + SHARED_US;
     }
-    backlog->last = lane;
+    backlog->last = subqueue;
     backlog->unwatched += bytes;
-    lane->pos = MAX(lane->pos, backlog->start) + bytes;
-    lane->excess += bytes;
+    subqueue->pos = MAX(subqueue->pos, backlog->start) + bytes;
+    subqueue->excess += bytes;
 }

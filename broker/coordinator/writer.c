@@ -1,10 +1,10 @@
 /* writer.c -- appends the batches of a coordinator to its partition, one at a time. */
-#include "broker/coordinator/journal.h"
+#include "broker/coordinator/state_topic.h"
 
 enum { KEPT_BYTES_MAX = 64 << 10 };
 
 /* A builder never shrinks, and no client pays for it. So replace it after a large batch. */
-static void write_end(struct broker_journal_writer *writer)
+static void write_end(struct state_topic_writer *writer)
 {
     struct sti_batch_builder *fresh;
     if (sti_batch_builder_len(writer->builder) > KEPT_BYTES_MAX &&
@@ -18,8 +18,7 @@ static void write_end(struct broker_journal_writer *writer)
 
 static void done_run(struct sti_task *task)
 {
-    struct broker_journal_writer *writer =
-        STI_CONTAINER_OF(task, struct broker_journal_writer, task);
+    struct state_topic_writer *writer = STI_CONTAINER_OF(task, struct state_topic_writer, task);
     void (*task_end)(struct sti_strand *) = writer->task_end;
     struct sti_strand *strand = writer->strand;
     write_end(writer);
@@ -29,8 +28,7 @@ static void done_run(struct sti_task *task)
 
 static void append_done(struct broker_batch *batch, int status, const struct sti_err *err)
 {
-    struct broker_journal_writer *writer =
-        STI_CONTAINER_OF(batch, struct broker_journal_writer, batch);
+    struct state_topic_writer *writer = STI_CONTAINER_OF(batch, struct state_topic_writer, batch);
     const struct sti_host *host = batch->part->broker->host;
     writer->status = status;
     if (status != STI_OK) {
@@ -44,7 +42,7 @@ static void append_done(struct broker_batch *batch, int status, const struct sti
 }
 
 /* Finish the records of the builder, and point the batch at them. */
-static int batch_fill(struct broker_journal_writer *writer)
+static int batch_fill(struct state_topic_writer *writer)
 {
     const struct sti_transaction *transaction = writer->batch.transaction;
     const uint8_t *data;
@@ -67,9 +65,8 @@ static int batch_fill(struct broker_journal_writer *writer)
     return rc;
 }
 
-bool broker_journal_write(struct broker_journal_writer *writer, struct broker_partition *part,
-                          const struct sti_transaction *transaction,
-                          const struct sti_request *request)
+bool state_topic_write(struct state_topic_writer *writer, struct broker_partition *part,
+                       const struct sti_transaction *transaction, const struct sti_request *request)
 {
     STI_ASSERT(!writer->busy);
     writer->status = STI_OK;
@@ -100,7 +97,7 @@ bool broker_journal_write(struct broker_journal_writer *writer, struct broker_pa
     return true;
 }
 
-bool broker_journal_cancel(struct broker_journal_writer *writer)
+bool state_topic_cancel(struct state_topic_writer *writer)
 {
     struct broker_partition *part = writer->batch.part;
     if (!writer->busy || !broker_batch_cancel(part, &writer->batch)) {
@@ -112,8 +109,8 @@ bool broker_journal_cancel(struct broker_journal_writer *writer)
     return true;
 }
 
-bool broker_journal_writer_init(struct broker_journal_writer *writer, struct sti_strand *strand,
-                                void (*done)(struct broker_journal_writer *writer))
+bool state_topic_writer_init(struct state_topic_writer *writer, struct sti_strand *strand,
+                             void (*done)(struct state_topic_writer *writer))
 {
     writer->strand = strand;
     writer->done = done;
@@ -121,7 +118,7 @@ bool broker_journal_writer_init(struct broker_journal_writer *writer, struct sti
     return sti_batch_builder_new(&writer->builder, STI_CODEC_NONE, 0, NULL) == STI_OK;
 }
 
-void broker_journal_writer_fini(struct broker_journal_writer *writer)
+void state_topic_writer_fini(struct state_topic_writer *writer)
 {
     sti_batch_builder_free(writer->builder);
 }

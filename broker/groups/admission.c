@@ -78,7 +78,7 @@ static struct sti_request payer_request(const struct consumer_group *group)
 {
     return group->cause != NULL      ? group_cause_request(group->cause)
            : group->member_count > 0 ? group_member_request(group->members[0])
-                                     : owner_request(group_owner(&group->charge));
+                                     : owner_request(group_charged_client(&group->charge));
 }
 
 void group_charge_change(struct broker *broker, const struct consumer_group *group, size_t bytes)
@@ -122,8 +122,8 @@ struct sti_request group_member_request(const struct group_member *member)
     request.client_id = member->client_id;
     request.peer = member->host;
     client_name_of(&request, address);
-    if (strcmp(address, group_owner(&member->charge)) != 0) {
-        request.principal = group_owner(&member->charge);
+    if (strcmp(address, group_charged_client(&member->charge)) != 0) {
+        request.principal = group_charged_client(&member->charge);
     }
     return request;
 }
@@ -263,7 +263,7 @@ int group_admit_poll(struct group_shard *shard, struct consumer_group *group,
         member != NULL && group_has_topics(member->subscription, call->topics, call->topic_count);
     /* A member from a record without an owner gets one with its next heartbeat. */
     if (!joins && same && !rewrites &&
-        (member->charge.account == payer || group_owner(&member->charge)[0] == '\0')) {
+        (member->charge.account == payer || group_charged_client(&member->charge)[0] == '\0')) {
         return STI_OK;
     }
     size_t len = group_topics_len(call->topics, call->topic_count);
@@ -444,7 +444,7 @@ uint32_t group_names_max(const struct broker *broker)
 void group_spend(struct group_shard *shard, const struct group_charge *payer, uint64_t steps)
 {
     shard->steps += steps;
-    (void)snprintf(shard->spender, sizeof shard->spender, "%s", group_owner(payer));
+    (void)snprintf(shard->spender, sizeof shard->spender, "%s", group_charged_client(payer));
 }
 
 bool group_is_large(const struct consumer_group *group)

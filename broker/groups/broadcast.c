@@ -38,7 +38,7 @@ static int32_t next_node(struct broker *broker, int32_t after)
     uint32_t count = broker->clustered && image->nodes != NULL ? image->nodes->count : 0;
     int32_t next = -1;
     for (uint32_t i = 0; next < 0 && i < count; i++) {
-        const struct catalog_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->nodes[i];
         if (node->id > after && node->id != broker->host->node->node_id && !node->fenced &&
             !node->controller_only) {
             next = node->id;
@@ -60,8 +60,9 @@ static void ask_next(struct group_broadcast *broadcast)
     broadcast->asked = node;
     if (node < 0) {
         broadcast->done(broadcast);
-    } else if (gives_up || !coordinator_peer_send(&broker->groups->coordinator, node,
-                                                  broadcast->owner, &broadcast->call, &m.base)) {
+    } else if (gives_up ||
+               !coordinator_peer_send(&broker->groups->coordinator, node, broadcast->client_key,
+                                      &broadcast->call, &m.base)) {
         sti_err_set(&broadcast->err, STI_E_UNAVAILABLE,
                     "the change is stored, but node %d has not confirmed it; try again", node);
         broadcast->done(broadcast);
@@ -76,7 +77,7 @@ static void on_retry(struct broker_timeout *retry)
     sti_work_end(pending);
 }
 
-static void on_answer(struct sti_peer_call *call, int status, const struct sti_err *err)
+static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct group_broadcast *broadcast = STI_CONTAINER_OF(call, struct group_broadcast, call);
     struct broker *broker = broadcast->broker;
@@ -95,7 +96,7 @@ void group_broadcast_start(struct group_broadcast *broadcast)
 {
     drop_here(broadcast->broker, broadcast->drop_group);
     broadcast->call = (struct sti_peer_call){
-        .timeout_ms = CALL_TIMEOUT_MS, .method = "queue_change", .done = on_answer};
+        .timeout_ms = CALL_TIMEOUT_MS, .method = "queue_change", .done = on_response};
     broadcast->retry.expire = on_retry;
     broadcast->confirmed = broadcast->asked = -1;
     broadcast->due_us = sti_now_us(broadcast->broker->host) + TOTAL_TIMEOUT_US;

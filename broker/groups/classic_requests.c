@@ -289,7 +289,7 @@ static void call_run(struct sti_task *task)
 {
     struct sti_group_classic *call = STI_CONTAINER_OF(task, struct sti_group_classic, state);
     struct group_shard *shard = group_shard_of(group_classic_state(call)->shard);
-    broker_journal_measure(&shard->base.calls, call->request);
+    state_topic_measure(&shard->base.calls, call->request);
     bool waits = call->operation == STI_CLASSIC_JOIN || call->operation == STI_CLASSIC_SYNC;
     struct sti_err err;
     int rc = coordinator_check_serving(&shard->base, &call->leader_hint, &err);

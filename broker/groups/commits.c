@@ -4,15 +4,15 @@
 #include <stdlib.h>
 #include <string.h>
 
-struct group_partition *group_row_partition(const struct consumer_group *group,
-                                            const struct sti_group_row *row)
+struct group_partition *group_offset_partition(const struct consumer_group *group,
+                                               const struct sti_group_row *row)
 {
     return row->status == STI_OK
                ? group_find_partition(group, row->topic, row->topic_id, row->partition)
                : NULL;
 }
 
-void group_row_fail(struct sti_group_row *row, int status, const char *reason)
+void group_offset_fail(struct sti_group_row *row, int status, const char *reason)
 {
     row->status = status;
     row->message = reason;
@@ -29,7 +29,7 @@ static void calls_push(struct group_shard *shard, struct consumer_group *group,
         group_call_state(group->last_call)->next = call;
     }
     group->last_call = call;
-    group_await_turn(shard, group);
+    group_enqueue_refresh(shard, group);
 }
 
 /* Empty the queue of a group. @return its first call */
@@ -65,10 +65,10 @@ static void calls_fail(struct sti_group_call *call, int status, int32_t leader,
     }
 }
 
-void group_hold_row(const struct consumer_group *group, const struct sti_group_row *row,
-                    bool in_txn)
+void group_hold_offset(const struct consumer_group *group, const struct sti_group_row *row,
+                       bool in_txn)
 {
-    struct group_partition *p = group_row_partition(group, row);
+    struct group_partition *p = group_offset_partition(group, row);
     if (p != NULL) {
         p->commits_pending++;
         p->txn_pending += in_txn;
@@ -106,7 +106,7 @@ static void commit_for(struct group_shard *shard, struct sti_group_call *call,
         set_last_epochs(shard->broker, call);
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
-        group_hold_row(group, call->rows[i], group_transaction_of(call) != NULL);
+        group_hold_offset(group, call->rows[i], group_transaction_of(call) != NULL);
     }
     group_call_state(call)->queued = (struct group_charge){.account = NULL};
     group_charge_set(&group_call_state(call)->queued, payer, bytes);
@@ -120,7 +120,7 @@ void group_commit(struct group_shard *shard, struct sti_group_call *call)
     commit_for(shard, call, NULL, 0);
 }
 
-void group_commit_rows(struct group_shard *shard, struct sti_group_call *call, size_t len)
+void group_commit_offsets(struct group_shard *shard, struct sti_group_call *call, size_t len)
 {
     char owner[CLIENT_NAME_SIZE];
     client_name_of(call->request, owner);
@@ -182,7 +182,7 @@ struct sti_group_call *group_internal_call(const char *group, const char *topic,
     return &internal->call;
 }
 
-size_t group_row_text_len(const struct sti_group_row *row)
+size_t group_offset_text_len(const struct sti_group_row *row)
 {
     return strlen(row->topic) + group_metadata_len(row) + 2;
 }
@@ -194,7 +194,7 @@ static const char *copy_text(char **at, const char *text, size_t len)
     return copy;
 }
 
-void group_row_copy(struct sti_group_row *to, const struct sti_group_row *from, char **text)
+void group_offset_copy(struct sti_group_row *to, const struct sti_group_row *from, char **text)
 {
     to->status = from->status;
     to->partition = from->partition;
@@ -211,7 +211,7 @@ struct sti_group_call *group_call_copy(const struct sti_group_call *call)
     static const uint8_t any[16];
     size_t text = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        text += group_row_text_len(call->rows[i]);
+        text += group_offset_text_len(call->rows[i]);
     }
     struct sti_group_call *copy =
         group_internal_call(call->group, "", any, (int32_t)call->row_count, text, NULL);
@@ -219,7 +219,7 @@ struct sti_group_call *group_call_copy(const struct sti_group_call *call)
         char *at = copy->user;
         copy->operation = call->operation;
         for (uint32_t i = 0; i < call->row_count; i++) {
-            group_row_copy(copy->rows[i], call->rows[i], &at);
+            group_offset_copy(copy->rows[i], call->rows[i], &at);
         }
     }
     return copy;
@@ -297,7 +297,7 @@ void group_apply_call(struct group_shard *shard, const struct sti_group_call *ca
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
-        struct group_partition *p = group_row_partition(group, row);
+        struct group_partition *p = group_offset_partition(group, row);
         if (p == NULL) {
             continue;
         }
@@ -335,7 +335,7 @@ void group_refuse_calls(struct group_shard *shard, struct consumer_group *group,
     }
 }
 
-int group_write_error(struct group_shard *shard, const struct broker_journal_writer *writer,
+int group_write_error(struct group_shard *shard, const struct state_topic_writer *writer,
                       int32_t *leader, struct sti_err *err)
 {
     int rc = coordinator_check_serving(&shard->base, leader, err);

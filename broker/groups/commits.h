@@ -10,20 +10,20 @@
 /* Queue a call in its group, which must exist. Rows with status STI_OK are written; then `done` runs. */
 void group_commit(struct group_shard *shard, struct sti_group_call *call);
 /* Count a pending commit in the partition of a row, if the row is valid. */
-void group_hold_row(const struct consumer_group *group, const struct sti_group_row *row,
-                    bool in_txn);
+void group_hold_offset(const struct consumer_group *group, const struct sti_group_row *row,
+                       bool in_txn);
 /* Like group_commit, for rows that a client has named. Their `len` bytes count while they wait. */
-void group_commit_rows(struct group_shard *shard, struct sti_group_call *call, size_t len);
+void group_commit_offsets(struct group_shard *shard, struct sti_group_call *call, size_t len);
 /* Allocate a commit for partitions 0 to `count` - 1. Its offsets are -1, which deletes the stored
  * ones. `done` must free the call, and may be NULL. `user` points to `text_len` spare bytes.
  * @return NULL if memory has run out */
 struct sti_group_call *group_internal_call(const char *group, const char *topic,
                                            const uint8_t id[16], int32_t count, size_t text_len,
                                            void (*done)(struct sti_group_call *call));
-/* The bytes that group_row_copy needs for the strings of a row. */
-size_t group_row_text_len(const struct sti_group_row *row);
+/* The bytes that group_offset_copy needs for the strings of a row. */
+size_t group_offset_text_len(const struct sti_group_row *row);
 /* Copy a row of a commit. Its strings go to the zeroed memory at *text, which advances. */
-void group_row_copy(struct sti_group_row *to, const struct sti_group_row *from, char **text);
+void group_offset_copy(struct sti_group_row *to, const struct sti_group_row *from, char **text);
 /* Copy a commit or deletion into an internal call. @return NULL if memory has run out */
 struct sti_group_call *group_call_copy(const struct sti_group_call *call);
 /* Allocate a commit that deletes the stored and pending offsets of a topic. `done` and the result
@@ -41,13 +41,13 @@ void group_apply_call(struct group_shard *shard, const struct sti_group_call *ca
                       int64_t now_ms);
 /* Return the error for the clients of a failed write.
  * @param leader  as with coordinator_check_serving */
-int group_write_error(struct group_shard *shard, const struct broker_journal_writer *writer,
+int group_write_error(struct group_shard *shard, const struct state_topic_writer *writer,
                       int32_t *leader, struct sti_err *err);
 /* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
-struct group_partition *group_row_partition(const struct consumer_group *group,
-                                            const struct sti_group_row *row);
+struct group_partition *group_offset_partition(const struct consumer_group *group,
+                                               const struct sti_group_row *row);
 /* Set the error of a row. `reason` must outlive the call. */
-void group_row_fail(struct sti_group_row *row, int status, const char *reason);
+void group_offset_fail(struct sti_group_row *row, int status, const char *reason);
 /* Take the first call of a group that has one. */
 struct sti_group_call *group_calls_pop(struct consumer_group *group);
 /* Queue tombstones for the offsets of a topic. If memory runs out, the next load finds the offsets
@@ -64,11 +64,11 @@ void group_fail_commits(struct group_shard *shard, int status, int32_t leader,
 
 /* ---- transactional_offsets.c ---- */
 
-/* Like group_commit_rows, for a commit in a transaction whose rows are all valid.
+/* Like group_commit_offsets, for a commit in a transaction whose rows are all valid.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
-int group_txn_commit_rows(struct group_shard *shard, struct consumer_group *group,
-                          struct sti_group_call *call, size_t len, struct pool_account *payer,
-                          struct sti_err *err);
+int group_txn_commit_offsets(struct group_shard *shard, struct consumer_group *group,
+                             struct sti_group_call *call, size_t len, struct pool_account *payer,
+                             struct sti_err *err);
 /* Take over such a commit from the queue. */
 void group_txn_dequeue(struct group_shard *shard, struct sti_group_call *copy);
 /* Start the writes of those commits. The batch with the earlier commits must have been started. */

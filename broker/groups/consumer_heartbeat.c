@@ -308,7 +308,7 @@ static void search_again(const struct beat *beat, uint64_t now)
     }
 }
 
-/* Answer the heartbeat, at once or when its changes are stored. */
+/* Respond to the heartbeat, at once or when its changes are stored. */
 static void respond(const struct beat *beat, uint64_t now)
 {
     struct group_shard *shard = beat->shard;

@@ -87,7 +87,7 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
     if (status == STI_E_THROTTLED) { /* see load_has_room; the timer starts it again */
         group_txn_clear(shard);
         group_clear(&shard->groups);
-        coordinator_schedule(base, now + BROKER_JOURNAL_WAIT_US);
+        coordinator_schedule(base, now + STATE_TOPIC_WAIT_US);
         return false;
     }
     if (status != STI_OK) {

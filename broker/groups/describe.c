@@ -89,7 +89,7 @@ static void causes_fill(const struct group_offset_query *query, const struct con
     wait_add(causes, STI_WAIT_OFFSETS, group_txn_oldest(group, now_us), "", 0);
     for (int32_t kind = STI_WAIT_RECORDS; kind <= STI_WAIT_AHEAD; kind++) {
         for (uint32_t i = 0; i < query->count; i++) {
-            const struct group_log_offset *row = &query->rows[i];
+            const struct group_log_offset *row = &query->offsets[i];
             bool ahead = row->from.offset >= 0 && row->offset < row->open.offset;
             if (row->status == STI_OK && row->offset <= row->open.offset &&
                 ahead == (kind == STI_WAIT_AHEAD)) {
@@ -179,7 +179,7 @@ static uint32_t rows_fill(const struct group_offset_query *query,
     int64_t now_ms = sti_now_ms(query->shard->broker->host);
     uint32_t count = 0;
     for (uint32_t i = 0; i < query->count; i++) {
-        const struct group_log_offset *from = &query->rows[i];
+        const struct group_log_offset *from = &query->offsets[i];
         const struct group_partition *p =
             group_find_partition(group, from->topic, from->topic_id, from->partition);
         if (p == NULL) {
@@ -374,7 +374,7 @@ static void list_end(struct sti_task *task)
     call->groups = pointers;
     call->group_count = list->status == STI_OK ? list->count : 0;
     int32_t next = list->status == STI_OK
-                       ? broker_journal_next_node(&list->broker->groups->coordinator.topic)
+                       ? state_topic_next_node(&list->broker->groups->coordinator.topic)
                        : -1;
     group_call_end(call, list->status, next, &list->err);
     for (uint32_t i = 0; i < list->count; i++) {
@@ -384,8 +384,8 @@ static void list_end(struct sti_task *task)
     free(list->groups);
     group_charge_end(&list->charge);
     quota_timer_stop(&timer);
-    fair_queue_leave(&list->broker->fair_queues.cpu, list->turn.owner);
-    fair_queue_leave(&list->broker->groups->listing, list->turn.owner);
+    fair_queue_leave(&list->broker->fair_queues.cpu, list->turn.client_key);
+    fair_queue_leave(&list->broker->groups->listing, list->turn.client_key);
     sti_work_end(list->broker->groups->coordinator.pending);
     free(list);
 }
@@ -537,7 +537,7 @@ static void listing_next(struct listing *list)
     }
     list->shard = shard;
     if (shard != NULL) { /* after the post, the other strand owns the listing */
-        broker_journal_enqueue(&shard->base.calls, list->call->request, &list->turn.task);
+        state_topic_enqueue(&shard->base.calls, list->call->request, &list->turn.task);
     }
     pthread_mutex_unlock(&groups->coordinator.mu);
     if (shard == NULL) { /* the calls of the last shard must not wait for the response */
@@ -550,7 +550,7 @@ static void list_run(struct sti_task *task)
 {
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct group_shard *shard = list->shard;
-    broker_journal_measure(&shard->base.calls, list->call->request);
+    state_topic_measure(&shard->base.calls, list->call->request);
     if (shard->base.state == COORDINATOR_LOADING) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE,
                                    "some groups are still being loaded; try again");
@@ -594,7 +594,8 @@ void group_list(struct broker *broker, struct sti_group_call *call)
         free(list);
         return;
     }
-    list->turn = (struct fair_task){.task.run = list_begin, .owner = client_key_of(call->request)};
+    list->turn =
+        (struct fair_task){.task.run = list_begin, .client_key = client_key_of(call->request)};
     sti_work_begin(broker->groups->coordinator.pending);
     fair_queue_enter(&broker->groups->listing, &list->turn);
 }

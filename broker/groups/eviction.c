@@ -83,7 +83,7 @@ void group_evict_denied(struct group_shard *shard, struct consumer_group *group)
         if (group_has_old_rules(broker, member)) {
             group_set_unfinished(group);
         }
-        if (member->charge.account == allowed || group_owner(&member->charge)[0] == '\0') {
+        if (member->charge.account == allowed || group_charged_client(&member->charge)[0] == '\0') {
             continue;
         }
         const struct sti_request request = group_member_request(member);

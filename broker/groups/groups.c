@@ -33,9 +33,9 @@ bool broker_groups_init(struct broker *broker, const void *options)
                                            .total = (uint64_t)conf->lookups_max});
     fair_queue_init(&groups->listing, broker->host, LISTINGS_MAX, 1);
     pthread_mutex_init(&groups->lags_mu, NULL);
-    broker_ticker_init(&groups->polling, broker->host, group_reports_poll, groups);
-    broker_journal_topic_init(&groups->coordinator.topic, broker, BROKER_OFFSETS_TOPIC,
-                              (int32_t)conf->partitions, "offsets_in_memory");
+    broker_periodic_task_init(&groups->polling, broker->host, group_reports_poll, groups);
+    state_topic_init(&groups->coordinator.topic, broker, BROKER_OFFSETS_TOPIC,
+                     (int32_t)conf->partitions, "offsets_in_memory");
     groups->entering = sti_work_new();
     return coordinator_init(&groups->coordinator, broker, &group_coordinator_ops) &&
            groups->entering != NULL;
@@ -54,7 +54,7 @@ void broker_groups_fini(struct broker *broker)
     pool_fini(&groups->queries);
     pool_fini(&groups->lookups);
     fair_queue_fini(&groups->listing);
-    broker_ticker_fini(&groups->polling);
+    broker_periodic_task_fini(&groups->polling);
     group_reports_clear(groups);
     pthread_mutex_destroy(&groups->lags_mu);
 }
@@ -189,15 +189,15 @@ void broker_groups_start(struct broker *broker)
     pool_publish(&broker->groups->state, broker->host);
     pool_publish(&broker->groups->queries, broker->host);
     pool_publish(&broker->groups->lookups, broker->host);
-    broker_journal_topic_start(&broker->groups->coordinator.topic);
+    state_topic_start(&broker->groups->coordinator.topic);
     if (broker->clustered && broker->cluster->conf->controller_only) {
-        broker_ticker_schedule(&broker->groups->polling, sti_now_us(broker->host));
+        broker_periodic_task_schedule(&broker->groups->polling, sti_now_us(broker->host));
     }
 }
 
 void broker_groups_drain(struct broker *broker)
 {
-    broker_ticker_stop(&broker->groups->polling);
+    broker_periodic_task_stop(&broker->groups->polling);
     coordinator_drain(&broker->groups->coordinator);
 }
 

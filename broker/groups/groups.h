@@ -54,7 +54,7 @@ struct broker_groups {
     pthread_mutex_t lags_mu;        /* calls must not wait while the metrics are read */
     struct list lags;    /* see lag.c. The entries of one client are adjacent. @locks lags_mu */
     struct list reports; /* the lags of other nodes: see cluster_lag.c. @locks lags_mu */
-    struct broker_ticker polling; /* refreshes them, only on a node without partitions */
+    struct broker_periodic_task polling; /* refreshes them, only on a node without partitions */
     struct sti_metric *rebalances, *commits, *skipped;
     struct sti_histogram *rebalance_us;
     /* Make this node, as a leader, forget all its state for a queue group, after a reset or a
@@ -83,9 +83,9 @@ bool broker_groups_use(struct broker *broker, const struct sti_binding *assignme
 void broker_groups_on_role(struct broker_partition *part);
 /* The callback `transaction_ended` of broker/partition. Ignores other topics. */
 void broker_groups_on_marker(struct broker_partition *part, int64_t producer_id);
-/* Answer the offset query of another coordinator. */
+/* Respond to the offset query of another coordinator. */
 void broker_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming);
-/* Answer a node without partitions that asks for the lag of the groups of this node. */
+/* Respond to a node without partitions that asks for the lag of the groups of this node. */
 void broker_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Load or store the state of a queue for a leader on another node: the peer method "queue_store". */
 void broker_groups_serve_queue_store(struct broker *broker, struct sti_peer_incoming *incoming);

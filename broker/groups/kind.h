@@ -31,7 +31,7 @@ struct group_kind {
     /* Continue the rebalance of a dirty group, before and after its refresh. Either may be NULL. */
     void (*advance)(struct group_shard *shard, struct consumer_group *group);
     void (*reconcile)(struct consumer_group *group, uint64_t now);
-    /* Answer the waiting calls whose result is stored. */
+    /* Respond to the waiting calls whose result is stored. */
     void (*notify)(struct group_shard *shard, struct consumer_group *group);
     /* Fail the waiting call of a member, if it has one. `leader` is a hint, or -1. */
     void (*fail_member)(struct group_shard *shard, struct group_member *member, int32_t leader,

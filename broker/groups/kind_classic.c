@@ -15,7 +15,7 @@
 
 enum { TOPIC_STEPS = 64 /* the work of finding a topic by name: see group_spend */ };
 
-/* ---- answers ------------------------------------------------------------------------------- */
+/* ---- responses ----------------------------------------------------------------------------- */
 
 void group_classic_complete(struct broker *broker, struct sti_group_classic *call, int status,
                             const struct sti_err *err)
@@ -77,7 +77,7 @@ static const struct sti_classic_entry *const *list_members(const struct consumer
     return pointers;
 }
 
-/* Answer a JOIN or SYNC with the current generation. A leader that has restarted must not assign
+/* Respond to a JOIN or SYNC with the current generation. A leader that has restarted must not assign
  * again. If it cannot be told so, it is told that its predecessor leads. */
 static void send_generation(struct group_shard *shard, const struct consumer_group *group,
                             struct group_member *member)

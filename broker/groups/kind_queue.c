@@ -281,7 +281,7 @@ static bool delay_join(struct group_shard *shard, const struct consumer_group *g
     return true;
 }
 
-/* Answer the waiting heartbeat of a worker. */
+/* Respond to the waiting heartbeat of a worker. */
 static void send_assignment(struct group_shard *shard, const struct consumer_group *group,
                             struct group_member *member, const struct catalog_image *image,
                             const struct group_config *config, const struct assignment *a)
@@ -329,9 +329,9 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
     free(rows);
 }
 
-/* Answer the waiting heartbeat of a worker, unless it must wait longer. @return its assignment */
-static struct assignment try_answer(struct group_shard *shard, const struct consumer_group *group,
-                                    struct group_member *member)
+/* Respond to the waiting heartbeat of a worker, unless it must wait longer. @return its assignment */
+static struct assignment try_respond(struct group_shard *shard, const struct consumer_group *group,
+                                     struct group_member *member)
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     struct group_config config;
@@ -362,7 +362,7 @@ static void notify(struct group_shard *shard, struct consumer_group *group)
             group_refresh_later(shard, group, "");
             return;
         }
-        starting = try_answer(shard, group, member).starting ? member->subscription : starting;
+        starting = try_respond(shard, group, member).starting ? member->subscription : starting;
     }
 }
 
@@ -490,9 +490,9 @@ static void respond(struct group_shard *shard, struct consumer_group *group,
         group_poll_end(shard, member, STI_OK, NULL);
     }
     member->poll = call;
-    member->poll_due_us = group_answer_due(call->request, now, WAIT_US);
+    member->poll_due_us = group_response_due(call->request, now, WAIT_US);
     member->session_due_us = member->poll_due_us + member->session_ms * UINT64_C(1000);
-    const struct assignment a = try_answer(shard, group, member);
+    const struct assignment a = try_respond(shard, group, member);
     group->stale = group->stale || a.unmatched || (a.incomplete && group->moving == 0);
     if (group->stale || group->epoch != group->stored_epoch) {
         group_mark_dirty(shard, group);
@@ -566,7 +566,7 @@ static uint64_t tick(struct group_shard *shard, struct consumer_group *group, ui
     }
     for (uint32_t i = 0; not_serving == NULL && i < group->member_count; i++) {
         if (group->members[i]->poll != NULL && group->members[i]->poll_due_us <= now) {
-            (void)try_answer(shard, group, group->members[i]);
+            (void)try_respond(shard, group, group->members[i]);
         }
     }
     return group_polling_tick(shard, group, now, not_serving);

@@ -10,7 +10,7 @@ enum { REPEATED_MAX = 1 << 20 /* bytes of metadata that a response may repeat */
 
 /* ---- rows ---------------------------------------------------------------------------------- */
 
-void group_row_clear(struct sti_group_row *row)
+void group_offset_clear_result(struct sti_group_row *row)
 {
     row->offset = -1;
     row->last_epoch = -1;
@@ -18,14 +18,14 @@ void group_row_clear(struct sti_group_row *row)
     row->metadata_len = 0;
 }
 
-bool group_row_check(const struct consumer_group *group, const struct catalog_image *image,
-                     struct sti_group_row *row)
+bool group_offset_check(const struct consumer_group *group, const struct catalog_image *image,
+                        struct sti_group_row *row)
 {
     const struct catalog_topic *catalog = catalog_find(image, row->topic);
     bool known = broker_id_is_zero(row->topic_id);
     if (catalog == NULL ||
         (!known && memcmp(catalog->id, row->topic_id, sizeof catalog->id) != 0)) {
-        group_row_fail(
+        group_offset_fail(
             row, STI_E_UNKNOWN_TOPIC,
             catalog == NULL
                 ? "the topic does not exist"
@@ -33,14 +33,14 @@ bool group_row_check(const struct consumer_group *group, const struct catalog_im
         return false;
     }
     if (row->partition < 0 || row->partition >= catalog->partition_count) {
-        group_row_fail(row, STI_E_UNKNOWN_PARTITION, "the topic has no such partition");
+        group_offset_fail(row, STI_E_UNKNOWN_PARTITION, "the topic has no such partition");
         return false;
     }
     memcpy(row->topic_id, catalog->id, sizeof catalog->id);
     const struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, row->topic);
     if (topic != NULL && memcmp(topic->id, catalog->id, sizeof catalog->id) != 0) {
-        group_row_fail(row, STI_E_UNKNOWN_TOPIC,
-                       "the topic has just been created again; try again");
+        group_offset_fail(row, STI_E_UNKNOWN_TOPIC,
+                          "the topic has just been created again; try again");
         return false;
     }
     return true;
@@ -53,9 +53,9 @@ static void row_fill(const struct group_kind *kind, struct sti_group_row *row,
     const struct group_partition *p = &topic->partitions[row->partition];
     memcpy(row->topic_id, topic->id, sizeof topic->id);
     if (strict && p->txn_pending > 0) {
-        group_row_clear(row);
-        group_row_fail(row, STI_E_UNSTABLE_OFFSET,
-                       "an open transaction has committed an offset; try again");
+        group_offset_clear_result(row);
+        group_offset_fail(row, STI_E_UNSTABLE_OFFSET,
+                          "an open transaction has committed an offset; try again");
         return;
     }
     row->offset = p->offset;
@@ -152,7 +152,7 @@ static void rows_find(const struct group_shard *shard, const struct consumer_gro
         struct sti_group_row *row = call->rows[i];
         const struct group_topic *topic =
             group == NULL ? NULL : group_find_topic(group, row->topic);
-        group_row_clear(row);
+        group_offset_clear_result(row);
         if (row->status == STI_OK && topic != NULL && row->partition >= 0 &&
             row->partition < topic->count &&
             (broker_id_is_zero(row->topic_id)
@@ -289,19 +289,19 @@ int group_delete_partitions(struct group_shard *shard, struct sti_group_call *ca
     size_t len = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
-        group_row_clear(row);
-        if (row->status != STI_OK || !group_row_check(group, image, row)) {
+        group_offset_clear_result(row);
+        if (row->status != STI_OK || !group_offset_check(group, image, row)) {
             continue;
         }
         const struct group_topic *topic = group_find_topic(group, row->topic);
         const struct group_partition *p =
             group_find_partition(group, row->topic, row->topic_id, row->partition);
         if ((topic != NULL && topic->subscribed) || (p != NULL && p->assignee != NULL)) {
-            group_row_fail(row, STI_E_IN_USE, "a member of the group subscribes to the topic");
+            group_offset_fail(row, STI_E_IN_USE, "a member of the group subscribes to the topic");
         } else if (p == NULL || (p->offset < 0 && p->commits_pending == 0)) {
-            group_row_fail(row, STI_E_NOT_FOUND, "the partition has no offset");
+            group_offset_fail(row, STI_E_NOT_FOUND, "the partition has no offset");
         } else if (len > GROUP_WRITE_MAX) {
-            group_row_fail(row, STI_E_RESOURCE_EXHAUSTED, "delete fewer offsets at once");
+            group_offset_fail(row, STI_E_RESOURCE_EXHAUSTED, "delete fewer offsets at once");
         } else {
             len += group_offset_len(group->name, row->topic);
         }
@@ -311,7 +311,7 @@ int group_delete_partitions(struct group_shard *shard, struct sti_group_call *ca
         rc = group_quota_check(shard, call->request, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
-        group_commit_rows(shard, call, len);
+        group_commit_offsets(shard, call, len);
     }
     return rc;
 }

@@ -142,14 +142,14 @@ static int32_t mark_deleted(struct group_shard *shard, struct consumer_group *gr
         const struct catalog_topic *catalog = catalog_find(image, row->topic);
         struct group_topic *topic = group_find_topic(group, row->topic);
         if (catalog == NULL) {
-            group_row_fail(row, STI_E_UNKNOWN_TOPIC, "the topic does not exist");
+            group_offset_fail(row, STI_E_UNKNOWN_TOPIC, "the topic does not exist");
             continue;
         }
         memcpy(row->topic_id, catalog->id, sizeof row->topic_id);
         if (topic == NULL || !group_has_offsets(topic)) {
-            group_row_fail(row, STI_E_NOT_FOUND, "the group has no offsets in the topic");
+            group_offset_fail(row, STI_E_NOT_FOUND, "the group has no offsets in the topic");
         } else if (!topic->matched && *len > GROUP_WRITE_MAX) {
-            group_row_fail(row, STI_E_RESOURCE_EXHAUSTED, "delete fewer offsets at once");
+            group_offset_fail(row, STI_E_RESOURCE_EXHAUSTED, "delete fewer offsets at once");
         } else if (!topic->matched) {
             topic->matched = true;
             count += topic->count;
@@ -201,7 +201,7 @@ int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call 
     tombstones->user = call;
     tombstones->request = call->request;
     group_call_state(tombstones)->shard = &shard->base; /* a client waits for this commit */
-    group_commit_rows(shard, tombstones, len);
+    group_commit_offsets(shard, tombstones, len);
     return STI_OK;
 }
 
@@ -239,7 +239,7 @@ void group_queue_drop(struct group_shard *shard, struct sti_group_call *call)
     *drop = (struct drop){.call = call,
                           .broadcast = {.broker = shard->broker,
                                         .drop_group = call->group,
-                                        .owner = client_key_of(call->request),
+                                        .client_key = client_key_of(call->request),
                                         .done = on_dropped}};
     coordinator_operation_begin(&shard->base, &drop->operation, drop_end);
     group_broadcast_start(&drop->broadcast);

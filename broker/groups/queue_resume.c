@@ -41,7 +41,7 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
 static void remind(struct broker *broker, const struct consumer_group *group,
                    struct group_topic *topic, int32_t partition, int32_t leader)
 {
-    const char *payer = group_owner(&topic->partitions[partition].charge);
+    const char *payer = group_charged_client(&topic->partitions[partition].charge);
     if (!broker->clustered || leader == broker->host->node->node_id) {
         broker->groups->resume_queue(broker, group->name, topic->id, partition, payer);
         return;

@@ -26,7 +26,7 @@ enum {
     QUICK_BYTES_MAX = 16384 /* a larger state is not written on the caller's thread */
 };
 
-/* A call at the coordinator. What it points to is borrowed until `answer`. */
+/* A call at the coordinator. What it points to is borrowed until `respond`. */
 struct store {
     struct sti_task task;
     struct list_node node; /* in shard->stores, from the start of its commit until it is answered */
@@ -36,7 +36,7 @@ struct store {
     struct sti_request payer;
     uint64_t due_us;
     /* Runs once. `state` is that of a successful load, and else empty. */
-    void (*answer)(struct store *store, const struct sti_err *err, ProtobufCBinaryData state);
+    void (*respond)(struct store *store, const struct sti_err *err, ProtobufCBinaryData state);
     void *caller;
 };
 
@@ -133,8 +133,8 @@ static void committed(struct sti_group_call *commit)
                                        .data = (uint8_t *)(uintptr_t)row->metadata};
     if (list_is_linked(&store->node)) {
         list_remove(&store->node);
-        store->answer(store, &commit->err,
-                      commit->status == STI_OK && store->request->loads ? state : no_state);
+        store->respond(store, &commit->err,
+                       commit->status == STI_OK && store->request->loads ? state : no_state);
     }
     free(store);
     free(commit);
@@ -154,7 +154,7 @@ static int commit_state(struct group_shard *shard, struct store *store, struct g
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
     if (request.principal[0] == '\0') {
-        request.principal = group_owner(&topic->charge);
+        request.principal = group_charged_client(&topic->charge);
     }
     int rc = group_payer_open(shard->broker, &request, &payer, err);
     if (rc == STI_OK) {
@@ -176,7 +176,7 @@ static int commit_state(struct group_shard *shard, struct store *store, struct g
     list_push_back(&shard->stores, &store->node);
     commit->user = store;
     commit->request = &request;
-    group_commit_rows(shard, commit, group_offset_len(group, topic->name) + state.len);
+    group_commit_offsets(shard, commit, group_offset_len(group, topic->name) + state.len);
     commit->request = NULL;
     return STI_OK;
 }
@@ -214,10 +214,10 @@ static void store_run(struct sti_task *task)
     struct store *store = STI_CONTAINER_OF(task, struct store, task);
     struct sti_err err;
     int32_t leader;
-    broker_journal_measure(&store->shard->calls, &store->payer);
+    state_topic_measure(&store->shard->calls, &store->payer);
     if (coordinator_check_serving(store->shard, &leader, &err) != STI_OK ||
         store_begin(group_shard_of(store->shard), store, &err) != STI_OK) {
-        store->answer(store, &err, no_state);
+        store->respond(store, &err, no_state);
         free(store);
     }
 }
@@ -240,7 +240,7 @@ static void store_submit(struct store *store, int32_t index)
                                 &store->shard, &err);
     sti_work_end(groups->entering);
     if (rc != STI_OK) {
-        store->answer(store, &err, no_state);
+        store->respond(store, &err, no_state);
         free(store);
     }
 }
@@ -257,19 +257,20 @@ void group_queue_stores_expire(struct group_shard *shard, uint64_t now)
         sti_err_set(&err, STI_E_TIMED_OUT,
                     BROKER_OFFSETS_TOPIC "-%d has not acknowledged the state: check its replicas",
                     shard->base.index);
-        store->answer(store, &err, no_state);
+        store->respond(store, &err, no_state);
     }
 }
 
 /* ---- calls of other nodes ------------------------------------------------------------------- */
 
-static void answer_peer(struct store *store, const struct sti_err *err, ProtobufCBinaryData state)
+static void respond_to_peer(struct store *store, const struct sti_err *err,
+                            ProtobufCBinaryData state)
 {
-    Streamit__Internal__QueueStoreAnswer m = STREAMIT__INTERNAL__QUEUE_STORE_ANSWER__INIT;
+    Streamit__Internal__QueueStoreResponse m = STREAMIT__INTERNAL__QUEUE_STORE_RESPONSE__INIT;
     m.state = state;
     streamit__internal__queue_store_request__free_unpacked(store->request, NULL);
     if (err->code == STI_OK) {
-        broker_peer_reply(store->broker, store->caller, &m.base);
+        broker_peer_respond(store->broker, store->caller, &m.base);
     } else {
         sti_peer_of(&store->broker->cluster->peer)->respond(store->caller, err->code, err, NULL, 0);
     }
@@ -277,7 +278,7 @@ static void answer_peer(struct store *store, const struct sti_err *err, Protobuf
 
 void broker_groups_serve_queue_store(struct broker *broker, struct sti_peer_incoming *incoming)
 {
-    struct store wanted = {.broker = broker, .answer = answer_peer, .caller = incoming};
+    struct store wanted = {.broker = broker, .respond = respond_to_peer, .caller = incoming};
     struct sti_err err;
     int32_t index, leader;
     wanted.request = broker_peer_unpack(&streamit__internal__queue_store_request__descriptor,
@@ -292,7 +293,7 @@ void broker_groups_serve_queue_store(struct broker *broker, struct sti_peer_inco
         return;
     }
     free(store);
-    answer_peer(&wanted, &err, no_state);
+    respond_to_peer(&wanted, &err, no_state);
 }
 
 /* ---- at the leader -------------------------------------------------------------------------- */
@@ -339,19 +340,19 @@ static bool ask_here(struct broker *broker, struct group_queue_store *call,
     local->request = *request;
     local->request.state.data = memcpy(local->state, request->state.data, request->state.len);
     local->store = (struct store){
-        .broker = broker, .request = &local->request, .answer = answered_here, .caller = call};
+        .broker = broker, .request = &local->request, .respond = answered_here, .caller = call};
     store_submit(&local->store, index);
     return true;
 }
 
 static void answered_there(struct sti_peer_call *sent, int status, const struct sti_err *err)
 {
-    Streamit__Internal__QueueStoreAnswer *m =
+    Streamit__Internal__QueueStoreResponse *m =
         status != STI_OK ? NULL
-                         : broker_peer_unpack(&streamit__internal__queue_store_answer__descriptor,
+                         : broker_peer_unpack(&streamit__internal__queue_store_response__descriptor,
                                               sent->response, sent->response_count);
     complete(sent->user, status, err, m == NULL ? no_state : m->state);
-    streamit__internal__queue_store_answer__free_unpacked(m, NULL);
+    streamit__internal__queue_store_response__free_unpacked(m, NULL);
     free(sent);
 }
 
@@ -380,7 +381,7 @@ void group_queue_store(struct broker *broker, struct group_queue_store *call)
     struct buffer state = {.len = 0};
     struct sti_err err;
     int32_t index, node;
-    if (broker_journal_find(&broker->groups->coordinator.topic, call->group, &index, &node, &err) !=
+    if (state_topic_find(&broker->groups->coordinator.topic, call->group, &index, &node, &err) !=
         STI_OK) {
         complete(call, STI_E_UNAVAILABLE, &err, no_state);
         return;

@@ -101,7 +101,7 @@ void group_run_refresh(struct group_shard *shard, struct consumer_group *group)
 {
     if (group->cause != NULL && !group_follows_topics(group)) {
         const struct sti_request cause = group_cause_request(group->cause);
-        broker_journal_measure(&shard->base.calls, &cause);
+        state_topic_measure(&shard->base.calls, &cause);
     }
     shard->on_executor = true;
     (void)group_refresh(shard, group);

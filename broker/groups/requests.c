@@ -48,7 +48,7 @@ static uint32_t timeout_of(uint32_t requested, int64_t normal, int64_t min, int6
     return (uint32_t)(timeout < min ? min : MIN(timeout, max));
 }
 
-/* Park a poll until the assignment changes or the wait ends. An earlier poll of the member, or of
+/* Delay a poll until the assignment changes or the wait ends. An earlier poll of the member, or of
  * its predecessor, is answered first. */
 static void poll_wait(struct group_shard *shard, struct consumer_group *group,
                       struct group_member *member, struct sti_group_poll *call, uint64_t now)
@@ -66,7 +66,7 @@ static void poll_wait(struct group_shard *shard, struct consumer_group *group,
         wait_ms = FINISHING_MS;
     }
     member->poll = call;
-    member->poll_due_us = group_answer_due(call->request, now, wait_ms * UINT64_C(1000));
+    member->poll_due_us = group_response_due(call->request, now, wait_ms * UINT64_C(1000));
     coordinator_schedule(&shard->base, member->poll_due_us);
     group_mark_dirty(shard, group);
     if (atomic_load(&group_poll_state(call)->cancelled)) {
@@ -129,7 +129,7 @@ static void poll_run(struct sti_task *task)
 {
     struct sti_group_poll *call = STI_CONTAINER_OF(task, struct sti_group_poll, state);
     struct group_shard *shard = group_shard_of(group_poll_state(call)->shard);
-    broker_journal_measure(&shard->base.calls, call->request);
+    state_topic_measure(&shard->base.calls, call->request);
     const struct broker_groups_conf *conf = shard->broker->groups->conf;
     uint64_t now = sti_now_us(shard->broker->host);
     int64_t session_ms = conf->session_timeout_ms != 0 ? conf->session_timeout_ms
@@ -377,12 +377,12 @@ static size_t rows_admit(struct group_shard *shard, struct consumer_group *group
     size_t len = 0, owner_len = strlen(payer->owner);
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
-        if (row->status != STI_OK || !group_row_check(group, image, row)) {
+        if (row->status != STI_OK || !group_offset_check(group, image, row)) {
             continue;
         }
         if (len > GROUP_WRITE_MAX) {
-            group_row_fail(row, STI_E_RESOURCE_EXHAUSTED,
-                           "a commit stores at most 8 MiB: commit fewer partitions at once");
+            group_offset_fail(row, STI_E_RESOURCE_EXHAUSTED,
+                              "a commit stores at most 8 MiB: commit fewer partitions at once");
             continue;
         }
         int rc = row_admit(group, member, call->member_epoch, row, payer, &call->err);
@@ -390,13 +390,13 @@ static size_t rows_admit(struct group_shard *shard, struct consumer_group *group
             len += group_offset_len(group->name, row->topic) + owner_len + group_metadata_len(row);
         } else if (rc == STI_E_FENCED && member != NULL && member->dropped != 0) {
             /* librdkafka would repeat a stale commit forever, and not join again meanwhile. */
-            group_row_fail(row, STI_E_UNKNOWN_TOPIC,
-                           "the topic of this offset may have been deleted");
+            group_offset_fail(row, STI_E_UNKNOWN_TOPIC,
+                              "the topic of this offset may have been deleted");
         } else {
-            group_row_fail(row, rc == STI_E_FENCED && is_kafka(call) ? STI_E_STALE_EPOCH : rc,
-                           rc == STI_E_FENCED      ? "the partition is not this member's"
-                           : rc == STI_E_NO_MEMORY ? "out of memory"
-                                                   : call->err.msg);
+            group_offset_fail(row, rc == STI_E_FENCED && is_kafka(call) ? STI_E_STALE_EPOCH : rc,
+                              rc == STI_E_FENCED      ? "the partition is not this member's"
+                              : rc == STI_E_NO_MEMORY ? "out of memory"
+                                                      : call->err.msg);
         }
     }
     catalog_unref(image);
@@ -430,7 +430,7 @@ static int commit_in_transaction(struct group_shard *shard, struct consumer_grou
     for (uint32_t i = 0; i < call->row_count; i++) {
         valid = valid && call->rows[i]->status == STI_OK;
     }
-    int rc = valid ? group_txn_commit_rows(shard, group, call, len, payer, err) : STI_OK;
+    int rc = valid ? group_txn_commit_offsets(shard, group, call, len, payer, err) : STI_OK;
     if (valid && rc == STI_OK) {
         return STI_OK;
     }
@@ -445,7 +445,7 @@ static int commit_in_transaction(struct group_shard *shard, struct consumer_grou
             group_charge_metadata(p, p->charge.account);
         }
         if (!valid) {
-            group_row_fail(row, STI_E_CANCELLED, "another partition of the commit was refused");
+            group_offset_fail(row, STI_E_CANCELLED, "another partition of the commit was refused");
         }
     }
     if (!valid) {
@@ -460,7 +460,7 @@ static void report_unknown_partitions(const struct group_shard *shard, struct st
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     for (uint32_t i = 0; i < call->row_count; i++) {
         if (call->rows[i]->status == STI_OK) {
-            (void)group_row_check(NULL, image, call->rows[i]);
+            (void)group_offset_check(NULL, image, call->rows[i]);
         }
     }
     catalog_unref(image);
@@ -517,7 +517,7 @@ static int commit_begin(struct group_shard *shard, struct sti_group_call *call, 
         if (transaction != NULL) {
             rc = commit_in_transaction(shard, group, call, len, payer, err);
         } else {
-            group_commit_rows(shard, call, len);
+            group_commit_offsets(shard, call, len);
         }
     }
     pool_close(payer);
@@ -726,7 +726,7 @@ static void call_run(struct sti_task *task)
 {
     struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
     struct group_shard *shard = group_shard_of(group_call_state(call)->shard);
-    broker_journal_measure(&shard->base.calls, call->request);
+    state_topic_measure(&shard->base.calls, call->request);
     int operation = call->operation;
     bool awaits = operation == STI_GROUP_RESET || operation == STI_GROUP_DELETE ||
                   (operation == STI_GROUP_DELETE_OFFSETS && !is_kafka(call)) ||
@@ -755,20 +755,21 @@ static void value_check(struct broker *broker, const struct sti_group_call *call
                         struct sti_group_row *row)
 {
     if (group_is_of_queue(call) && (row->offset < 0 || group_metadata_len(row) > 0)) {
-        group_row_fail(row, STI_E_INVALID_ARGUMENT,
-                       "the offset of a queue group cannot be negative, and has no metadata");
+        group_offset_fail(row, STI_E_INVALID_ARGUMENT,
+                          "the offset of a queue group cannot be negative, and has no metadata");
     } else if (is_kafka(call) && group_metadata_len(row) > GROUP_METADATA_MAX) {
-        group_row_fail(row, STI_E_MESSAGE_TOO_LARGE, "metadata can have at most 4096 bytes");
+        group_offset_fail(row, STI_E_MESSAGE_TOO_LARGE, "metadata can have at most 4096 bytes");
     } else if (is_kafka(call) && row->offset < 0) {
-        group_row_clear(row);
+        group_offset_clear_result(row);
     } else if (row->offset < 0) {
-        group_row_fail(row, STI_E_INVALID_ARGUMENT, "an offset cannot be negative");
+        group_offset_fail(row, STI_E_INVALID_ARGUMENT, "an offset cannot be negative");
     } else if (!is_kafka(call) && row->metadata != NULL &&
                !broker_is_text(row->metadata, GROUP_METADATA_MAX)) {
-        group_row_fail(row, STI_E_INVALID_ARGUMENT,
-                       "metadata can have at most 4096 bytes and no control characters");
+        group_offset_fail(row, STI_E_INVALID_ARGUMENT,
+                          "metadata can have at most 4096 bytes and no control characters");
     } else if (!is_storable(broker, row)) {
-        group_row_fail(row, STI_E_UNSUPPORTED, "metadata with a zero byte needs feature level 3");
+        group_offset_fail(row, STI_E_UNSUPPORTED,
+                          "metadata with a zero byte needs feature level 3");
     }
 }
 
@@ -879,8 +880,8 @@ int broker_group_call(void *self, struct sti_group_call *call, struct sti_err *e
     }
     if (rc == STI_OK && call->operation == STI_GROUP_FIND) {
         int32_t index;
-        rc = broker_journal_find(&broker->groups->coordinator.topic, call->group, &index, &leader,
-                                 &reason);
+        rc = state_topic_find(&broker->groups->coordinator.topic, call->group, &index, &leader,
+                              &reason);
         group_call_end(call, rc, leader, &reason);
         return STI_OK;
     }

@@ -19,11 +19,11 @@ void group_classic_advance(struct group_shard *shard, struct consumer_group *gro
 /* ---- offsets.c ---- */
 
 /* Make a row say "no offset". */
-void group_row_clear(struct sti_group_row *row);
+void group_offset_clear_result(struct sti_group_row *row);
 /* Validate a row against the cluster metadata, and fill in its topic id. `group` may be NULL.
  * @return false on failure; the row then holds the error */
-bool group_row_check(const struct consumer_group *group, const struct catalog_image *image,
-                     struct sti_group_row *row);
+bool group_offset_check(const struct consumer_group *group, const struct catalog_image *image,
+                        struct sti_group_row *row);
 /* Check the caller of a commit with STI_GROUP_KAFKA. `group` may be NULL.
  * @param limited  out: the member if it may commit only its own partitions, else NULL
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNKNOWN_EPOCH, or as group_classic_check_commit */

@@ -22,8 +22,8 @@ enum { CHANGE_COST_BYTES = 1 << 20 };
 struct alteration {
     struct broker_proposal proposal;
     struct sti_group_settings *call;
-    bool limited; /* the client may not alter the cluster, and holds `claim` */
-    struct broker_claim claim;
+    bool limited; /* the client may not alter the cluster, and holds `reservation` */
+    struct broker_reservation reservation;
 };
 
 static const char *principal_of(const struct sti_request *request)
@@ -111,7 +111,7 @@ static void alteration_end(struct alteration *alteration, const struct sti_err *
     call->err = *err;
     call->retry_after_ms = err->code == STI_E_UNAVAILABLE ? BROKER_RETRY_AFTER_MS : 0;
     if (alteration->limited) {
-        broker_admission_leave(alteration->proposal.broker, &alteration->claim);
+        broker_admission_leave(alteration->proposal.broker, &alteration->reservation);
     }
     free(alteration);
     call->done(call);
@@ -163,7 +163,7 @@ static int change_propose(struct broker *broker, struct sti_group_settings *call
         .proposal.done = on_committed, .call = call, .limited = change->owner[0] != '\0'};
     int rc = alteration->limited
                  ? broker_budget_enter(&broker->limits->produce_budget, call->request,
-                                       CHANGE_COST_BYTES, &alteration->claim, &call->err)
+                                       CHANGE_COST_BYTES, &alteration->reservation, &call->err)
                  : STI_OK;
     if (rc != STI_OK) {
         call->retry_after_ms = BROKER_RETRY_AFTER_MS;

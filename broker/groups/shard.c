@@ -12,13 +12,13 @@ uint64_t group_session_due(struct group_shard *shard, const struct group_member 
     if (due_us > now) {
         return due_us;
     }
-    const struct sti_request client = {.principal = group_owner(&member->charge)};
-    return broker_journal_is_behind(&shard->base.calls, client_key_of(&client), due_us)
+    const struct sti_request client = {.principal = group_charged_client(&member->charge)};
+    return state_topic_is_behind(&shard->base.calls, client_key_of(&client), due_us)
                ? now + GROUP_RETRY_US
                : due_us;
 }
 
-void group_await_turn(struct group_shard *shard, struct consumer_group *group)
+void group_enqueue_refresh(struct group_shard *shard, struct consumer_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     if (list_is_linked(&group->turn)) {
@@ -29,18 +29,18 @@ void group_await_turn(struct group_shard *shard, struct consumer_group *group)
     if (group->calls != NULL && group_call_state(group->calls)->queued.account != NULL) {
         payer = &group_call_state(group->calls)->queued;
     }
-    broker_backlog_add(&shard->base.backlog, group_owner(payer), &group->turn);
+    broker_backlog_add(&shard->base.backlog, group_charged_client(payer), &group->turn);
 }
 
 void group_mark_dirty(struct group_shard *shard, struct consumer_group *group)
 {
     group->dirty = true;
-    group_await_turn(shard, group);
+    group_enqueue_refresh(shard, group);
 }
 
 /* The name under which work of an owner waits if other clients have caused it by changing topics.
  * That work then delays no call of the owner. @return `name` */
-static const char *second_account(const char *owner, char name[CLIENT_NAME_SIZE])
+static const char *background_account(const char *owner, char name[CLIENT_NAME_SIZE])
 {
     static const char suffix[] = " (topic changes)";
     (void)snprintf(name, CLIENT_NAME_SIZE, "%.*s%s", (int)(CLIENT_NAME_SIZE - sizeof suffix), owner,
@@ -86,8 +86,8 @@ void group_refresh_later(struct group_shard *shard, struct consumer_group *group
     const struct group_charge *payer =
         group->member_count > 0 ? &group->members[0]->charge : &group->charge;
     char name[CLIENT_NAME_SIZE];
-    owner = owner[0] != '\0' ? owner : group_owner(payer);
+    owner = owner[0] != '\0' ? owner : group_charged_client(payer);
     const struct sti_request request = {
-        .principal = group_follows_topics(group) ? second_account(owner, name) : owner};
+        .principal = group_follows_topics(group) ? background_account(owner, name) : owner};
     coordinator_enqueue(&shard->base, &request, &refresh->task);
 }

@@ -52,7 +52,7 @@ struct group_poll_state {
 struct group_call_state {
     union {
         struct sti_task task;       /* until the call runs */
-        struct group_charge queued; /* while it is in group->calls: see group_commit_rows */
+        struct group_charge queued; /* while it is in group->calls: see group_commit_offsets */
         bool drops_queue;           /* while it is in shard->sent: see group_queue_drop */
     };
     struct coordinator_shard *shard; /* NULL for an internal call that no client waits for */
@@ -191,29 +191,29 @@ uint64_t group_session_due(struct group_shard *shard, const struct group_member 
                            uint64_t now);
 /* Put a group into the backlog, unless it is there. It takes the turn of the client of its first
  * call, or else of a member, or else of its creator. */
-void group_await_turn(struct group_shard *shard, struct consumer_group *group);
+void group_enqueue_refresh(struct group_shard *shard, struct consumer_group *group);
 /* Refresh and reconcile a group in a task of its own, which takes a turn of `owner`, or of its
- * second account if group_follows_topics.
+ * background account if group_follows_topics.
  * @param owner  "" selects the owner of the first member, or else the creator of the group */
 void group_refresh_later(struct group_shard *shard, struct consumer_group *group,
                          const char *owner);
 /* Queue a group, so that it is reconciled and any change is stored after this task. */
 void group_mark_dirty(struct group_shard *shard, struct consumer_group *group);
 
-/* ---- reply.c ---- */
+/* ---- response.c ---- */
 
-/* Answer the waiting poll of a member if its assignment has changed and is stored. */
+/* Respond to the waiting poll of a member if its assignment has changed and is stored. */
 void group_notify_member(struct group_shard *shard, const struct consumer_group *group,
                          struct group_member *member);
-/* Answer the waiting poll of a member with an error, or with STI_OK for "unchanged". A heartbeat
+/* Respond to the waiting poll of a member with an error, or with STI_OK for "unchanged". A heartbeat
  * gets STI_E_UNAVAILABLE instead of that, because it waits only while its changes are not stored. */
 void group_poll_end(struct group_shard *shard, struct group_member *member, int status,
                     const struct sti_err *err);
 /* Complete a poll, which can then no longer be cancelled. @thread any */
 void group_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
                          const struct sti_err *err);
-/* When to answer a request that may wait for `wait_us`. It leaves time to send the response. */
-uint64_t group_answer_due(const struct sti_request *request, uint64_t now_us, uint64_t wait_us);
+/* When to respond to a request that may wait for `wait_us`. It leaves time to send the response. */
+uint64_t group_response_due(const struct sti_request *request, uint64_t now_us, uint64_t wait_us);
 /* Complete a call. `leader` is the node that the client should try next, or -1. @thread any */
 void group_call_end(struct sti_group_call *call, int status, int32_t leader,
                     const struct sti_err *err);
@@ -248,7 +248,7 @@ void group_run_refresh(struct group_shard *shard, struct consumer_group *group);
 
 /* ---- timeouts.c, writer.c and coordinator.c ---- */
 
-/* Answer the cancelled polls. A disconnected member, unless static, must poll within a second.
+/* Respond to the cancelled polls. A disconnected member, unless static, must poll within a second.
  * In a large shard, this is left to the timer if it has just been done. */
 void group_end_cancelled_polls(struct group_shard *shard);
 /* These implement struct coordinator_ops. */

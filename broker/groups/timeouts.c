@@ -195,7 +195,7 @@ void group_end_cancelled_polls(struct group_shard *shard)
         shard->kinds[group->kind]->end_cancelled(shard, group, &err);
     }
     if (visited > SEARCH_FREE) {
-        shard->cancels_us = now + broker_journal_tick_gap_us(visited);
+        shard->cancels_us = now + state_topic_tick_gap_us(visited);
     }
     coordinator_schedule(&shard->base, soon);
 }

@@ -47,7 +47,7 @@ struct group_txn_commit {
     int64_t offset;                     /* of its batch in the log */
     int64_t since;                      /* its marker is not below this offset */
     struct group_charge charge;
-    struct broker_journal_writer writer;
+    struct state_topic_writer writer;
 };
 
 _Static_assert(sizeof(struct group_txn_commit) + sizeof(struct sti_group_call) <=
@@ -186,9 +186,9 @@ static void settle(struct group_txn_commit *first, struct broker_log *log)
 
 /* ---- writing ------------------------------------------------------------------------------- */
 
-int group_txn_commit_rows(struct group_shard *shard, struct consumer_group *group,
-                          struct sti_group_call *call, size_t len, struct pool_account *payer,
-                          struct sti_err *err)
+int group_txn_commit_offsets(struct group_shard *shard, struct consumer_group *group,
+                             struct sti_group_call *call, size_t len, struct pool_account *payer,
+                             struct sti_err *err)
 {
     size_t cost = cost_of(call->row_count, len) + WRITER_BYTES;
     int rc = group_check_room(NULL, payer, cost, err);
@@ -203,7 +203,7 @@ int group_txn_commit_rows(struct group_shard *shard, struct consumer_group *grou
     commit->copy->request = call->request;
     commit->copy->done = on_refused;
     group_call_state(commit->copy)->shard = &shard->base; /* a client waits for this commit */
-    group_commit_rows(shard, commit->copy, len);
+    group_commit_offsets(shard, commit->copy, len);
     return STI_OK;
 }
 
@@ -213,7 +213,7 @@ void group_txn_dequeue(struct group_shard *shard, struct sti_group_call *copy)
     list_push_back(&shard->unwritten, &commit->node);
 }
 
-static void answer(struct group_txn_commit *commit)
+static void respond(struct group_txn_commit *commit)
 {
     struct sti_group_call *call = commit->client;
     struct sti_err err = commit->writer.err;
@@ -239,12 +239,12 @@ static void answer(struct group_txn_commit *commit)
 static struct group_txn_commit *write_ended(struct group_txn_commit *commit)
 {
     list_remove(&commit->node);
-    broker_journal_writer_fini(&commit->writer);
+    state_topic_writer_fini(&commit->writer);
     group_charge_set(&commit->charge, commit->charge.account, commit->charge.bytes - WRITER_BYTES);
-    answer(commit);
+    respond(commit);
     if (commit->generation != commit->shard->base.generation) {
         commit_free(commit);
-    } else if (broker_journal_is_appended(&commit->writer)) {
+    } else if (state_topic_is_appended(&commit->writer)) {
         return await_marker(commit, commit->writer.batch.entry.base_offset);
     } else {
         (void)finish(commit, false, 0);
@@ -252,7 +252,7 @@ static struct group_txn_commit *write_ended(struct group_txn_commit *commit)
     return NULL;
 }
 
-static void on_written(struct broker_journal_writer *writer)
+static void on_written(struct state_topic_writer *writer)
 {
     settle(write_ended(STI_CONTAINER_OF(writer, struct group_txn_commit, writer)), NULL);
 }
@@ -284,8 +284,8 @@ void group_txn_write(struct coordinator_shard *base)
         commit->writer.status =
             fill_batch(commit, broker_clock_stamp(shard->broker), &commit->writer.err);
         if (commit->writer.status != STI_OK ||
-            broker_journal_write(&commit->writer, base->part, &commit->transaction,
-                                 commit->client->request)) {
+            state_topic_write(&commit->writer, base->part, &commit->transaction,
+                              commit->client->request)) {
             settle(write_ended(commit), NULL);
         }
     }
@@ -295,7 +295,7 @@ void group_txn_write(struct coordinator_shard *base)
  * the batch already has. The marker of an unacknowledged write is still to come anyway. */
 static void cancel(struct group_txn_commit *commit)
 {
-    if (broker_journal_cancel(&commit->writer)) {
+    if (state_topic_cancel(&commit->writer)) {
         (void)write_ended(commit);
     }
 }
@@ -357,12 +357,12 @@ static int replay_offset(struct group_shard *shard, const struct sti_batch_heade
     }
     struct sti_group_call *copy = commit->copy;
     if (strcmp(copy->group, from.group->name) != 0 ||
-        group_row_text_len(&from.row) > (size_t)(commit->text_end - commit->text)) {
+        group_offset_text_len(&from.row) > (size_t)(commit->text_end - commit->text)) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "a transactional batch is compressed, or has several groups");
     }
-    group_row_copy(copy->rows[copy->row_count++], &from.row, &commit->text);
-    group_hold_row(from.group, &from.row, true);
+    group_offset_copy(copy->rows[copy->row_count++], &from.row, &commit->text);
+    group_hold_offset(from.group, &from.row, true);
     return STI_OK;
 }
 
@@ -441,7 +441,7 @@ static bool must_wait(const struct consumer_group *group, struct waiter *w)
     return call->rows == NULL || w->row < call->row_count;
 }
 
-static void waiter_park(struct group_shard *shard, struct consumer_group *group, struct waiter *w)
+static void waiter_delay(struct group_shard *shard, struct consumer_group *group, struct waiter *w)
 {
     if (w->refreshes) {
         coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GROUP_RETRY_US);
@@ -472,9 +472,9 @@ static void wait_begin(struct group_shard *shard, struct waiter wanted)
         return;
     }
     *w = wanted;
-    w->due_us = group_answer_due(call->request, sti_now_us(shard->broker->host), WAIT_US);
+    w->due_us = group_response_due(call->request, sti_now_us(shard->broker->host), WAIT_US);
     list_push_back(&shard->waiters, &w->node);
-    waiter_park(shard, group, w);
+    waiter_delay(shard, group, w);
 }
 
 void group_await_stable(struct group_shard *shard, struct sti_group_call *call,
@@ -496,7 +496,7 @@ static void waiter_run(struct sti_task *task)
 {
     struct waiter *w = STI_CONTAINER_OF(task, struct waiter, task);
     struct group_shard *shard = group_shard_of(group_call_state(w->call)->shard);
-    broker_journal_measure(&shard->base.calls, w->call->request);
+    state_topic_measure(&shard->base.calls, w->call->request);
     group_charge_end(&w->charge);
     w->resume(shard, w->call, w->stable && w->generation == shard->base.generation);
     free(w);
@@ -510,7 +510,7 @@ static void waiter_check(struct group_shard *shard, struct waiter *w, uint64_t n
     list_remove(&w->in_group);
     if (!stable && now < w->due_us &&
         broker_request_check_alive(shard->broker, w->call->request) == STI_OK) {
-        waiter_park(shard, group, w);
+        waiter_delay(shard, group, w);
         return;
     }
     list_remove(&w->node);

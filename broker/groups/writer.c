@@ -128,7 +128,8 @@ static int send_call(struct group_shard *shard, struct consumer_group *group,
     for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
         const struct sti_group_row *row = call->rows[i];
         /* In a load, an offset of a deleted topic would replace the new topic of that name. */
-        if (row->status == STI_OK && (row->offset < 0 || group_row_partition(group, row) != NULL)) {
+        if (row->status == STI_OK &&
+            (row->offset < 0 || group_offset_partition(group, row) != NULL)) {
             rc = group_write_offset(shard->base.writer.builder, call->group, group, row, NULL,
                                     now_ms, err);
         }
@@ -143,7 +144,7 @@ static int fill_batch(struct group_shard *shard, int64_t now_ms, struct sti_err 
     struct sti_group_call **sent_end = &shard->sent;
     struct list_node *node;
     int rc = STI_OK;
-    while (rc == STI_OK && broker_journal_has_room(&shard->base.writer) &&
+    while (rc == STI_OK && state_topic_has_room(&shard->base.writer) &&
            (node = broker_backlog_next(&shard->base.backlog)) != NULL) {
         struct consumer_group *group = STI_CONTAINER_OF(node, struct consumer_group, turn);
         size_t len = sti_batch_builder_len(shard->base.writer.builder);
@@ -158,7 +159,7 @@ static int fill_batch(struct group_shard *shard, int64_t now_ms, struct sti_err 
             broker_backlog_charge(&shard->base.backlog, len);
         }
         if (group->dirty || group->calls != NULL) {
-            group_await_turn(shard, group);
+            group_enqueue_refresh(shard, group);
         }
     }
     return rc;

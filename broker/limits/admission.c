@@ -23,41 +23,42 @@ void broker_budget_fini(struct broker_budget *budget)
     pool_fini(&budget->pool);
 }
 
-/* Look up the account of a claim by name, and leave it in the cache if that has room. This is not
+/* Look up the account of a reservation by name, and leave it in the cache if that has room. This is not
  * inlined, so that other requests need no buffer for the name. */
 __attribute__((noinline)) static void account_open(struct broker_budget *budget, size_t slot,
                                                    const struct sti_request *request,
-                                                   struct broker_claim *claim)
+                                                   struct broker_reservation *reservation)
 {
     char owner[CLIENT_NAME_SIZE];
     struct pool_account *none = NULL;
     client_name_of(request, owner);
-    claim->account = pool_open(&budget->pool, owner);
-    claim->has_ref =
-        budget->keys[slot] != claim->owner ||
-        !atomic_compare_exchange_strong(&budget->accounts[slot], &none, claim->account);
+    reservation->account = pool_open(&budget->pool, owner);
+    reservation->has_ref =
+        budget->keys[slot] != reservation->client_key ||
+        !atomic_compare_exchange_strong(&budget->accounts[slot], &none, reservation->account);
 }
 
-/* Fill a claim, and charge nothing. @return false if memory has run out */
-static inline bool claim_open(struct broker_budget *budget, const struct sti_request *request,
-                              uint64_t amount, struct broker_claim *claim)
+/* Fill a reservation, and charge nothing. @return false if memory has run out */
+static inline bool reservation_open(struct broker_budget *budget, const struct sti_request *request,
+                                    uint64_t amount, struct broker_reservation *reservation)
 {
     uint64_t owner = client_key_of(request);
     size_t slot = client_key_slot(budget->keys, BROKER_CACHED_ACCOUNTS, owner);
-    *claim = (struct broker_claim){.amount = MIN(amount, (budget->pool.limits.per_client + 1) / 2),
-                                   .connection = request == NULL ? 0 : request->connection,
-                                   .owner = owner,
-                                   .account = budget->accounts[slot]};
-    if (claim->account == NULL || budget->keys[slot] != owner) {
-        account_open(budget, slot, request, claim);
+    *reservation =
+        (struct broker_reservation){.amount = MIN(amount, (budget->pool.limits.per_client + 1) / 2),
+                                    .connection = request == NULL ? 0 : request->connection,
+                                    .client_key = owner,
+                                    .account = budget->accounts[slot]};
+    if (reservation->account == NULL || budget->keys[slot] != owner) {
+        account_open(budget, slot, request, reservation);
     }
-    return claim->account != NULL;
+    return reservation->account != NULL;
 }
 
-static void claim_close(const struct broker_claim *claim)
+static void reservation_close(const struct broker_reservation *reservation)
 {
-    if (claim->has_ref) {
-        pool_close(claim->account);
+    if (reservation->has_ref) {
+        pool_close(reservation->account);
     }
 }
 
@@ -67,39 +68,41 @@ static bool fits_anybody(const struct resource_pool *pool, uint64_t amount)
     return atomic_load(&pool->used) + amount <= pool->limits.per_client / 2;
 }
 
-static enum pool_verdict verdict_of(const struct broker_claim *claim)
+static enum pool_verdict verdict_of(const struct broker_reservation *reservation)
 {
-    uint64_t limit = claim->account->pool->limits.per_client;
-    uint64_t spare = MIN(claim->amount, limit / POOL_SMALL_PART);
-    return pool_held(claim->account) + claim->amount + spare > limit
+    uint64_t limit = reservation->account->pool->limits.per_client;
+    uint64_t spare = MIN(reservation->amount, limit / POOL_SMALL_PART);
+    return pool_held(reservation->account) + reservation->amount + spare > limit
                ? POOL_OVER_CLIENT
-               : pool_fits(claim->account, claim->amount);
+               : pool_fits(reservation->account, reservation->amount);
 }
 
 int broker_budget_enter(struct broker_budget *budget, const struct sti_request *request,
-                        uint64_t amount, struct broker_claim *claim, struct sti_err *err)
+                        uint64_t amount, struct broker_reservation *reservation,
+                        struct sti_err *err)
 {
-    if (!claim_open(budget, request, amount, claim)) {
+    if (!reservation_open(budget, request, amount, reservation)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a request");
     }
-    enum pool_verdict verdict = fits_anybody(&budget->pool, amount) ? POOL_OK : verdict_of(claim);
+    enum pool_verdict verdict =
+        fits_anybody(&budget->pool, amount) ? POOL_OK : verdict_of(reservation);
     if (verdict != POOL_OK) {
         sti_metric_add(budget->refused[verdict], 1);
-        (void)pool_refusal(claim->account, pool_report(claim->account, verdict), STI_E_THROTTLED,
-                           err);
-        claim_close(claim);
+        (void)pool_refusal(reservation->account, pool_report(reservation->account, verdict),
+                           STI_E_THROTTLED, err);
+        reservation_close(reservation);
         return STI_E_THROTTLED;
     }
-    pool_force(claim->account, claim->amount);
-    sti_metric_add(budget->gauge, claim->amount);
+    pool_force(reservation->account, reservation->amount);
+    sti_metric_add(budget->gauge, reservation->amount);
     return STI_OK;
 }
 
-void broker_budget_leave(struct broker_budget *budget, const struct broker_claim *claim)
+void broker_budget_leave(struct broker_budget *budget, const struct broker_reservation *reservation)
 {
-    pool_give(claim->account, claim->amount);
-    sti_metric_sub(budget->gauge, claim->amount);
-    claim_close(claim);
+    pool_give(reservation->account, reservation->amount);
+    sti_metric_sub(budget->gauge, reservation->amount);
+    reservation_close(reservation);
 }
 
 /* ---- transports that wait for the produce budget -------------------------------------------- */
@@ -112,14 +115,14 @@ struct waiter {
     struct list_node node; /* in admit_clients, or in `later` of its client's oldest waiter */
     struct list later;
     struct sti_admit *admit;
-    struct broker_claim claim;
+    struct broker_reservation reservation;
 };
 
 /* The list for a new waiter of a client. @locks admit_mu held */
 static struct list *queue_of(struct broker_limits *limits, const struct pool_account *account)
 {
     LIST_FOR_EACH (oldest, &limits->admit_clients, struct waiter, node) {
-        if (oldest->claim.account == account) {
+        if (oldest->reservation.account == account) {
             return &oldest->later;
         }
     }
@@ -131,7 +134,7 @@ static void resume_waiters(struct broker_limits *limits)
     struct list ready = {0}, served = {0};
     pthread_mutex_lock(&limits->admit_mu);
     LIST_FOR_EACH_SAFE (oldest, &limits->admit_clients, struct waiter, node) {
-        if (verdict_of(&oldest->claim) != POOL_OK) {
+        if (verdict_of(&oldest->reservation) != POOL_OK) {
             continue;
         }
         list_remove(&oldest->node);
@@ -147,33 +150,33 @@ static void resume_waiters(struct broker_limits *limits)
     LIST_FOR_EACH_SAFE (waiter, &ready, struct waiter, node) {
         struct sti_admit *admit = waiter->admit;
         atomic_fetch_sub(&limits->admit_waiting, 1);
-        claim_close(&waiter->claim);
+        reservation_close(&waiter->reservation);
         free(waiter);
         admit->resume(admit);
     }
 }
 
-void broker_admission_leave(struct broker *broker, const struct broker_claim *claim)
+void broker_admission_leave(struct broker *broker, const struct broker_reservation *reservation)
 {
-    broker_budget_leave(&broker->limits->produce_budget, claim);
+    broker_budget_leave(&broker->limits->produce_budget, reservation);
     if (atomic_fetch_add(&broker->limits->admit_waiting, 0) > 0) { /* see waiter_add */
         resume_waiters(broker->limits);
     }
 }
 
-/* Queue a transport, which takes over the claim. admit_waiting is written before the check here,
- * and after the return of a claim in broker_admission_leave. So one of the two sees the other.
- * @return false if the claim fits now, or memory has run out */
+/* Queue a transport, which takes over the reservation. admit_waiting is written before the check here,
+ * and after the return of a reservation in broker_admission_leave. So one of the two sees the other.
+ * @return false if the reservation fits now, or memory has run out */
 static bool waiter_add(struct broker_limits *limits, struct sti_admit *admit,
-                       const struct broker_claim *claim)
+                       const struct broker_reservation *reservation)
 {
     pthread_mutex_lock(&limits->admit_mu);
     atomic_fetch_add(&limits->admit_waiting, 1);
-    struct waiter *waiter = verdict_of(claim) != POOL_OK ? malloc(sizeof *waiter) : NULL;
+    struct waiter *waiter = verdict_of(reservation) != POOL_OK ? malloc(sizeof *waiter) : NULL;
     bool waits = waiter != NULL;
     if (waits) {
-        *waiter = (struct waiter){.admit = admit, .claim = *claim};
-        list_push_back(queue_of(limits, claim->account), &waiter->node);
+        *waiter = (struct waiter){.admit = admit, .reservation = *reservation};
+        list_push_back(queue_of(limits, reservation->account), &waiter->node);
     } else {
         atomic_fetch_sub(&limits->admit_waiting, 1);
     }
@@ -186,21 +189,21 @@ int broker_admit(void *self, struct sti_admit *admit)
 {
     struct broker_limits *limits = ((struct broker *)self)->limits;
     struct broker_budget *budget = &limits->produce_budget;
-    struct broker_claim claim;
+    struct broker_reservation reservation;
     if (atomic_load(&limits->admit_waiting) > 0) {
         resume_waiters(limits);
     }
     if (fits_anybody(&budget->pool, admit->bytes) ||
-        !claim_open(budget, admit->request, admit->bytes, &claim)) {
+        !reservation_open(budget, admit->request, admit->bytes, &reservation)) {
         return STI_OK;
     }
-    enum pool_verdict verdict = verdict_of(&claim);
+    enum pool_verdict verdict = verdict_of(&reservation);
     if (verdict != POOL_OK) {
-        (void)pool_report(claim.account, verdict);
-        if (waiter_add(limits, admit, &claim)) {
+        (void)pool_report(reservation.account, verdict);
+        if (waiter_add(limits, admit, &reservation)) {
             return STI_E_THROTTLED;
         }
     }
-    claim_close(&claim);
+    reservation_close(&reservation);
     return STI_OK;
 }

@@ -254,9 +254,10 @@ int broker_authorize(struct broker *broker, const struct sti_request *request, i
                                    topic, NULL, err);
 }
 
-int broker_authorize_row(struct broker *broker, const struct sti_request *request, int operation,
-                         const char *action, const char **name, const uint8_t id[16],
-                         char buffer[STI_TOPIC_NAME_MAX + 1], struct sti_err *err)
+int broker_authorize_partition(struct broker *broker, const struct sti_request *request,
+                               int operation, const char *action, const char **name,
+                               const uint8_t id[16], char buffer[STI_TOPIC_NAME_MAX + 1],
+                               struct sti_err *err)
 {
     bool by_id = (*name)[0] == '\0' && !broker_id_is_zero(id);
     if (by_id) {

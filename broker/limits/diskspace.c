@@ -223,7 +223,7 @@ static void check_once(struct broker_disk *disk, bool timer)
         broker->limits->run_retention(broker, disk);
     } else if (level_rose) { /* only the timer runs retention */
         disk->retention_due_us = 0;
-        broker_ticker_schedule(&broker->limits->disk_ticker, now);
+        broker_periodic_task_schedule(&broker->limits->disk_task, now);
     }
 }
 
@@ -257,7 +257,7 @@ static uint64_t timer_run(void *ctx)
     bool low = false;
     const struct broker_disks *disks = broker->limits->disks;
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
-        struct broker_disk *disk = disks->rows[i];
+        struct broker_disk *disk = disks->disks[i];
         check(disk, true);
         low = low || atomic_load(&disk->level) != BROKER_DISK_NORMAL;
     }
@@ -327,7 +327,7 @@ static void disk_list(void *arg, const struct sti_binding *binding)
         check(disk, false);
     }
     listing->no_memory |= disk == NULL;
-    listing->disks->rows[listing->disks->count++] = disk;
+    listing->disks->disks[listing->disks->count++] = disk;
 }
 
 int broker_disks_bind(struct broker *broker, struct sti_err *err)
@@ -352,9 +352,9 @@ int broker_disks_bind(struct broker *broker, struct sti_err *err)
     listing.disks->older = old;
     broker->limits->disks = listing.disks;
     for (uint32_t i = 0; old != NULL && i < old->count; i++) {
-        if (broker_disk_find(broker, old->rows[i]->storage.name) == NULL) {
-            old->rows[i]->dropped = true;
-            check(old->rows[i], false); /* ends its conditions */
+        if (broker_disk_find(broker, old->disks[i]->storage.name) == NULL) {
+            old->disks[i]->dropped = true;
+            check(old->disks[i], false); /* ends its conditions */
         }
     }
     return STI_OK;
@@ -377,25 +377,25 @@ int broker_disk_start(struct broker *broker, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    broker_ticker_schedule(&broker->limits->disk_ticker,
-                           sti_now_us(host) +
-                               (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u);
+    broker_periodic_task_schedule(
+        &broker->limits->disk_task,
+        sti_now_us(host) + (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u);
     return STI_OK;
 }
 
 void broker_disk_init(struct broker *broker)
 {
-    broker_ticker_init(&broker->limits->disk_ticker, broker->host, timer_run, broker);
+    broker_periodic_task_init(&broker->limits->disk_task, broker->host, timer_run, broker);
 }
 
 void broker_disk_stop(struct broker *broker)
 {
-    broker_ticker_stop(&broker->limits->disk_ticker);
+    broker_periodic_task_stop(&broker->limits->disk_task);
 }
 
 void broker_disk_fini(struct broker *broker)
 {
-    broker_ticker_fini(&broker->limits->disk_ticker);
+    broker_periodic_task_fini(&broker->limits->disk_task);
     for (struct broker_disks *list = broker->limits->disks, *older; list != NULL; list = older) {
         older = list->older;
         free(list);
@@ -412,8 +412,8 @@ struct broker_disk *broker_disk_find(struct broker *broker, const char *storage)
 {
     const struct broker_disks *disks = broker->limits->disks;
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
-        if (strcmp(disks->rows[i]->storage.name, storage) == 0) {
-            return disks->rows[i];
+        if (strcmp(disks->disks[i]->storage.name, storage) == 0) {
+            return disks->disks[i];
         }
     }
     return NULL;
@@ -506,7 +506,7 @@ static bool has_other_disk(const struct broker_disk *disk)
     const struct broker_disks *disks = disk->broker->limits->disks;
 
     for (uint32_t i = 0; i < disks->count; i++) {
-        if (disks->rows[i] != disk && disks->rows[i]->enforced) {
+        if (disks->disks[i] != disk && disks->disks[i]->enforced) {
             return true;
         }
     }
@@ -569,12 +569,12 @@ bool broker_disk_reserve_is_low(const struct broker_disk *disk)
 }
 
 /* Return the disk of the internal topics if its reserve is low, or NULL. */
-static struct broker_disk *low_journal_disk(struct broker *broker)
+static struct broker_disk *low_state_topic_disk(struct broker *broker)
 {
     const struct broker_disks *disks = broker->limits->disks;
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
-        struct broker_disk *disk = disks->rows[i];
-        if (atomic_load(&disk->has_journal) && broker_disk_reserve_is_low(disk)) {
+        struct broker_disk *disk = disks->disks[i];
+        if (atomic_load(&disk->has_state_topic) && broker_disk_reserve_is_low(disk)) {
             return disk;
         }
     }
@@ -585,12 +585,12 @@ static _Atomic uint64_t *reserve_used_by(struct broker_disk *disk,
                                          const struct sti_request *request)
 {
     uint64_t owner = client_key_of(request);
-    return &disk->reserve_used[client_key_slot(disk->reserve_owners, BROKER_RESERVE_SLOTS, owner)];
+    return &disk->reserve_used[client_key_slot(disk->reserve_clients, BROKER_RESERVE_SLOTS, owner)];
 }
 
 void broker_reserve_charge(struct broker *broker, const struct sti_request *request, uint64_t bytes)
 {
-    struct broker_disk *disk = low_journal_disk(broker);
+    struct broker_disk *disk = low_state_topic_disk(broker);
     if (disk != NULL && request != &broker_internal_request) {
         atomic_fetch_add(reserve_used_by(disk, request), bytes);
     }
@@ -599,7 +599,7 @@ void broker_reserve_charge(struct broker *broker, const struct sti_request *requ
 int broker_reserve_check(struct broker *broker, const struct sti_request *request,
                          uint32_t *retry_after_ms, struct sti_err *err)
 {
-    struct broker_disk *disk = low_journal_disk(broker);
+    struct broker_disk *disk = low_state_topic_disk(broker);
     char owner[CLIENT_NAME_SIZE];
     if (disk == NULL || request == &broker_internal_request) {
         return STI_OK;

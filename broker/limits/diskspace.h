@@ -80,10 +80,10 @@ struct broker_disk {
     _Atomic uint32_t checking; /* requested checks; the thread that raises it to 1 runs them all */
     bool check_failed, reported_down;
     uint64_t retention_due_us;
-    _Atomic bool trim_failed; /* retention failed for lack of space, and must retry soon */
-    _Atomic bool has_journal; /* an internal topic has used the reserve */
-    _Atomic uint64_t reserve_owners[BROKER_RESERVE_SLOTS]; /* see client_key_slot */
-    _Atomic uint64_t reserve_used[BROKER_RESERVE_SLOTS];   /* bytes, since the reserve became low */
+    _Atomic bool trim_failed;     /* retention failed for lack of space, and must retry soon */
+    _Atomic bool has_state_topic; /* an internal topic has used the reserve */
+    _Atomic uint64_t reserve_clients[BROKER_RESERVE_SLOTS]; /* see client_key_slot */
+    _Atomic uint64_t reserve_used[BROKER_RESERVE_SLOTS]; /* bytes, since the reserve became low */
     struct sti_metric *level_metric, *failed_metric, *free_metric, *total_metric, *refused,
         *throttled;
 };
@@ -93,7 +93,7 @@ struct broker_disk {
 struct broker_disks {
     struct broker_disks *older;
     uint32_t count;
-    struct broker_disk *rows[];
+    struct broker_disk *disks[];
 };
 
 /* Compute the thresholds for a disk of `total_bytes`. */

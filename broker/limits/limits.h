@@ -32,8 +32,8 @@ struct broker_budget {
 };
 
 /* What one request has taken from a budget. */
-struct broker_claim {
-    uint64_t amount, connection, owner; /* owner: client_key_of */
+struct broker_reservation {
+    uint64_t amount, connection, client_key; /* owner: client_key_of */
     struct pool_account *account;
     bool has_ref; /* false: `account` is borrowed from the budget */
 };
@@ -52,7 +52,7 @@ struct broker_limits {
     atomic_uint admit_waiting; /* at least the number of waiting transports */
     struct broker_disks *_Atomic disks;
     struct broker_disk *_Atomic newest_disk;
-    struct broker_ticker disk_ticker;
+    struct broker_periodic_task disk_task;
     /* Callback: apply retention to the partitions on this disk now. No lock is held. */
     void (*run_retention)(struct broker *broker, const struct broker_disk *disk);
     /* Callback: a check has found a disk that is down. No lock is held. */
@@ -70,15 +70,17 @@ int broker_limits_bind(struct broker *broker, struct sti_err *err);
 
 /* ---- admission.c ---------------------------------------------------------------------------- */
 
-/* Take `amount` from a budget, until broker_budget_leave returns `claim`.
+/* Take `amount` from a budget, until broker_budget_leave returns `reservation`.
  * @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
 int broker_budget_enter(struct broker_budget *budget, const struct sti_request *request,
-                        uint64_t amount, struct broker_claim *claim, struct sti_err *err);
-void broker_budget_leave(struct broker_budget *budget, const struct broker_claim *claim);
-/* Destroy the pool. Every claim must have been returned. */
+                        uint64_t amount, struct broker_reservation *reservation,
+                        struct sti_err *err);
+void broker_budget_leave(struct broker_budget *budget,
+                         const struct broker_reservation *reservation);
+/* Destroy the pool. Every reservation must have been returned. */
 void broker_budget_fini(struct broker_budget *budget);
-/* Return a claim to the produce budget, and resume waiting transports that now fit. */
-void broker_admission_leave(struct broker *broker, const struct broker_claim *claim);
+/* Return a reservation to the produce budget, and resume waiting transports that now fit. */
+void broker_admission_leave(struct broker *broker, const struct broker_reservation *reservation);
 /* Implements sti_broker.admit. @return STI_OK, STI_E_THROTTLED (admit->resume will run) */
 int broker_admit(void *self, struct sti_admit *admit);
 
@@ -103,9 +105,10 @@ int broker_authorize(struct broker *broker, const struct sti_request *request, i
  * so the name is looked up first. A refusal does not reveal it.
  * @param name    in: the name in the row. Out: the name of the topic, possibly in `buffer`
  * @return as broker_authorize_action; STI_E_UNKNOWN_TOPIC if the row has only an unknown ID */
-int broker_authorize_row(struct broker *broker, const struct sti_request *request, int operation,
-                         const char *action, const char **name, const uint8_t id[16],
-                         char buffer[STI_TOPIC_NAME_MAX + 1], struct sti_err *err);
+int broker_authorize_partition(struct broker *broker, const struct sti_request *request,
+                               int operation, const char *action, const char **name,
+                               const uint8_t id[16], char buffer[STI_TOPIC_NAME_MAX + 1],
+                               struct sti_err *err);
 /* Authorize without an audit event, for example to filter a list or to repeat a check. */
 bool broker_is_authorized(struct broker *broker, const struct sti_request *request, int operation,
                           int resource, const char *name);

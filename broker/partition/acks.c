@@ -18,7 +18,7 @@ static bool awaits_sync(const struct broker_partition *part, const struct broker
 {
     bool is_transactional = (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0;
     bool is_requested =
-        batch->row != NULL && (batch->row->flags & BROKER_PRODUCE_SYNC_IF_ALONE) != 0;
+        batch->data != NULL && (batch->data->flags & BROKER_PRODUCE_SYNC_IF_ALONE) != 0;
 
     return (is_transactional || is_requested) && !batch->replicated && part->isr_count_min == 1 &&
            (part->storage.vtable->caps & STI_STORAGE_DURABLE) != 0 &&
@@ -39,7 +39,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     struct broker_partition *part = sync->log->part;
     struct broker_log *log = sync->log;
     (void)err;
-    fair_queue_leave(&part->broker->partitions->syncing, sync->turn.owner);
+    fair_queue_leave(&part->broker->partitions->syncing, sync->turn.client_key);
     pthread_mutex_lock(&part->mu);
     part->acks.syncing = false;
     bool moved = status == STI_OK && sync->generation == part->offsets.generation &&
@@ -80,8 +80,8 @@ static void sync_start(struct broker_partition *part)
     struct sync *sync = needed ? malloc(sizeof *sync) : NULL;
     if (sync != NULL) {
         /* An owner has separate turns on each disk, because one of them may be slow. */
-        uint64_t owner = strand_owner(&part->strand) + (uintptr_t)part->storage.self;
-        *sync = (struct sync){.turn = {.task.run = sync_run, .owner = owner},
+        uint64_t owner = strand_client_key(&part->strand) + (uintptr_t)part->storage.self;
+        *sync = (struct sync){.turn = {.task.run = sync_run, .client_key = owner},
                               .op = {.struct_size = sizeof sync->op, .done = sync_done},
                               .log = broker_log_ref(part->log),
                               .generation = part->offsets.generation};
@@ -108,13 +108,13 @@ static bool is_acknowledged(const struct broker_partition *part, const struct br
  * @return STI_OK, STI_E_REPLICAS_LOST */
 static int check_min_replicas(struct broker_batch *batch, struct sti_err *err)
 {
-    if (batch->row != NULL && (batch->row->replicas < batch->replicas_min ||
-                               batch->row->replicas_synced < batch->replicas_synced_min)) {
+    if (batch->data != NULL && (batch->data->replicas < batch->replicas_min ||
+                                batch->data->replicas_synced < batch->replicas_synced_min)) {
         sti_err_set(err, STI_E_REPLICAS_LOST,
                     "%s-%d: appended at %lld, but stored on only %d replicas and synced on %d; "
                     "required: %d and %d",
-                    batch->part->topic, batch->part->index, (long long)batch->row->base_offset,
-                    batch->row->replicas, batch->row->replicas_synced, batch->replicas_min,
+                    batch->part->topic, batch->part->index, (long long)batch->data->base_offset,
+                    batch->data->replicas, batch->data->replicas_synced, batch->replicas_min,
                     batch->replicas_synced_min);
         return STI_E_REPLICAS_LOST;
     }
@@ -126,19 +126,19 @@ static void fill_result(struct broker_partition *part, struct broker_batch *batc
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t end = batch->entry.last_offset + 1;
-    if (batch->row == NULL) {
+    if (batch->data == NULL) {
         return;
     }
     bool quorum = broker_high_watermark(part) >= end;
     /* A topic can have flush.policy=commit before its replica has moved out of memory. */
     bool synced = atomic_load(&part->offsets.synced_end) >= end &&
                   (!atomic_load(&part->live.acks_need_sync) || broker_is_durable(&part->storage));
-    batch->row->leader_epoch = batch->entry.leader_epoch;
-    batch->row->log_start = broker_log_start(part);
+    batch->data->leader_epoch = batch->entry.leader_epoch;
+    batch->data->log_start = broker_log_start(part);
     bool append_time = (batch->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
-    batch->row->append_time_ms = append_time ? batch->entry.max_timestamp : -1;
-    batch->row->replicas = quorum ? MAX(part->acks.replicas, 1) : 1;
-    batch->row->replicas_synced = synced ? (quorum ? MAX(part->acks.replicas_synced, 1) : 1) : 0;
+    batch->data->append_time_ms = append_time ? batch->entry.max_timestamp : -1;
+    batch->data->replicas = quorum ? MAX(part->acks.replicas, 1) : 1;
+    batch->data->replicas_synced = synced ? (quorum ? MAX(part->acks.replicas_synced, 1) : 1) : 0;
 }
 
 /* Return the time, reading the clock only if *now is still 0. */
@@ -171,8 +171,8 @@ void broker_acks_add(struct broker_partition *part, struct broker_batch *batches
         batch->state = BROKER_BATCH_WAITING;
         batch->prev = part->acks.queue.tail;
         part->acks.queue.tail = batch;
-        if (batch->row != NULL) { /* the offset is reported even if the acks time out */
-            batch->row->base_offset = batch->entry.base_offset;
+        if (batch->data != NULL) { /* the offset is reported even if the acks time out */
+            batch->data->base_offset = batch->entry.base_offset;
         }
     }
 }

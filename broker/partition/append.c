@@ -7,12 +7,11 @@
  *     QUEUED --strand--> APPENDING --storage done--> WAITING --offsets move--> DONE
  *
  * Tasks are posted to the strand under part->mu, so that none can follow the task that closes the
- * partition. A role change, a truncation and the close must not overlap an append. They hold the
- * log (broker_log_hold): no new append starts, and their task runs when the active one has ended.
+ * partition. A role change, a truncation and the close must not overlap an append. They pause appends (broker_log_pause_appends): no new append starts, and their task runs when the active one has ended.
  *
  * Inline appends. A small batch is appended on the thread of its request if the queue is empty, the
  * strand is idle and storage does not block. Waking another thread would cost more than the write.
- * append.active is set before the strand is entered, so a task that holds the log waits for an
+ * append.active is set before the strand is entered, so a task that pauses appends waits for an
  * inline append too. An inline append that would block is deferred to the strand.
  *
  * A timeout can cancel a batch that is QUEUED or WAITING. Storage uses an APPENDING batch.
@@ -145,8 +144,8 @@ static void skip_batch(struct broker_partition *part, struct broker_batch *batch
                        const struct sti_err *err)
 {
     batch->next = NULL;
-    if (status == BROKER_MUST_PARK) {
-        broker_verification_park(part, batch);
+    if (status == BROKER_MUST_DELAY) {
+        broker_verification_delay(part, batch);
         return;
     }
     if (status != STI_E_IDEMPOTENT_REPLAY && status != BROKER_UNWRITTEN) {
@@ -242,11 +241,11 @@ static bool may_use_reserve(const struct broker_partition *part)
         all &= batch->header.attributes;
         any |= batch->header.attributes;
     }
-    bool journal = catalog_is_journal(part->topic);
-    if (journal) {
-        atomic_store(&part->disk->has_journal, true);
+    bool state_topic = catalog_is_state_topic(part->topic);
+    if (state_topic) {
+        atomic_store(&part->disk->has_state_topic, true);
     }
-    if (journal || (all & STI_BATCH_CONTROL) != 0) {
+    if (state_topic || (all & STI_BATCH_CONTROL) != 0) {
         return broker_disk_has_reserve(part->disk, part->appending.bytes);
     }
     return (any & STI_BATCH_TRANSACTIONAL) != 0 && part->appending.batches->replicated &&
@@ -351,7 +350,7 @@ static int refusal_reason(struct broker_partition *part, struct sti_err *err)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     pthread_mutex_lock(&part->mu);
-    bool known = part->damaged && part->state == BROKER_PART_OFFLINE;
+    bool known = part->corrupt && part->state == BROKER_PART_OFFLINE;
     if (known) {
         broker_partition_offline_reason(part, err);
     }
@@ -380,8 +379,8 @@ static void append_failed(struct broker_partition *part, struct broker_batch *ba
     }
     pthread_mutex_lock(&part->mu);
     for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
-        if (batch->row != NULL) {
-            batch->row->bytes_needed = part->appending.op.bytes_needed;
+        if (batch->data != NULL) {
+            batch->data->bytes_needed = part->appending.op.bytes_needed;
         }
         batch->state = BROKER_BATCH_DONE;
     }
@@ -398,7 +397,7 @@ static bool append_end(struct broker_partition *part)
     bool wake = part->append.wake_pending;
     broker_activity_progress(part);
     part->append.active = part->append.is_inline = part->append.wake_pending = false;
-    broker_holds_post(part);
+    broker_pauses_post(part);
     broker_append_post(part);
     pthread_mutex_unlock(&part->mu);
     return wake;
@@ -499,7 +498,7 @@ void broker_append_run(struct sti_task *task)
     bool start = part->appending.deferred;
     part->append.posted = part->appending.deferred = false;
     /* A reopen may have begun or failed. The end of a reopen posts this task again. */
-    if (!part->append.active && !broker_is_held(&part->holds) &&
+    if (!part->append.active && !broker_appends_are_paused(&part->append_pauses) &&
         part->state != BROKER_PART_OPENING && part->log != NULL) {
         part->appending.batches = queue_take(part, &part->appending.count);
         part->append.active = start = part->appending.batches != NULL;
@@ -563,7 +562,7 @@ static bool can_inline(const struct broker_partition *part, const struct broker_
 {
     STI_ASSERT_LOCKED(&part->mu);
     return part->append.queue.head == batches && !part->append.posted && !part->append.active &&
-           !broker_is_held(&part->holds) &&
+           !broker_appends_are_paused(&part->append_pauses) &&
            !atomic_load_explicit(&part->live.acks_need_sync, memory_order_relaxed);
 }
 
@@ -579,7 +578,7 @@ static bool queue_add(struct broker_partition *part, struct broker_batch *batche
     for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         batch->state = BROKER_BATCH_QUEUED;
         batch->replicated = (mode & BROKER_APPEND_REPLICATED) != 0;
-        batch->parked = NULL;
+        batch->delayed = NULL;
         batch->prev = part->append.queue.tail;
         part->append.queue.tail = batch;
     }
@@ -609,9 +608,9 @@ static int check_role_and_isr(const struct broker_partition *part,
     }
     int rc = broker_role_check_serving(part, -1, err);
     if (rc != STI_OK) {
-        if (batches->row != NULL && !part->leads) {
-            batches->row->leader_hint = part->role->leader;
-            batches->row->leader_epoch = part->role->leader_epoch;
+        if (batches->data != NULL && !part->leads) {
+            batches->data->leader_hint = part->role->leader;
+            batches->data->leader_epoch = part->role->leader_epoch;
         }
         return rc;
     }
@@ -672,10 +671,10 @@ bool broker_batch_cancel(struct broker_partition *part, struct broker_batch *bat
     bool out = batch->state == BROKER_BATCH_QUEUED || batch->state == BROKER_BATCH_WAITING;
     if (batch->state == BROKER_BATCH_APPENDING) {
         batch->timed_out = true;
-    } else if (batch->state == BROKER_BATCH_QUEUED && batch->parked != NULL) {
-        queue_remove(&batch->parked->queue, batch);
-        if (batch->parked->queue.head == NULL) {
-            list_remove(&batch->parked->node);
+    } else if (batch->state == BROKER_BATCH_QUEUED && batch->delayed != NULL) {
+        queue_remove(&batch->delayed->queue, batch);
+        if (batch->delayed->queue.head == NULL) {
+            list_remove(&batch->delayed->node);
         }
     } else if (batch->state == BROKER_BATCH_QUEUED) {
         queue_remove(&part->append.queue, batch);

@@ -21,9 +21,9 @@ enum broker_batch_state {
 struct broker_batch {
     struct broker_batch *next;
     struct broker_batch *prev;                 /* valid in a queue, except at its head */
-    struct broker_unverified *parked;          /* the parked queue that it is in, or NULL */
+    struct broker_unverified *delayed;         /* the delayed queue that it is in, or NULL */
     struct broker_partition *part;             /* the caller holds a reference */
-    struct sti_produce_row *row;               /* receives the results; may be NULL */
+    struct sti_produce_row *data;              /* receives the results; may be NULL */
     const struct sti_request *request;         /* the sender; NULL unless it is a client */
     const struct sti_transaction *transaction; /* as its sender names it, or NULL */
     void (*done)(struct broker_batch *batch, int status, const struct sti_err *err);
@@ -73,7 +73,7 @@ struct broker_replicated_set {
     struct sti_task *raise_start; /* runs after the batches, if the log was restarted for them */
     struct sti_err err;           /* the first failure */
     uint32_t count;
-    struct broker_replicated_batch rows[]; /* followed by the slices of all batches */
+    struct broker_replicated_batch batches[]; /* followed by the slices of all batches */
 };
 
 /* Point a batch at its bytes. batch->header must be decoded, and batch->slices must have room for
@@ -86,7 +86,7 @@ void broker_batch_set_payload(struct broker_batch *batch, const struct sti_slice
 STI_PRINTF(3, 4)
 void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char *reason, ...);
 /* False for the row of a transport that was built for broker interface 0.20. */
-static inline bool broker_row_has_conditions(const struct sti_produce_row *row)
+static inline bool broker_produce_has_conditions(const struct sti_produce_row *row)
 {
     return row->struct_size > offsetof(struct sti_produce_row, refused_record);
 }

@@ -11,7 +11,7 @@
 
 void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char *reason, ...)
 {
-    struct sti_err *err = &batch->row->err; /* it keeps the reason until the row has its result */
+    struct sti_err *err = &batch->data->err; /* it keeps the reason until the row has its result */
     va_list args;
     sti_err_clear(err);
     va_start(args, reason);
@@ -41,10 +41,10 @@ __attribute__((noinline)) static int
 refusal_error(struct broker_partition *part, const struct broker_batch *batch, struct sti_err *err)
 {
     char client[CLIENT_NAME_SIZE];
-    if (broker_row_has_conditions(batch->row)) {
-        batch->row->refused_record = batch->refused_record;
+    if (broker_produce_has_conditions(batch->data)) {
+        batch->data->refused_record = batch->refused_record;
     }
-    *err = batch->row->err;
+    *err = batch->data->err;
     client_name_of(batch->request, client);
     (void)__atomic_fetch_add(&part->counts.refused, 1, __ATOMIC_RELAXED);
     sti_log(part->broker->host, STI_LOG_WARN, "record_refused",
@@ -72,12 +72,12 @@ int broker_conditions_check(struct broker_partition *part, struct broker_batch *
 
 int broker_conflict_error(const struct broker_batch *batch, struct sti_err *err)
 {
-    struct sti_produce_row *row = batch->row;
+    struct sti_produce_row *row = batch->data;
     bool by_header = (row->flags & STI_PRODUCE_CONDITIONAL) == 0;
     int64_t end = batch->entry.last_offset + 1;
     row->append_time_ms = -1;
     row->replicas = row->replicas_synced = 0;
-    if (broker_row_has_conditions(row)) {
+    if (broker_produce_has_conditions(row)) {
         row->log_end = end;
         row->refused_record = by_header ? 0 : -1;
     }

@@ -107,7 +107,7 @@ static inline bool broker_can_append(const struct broker_partition *part)
 }
 
 /* True if the partition is offline because its log is corrupted. @locks part->mu held */
-static inline bool broker_is_damaged(const struct broker_partition *part)
+static inline bool broker_is_corrupt(const struct broker_partition *part)
 {
     return part->state == BROKER_PART_OFFLINE && part->offline_code == STI_E_DATA_LOSS;
 }
@@ -155,9 +155,9 @@ void broker_timestamp_append(struct broker_partition *part, struct broker_batch 
 
 /* ---- conditions.c ---------------------------------------------------------------------------- */
 
-/* A result of the checks on the strand: the batch is not written, and gets its answer when the log
+/* A result of the checks on the strand: the batch is not written, and gets its response when the log
  * before it is acknowledged. */
-enum { BROKER_UNWRITTEN = BROKER_MUST_PARK + 1 };
+enum { BROKER_UNWRITTEN = BROKER_MUST_DELAY + 1 };
 
 /* Apply the refusal and the condition of a batch that has its offsets, and is no duplicate.
  * @return STI_OK, STI_E_INVALID_ARGUMENT (broker_batch_refuse), BROKER_UNWRITTEN
@@ -206,7 +206,7 @@ void broker_role_set(struct broker_partition *part, struct broker_role *role);
 void broker_role_run(struct sti_task *task);
 /* Take the first reading of the clocks. */
 void broker_clock_init(struct broker *broker);
-/* The ticker function that posts the retention tasks of all partitions. */
+/* The periodic task function that posts the retention tasks of all partitions. */
 uint64_t broker_retention_tick(void *ctx);
 
 /* ---- isr.c, replication_ops.c ---------------------------------------------------------------- */

@@ -113,7 +113,7 @@ static uint8_t *changes_encode(struct list *changes, uint32_t count, size_t *len
 }
 
 const struct broker_proposal_kind broker_isr_proposals = {
-    .rows_max = 4000, .in_flight_max = 1, .encode = changes_encode, .done = changes_done};
+    .entries_max = 4000, .in_flight_max = 1, .encode = changes_encode, .done = changes_done};
 
 int broker_isr_change(void *ctx, struct sti_isr_change *op)
 {

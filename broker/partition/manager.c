@@ -30,9 +30,10 @@ bool broker_partitions_init(struct broker *broker, const void *options)
     broker_open_queue_init(broker);
     broker_clock_init(broker);
     broker_locations_init(&parts->locations);
-    broker_ticker_init(&parts->checkpoint.ticker, broker->host, broker_watermarks_run, broker);
+    broker_periodic_task_init(&parts->checkpoint.periodic_task, broker->host, broker_watermarks_run,
+                              broker);
     atomic_init(&parts->checkpoint.scheduled, true);
-    broker_ticker_init(&parts->retention, broker->host, broker_retention_tick, broker);
+    broker_periodic_task_init(&parts->retention, broker->host, broker_retention_tick, broker);
     return true;
 }
 
@@ -40,8 +41,8 @@ void broker_partitions_fini(struct broker *broker)
 {
     struct broker_partitions *parts = broker->partitions;
     broker_table_clear(broker);
-    broker_ticker_fini(&parts->checkpoint.ticker);
-    broker_ticker_fini(&parts->retention);
+    broker_periodic_task_fini(&parts->checkpoint.periodic_task);
+    broker_periodic_task_fini(&parts->retention);
     broker_locations_fini(&parts->locations);
     broker_open_queue_fini(broker);
     broker_proposals_fini(&parts->reports);

@@ -194,7 +194,7 @@ struct broker_activity broker_partition_activity(struct broker_partition *part)
         .online = broker_can_append(part),
         .replicated = part->role->replica_count > 1,
         .appends_wait = part->append.active || part->append.queue.head != NULL,
-        .held_by_move = broker_hold_count(&part->holds, BROKER_HOLD_MOVE) > 0,
+        .paused_by_move = broker_pause_count(&part->append_pauses, BROKER_PAUSE_MOVE) > 0,
         .acks_wait = part->acks.queue.head != NULL,
         .settings_wait = part->config.posted,
         .strand_waits = strand_is_queued(&part->strand),
@@ -226,7 +226,7 @@ void broker_append_post(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (part->append.queue.head != NULL && !part->append.posted && !part->append.active &&
-        !broker_is_held(&part->holds)) {
+        !broker_appends_are_paused(&part->append_pauses)) {
         part->append.posted = true;
         broker_strand_post(part, &part->append.task);
     }
@@ -299,7 +299,7 @@ void broker_watermarks_schedule(struct broker *broker)
     struct broker_watermarks *all = &broker->partitions->checkpoint;
     if (!atomic_load_explicit(&all->scheduled, memory_order_relaxed) &&
         !atomic_exchange(&all->scheduled, true)) {
-        broker_ticker_schedule(&all->ticker,
-                               sti_now_us(broker->host) + CHECKPOINT_DELAY_MS * UINT64_C(1000));
+        broker_periodic_task_schedule(
+            &all->periodic_task, sti_now_us(broker->host) + CHECKPOINT_DELAY_MS * UINT64_C(1000));
     }
 }

@@ -61,10 +61,11 @@ struct broker_table_shard {
 
 /* Callbacks into later folders. They run without a lock, unless they say otherwise. */
 struct broker_partitions_callbacks {
-    /* A linked reader has news; see broker_reader_poll. This may remove reader->node from its list. With
+    /* A linked reader has changes; see broker_reader_poll. This may remove reader->node from its list. With
      * `may_inline` it may return a task, which runs on this thread after the unlock. @locks part->mu held */
-    struct sti_task *(*news)(struct broker_reader *reader, enum broker_news news, int64_t grown,
-                             bool may_inline);
+    struct sti_task *(*reader_changed)(struct broker_reader *reader,
+                                       enum broker_reader_change change, int64_t grown,
+                                       bool may_inline);
     /* An open or a close has ended. After a close, the callback drops the partition's reference to
      * its topic, and the broker may be freed as soon as the callback returns. */
     void (*settled)(struct broker_topic *topic, struct broker_partition *part, bool closed,
@@ -109,7 +110,7 @@ struct broker_partitions {
     struct sti_binding replication;
     struct broker_table_shard table[BROKER_SHARDS];
     struct broker_open_queue open_queue;
-    struct broker_ticker retention;
+    struct broker_periodic_task retention;
     struct broker_proposal_queue isr; /* changes of in-sync replicas: isr.c */
     struct broker_watermarks checkpoint;
     struct broker_locations locations;
@@ -204,7 +205,7 @@ struct broker_partition {
     /* The state: see the diagram in README.md. */
     int state;         /* enum broker_part_state */
     int offline_code;  /* why it was last offline */
-    bool damaged;      /* storage has found corruption since the log was opened */
+    bool corrupt;      /* storage has found corruption since the log was opened */
     bool poisoned;     /* a write or sync has failed, so no further sync will complete */
     bool records_lost; /* the end of the log is missing, and that is not reported yet */
     bool disk_down;    /* see broker_replica_check_disk */
@@ -270,7 +271,7 @@ struct broker_partition {
     } retention;
     struct broker_appending appending;                 /* append.c */
     struct broker_readers readers;                     /* readers.c */
-    struct broker_holds holds;                         /* log/ */
+    struct broker_append_pauses append_pauses;         /* log/ */
     struct broker_epoch_cache epochs;                  /* log/ */
     struct broker_cleaner_checkpoint compaction;       /* log/ */
     struct broker_partition_producers producers;       /* producers/ */
@@ -306,7 +307,7 @@ struct broker_activity {
     bool progressed;    /* work on the disk has ended since the last call */
     bool follower_read; /* a follower has read since then */
     bool online, replicated;
-    bool appends_wait, held_by_move, acks_wait, settings_wait;
+    bool appends_wait, paused_by_move, acks_wait, settings_wait;
     bool strand_waits;    /* for a thread */
     bool needs_sync;      /* acknowledgements need a sync, and the log has records without one */
     bool needs_followers; /* this leader has too small an ISR to acknowledge records */
@@ -325,7 +326,7 @@ struct broker_topic {
     _Atomic uint32_t refs;
     char *name;
     uint8_t id[16];
-    uint64_t owner; /* a hash of its creator, or of its name if it counts for no client */
+    uint64_t client_key; /* a hash of its creator, or of its name if it counts for no client */
     int32_t replication;
     int32_t partition_count; /* @locks shard lock */
     struct broker_partition *
@@ -454,9 +455,9 @@ static inline struct broker_disk *broker_partition_disk(const struct broker_part
 }
 
 /* See `owner` in struct broker_topic. */
-static inline uint64_t broker_partition_owner(const struct broker_partition *part)
+static inline uint64_t broker_partition_client_key(const struct broker_partition *part)
 {
-    return strand_owner(&part->strand);
+    return strand_client_key(&part->strand);
 }
 
 /* True if readers of committed records stop at the last stable offset. In __consumer_offsets they do

@@ -75,7 +75,7 @@ uint32_t broker_serving_followers(struct broker_partition *part, int64_t offset,
     const struct broker_role *role = part->role;
     /* Each replica trims a tiered log by itself, but none does above the remote end. */
     bool allowed = part->leads && allows_follower_reads(part, sti_now_us(part->broker->host)) &&
-                   (!broker_has_remote(part) || offset >= broker_remote_row(part)->end);
+                   (!broker_has_remote(part) || offset >= broker_remote_committed(part)->end);
     for (uint32_t i = 0; allowed && i < role->isr_count; i++) {
         if (role->isr[i] != role->leader &&
             broker_replication(part->broker)->can_redirect(part->repl, role->isr[i], offset)) {
@@ -146,47 +146,47 @@ bool broker_readers_advance(struct broker_partition *part, int64_t high)
 }
 
 /* Compare a linked reader with its partition. */
-static enum broker_news news_of(const struct broker_partition *part, struct broker_reader *reader,
-                                int64_t *grown)
+static enum broker_reader_change change_of(const struct broker_partition *part,
+                                           struct broker_reader *reader, int64_t *grown)
 {
     STI_ASSERT_LOCKED(&part->mu);
     *grown = 0;
-    if (reader->row == NULL || reader->changes != part->readers.changes) {
-        return BROKER_NEWS_STATE;
+    if (reader->data == NULL || reader->changes != part->readers.changes) {
+        return BROKER_CHANGED_STATE;
     }
     if (reader->opening || part->state == BROKER_PART_CLOSED) {
-        return part->state != BROKER_PART_OPENING ? BROKER_NEWS_STATE : BROKER_NEWS_NONE;
+        return part->state != BROKER_PART_OPENING ? BROKER_CHANGED_STATE : BROKER_CHANGED_NONE;
     }
-    if (part->role->leader_epoch != reader->row->current_leader_epoch) {
-        return BROKER_NEWS_STATE;
+    if (part->role->leader_epoch != reader->data->current_leader_epoch) {
+        return BROKER_CHANGED_STATE;
     }
     if (reader->loading) {
-        return reader->loads != part->readers.loads ? BROKER_NEWS_STATE : BROKER_NEWS_NONE;
+        return reader->loads != part->readers.loads ? BROKER_CHANGED_STATE : BROKER_CHANGED_NONE;
     }
     if (reader->follows && reader->end >= 0 && readable_end(part, reader) < 0) {
-        return BROKER_NEWS_STATE; /* on a follower, only a read loads the last stable offset */
+        return BROKER_CHANGED_STATE; /* on a follower, only a read loads the last stable offset */
     }
     if (readable_end(part, reader) <= reader->seen) {
-        bool trimmed = broker_log_start(part) != reader->row->log_start;
-        return trimmed ? BROKER_NEWS_LOG_START : BROKER_NEWS_NONE;
+        bool trimmed = broker_log_start(part) != reader->data->log_start;
+        return trimmed ? BROKER_CHANGED_LOG_START : BROKER_CHANGED_NONE;
     }
-    if (reader->committed && reader->end < reader->row->high_watermark) {
-        return BROKER_NEWS_STATE; /* records that were held back are readable; their bytes are not known */
+    if (reader->committed && reader->end < reader->data->high_watermark) {
+        return BROKER_CHANGED_STATE; /* records that were held back are readable; their bytes are not known */
     }
     *grown = (int64_t)(part->readers.readable_bytes - reader->counted);
     reader->counted = part->readers.readable_bytes;
-    return BROKER_NEWS_RECORDS;
+    return BROKER_CHANGED_RECORDS;
 }
 
-/* Pass its news to a linked reader. @return as the callback `news` */
+/* Pass its changes to a linked reader. @return as the callback `reader_changed` */
 static struct sti_task *notify(struct broker_partition *part, struct broker_reader *reader,
                                bool may_inline)
 {
     int64_t grown;
-    enum broker_news news = news_of(part, reader, &grown);
-    return news == BROKER_NEWS_NONE
-               ? NULL
-               : part->broker->partitions->callbacks->news(reader, news, grown, may_inline);
+    enum broker_reader_change change = change_of(part, reader, &grown);
+    return change == BROKER_CHANGED_NONE ? NULL
+                                         : part->broker->partitions->callbacks->reader_changed(
+                                               reader, change, grown, may_inline);
 }
 
 void broker_reader_link(struct broker_partition *part, struct broker_reader *reader,
@@ -194,8 +194,8 @@ void broker_reader_link(struct broker_partition *part, struct broker_reader *rea
 {
     int64_t end = row == NULL || row->high_watermark < 0 ? -1 : reader->end;
     pthread_mutex_lock(&part->mu);
-    reader->row = row;
-    reader->owner = owner;
+    reader->data = row;
+    reader->client_key = owner;
     reader->seen = row == NULL ? end : MAX(row->offset, end); /* all below the end was read */
     list_push_front(&part->readers.waiters, &reader->node);
     if (check) {
@@ -211,15 +211,15 @@ void broker_reader_unlink(struct broker_partition *part, struct broker_reader *r
     pthread_mutex_unlock(&part->mu);
 }
 
-enum broker_news broker_reader_poll(struct broker_partition *part, struct broker_reader *reader,
-                                    int64_t *grown)
+enum broker_reader_change broker_reader_poll(struct broker_partition *part,
+                                             struct broker_reader *reader, int64_t *grown)
 {
     *grown = 0;
     pthread_mutex_lock(&part->mu);
-    enum broker_news news =
-        list_is_linked(&reader->node) ? news_of(part, reader, grown) : BROKER_NEWS_NONE;
+    enum broker_reader_change change =
+        list_is_linked(&reader->node) ? change_of(part, reader, grown) : BROKER_CHANGED_NONE;
     pthread_mutex_unlock(&part->mu);
-    return news;
+    return change;
 }
 
 static void check_turn_run(struct sti_task *task);
@@ -233,18 +233,18 @@ static void check_later(struct broker_partition *part)
     if (reader != NULL && !part->readers.checking) {
         part->readers.checking = true;
         broker_partition_ref(part);
-        broker_fetch_turn_enter(part->broker, &part->broker->fair_queues.cpu, &part->readers.turn,
-                                reader->owner, check_turn_run);
+        broker_fetch_task_enter(part->broker, &part->broker->fair_queues.cpu,
+                                &part->readers.fair_task, reader->client_key, check_turn_run);
     }
 }
 
 static void check_turn_run(struct sti_task *task)
 {
     struct broker_partition *part =
-        STI_CONTAINER_OF(task, struct broker_partition, readers.turn.task);
+        STI_CONTAINER_OF(task, struct broker_partition, readers.fair_task.task);
     struct broker *broker = part->broker;
     pthread_mutex_lock(&part->mu);
-    uint64_t owner = part->readers.turn.owner;
+    uint64_t owner = part->readers.fair_task.client_key;
     for (int i = 0; i < BROKER_FETCH_CHECKS_MAX && !list_is_empty(&part->readers.unchecked); i++) {
         struct broker_reader *reader =
             STI_CONTAINER_OF(list_pop_front(&part->readers.unchecked), struct broker_reader, node);
@@ -255,7 +255,7 @@ static void check_turn_run(struct sti_task *task)
     check_later(part);
     pthread_mutex_unlock(&part->mu);
     broker_partition_unref(part);
-    broker_fetch_turn_leave(broker, &broker->fair_queues.cpu, owner);
+    broker_fetch_task_leave(broker, &broker->fair_queues.cpu, owner);
 }
 
 void broker_wake_fetches(struct broker_partition *part, enum broker_wake reason)

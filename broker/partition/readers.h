@@ -15,28 +15,28 @@ enum broker_wake {
 };
 
 /* What has changed at a partition since a reader has read it. */
-enum broker_news {
-    BROKER_NEWS_NONE,
-    BROKER_NEWS_LOG_START, /* worth reporting, but no reason to stop waiting */
-    BROKER_NEWS_RECORDS,
-    BROKER_NEWS_STATE
+enum broker_reader_change {
+    BROKER_CHANGED_NONE,
+    BROKER_CHANGED_LOG_START, /* worth reporting, but no reason to stop waiting */
+    BROKER_CHANGED_RECORDS,
+    BROKER_CHANGED_STATE
 };
 
 /* What one row of a fetch has seen of its partition. While it is linked, part->mu protects it. */
 struct broker_reader {
     struct list_node node;
-    const struct sti_fetch_row *row; /* the result of the last read; NULL: each wake is news */
-    bool opening : 1;                /* the partition was being opened */
-    bool loading : 1;                /* set by the fetch: the read waits for the object store */
-    bool committed : 1;              /* it reads only up to the last stable offset */
-    bool follows : 1;                /* this node has served it as a follower */
-    bool redirected : 1;             /* set by the fetch: it was sent to a follower */
-    uint16_t loads;                  /* see struct broker_readers, like the next one */
+    const struct sti_fetch_row *data; /* the result of the last read; NULL: each wake is a change */
+    bool opening : 1;                 /* the partition was being opened */
+    bool loading : 1;                 /* set by the fetch: the read waits for the object store */
+    bool committed : 1;               /* it reads only up to the last stable offset */
+    bool follows : 1;                 /* this node has served it as a follower */
+    bool redirected : 1;              /* set by the fetch: it was sent to a follower */
+    uint16_t loads;                   /* see struct broker_readers, like the next one */
     uint32_t changes;
-    int64_t end;    /* reading stops here; -1 while the last stable offset is needed and unknown */
-    int64_t seen;   /* the offset up to which it has read */
-    uint64_t owner; /* the client that pays for checks */
-    uint64_t counted; /* readable_bytes at the last check */
+    int64_t end;  /* reading stops here; -1 while the last stable offset is needed and unknown */
+    int64_t seen; /* the offset up to which it has read */
+    uint64_t client_key; /* the client that pays for checks */
+    uint64_t counted;    /* readable_bytes at the last check */
 };
 
 /* The arguments and results of broker_readable_range. */
@@ -56,9 +56,9 @@ struct broker_range {
 /* part->readers. @locks part->mu */
 struct broker_readers {
     struct list waiters;   /* each linked broker_reader */
-    struct list unchecked; /* more of them, which `turn` will check for new records */
-    struct fair_task turn;
-    bool checking;           /* `turn` is in use, and holds a reference */
+    struct list unchecked; /* more of them, which `fair_task` will check for new records */
+    struct fair_task fair_task;
+    bool checking;           /* `fair_task` is in use, and holds a reference */
     uint16_t loads;          /* counts the ends of loads from the object store */
     uint32_t changes;        /* counts BROKER_WAKE_ALL, for rows that were not linked then */
     uint64_t readable_bytes; /* the part of counts.bytes below the high watermark */
@@ -68,17 +68,17 @@ struct broker_readers {
 };
 
 /* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
-static inline void broker_fetch_turn_enter(struct broker *broker, struct fair_queue *turns,
+static inline void broker_fetch_task_enter(struct broker *broker, struct fair_queue *turns,
                                            struct fair_task *turn, uint64_t owner,
                                            void (*run)(struct sti_task *))
 {
     turn->task.run = run;
-    turn->owner = owner;
+    turn->client_key = owner;
     sti_work_begin(broker->pending);
     fair_queue_enter(turns, turn);
 }
 
-static inline void broker_fetch_turn_leave(struct broker *broker, struct fair_queue *turns,
+static inline void broker_fetch_task_leave(struct broker *broker, struct fair_queue *turns,
                                            uint64_t owner)
 {
     fair_queue_leave(turns, owner);
@@ -103,16 +103,16 @@ uint64_t broker_serves_until(struct broker_partition *part, bool in_rack);
 /* On a leader: list the in-sync followers that can serve a consumer at `offset`.
  * @param nodes  out: room for CATALOG_REPLICATION_MAX node IDs  @return their number */
 uint32_t broker_serving_followers(struct broker_partition *part, int64_t offset, int32_t *nodes);
-/* Let a reader wait at its partition. With `check`, it gets the news since its read at once. */
+/* Let a reader wait at its partition. With `check`, it gets the changes since its read at once. */
 void broker_reader_link(struct broker_partition *part, struct broker_reader *reader,
                         const struct sti_fetch_row *row, uint64_t owner, bool check);
 /* End that wait, if the reader is linked. */
 void broker_reader_unlink(struct broker_partition *part, struct broker_reader *reader);
-/* Return the news of a reader; none if it is not linked.
+/* Return the changes of a reader; none if it is not linked.
  * @param grown  out: the bytes that have become readable since the last check */
-enum broker_news broker_reader_poll(struct broker_partition *part, struct broker_reader *reader,
-                                    int64_t *grown);
-/* Pass their news to the linked readers. */
+enum broker_reader_change broker_reader_poll(struct broker_partition *part,
+                                             struct broker_reader *reader, int64_t *grown);
+/* Pass their changes to the linked readers. */
 void broker_wake_fetches(struct broker_partition *part, enum broker_wake reason);
 /* Wake the fetches that wait for a load from the object store. */
 void broker_remote_loaded(struct broker_partition *part);

@@ -46,7 +46,7 @@ static bool divergence_is_certain(const struct broker_partition *part,
                                   const struct sti_replica_read *op)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    bool damaged = part->damaged || broker_is_damaged(part);
+    bool damaged = part->corrupt || broker_is_corrupt(part);
     return part->next_role == NULL && (!damaged || op->diverging_epoch == op->last_epoch);
 }
 
@@ -67,7 +67,7 @@ static int read_prepare(struct broker_partition *part, struct sti_replica_read *
     /* After a deletion, the start of a remote log is the higher one until the next trim. */
     op->log_start = MAX(broker_local_start(part), broker_log_start(part));
     op->diverging_offset = op->diverging_epoch = -1;
-    /* A follower must not start a new log without a base. */
+    /* A follower must not start a new log without a remote snapshot. */
     bool waits = broker_start_is_unknown(part) && op->read->offset < op->log_start;
     if (rc == STI_OK && (part->records_lost || waits || broker_is_given_up(part))) {
         rc = STI_E_UNAVAILABLE;
@@ -84,7 +84,7 @@ static int read_prepare(struct broker_partition *part, struct sti_replica_read *
                                          &op->diverging_offset, &op->diverging_epoch);
         if (broker_has_remote(part) && op->read->offset == broker_log_start(part)) {
             /* A log with other records before this offset would not continue the remote log. */
-            const struct catalog_remote *row = broker_remote_row(part);
+            const struct catalog_remote *row = broker_remote_committed(part);
             op->diverging_offset = broker_epochs_end(part, op->last_epoch, &op->diverging_epoch);
             diverges = row->end == op->read->offset && row->last_epoch != op->last_epoch;
         }
@@ -156,9 +156,9 @@ static uint64_t batch_len(struct cursor c)
 /* Free a set whose batches have ended. The caller still has the set's reference to the partition. */
 static void set_free(struct broker_replicated_set *set)
 {
-    /* The log is held at once, so that no append of a new leader comes first. */
+    /* Appends are paused at once, so that no append of a new leader comes first. */
     if (set->raise_start != NULL &&
-        !broker_log_try_hold(set->part, set->raise_start, BROKER_HOLD_TASK)) {
+        !broker_log_try_pause_appends(set->part, set->raise_start, BROKER_PAUSE_TASK)) {
         free(set->raise_start);
         broker_partition_unref(set->part);
     }
@@ -242,13 +242,13 @@ int broker_replicated_set_parse(const struct sti_slice *from, uint32_t from_coun
     if (set == NULL) {
         return STI_E_NO_MEMORY;
     }
-    struct sti_slice *slices = (struct sti_slice *)(void *)((char *)set->rows + rows_len);
+    struct sti_slice *slices = (struct sti_slice *)(void *)((char *)set->batches + rows_len);
     int rc = STI_OK;
     set->count = count;
     for (uint32_t i = 0; i < count && rc == STI_OK; i++) {
-        set->rows[i].set = set;
-        set->rows[i].batch.next = i + 1 < count ? &set->rows[i + 1].batch : NULL;
-        rc = replicated_init(&set->rows[i], &c, &slices);
+        set->batches[i].set = set;
+        set->batches[i].batch.next = i + 1 < count ? &set->batches[i + 1].batch : NULL;
+        rc = replicated_init(&set->batches[i], &c, &slices);
     }
     if (rc != STI_OK) {
         free(set);
@@ -284,16 +284,16 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
     bool small = sti_slices_len(op->slices, op->slice_count) <=
                  (uint64_t)part->broker->partitions->conf->inline_append_bytes_max;
     for (uint32_t i = 0; i < set->count; i++) {
-        set->rows[i].batch.part = part;
-        set->rows[i].batch.replicated_epoch = op->leader_epoch;
+        set->batches[i].batch.part = part;
+        set->batches[i].batch.replicated_epoch = op->leader_epoch;
         small =
-            small && set->rows[i].batch.header.record_count > 0; /* an empty one writes a file */
+            small && set->batches[i].batch.header.record_count > 0; /* an empty one writes a file */
     }
     broker_partition_ref(part);
-    if (log_starts_within(part, &set->rows[0].batch)) {
+    if (log_starts_within(part, &set->batches[0].batch)) {
         rc = lower_start(part, set);
     } else {
-        rc = broker_log_append(part, &set->rows[0].batch,
+        rc = broker_log_append(part, &set->batches[0].batch,
                                small ? BROKER_APPEND_REPLICATED | BROKER_APPEND_INLINE
                                      : BROKER_APPEND_REPLICATED,
                                &err);
@@ -317,7 +317,7 @@ struct held_task {
     uint32_t generation; /* for reset_run: the generation in which `start` was received */
 };
 
-/* Copy a change, and run it on the strand with the log held.
+/* Copy a change, and run it on the strand with appends paused.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the partition is closing) */
 static int held_task_post(const struct held_task *held_task)
 {
@@ -327,7 +327,7 @@ static int held_task_post(const struct held_task *held_task)
     }
     *held = *held_task;
     broker_partition_ref(held_task->part);
-    if (broker_log_try_hold(held_task->part, &held->task, BROKER_HOLD_TASK)) {
+    if (broker_log_try_pause_appends(held_task->part, &held->task, BROKER_PAUSE_TASK)) {
         return STI_OK;
     }
     broker_partition_unref(held_task->part);
@@ -337,7 +337,7 @@ static int held_task_post(const struct held_task *held_task)
 
 /* Find the offset at which the log must be truncated. Fails with STI_E_DATA_LOSS if that would
  * delete committed records without an accepted data loss.
- * @thread strand, with the log held */
+ * @thread strand, with appends paused */
 static int find_truncation_offset(struct broker_partition *part,
                                   const struct sti_replica_truncate *op, int64_t *end,
                                   struct sti_err *err)
@@ -401,7 +401,7 @@ static void truncate_run(struct sti_task *task)
             restarts ? broker_remote_restart_offset(part, op->log_start) : change.valid_end;
         rc = broker_log_change(part, &change, &err);
     }
-    broker_log_release(part, BROKER_HOLD_TASK);
+    broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     op->done(op, rc, rc == STI_OK ? NULL : &err);
     broker_partition_unref(part);
 }
@@ -431,7 +431,7 @@ static void reset_run(struct sti_task *task)
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     }
-    broker_log_release(part, BROKER_HOLD_TASK);
+    broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     if (rc == STI_OK && !needed) { /* an append may have reached the leader's start meanwhile */
         broker_retention_post(part);
     }
@@ -453,7 +453,7 @@ static void raise_start_run(struct sti_task *task)
             .kind = BROKER_RESET, .reason = BROKER_CHANGE_RAISE_START, .offset = end};
         (void)broker_log_change(part, &change, &err);
     }
-    broker_log_release(part, BROKER_HOLD_TASK);
+    broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     broker_retention_post(part);
     broker_partition_unref(part);
 }
@@ -466,7 +466,7 @@ static void lower_start_run(struct sti_task *task)
     struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
     struct broker_partition *part = held->part;
     struct broker_replicated_set *set = held->set;
-    struct broker_batch *first = &set->rows[0].batch;
+    struct broker_batch *first = &set->batches[0].batch;
     struct sti_replica_append *op = set->op;
     struct sti_err err;
     int rc = STI_OK;
@@ -485,7 +485,7 @@ static void lower_start_run(struct sti_task *task)
     if (rc == STI_OK) {
         rc = broker_log_append(part, first, BROKER_APPEND_REPLICATED, &err);
     }
-    broker_log_release(part, BROKER_HOLD_TASK);
+    broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     if (rc != STI_OK) {
         set_free(set);
         op->done(op, rc, &err);
@@ -547,7 +547,7 @@ int broker_replication_open(struct broker_partition *part, struct sti_err *err)
                                         .ops = &ops,
                                         .ctx = part,
                                         .role = &role,
-                                        .owner = strand_owner(&part->strand)};
+                                        .owner = strand_client_key(&part->strand)};
     struct sti_replication_partition *repl = NULL;
     memcpy(args.topic_id, part->topic_id, sizeof args.topic_id);
     int rc =

@@ -11,7 +11,7 @@
  * every replica of a compacted topic closes an active segment that is too old.
  *
  * In a tiered partition, broker/tiering applies the retention settings to the remote log. Each
- * replica here deletes what lies below its base (remote.h): by the local settings, on a low disk,
+ * replica here deletes what lies below its remote snapshot (remote.h): by the local settings, on a low disk,
  * and if it is corrupted.
  */
 #include <stdlib.h>
@@ -85,7 +85,7 @@ static int64_t step_towards(struct broker_partition *part, struct broker_log *lo
 }
 
 /* Return the end of the last segment of the first corrupted range, or -1 if none is known. */
-static int64_t damage_end(struct broker_log *log, const struct sti_storage_state *state)
+static int64_t corruption_end(struct broker_log *log, const struct sti_storage_state *state)
 {
     const struct sti_storage *vt = log->vt;
     int64_t from, to, end, newest_ms;
@@ -98,18 +98,18 @@ static int64_t damage_end(struct broker_log *log, const struct sti_storage_state
 }
 
 /* Delete the corrupted part of a log, if it ends at or below `limit`. @thread strand */
-static void drop_damage(struct broker_partition *part, struct broker_log *log,
-                        const struct sti_storage_state *state, int64_t limit)
+static void drop_corruption(struct broker_partition *part, struct broker_log *log,
+                            const struct sti_storage_state *state, int64_t limit)
 {
-    int64_t end = damage_end(log, state);
+    int64_t end = corruption_end(log, state);
     if (end > state->log_start && end <= limit && move_start(part, log, end, NULL) == STI_OK) {
         sti_log(part->broker->host, STI_LOG_WARN, "damage_trimmed",
                 "deleted corrupted segments, whose records the object store has",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("log_start", end));
         pthread_mutex_lock(&part->mu);
-        if (broker_is_damaged(part)) {
-            broker_damage_ended(part);
+        if (broker_is_corrupt(part)) {
+            broker_corruption_ended(part);
         }
         pthread_mutex_unlock(&part->mu);
     }
@@ -143,11 +143,11 @@ static void expire_without_upload(struct broker_partition *part, struct broker_l
     pthread_mutex_lock(&part->mu);
     bool stopped = part->leads && broker_uploads_are_stopped(part);
     /* By time, the uploaded records must expire first. */
-    int64_t keep_ms = broker_remote_row(part)->bytes == 0 ? values->retention_ms : -1;
+    int64_t keep_ms = broker_remote_committed(part)->bytes == 0 ? values->retention_ms : -1;
     pthread_mutex_unlock(&part->mu);
     if (stopped && oldest_is_expired(part, log, state, keep_ms, values->retention_bytes, &end) &&
         end <= broker_deletable_end(part)) {
-        (void)broker_goal_set(part, BROKER_GOAL_DELETE, &end, &err);
+        (void)broker_wait_offset_set(part, BROKER_WAIT_DELETE, &end, &err);
     }
 }
 
@@ -162,10 +162,12 @@ static struct trim_limit trim_limit(struct broker_partition *part)
 {
     struct trim_limit limit = {BY_TRANSACTIONS, -1};
     pthread_mutex_lock(&part->mu);
-    const Streamit__Internal__RemoteState *base = broker_base(part);
+    const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
     if (broker_has_remote(part) || (part->leads && broker_is_tiered(part))) {
         limit.by = BY_UPLOAD;
-        limit.offset = base != NULL && base->end <= broker_remote_row(part)->end ? base->end : -1;
+        limit.offset = snapshot != NULL && snapshot->end <= broker_remote_committed(part)->end
+                           ? snapshot->end
+                           : -1;
     } else if (!part->leads) {
         limit = (struct trim_limit){BY_LEADER, part->offsets.leader_start};
     }
@@ -189,7 +191,7 @@ static int64_t next_start(struct broker_partition *part, struct broker_log *log,
     if (limit.by == BY_UPLOAD) {
         expire_without_upload(part, log, state);
         if (broker_partition_snapshot(part).offline_code == STI_E_DATA_LOSS) {
-            drop_damage(part, log, state, limit.offset);
+            drop_corruption(part, log, state, limit.offset);
         }
         return tiered_start(part, log, state, limit.offset);
     }
@@ -260,7 +262,7 @@ static void retention_run(struct sti_task *task)
     }
     if (log != NULL) {
         broker_epochs_save(part, log);
-        broker_base_save(part);
+        broker_remote_snapshot_save(part);
     }
     struct sti_storage_settings settings;
     if (log != NULL && broker_storage_settings(part, &settings)) {
@@ -395,8 +397,9 @@ static void deletion_run(struct sti_task *task)
                          "topic %.150s is not tiered: set remote.storage.enable=true", part->topic);
     }
     if (rc == STI_OK && (rc = check_range(part, &deletion->offset, &err)) == STI_OK) {
-        enum broker_goal goal = deletion->uploads ? BROKER_GOAL_UPLOAD : BROKER_GOAL_DELETE;
-        rc = tiered ? broker_goal_set(part, goal, &deletion->offset, &err)
+        enum broker_wait_kind wait_kind =
+            deletion->uploads ? BROKER_WAIT_UPLOAD : BROKER_WAIT_DELETE;
+        rc = tiered ? broker_wait_offset_set(part, wait_kind, &deletion->offset, &err)
                     : records_delete(part, &deletion->offset, &err);
     }
     if (rc == STI_E_WOULD_BLOCK) {
@@ -471,12 +474,12 @@ uint64_t broker_retention_tick(void *ctx)
 
 void broker_retention_start(struct broker *broker)
 {
-    broker_ticker_schedule(&broker->partitions->retention, next_us(broker));
+    broker_periodic_task_schedule(&broker->partitions->retention, next_us(broker));
 }
 
 void broker_retention_stop(struct broker *broker)
 {
-    broker_ticker_stop(&broker->partitions->retention);
+    broker_periodic_task_stop(&broker->partitions->retention);
 }
 
 void broker_retention_follow(struct broker_partition *part, int64_t leader_start)

@@ -8,7 +8,7 @@
  *   - queued batches fail with NOT_LEADER, and were not appended;
  *   - written batches that wait for acknowledgement fail with NOT_LEADER and the trait INDEFINITE,
  *     because the new leader may have them;
- *   - parked fetches are woken, and fail with NOT_LEADER.
+ *   - delayed fetches are woken, and fail with NOT_LEADER.
  *
  * Each error names the new leader. A new leader epoch also starts a new generation, so that a late
  * result of replication from an older epoch cannot move the high watermark.
@@ -62,9 +62,9 @@ static void fail_with_leader_hint(struct broker_batch *batches, const struct bro
     while (batches != NULL) {
         struct broker_batch *batch = batches;
         batches = batch->next;
-        if (batch->row != NULL) {
-            batch->row->leader_hint = role->leader;
-            batch->row->leader_epoch = role->leader_epoch;
+        if (batch->data != NULL) {
+            batch->data->leader_hint = role->leader;
+            batch->data->leader_epoch = role->leader_epoch;
         }
         batch->done(batch, err->code, err);
     }
@@ -96,7 +96,7 @@ void broker_role_run(struct sti_task *task)
     STI_ASSERT_ON_STRAND(&part->strand);
     struct broker_batch *queued = NULL, *written = NULL;
     pthread_mutex_lock(&part->mu);
-    STI_ASSERT(broker_is_held(&part->holds) && !part->append.active);
+    STI_ASSERT(broker_appends_are_paused(&part->append_pauses) && !part->append.active);
     broker_remote_before_leading(part);
     struct broker_role *old = part->role;
     bool was_leader = part->leads;
@@ -107,10 +107,10 @@ void broker_role_run(struct sti_task *task)
     if (new_epoch) {
         part->offsets.generation++;
         part->offsets.leader_start = 0; /* the new leader will send its own */
-        broker_verification_unpark(part);
+        broker_verification_resume(part);
     }
     if (new_epoch && part->remote != NULL) { /* their offsets may get other records */
-        broker_goals_clear(part->remote);
+        broker_wait_offsets_clear(part->remote);
     }
     if (new_epoch && part->role->replica_count > 1) {
         atomic_store(&part->offsets.high_known, false);
@@ -138,7 +138,7 @@ void broker_role_run(struct sti_task *task)
         broker_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
-    broker_log_release(part, BROKER_HOLD_TASK);
+    broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     part->broker->partitions->callbacks->role_changed(part);
 }
 
@@ -158,7 +158,7 @@ void broker_partition_update_role(struct broker_partition *part, struct broker_r
         role = superseded;
     }
     if (post) {
-        broker_log_hold(part, &part->role_task, BROKER_HOLD_TASK);
+        broker_log_pause_appends(part, &part->role_task, BROKER_PAUSE_TASK);
     }
     pthread_mutex_unlock(&part->mu);
     free(role);

@@ -329,7 +329,7 @@ static void on_turn(struct sti_task *task)
     quota_timer_stop(&timer);
     quota_timer_stop(&worker_timer);
 
-    fair_queue_leave(job->turns, job->turn.owner);
+    fair_queue_leave(job->turns, job->turn.client_key);
     if (rc == STI_E_MESSAGE_TOO_LARGE && job->turns != &broker->fair_queues.large) {
         turn_enter(job, &broker->fair_queues.large);
         return;
@@ -395,8 +395,8 @@ static int partition_choose(struct job *job, const struct catalog_topic *topic, 
         if (partition->leader >= 0 &&
             (uint32_t)__builtin_popcount(partition->isr) >= partition->min_insync) {
             job->forward.leader = partition->leader;
-            job->forward.row.partition = index;
-            memcpy(job->forward.row.topic_id, topic->id, sizeof topic->id);
+            job->forward.data.partition = index;
+            memcpy(job->forward.data.topic_id, topic->id, sizeof topic->id);
             return STI_OK;
         }
     }
@@ -477,7 +477,7 @@ void queue_dead_letters_write(struct broker *broker, struct queue_dead_letters *
                         .turn.task.run = on_turn};
     (void)snprintf(job->topic, sizeof job->topic, "%s", config.dead_letter_topic);
     queue_forward_init(&job->forward, broker, config.dead_letter_principal);
-    job->turn.owner = client_key_of(&job->forward.request);
+    job->turn.client_key = client_key_of(&job->forward.request);
     int rc = target_find(job, image, &call->err);
     catalog_unref(image);
     if (rc == STI_OK) {

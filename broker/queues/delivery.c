@@ -431,7 +431,7 @@ static struct sti_fetch_row *row_add(struct queue_attachment *attachment)
     memcpy(row->topic_id, attachment->topic_id, sizeof row->topic_id);
     row->partition = attachment->partition;
     row->leader_epoch = row->last_epoch = -1;
-    row_clear(row);
+    fetch_result_clear(row);
     return row;
 }
 
@@ -545,8 +545,8 @@ static void acks_time_out(struct sti_queue_session *session)
     for (uint32_t i = 0; i < session->call->row_count; i++) {
         struct queue_pending_ack *pending = &session->pending_acks[i];
         if (list_is_linked(&pending->node)) {
-            pending->row->status = sti_err_set(
-                &pending->row->err, STI_E_TIMED_OUT,
+            pending->data->status = sti_err_set(
+                &pending->data->err, STI_E_TIMED_OUT,
                 "the coordinator of the group has not stored the acknowledgements in time");
             queue_wake(session->group, &pending->queue->task);
             queue_ack_end(pending);

@@ -44,17 +44,17 @@ void queue_forward_init(struct queue_forward *forward, struct broker *broker, co
 static void on_produced(struct sti_produce *produce)
 {
     struct queue_forward *forward = produce->user;
-    forward->done(forward, forward->row.status, &forward->row.err);
+    forward->done(forward, forward->data.status, &forward->data.err);
 }
 
 static int append_here(struct queue_forward *forward, struct sti_err *err)
 {
-    forward->row.struct_size = sizeof forward->row;
-    forward->row.topic = "";
-    forward->row.flags = STI_PRODUCE_NO_CREATE | BROKER_PRODUCE_SYNC_IF_ALONE;
-    forward->row.slices = &forward->batch;
-    forward->row.slice_count = 1;
-    forward->rows[0] = &forward->row;
+    forward->data.struct_size = sizeof forward->data;
+    forward->data.topic = "";
+    forward->data.flags = STI_PRODUCE_NO_CREATE | BROKER_PRODUCE_SYNC_IF_ALONE;
+    forward->data.slices = &forward->batch;
+    forward->data.slice_count = 1;
+    forward->rows[0] = &forward->data;
     forward->produce = (struct sti_produce){.struct_size = sizeof forward->produce,
                                             .acks = STI_ACKS_QUORUM,
                                             .timeout_ms = APPEND_TIMEOUT_MS,
@@ -70,7 +70,7 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
 {
     struct queue_forward *forward = call->user;
     struct sti_err own;
-    broker_admission_leave(forward->broker, &forward->claim);
+    broker_admission_leave(forward->broker, &forward->reservation);
     (void)sti_err_set(&own, status, "node %d: %.200s", forward->leader,
                       status == STI_OK || err == NULL || err->msg[0] == '\0'
                           ? sti_status_text(status)
@@ -83,12 +83,12 @@ static int append_there(struct queue_forward *forward, struct sti_err *err)
     struct broker *broker = forward->broker;
     struct buffer head = {0};
     int rc = broker_budget_enter(&broker->limits->produce_budget, &forward->request,
-                                 forward->batch.len + CALL_COST_BYTES, &forward->claim, err);
+                                 forward->batch.len + CALL_COST_BYTES, &forward->reservation, err);
     if (rc != STI_OK) {
         return rc;
     }
-    buffer_put(&head, forward->row.topic_id, sizeof forward->row.topic_id);
-    buffer_put32(&head, (uint32_t)forward->row.partition);
+    buffer_put(&head, forward->data.topic_id, sizeof forward->data.topic_id);
+    buffer_put32(&head, (uint32_t)forward->data.partition);
     put_text(&head, forward->principal);
     const struct sti_slice slices[] = {sti_slice_borrow(head.data, head.len), forward->batch};
     forward->call = (struct sti_peer_call){.struct_size = sizeof forward->call,
@@ -149,8 +149,8 @@ static int received_decode(struct received *received, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     struct cursor in = cursor_of_bytes(received->bytes, len);
-    (void)cursor_copy(&in, forward->row.topic_id, sizeof forward->row.topic_id);
-    forward->row.partition = (int32_t)cursor_get32(&in);
+    (void)cursor_copy(&in, forward->data.topic_id, sizeof forward->data.topic_id);
+    forward->data.partition = (int32_t)cursor_get32(&in);
     get_text(&in, cursor_get16(&in), principal, sizeof principal);
     if (in.failed) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "malformed call with dead letters");

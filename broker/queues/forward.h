@@ -12,7 +12,7 @@ struct queue_forward {
     char principal[STI_PRINCIPAL_MAX + 1];
     struct sti_request request; /* of that principal */
     int32_t leader;
-    struct sti_produce_row row; /* the caller sets topic_id and partition */
+    struct sti_produce_row data; /* the caller sets topic_id and partition */
     struct sti_slice batch;
     /* The status is that of a row of sti_broker.produce, or of a peer call. `err` is never NULL. */
     void (*done)(struct queue_forward *forward, int status, const struct sti_err *err);
@@ -20,7 +20,7 @@ struct queue_forward {
     struct sti_produce produce;
     struct sti_produce_row *rows[1];
     struct sti_peer_call call;
-    struct broker_claim claim;
+    struct broker_reservation reservation;
 };
 
 /* Set `broker`, `principal` and `request` of a zeroed struct. */

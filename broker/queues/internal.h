@@ -167,7 +167,7 @@ _Static_assert(sizeof(struct queue_partition) + sizeof(struct queue_attachment) 
 struct queue_pending_ack {
     struct list_node node;
     struct sti_queue_session *session;
-    struct sti_queue_row *row;
+    struct sti_queue_row *data;
     struct queue_partition *queue;
     uint64_t change; /* it is done when activity->stored gets here */
 };
@@ -312,7 +312,7 @@ int queue_refresh(struct queue_partition *queue, struct queue_view *view);
 bool queue_compare_with_log(struct queue_partition *queue);
 /* Apply pending acknowledgements to their active queue, now or after the load. */
 void queue_ack_begin(struct queue_pending_ack *pending);
-/* Answer them with the status in their row, or with the error of a view. */
+/* Respond to them with the status in their row, or with the error of a view. */
 void queue_ack_end(struct queue_pending_ack *pending);
 void queue_ack_fail(struct queue_pending_ack *pending, const struct queue_view *view);
 

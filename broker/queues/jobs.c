@@ -186,7 +186,7 @@ static void epochs_run(struct sti_task *task)
         (void)broker_epochs_load(part, log, &job->epochs.err);
         broker_log_put(log);
     }
-    fair_queue_leave(&part->broker->fair_queues.reads, job->epochs.turn.owner);
+    fair_queue_leave(&part->broker->fair_queues.reads, job->epochs.turn.client_key);
     queue_post(job->queue->group, &job->task);
 }
 
@@ -198,7 +198,7 @@ static bool epochs_apply(struct queue_job *job)
 static void epochs_start(struct queue_job *job)
 {
     job->epochs.turn.task.run = epochs_run;
-    job->epochs.turn.owner = client_key_of(&job->payer->request);
+    job->epochs.turn.client_key = client_key_of(&job->payer->request);
     job_charge(job);
     fair_queue_enter(&job->queue->group->broker->fair_queues.reads, &job->epochs.turn);
 }

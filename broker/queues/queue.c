@@ -105,7 +105,7 @@ static void destroy_queue(struct queue_partition *queue)
     }
 }
 
-void broker_queues_on_news(struct broker_reader *reader)
+void broker_queues_on_change(struct broker_reader *reader)
 {
     struct queue_partition *queue = STI_CONTAINER_OF(reader, struct queue_partition, reader);
     list_remove(&reader->node);
@@ -173,7 +173,7 @@ static void queue_run(struct sti_task *task)
                      (queue->activity != NULL && !list_is_empty(&queue->activity->pending_acks));
         if (waits && !atomic_exchange(&queue->watching, true)) {
             broker_reader_link(queue->part, &queue->reader, NULL,
-                               strand_owner(&queue->group->strand), false);
+                               strand_client_key(&queue->group->strand), false);
         }
         int rc = serve_waiters(queue, &view);
         if (queue->activity != NULL) {
@@ -222,8 +222,8 @@ struct queue_partition *queue_get(struct sti_queue_session *session, const uint8
     const char *topic = "";
     char name[STI_TOPIC_NAME_MAX + 1];
     *view = (struct queue_view){.leader_hint = -1, .leader_epoch = -1};
-    int rc = broker_authorize_row(broker, session->call->request, STI_OP_READ, NULL, &topic,
-                                  topic_id, name, &view->err);
+    int rc = broker_authorize_partition(broker, session->call->request, STI_OP_READ, NULL, &topic,
+                                        topic_id, name, &view->err);
     if (rc == STI_OK) {
         rc = broker_lookup(broker, topic, topic_id, partition, &part, &view->err);
     }

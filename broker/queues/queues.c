@@ -91,7 +91,7 @@ static struct queue_group *group_new(struct broker_queues *queues, const char *n
     group->timer.timer.task.run = timer_run;
     host->random(host->ctx, group->secret, sizeof group->secret);
     host->strand_init(host->ctx, &group->strand);
-    strand_set_owner(&group->strand, client_key_of(&client->request));
+    strand_set_client_key(&group->strand, client_key_of(&client->request));
     sti_work_begin(queues->work);
     return group;
 }

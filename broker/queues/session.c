@@ -73,8 +73,8 @@ static void attachment_update(struct queue_attachment *attachment, uint32_t flag
 
 static int ack_compare(const void *left, const void *right)
 {
-    const struct sti_queue_row *a = ((const struct queue_pending_ack *)left)->row;
-    const struct sti_queue_row *b = ((const struct queue_pending_ack *)right)->row;
+    const struct sti_queue_row *a = ((const struct queue_pending_ack *)left)->data;
+    const struct sti_queue_row *b = ((const struct queue_pending_ack *)right)->data;
     int order = memcmp(a->topic_id, b->topic_id, sizeof a->topic_id);
     return order != 0 ? order : (a->partition > b->partition) - (a->partition < b->partition);
 }
@@ -93,11 +93,11 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
         return queue_no_memory(&call->err);
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
-        pending_acks[i] = (struct queue_pending_ack){.session = session, .row = call->rows[i]};
+        pending_acks[i] = (struct queue_pending_ack){.session = session, .data = call->rows[i]};
     }
     qsort(pending_acks, call->row_count, sizeof *pending_acks, ack_compare);
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
-        const struct sti_queue_row *row = pending_acks[i].row;
+        const struct sti_queue_row *row = pending_acks[i].data;
         if (i > 0 && ack_compare(&pending_acks[i - 1], &pending_acks[i]) == 0) {
             rc = sti_err_set(&call->err, STI_E_INVALID_ARGUMENT, "partition %d is listed twice",
                              row->partition);
@@ -112,7 +112,7 @@ static void acknowledge(struct queue_pending_ack *pending)
 {
     struct queue_view view;
     pending->queue =
-        queue_get(pending->session, pending->row->topic_id, pending->row->partition, &view);
+        queue_get(pending->session, pending->data->topic_id, pending->data->partition, &view);
     if (pending->queue != NULL && queue_activate(pending->queue, &view) == STI_OK) {
         queue_ack_begin(pending);
     } else {
@@ -167,7 +167,7 @@ static void begin_run(struct sti_task *task)
     call->status = call_prepare(session, call);
     session->fetches = session->next_fetches && call->status == STI_OK;
     for (uint32_t i = 0; call->status == STI_OK && i < call->row_count; i++) {
-        if (session->pending_acks[i].row->ack_count > 0) {
+        if (session->pending_acks[i].data->ack_count > 0) {
             acknowledge(&session->pending_acks[i]);
         }
     }

@@ -154,7 +154,7 @@ void queue_changed(struct queue_partition *queue)
 void queue_ack_end(struct queue_pending_ack *pending)
 {
     struct sti_queue_session *session = pending->session;
-    if (pending->row->status != STI_OK) {
+    if (pending->data->status != STI_OK) {
         session->due_us = MIN(session->due_us, session->group->now_us); /* report it at once */
     }
     if (list_is_linked(&pending->node) && --session->acks_waiting == 0) {
@@ -165,7 +165,7 @@ void queue_ack_end(struct queue_pending_ack *pending)
 
 void queue_ack_fail(struct queue_pending_ack *pending, const struct queue_view *view)
 {
-    struct sti_queue_row *row = pending->row;
+    struct sti_queue_row *row = pending->data;
     row->err = view->err;
     switch (view->err.code) {
     case STI_E_NOT_LEADER:
@@ -194,7 +194,7 @@ static bool ack_apply(struct queue_pending_ack *pending)
 {
     struct queue_group *group = pending->queue->group;
     struct queue_activity *activity = pending->queue->activity;
-    struct sti_queue_row *row = pending->row;
+    struct sti_queue_row *row = pending->data;
     uint32_t applied[STI_QUEUE_RENEW + 1] = {0};
     row->status = queue_records_acknowledge(&activity->records, row, pending->session->holder,
                                             &group->config, group->now_us, applied);
@@ -363,7 +363,7 @@ static void delay_suspects(struct queue_partition *queue)
     uint32_t node_count = image->nodes == NULL ? 0 : image->nodes->count;
     uint32_t node_index = 0;
     for (uint32_t i = 0; i < node_count; i++) {
-        node_index += image->nodes->rows[i]->id < host->node->node_id ? 1 : 0;
+        node_index += image->nodes->nodes[i]->id < host->node->node_id ? 1 : 0;
     }
     uint64_t delay_ms = window_delay_ms((uint64_t)sti_now_ms(host), node_index, node_count);
     catalog_unref(image);

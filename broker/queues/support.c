@@ -56,7 +56,7 @@ int queue_no_memory(struct sti_err *err)
 
 int queue_charge(struct pool_account *account, size_t bytes, struct sti_err *err)
 {
-    enum pool_verdict verdict = broker_journal_charge(account, bytes);
+    enum pool_verdict verdict = state_topic_charge(account, bytes);
     return verdict == POOL_OK ? STI_OK
                               : pool_refusal(account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
 }

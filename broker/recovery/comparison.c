@@ -8,7 +8,7 @@
  * A difference between two intact logs indicates a bug, but does not show which log is right. So it
  * is only reported.
  *
- * One ticker checks all followers, one range at a time, and then pauses for compare_interval_ms.
+ * One periodic task checks all followers, one range at a time, and then pauses for compare_interval_ms.
  * After each range it pauses nine times as long as the range took, to limit the load on the disks.
  */
 #include <stdlib.h>
@@ -108,8 +108,8 @@ static void range_done(struct sti_replica_part *op, int status, const struct sti
     (void)err;
     range_check(broker, comparison, status);
     pause_us = MAX(pause_us, PAUSE_MIN_US);
-    broker_ticker_schedule(&comparison->ticker,
-                           now_us + (comparison->tries > 0 ? RETRY_US : pause_us));
+    broker_periodic_task_schedule(&comparison->periodic_task,
+                                  now_us + (comparison->tries > 0 ? RETRY_US : pause_us));
     broker_log_put(log); /* the broker may be freed after this */
     broker_partition_unref(part);
 }
@@ -180,8 +180,8 @@ void broker_comparison_start(struct broker *broker)
     uint64_t pause_us = (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
     if (pause_us > 0 && broker->clustered &&
         STI_IFACE_HAS(broker_replication(broker), fetch_part)) {
-        broker_ticker_schedule(&broker->recovery->comparison.ticker,
-                               sti_now_us(broker->host) + MIN(pause_us, FIRST_DELAY_US));
+        broker_periodic_task_schedule(&broker->recovery->comparison.periodic_task,
+                                      sti_now_us(broker->host) + MIN(pause_us, FIRST_DELAY_US));
     }
 }
 
@@ -191,5 +191,5 @@ void broker_comparison_fini(struct broker_comparison *comparison)
         partition_end(comparison);
     }
     round_end(comparison);
-    broker_ticker_fini(&comparison->ticker);
+    broker_periodic_task_fini(&comparison->periodic_task);
 }

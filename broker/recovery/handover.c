@@ -87,7 +87,7 @@ static void propose(struct broker *broker, uint8_t *command, size_t len)
 /* Add the successors to the ISR, and then leave it. Each command is safe without the other.
  *
  * Joining the ISR declares that a replica has synced its log. If that is not known of a successor, this
- * replica reports itself as faulty instead. That also elects a successor, but leaves this replica not
+ * replica reports itself as unwritable instead. That also elects a successor, but leaves this replica not
  * eligible. */
 static void hand_over(struct broker *broker, const struct handover *handover)
 {
@@ -103,7 +103,7 @@ static void hand_over(struct broker *broker, const struct handover *handover)
                                     .partition_epoch = p->epoch,
                                     .node = p->leader,
                                     .incarnation = broker->host->node->incarnation,
-                                    .state = CATALOG_FAULTY};
+                                    .state = CATALOG_UNWRITABLE};
     size_t len = 0;
     for (uint32_t i = 0; i < p->replica_count; i++) {
         if (((p->isr | handover->successors) >> i & 1u) != 0) {

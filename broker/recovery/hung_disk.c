@@ -19,7 +19,7 @@ static bool is_hung(const struct broker_activity *now, struct broker_stall_count
                     bool others_progress)
 {
     bool backlog = others_progress && now->strand_waits;
-    bool appends = now->appends_wait && !backlog && !now->held_by_move;
+    bool appends = now->appends_wait && !backlog && !now->paused_by_move;
     /* The sync still counts after the requests that waited for it have timed out. */
     bool awaited = now->acks_wait || state->sync > 0;
     bool syncs = awaited && now->needs_sync && !(backlog && now->settings_wait) &&
@@ -60,7 +60,7 @@ static void disks_update(struct broker *broker)
     const struct broker_disks *disks = broker->limits->disks;
 
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
-        struct broker_disk *disk = disks->rows[i];
+        struct broker_disk *disk = disks->disks[i];
         disk->hangs = disk->hang_found;
         disk->hang_found = false;
         if (broker_disk_is_down(disk)) {

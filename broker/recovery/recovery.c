@@ -1,6 +1,6 @@
 /* recovery.c -- decides when offline partitions are reopened or repaired.
  *
- * One ticker runs while any partition needs attention. Each round starts the reopens, repairs and
+ * One periodic task runs while any partition needs attention. Each round starts the reopens, repairs and
  * failure reports that are due. The delay of a partition doubles with each failure, from
  * reopen_min_ms up to reopen_max_ms.
  */
@@ -35,7 +35,8 @@ void broker_recovery_schedule(struct broker *broker)
 {
     uint64_t delay_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
     if (delay_us > 0) {
-        broker_ticker_schedule(&broker->recovery->ticker, sti_now_us(broker->host) + delay_us);
+        broker_periodic_task_schedule(&broker->recovery->periodic_task,
+                                      sti_now_us(broker->host) + delay_us);
     }
 }
 
@@ -63,7 +64,7 @@ static uint64_t disks_run(void *ctx)
 
 void broker_recovery_check_disks(struct broker *broker)
 {
-    broker_ticker_schedule(&broker->recovery->disks, sti_now_us(broker->host));
+    broker_periodic_task_schedule(&broker->recovery->disks, sti_now_us(broker->host));
 }
 
 bool broker_recovery_init(struct broker *broker, const void *conf)
@@ -71,22 +72,23 @@ bool broker_recovery_init(struct broker *broker, const void *conf)
     struct broker_recovery *all = broker->recovery;
     (void)conf;
     all->key = broker_partitions_extend(broker, sizeof(struct broker_stall_counts));
-    broker_ticker_init(&all->ticker, broker->host, broker_recovery_run, broker);
-    broker_ticker_init(&all->disks, broker->host, disks_run, broker);
-    broker_ticker_init(&all->comparison.ticker, broker->host, broker_comparison_run, broker);
+    broker_periodic_task_init(&all->periodic_task, broker->host, broker_recovery_run, broker);
+    broker_periodic_task_init(&all->disks, broker->host, disks_run, broker);
+    broker_periodic_task_init(&all->comparison.periodic_task, broker->host, broker_comparison_run,
+                              broker);
     return true;
 }
 
 void broker_recovery_stop(struct broker *broker)
 {
-    broker_ticker_stop(&broker->recovery->disks);
-    broker_ticker_stop(&broker->recovery->comparison.ticker);
-    broker_ticker_stop(&broker->recovery->ticker);
+    broker_periodic_task_stop(&broker->recovery->disks);
+    broker_periodic_task_stop(&broker->recovery->comparison.periodic_task);
+    broker_periodic_task_stop(&broker->recovery->periodic_task);
 }
 
 void broker_recovery_fini(struct broker *broker)
 {
     broker_comparison_fini(&broker->recovery->comparison);
-    broker_ticker_fini(&broker->recovery->disks);
-    broker_ticker_fini(&broker->recovery->ticker);
+    broker_periodic_task_fini(&broker->recovery->disks);
+    broker_periodic_task_fini(&broker->recovery->periodic_task);
 }

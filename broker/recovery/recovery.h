@@ -32,9 +32,9 @@ struct broker_stall_counts {
 };
 
 /* The comparison of followers with their leaders: comparison.c. It needs no lock, because the
- * ticker does not run while a request to a leader is in flight. */
+ * periodic task does not run while a request to a leader is in flight. */
 struct broker_comparison {
-    struct broker_ticker ticker;
+    struct broker_periodic_task periodic_task;
     struct broker_topic **topics; /* the topics of this round, with references; or NULL */
     int64_t topic_count, topic;
     int32_t next;                  /* the next partition of topics[topic] */
@@ -48,8 +48,8 @@ struct broker_comparison {
 };
 
 struct broker_recovery {
-    struct broker_ticker ticker;
-    struct broker_ticker disks; /* runs while a disk is down */
+    struct broker_periodic_task periodic_task;
+    struct broker_periodic_task disks; /* runs while a disk is down */
     struct broker_comparison comparison;
     size_t key; /* of struct broker_stall_counts in a partition */
 };
@@ -75,10 +75,10 @@ bool broker_partition_is_unusable(struct broker_partition *part);
 
 /* ---- for this folder ------------------------------------------------------------------------- */
 
-/* The functions of the two tickers. */
+/* The functions of the two periodic tasks. */
 uint64_t broker_recovery_run(void *ctx);
 uint64_t broker_comparison_run(void *ctx);
-/* Drop the references of an unfinished round, and destroy the ticker. */
+/* Drop the references of an unfinished round, and destroy the periodic task. */
 void broker_comparison_fini(struct broker_comparison *comparison);
 /* Start to repair a corrupted log, if that is possible now. Returns true if it still needs a repair. */
 bool broker_repair_if_due(struct broker_partition *part);

@@ -121,7 +121,7 @@ static void replace_range(struct broker_job *job)
 }
 
 /* Intact records are deleted too, so enough other replicas must be in sync. */
-static void truncate_at_damage(struct broker_job *job)
+static void truncate_at_corruption(struct broker_job *job)
 {
     const struct repair *repair = repair_of(job);
     struct broker_partition *part = job->part;
@@ -155,7 +155,7 @@ static int collect_batches(struct repair *repair)
     int64_t purged_end = broker_partition_snapshot(repair->job.part).compacted.purged_end;
     uint32_t count = 0;
     for (uint32_t i = 0; i < repair->set->count; i++) {
-        struct broker_batch *batch = &repair->set->rows[i].batch;
+        struct broker_batch *batch = &repair->set->batches[i].batch;
         struct sti_append_batch *entry = &batch->entry;
         if (entry->base_offset >= repair->to) {
             break;
@@ -213,7 +213,7 @@ static void fetch_done(struct sti_replica_part *op, int status, const struct sti
         broker_job_continue(job, STI_E_CANCELLED, NULL);
     } else if (rc == STI_E_PRECONDITION ||
                (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start > repair->next)) {
-        broker_job_exclusive(job, truncate_at_damage);
+        broker_job_exclusive(job, truncate_at_corruption);
     } else if (broker_job_ok(job, rc, err)) {
         broker_job_append(job, NULL, &repair->append, fetch_next);
     } else {
@@ -258,7 +258,7 @@ static void range_next(struct broker_job *job)
     bool committed = now.loss_epoch <= now.last_epoch && repair->to <= now.high_watermark;
     repair->next = repair->from;
     if (rc == STI_E_NOT_FOUND || (rc == STI_OK && !committed)) { /* NOT_FOUND: the active segment */
-        broker_job_exclusive(job, truncate_at_damage);
+        broker_job_exclusive(job, truncate_at_corruption);
     } else {
         broker_job_continue(job, rc, fetch_next);
     }

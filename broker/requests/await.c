@@ -24,9 +24,9 @@ enum {
 
 static void turn_run(struct sti_task *task)
 {
-    struct broker_await *await = STI_CONTAINER_OF(task, struct broker_await, turn.task);
+    struct broker_await *await = STI_CONTAINER_OF(task, struct broker_await, fair_task.task);
     struct broker *broker = await->broker;
-    uint64_t owner = await->turn.owner;
+    uint64_t owner = await->fair_task.client_key;
     (void)atomic_fetch_sub(await->paused_count, 1);
     await->resume(await);
     fair_queue_leave(&broker->fair_queues.cpu, owner);
@@ -37,7 +37,7 @@ static void timer_run(struct sti_task *task)
 {
     struct broker_await *await = STI_CONTAINER_OF(task, struct broker_await, timer.task);
     sti_work_begin(await->broker->pending); /* the turn may end after the response */
-    fair_queue_enter(&await->broker->fair_queues.cpu, &await->turn);
+    fair_queue_enter(&await->broker->fair_queues.cpu, &await->fair_task);
 }
 
 void broker_await_init(struct broker_await *await, struct broker *broker,
@@ -46,12 +46,13 @@ void broker_await_init(struct broker_await *await, struct broker *broker,
 {
     uint64_t limit_us =
         sti_now_us(broker->host) + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
-    *await = (struct broker_await){.turn = {.task.run = turn_run, .owner = client_key_of(request)},
-                                   .broker = broker,
-                                   .request = request,
-                                   .due_us = MIN(broker_deadline_us(request), limit_us),
-                                   .pause_us = PAUSE_FIRST_US,
-                                   .resume = resume};
+    *await = (struct broker_await){
+        .fair_task = {.task.run = turn_run, .client_key = client_key_of(request)},
+        .broker = broker,
+        .request = request,
+        .due_us = MIN(broker_deadline_us(request), limit_us),
+        .pause_us = PAUSE_FIRST_US,
+        .resume = resume};
     await->timer.task.run = timer_run;
 }
 
@@ -79,7 +80,7 @@ bool broker_await_pause(struct broker_await *await)
         return false;
     }
     await->paused_count = &requests->paused_counts[client_key_slot(
-        requests->paused_owners, BROKER_AWAIT_SLOTS, await->turn.owner)];
+        requests->paused_clients, BROKER_AWAIT_SLOTS, await->fair_task.client_key)];
     uint64_t others = atomic_fetch_add(await->paused_count, 1);
     uint64_t spaced = MIN(others * CHECK_SPACING_US, SPACED_PAUSE_MAX_US);
     uint64_t pause = MIN(MAX(await->pause_us, spaced), await->due_us - now);

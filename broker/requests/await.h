@@ -6,7 +6,7 @@
 
 struct broker_await {
     struct sti_timer timer;
-    struct fair_task turn;
+    struct fair_task fair_task;
     struct broker *broker;
     const struct sti_request *request;
     _Atomic uint32_t *paused_count; /* of its client, until the next check */

@@ -7,11 +7,11 @@
  *        high watermark moved, timeout,  <--  wait at all partitions
  *        cancelled, or drain
  *
- * Reading is tried on the caller's thread first, with STI_READ_NO_WAIT. If a row would have to wait
- * for the disk, that row and the following ones are read on the executor. Nothing at or above the
+ * Reading is tried on the caller's thread first, with STI_READ_NO_WAIT. If a partition would have to wait
+ * for the disk, that partition and the following ones are read on the executor. Nothing at or above the
  * high watermark is read. The first batch is always returned whole, whatever the limits are.
  *
- * Waiting. `state` is RUNNING or PARKED. The thread that changes PARKED to RUNNING owns the request
+ * Waiting. `state` is RUNNING or DELAYED. The thread that changes DELAYED to RUNNING owns the request
  * from then on. The rows are in the lists of their partitions, so an append finds the requests that
  * wait for it. The timeout is started once; a request that is woken early waits again for the
  * remaining time.
@@ -20,27 +20,27 @@
  * request is read again when it needs nothing more. A second row of the same partition would count
  * the same bytes again, so a request that names a partition twice is refused.
  *
- * Watches. A fetch with a watch has only the rows with news, and gets more of them when it wakes.
- * watch.c keeps the other rows.
+ * Watches. A fetch with a watch has only the partitions with changes, and gets more of them when it wakes.
+ * watch.c keeps the other partitions.
  *
  * Opening. If a partition is still being opened after a start, it moves to the front of the queue,
- * and the request waits for it, even if it would not wait for records. Records of other rows are
- * not delayed by that. A row whose records are being loaded from the object store waits in the same
- * way; if other rows answer the request, it is empty, and the load goes on.
+ * and the request waits for it, even if it would not wait for records. Records of other partitions are
+ * not delayed by that. A partition whose records are being loaded from the object store waits in the same
+ * way; if other partitions answer the request, it is empty, and the load goes on.
  *
  * Racks. A follower can lose its leader without any event. So the fetch of a consumer in this node's
  * rack also wakes at recheck_us. fetch_racks.c has the redirects.
  *
- * Quotas. A request of a client that is over its quota is refused at once, in each row. Otherwise
+ * Quotas. A request of a client that is over its quota is refused at once, in each partition. Otherwise
  * it reads no more than is left of the quota, except for its first batch, and is charged for what
  * it returns.
  *
  * Turns. One append or one tick can wake all fetches of a client. So if a fetch, or the other fetches
- * of its client, hold more than BROKER_FETCH_ROWS_FREE partitions, it begins and continues in the turns
+ * of its client, hold more than BROKER_FETCH_PARTITIONS_FREE partitions, it begins and continues in the turns
  * of that client. So does one that reads the same records again, after it has waited for min_bytes.
  * Reads that must wait for the disk have turns in another queue.
  *
- * Lifetime. `refs` counts the owner, the timeout, and each call of fetch_park in progress.
+ * Lifetime. `refs` counts the owner, the timeout, and each call of fetch_delay in progress.
  */
 #include <stdlib.h>
 
@@ -48,14 +48,16 @@
 #include "broker/requests/fetch.h"
 
 enum {
-    INLINE_ROWS_MAX = 16,      /* the most rows of a fetch that an appending thread may serve */
-    SKIP_BYTES_MIN = 4096,     /* what a read of only empty batches counts as, at least */
-    LISTED_BYTES_MAX = 1 << 20 /* of aborted transactions; beyond it, no further row is read */
+    INLINE_PARTITIONS_MAX =
+        16,                /* the most partitions of a fetch that an appending thread may serve */
+    SKIP_BYTES_MIN = 4096, /* what a read of only empty batches counts as, at least */
+    LISTED_BYTES_MAX =
+        1 << 20 /* of aborted transactions; beyond it, no further partition is read */
 };
 
 /* The broker's part of a struct sti_fetch. It lets a cancellation find the fetch. */
 struct fetch_call_state {
-    struct broker_fetch *parked; /* the fetch while it is parked, else NULL. @locks parked_mu */
+    struct broker_fetch *delayed; /* the fetch while it is delayed, else NULL. @locks delayed_mu */
     _Atomic bool cancelled;
 };
 _Static_assert(sizeof(struct fetch_call_state) <= sizeof(((struct sti_fetch *)NULL)->state),
@@ -67,17 +69,17 @@ static struct fetch_call_state *call_state(struct sti_fetch *call)
 }
 
 static void fetch_begin_in_turn(struct broker_fetch *f);
-static void rows_open(struct broker_fetch *f, uint32_t first);
-static void read_rows(struct broker_fetch *f);
+static void partitions_open(struct broker_fetch *f, uint32_t first);
+static void read_partitions(struct broker_fetch *f);
 static void fetch_continue(struct broker_fetch *f);
 static void fetch_task_run(struct sti_task *task);
 
 static void fetch_unref(struct broker_fetch *f)
 {
     if (atomic_fetch_sub_explicit(&f->refs, 1, memory_order_acq_rel) == 1) {
-        for (uint32_t i = 0; f->watch == NULL && i < f->row_count; i++) {
-            if (f->rows[i]->part != NULL) {
-                broker_partition_unref(f->rows[i]->part);
+        for (uint32_t i = 0; f->watch == NULL && i < f->partition_count; i++) {
+            if (f->partitions[i]->part != NULL) {
+                broker_partition_unref(f->partitions[i]->part);
             }
         }
         free(f);
@@ -86,23 +88,24 @@ static void fetch_unref(struct broker_fetch *f)
 
 /* ---- responding ------------------------------------------------------------------------------ */
 
-/* Add the returned rows and bytes to the metrics. */
+/* Add the returned partitions and bytes to the metrics. */
 static void fetch_count(struct broker_fetch *f)
 {
     sti_metric_add(f->broker->metrics.fetch_bytes, f->bytes);
     uint64_t ok = 0;
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        struct broker_partition *part = f->rows[i]->part;
-        ok += f->rows[i]->row->status == STI_OK ? 1 : 0;
-        if (part != NULL && f->rows[i]->row->slice_count > 0) {
+    for (uint32_t i = 0; i < f->partition_count; i++) {
+        struct broker_partition *part = f->partitions[i]->part;
+        ok += f->partitions[i]->data->status == STI_OK ? 1 : 0;
+        if (part != NULL && f->partitions[i]->data->slice_count > 0) {
             (void)__atomic_fetch_add(&broker_partition_counts(part)->fetched,
-                                     f->rows[i]->row->bytes, __ATOMIC_RELAXED);
-            if (f->rows[i]->reader.follows) {
-                sti_metric_add(f->broker->metrics.fetch_follower_bytes, f->rows[i]->row->bytes);
+                                     f->partitions[i]->data->bytes, __ATOMIC_RELAXED);
+            if (f->partitions[i]->reader.follows) {
+                sti_metric_add(f->broker->metrics.fetch_follower_bytes,
+                               f->partitions[i]->data->bytes);
             }
         }
     }
-    sti_metric_add(f->broker->metrics.fetch_rows_ok, ok);
+    sti_metric_add(f->broker->metrics.fetch_partitions_ok, ok);
 }
 
 static void fetch_respond(struct broker_fetch *f)
@@ -112,7 +115,7 @@ static void fetch_respond(struct broker_fetch *f)
     if (f->timer_armed && broker_timeout_cancel(&broker->timeouts, &f->timeout)) {
         fetch_unref(f);
     }
-    broker_budget_leave(&broker->limits->fetch_budget, &f->claim);
+    broker_budget_leave(&broker->limits->fetch_budget, &f->reservation);
     uint64_t now = sti_now_us(host);
     bool nested = (f->call->flags & BROKER_FETCH_NESTED) != 0;
     if (!nested && f->bytes > 0 && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES)) {
@@ -124,7 +127,7 @@ static void fetch_respond(struct broker_fetch *f)
     }
     sti_histogram_record(broker->metrics.fetch_us, now - f->started_us);
     broker_timings_fetched(broker, f->call, f->started_us, &f->times, f->bytes, now);
-    STI_ASSERT(atomic_load(&f->state) == FETCH_RUNNING && !f->parked);
+    STI_ASSERT(atomic_load(&f->state) == FETCH_RUNNING && !f->delayed);
     if (f->watch != NULL) {
         broker_watch_return(f);
     }
@@ -132,20 +135,21 @@ static void fetch_respond(struct broker_fetch *f)
     fetch_unref(f);
 }
 
-static void row_fail(struct broker_fetch_row *row, int status, const struct sti_err *err)
+static void partition_fail(struct broker_fetch_partition *partition, int status,
+                           const struct sti_err *err)
 {
-    row->row->status = status;
-    row->row->err = *err;
-    if (row->fetch->rack != NULL) {
-        broker_row_refer_to_leader(row);
-        status = row->row->status;
+    partition->data->status = status;
+    partition->data->err = *err;
+    if (partition->fetch->rack != NULL) {
+        broker_fetch_refer_to_leader(partition);
+        status = partition->data->status;
     }
-    row->row->high_watermark = -1;
-    row->row->last_stable = -1;
-    row->row->retry_after_ms =
+    partition->data->high_watermark = -1;
+    partition->data->last_stable = -1;
+    partition->data->retry_after_ms =
         status == STI_E_UNAVAILABLE || status == STI_E_THROTTLED ? BROKER_RETRY_AFTER_MS : 0;
-    row->fetch->respond_now = true;
-    broker_metrics_failed(row->fetch->broker, BROKER_CALL_FETCH, status);
+    partition->fetch->respond_now = true;
+    broker_metrics_failed(partition->fetch->broker, BROKER_CALL_FETCH, status);
 }
 
 static bool fetch_cancelled(const struct broker_fetch *f)
@@ -159,26 +163,26 @@ static void fetch_fail_cancelled(struct broker_fetch *f)
     sti_err_set(&err, STI_E_CANCELLED, "fetch: the client has disconnected");
     sti_fetch_release(f->call);
     f->bytes = 0;
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        if (f->rows[i]->row->status == STI_OK) {
-            row_fail(f->rows[i], STI_E_CANCELLED, &err);
+    for (uint32_t i = 0; i < f->partition_count; i++) {
+        if (f->partitions[i]->data->status == STI_OK) {
+            partition_fail(f->partitions[i], STI_E_CANCELLED, &err);
         }
     }
 }
 
-/* ---- parking ------------------------------------------------------------------------------- */
+/* ---- delaying ------------------------------------------------------------------------------ */
 
-/* Return the lock that protects `parked` in the state of a call. */
-static pthread_mutex_t *parked_mu(struct broker *broker, const struct sti_fetch *call)
+/* Return the lock that protects `delayed` in the state of a call. */
+static pthread_mutex_t *delayed_mu(struct broker *broker, const struct sti_fetch *call)
 {
-    return &broker->requests->parked_mu[((uintptr_t)call >> 6) % BROKER_SHARDS];
+    return &broker->requests->delayed_mu[((uintptr_t)call >> 6) % BROKER_SHARDS];
 }
 
-static void parked_set(struct broker_fetch *f, struct broker_fetch *parked)
+static void delayed_set(struct broker_fetch *f, struct broker_fetch *delayed)
 {
-    pthread_mutex_t *mu = parked_mu(f->broker, f->call);
+    pthread_mutex_t *mu = delayed_mu(f->broker, f->call);
     pthread_mutex_lock(mu);
-    call_state(f->call)->parked = parked;
+    call_state(f->call)->delayed = delayed;
     pthread_mutex_unlock(mu);
 }
 
@@ -186,8 +190,8 @@ static void parked_set(struct broker_fetch *f, struct broker_fetch *parked)
 static bool fetch_opening(const struct broker_fetch *f)
 {
     bool opening = false;
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        opening = opening || f->rows[i]->reader.opening || f->rows[i]->reader.loading;
+    for (uint32_t i = 0; i < f->partition_count; i++) {
+        opening = opening || f->partitions[i]->reader.opening || f->partitions[i]->reader.loading;
     }
     return opening;
 }
@@ -200,37 +204,37 @@ static uint64_t fetch_due(const struct broker_fetch *f)
 
 static void fetch_turn_run(struct sti_task *task)
 {
-    struct broker_fetch *f = STI_CONTAINER_OF(task, struct broker_fetch, turn.task);
+    struct broker_fetch *f = STI_CONTAINER_OF(task, struct broker_fetch, fair_task.task);
     struct broker *broker = f->broker;
-    uint64_t owner = f->turn.owner;
+    uint64_t owner = f->fair_task.client_key;
     struct quota_timer timer;
     quota_timer_start(&timer, &broker->limits->quota, f->call->request);
-    if (f->parked) {
+    if (f->delayed) {
         fetch_continue(f);
     } else {
         fetch_begin_in_turn(f);
     }
     quota_timer_stop(&timer);
-    broker_fetch_turn_leave(broker, &broker->fair_queues.cpu, owner);
+    broker_fetch_task_leave(broker, &broker->fair_queues.cpu, owner);
 }
 
 /* Continue a claimed fetch on another thread. */
 static void fetch_resume(struct broker_fetch *f)
 {
     struct broker *broker = f->broker;
-    if (f->takes_turns) {
-        broker_fetch_turn_enter(broker, &broker->fair_queues.cpu, &f->turn, f->claim.owner,
-                                fetch_turn_run);
+    if (f->uses_fair_queue) {
+        broker_fetch_task_enter(broker, &broker->fair_queues.cpu, &f->fair_task,
+                                f->reservation.client_key, fetch_turn_run);
     } else {
-        f->turn.task.run = fetch_task_run;
-        broker->host->post(broker->host->ctx, &f->turn.task);
+        f->fair_task.task.run = fetch_task_run;
+        broker->host->post(broker->host->ctx, &f->fair_task.task);
     }
 }
 
 static void on_timeout(struct broker_timeout *timeout)
 {
     struct broker_fetch *f = STI_CONTAINER_OF(timeout, struct broker_fetch, timeout);
-    /* Clear the flag before the claim, so that the next park starts the timeout again. */
+    /* Clear the flag before the claim, so that the next delay starts the timeout again. */
     atomic_store(&f->timer_armed, false);
     if (fetch_claim(f)) {
         fetch_resume(f);
@@ -238,23 +242,23 @@ static void on_timeout(struct broker_timeout *timeout)
     fetch_unref(f);
 }
 
-/* Wait, unless enough records have arrived since the rows were read. All rows are linked before the
- * state becomes PARKED; records that arrive meanwhile are found by the check after it. From then on
+/* Wait, unless enough records have arrived since the partitions were read. All partitions are linked before the
+ * state becomes DELAYED; records that arrive meanwhile are found by the check after it. From then on
  * another thread may own the call: only `f` itself may be used.
  * @param bytes_needed  0: any record is enough */
-static void fetch_park(struct broker_fetch *f, uint64_t bytes_needed)
+static void fetch_delay(struct broker_fetch *f, uint64_t bytes_needed)
 {
     const struct sti_host *host = f->broker->host;
     uint64_t now = sti_now_us(host);
     atomic_fetch_add(&f->refs, 1); /* held until this function returns */
-    f->parked = true;
+    f->delayed = true;
     f->times.read_us += now - f->times.mark_us;
     f->times.mark_us = now;
     atomic_store(&f->bytes_needed, (int64_t)bytes_needed);
-    parked_set(f, f);
-    sti_metric_add(f->broker->metrics.fetches_parked, 1);
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        broker_row_link(f->rows[i], f->claim.owner);
+    delayed_set(f, f);
+    sti_metric_add(f->broker->metrics.fetches_delayed, 1);
+    for (uint32_t i = 0; i < f->partition_count; i++) {
+        broker_fetch_link(f->partitions[i], f->reservation.client_key);
     }
     uint64_t due = fetch_due(f);
     if (!atomic_load(&f->timer_armed)) {
@@ -266,7 +270,7 @@ static void fetch_park(struct broker_fetch *f, uint64_t bytes_needed)
                              f->in_rack ? MIN(wake_us, f->recheck_us) : wake_us);
     }
     bool cancelled = fetch_cancelled(f);
-    bool ready = broker_rows_park(f);
+    bool ready = broker_fetch_delay_partitions(f);
     if ((ready || cancelled || atomic_load(&f->cancelled) || now >= due ||
          !atomic_load(&f->timer_armed) || atomic_load(&f->broker->state) != BROKER_SERVING) &&
         fetch_claim(f)) {
@@ -275,14 +279,16 @@ static void fetch_park(struct broker_fetch *f, uint64_t bytes_needed)
     fetch_unref(f);
 }
 
-struct sti_task *broker_fetch_on_news(struct broker_reader *reader, enum broker_news news,
-                                      int64_t grown, bool may_inline)
+struct sti_task *broker_fetch_on_change(struct broker_reader *reader,
+                                        enum broker_reader_change change, int64_t grown,
+                                        bool may_inline)
 {
-    struct broker_fetch *f =
-        broker_row_notify(STI_CONTAINER_OF(reader, struct broker_fetch_row, reader), news, grown);
-    if (f != NULL && may_inline && f->copied == 0 && broker_fetch_work(f) <= INLINE_ROWS_MAX) {
-        f->turn.task.run = fetch_task_run;
-        return &f->turn.task;
+    struct broker_fetch *f = broker_fetch_partition_notify(
+        STI_CONTAINER_OF(reader, struct broker_fetch_partition, reader), change, grown);
+    if (f != NULL && may_inline && f->copied == 0 &&
+        broker_fetch_work(f) <= INLINE_PARTITIONS_MAX) {
+        f->fair_task.task.run = fetch_task_run;
+        return &f->fair_task.task;
     }
     if (f != NULL) {
         fetch_resume(f);
@@ -292,10 +298,10 @@ struct sti_task *broker_fetch_on_news(struct broker_reader *reader, enum broker_
 
 void broker_fetch_cancel(void *self, struct sti_fetch *call)
 {
-    pthread_mutex_t *mu = parked_mu(self, call);
+    pthread_mutex_t *mu = delayed_mu(self, call);
     atomic_store_explicit(&call_state(call)->cancelled, true, memory_order_release);
     pthread_mutex_lock(mu);
-    struct broker_fetch *f = call_state(call)->parked;
+    struct broker_fetch *f = call_state(call)->delayed;
     if (f != NULL) {
         atomic_store(&f->cancelled, true);
     }
@@ -318,20 +324,20 @@ static uint64_t fetch_limit(const struct broker_fetch *f)
 static void fetch_fail_opening(struct broker_fetch *f)
 {
     bool polls = (f->call->flags & BROKER_FETCH_POLL) != 0;
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        struct broker_fetch_row *row = f->rows[i];
+    for (uint32_t i = 0; i < f->partition_count; i++) {
+        struct broker_fetch_partition *partition = f->partitions[i];
         struct sti_err err;
         bool is_late =
-            !polls && row->reader.loading && sti_now_us(f->broker->host) >= f->open_due_us;
-        if ((row->reader.opening || is_late) && row->row->status == STI_OK) {
-            sti_err_set(&err, STI_E_UNAVAILABLE, "%s-%d is still being %s", row->part->topic,
-                        row->part->index, is_late ? "read from the object store" : "opened");
-            row_fail(row, STI_E_UNAVAILABLE, &err);
+            !polls && partition->reader.loading && sti_now_us(f->broker->host) >= f->open_due_us;
+        if ((partition->reader.opening || is_late) && partition->data->status == STI_OK) {
+            sti_err_set(&err, STI_E_UNAVAILABLE, "%s-%d is still being %s", partition->part->topic,
+                        partition->part->index, is_late ? "read from the object store" : "opened");
+            partition_fail(partition, STI_E_UNAVAILABLE, &err);
         }
     }
 }
 
-/* All rows have been read. Respond, or park the fetch until there are more records. */
+/* All partitions have been read. Respond, or delay the fetch until there are more records. */
 static void fetch_finish(struct broker_fetch *f)
 {
     /* A response never exceeds its limit, so min_bytes is capped. */
@@ -343,38 +349,40 @@ static void fetch_finish(struct broker_fetch *f)
     } else if (!f->respond_now && f->bytes < min && may_wait && serving &&
                sti_now_us(f->broker->host) < (f->bytes > 0 ? f->due_us : fetch_due(f))) {
         uint64_t bytes_needed = min > 1 ? min - f->bytes : 0;
-        f->takes_turns = f->takes_turns || f->bytes > 0;
+        f->uses_fair_queue = f->uses_fair_queue || f->bytes > 0;
         sti_fetch_release(f->call);
         f->bytes = 0;
-        fetch_park(f, bytes_needed);
+        fetch_delay(f, bytes_needed);
         return;
     }
     fetch_fail_opening(f);
     fetch_respond(f);
 }
 
-static void row_fail_out_of_range(struct broker_fetch_row *row, int64_t log_start, int64_t end)
+static void partition_fail_out_of_range(struct broker_fetch_partition *partition, int64_t log_start,
+                                        int64_t end)
 {
     struct sti_err err;
-    if (row->row->offset < log_start && broker_start_is_unknown(row->part)) {
-        row_fail(row, broker_start_unknown_error(row->part, &err), &err);
+    if (partition->data->offset < log_start && broker_start_is_unknown(partition->part)) {
+        partition_fail(partition, broker_start_unknown_error(partition->part, &err), &err);
         return;
     }
     sti_err_set(&err, STI_E_OFFSET_OUT_OF_RANGE,
                 "%s-%d: offset %lld is outside the log, which starts at %lld and ends at %lld",
-                row->part->topic, row->part->index, (long long)row->row->offset,
+                partition->part->topic, partition->part->index, (long long)partition->data->offset,
                 (long long)log_start, (long long)end);
-    row_fail(row, STI_E_OFFSET_OUT_OF_RANGE, &err);
-    if (!row->reader.follows) {
-        row->row->log_start = log_start;
-        row->row->high_watermark = broker_partition_snapshot(row->part).high_known ? end : -1;
+    partition_fail(partition, STI_E_OFFSET_OUT_OF_RANGE, &err);
+    if (!partition->reader.follows) {
+        partition->data->log_start = log_start;
+        partition->data->high_watermark =
+            broker_partition_snapshot(partition->part).high_known ? end : -1;
     }
 }
 
-enum row_step {
-    ROW_ANSWERED, /* there is nothing to read */
-    ROW_READ,
-    ROW_LOAD /* row_load must run first */
+enum partition_step {
+    PARTITION_COMPLETE, /* there is nothing to read */
+    PARTITION_READ,
+    PARTITION_LOAD /* partition_load must run first */
 };
 
 /* Return the status for a read of corrupted data. If another replica is in sync, it is about to
@@ -391,99 +399,105 @@ static int corruption_status(struct broker_partition *part, int64_t offset, stru
     return STI_E_DATA_LOSS;
 }
 
-/* Start to load the last stable offset; its end wakes the fetch. Returns false if the row has failed. */
-static bool row_await_stable(struct broker_fetch_row *row)
+/* Start to load the last stable offset; its end wakes the fetch. Returns false if the partition has failed. */
+static bool partition_await_stable(struct broker_fetch_partition *partition)
 {
     struct sti_err err;
-    if (broker_stable_offset_load(row->part) >= 0 ||
-        broker_stable_check(row->part, &err) == STI_OK) {
+    if (broker_stable_offset_load(partition->part) >= 0 ||
+        broker_stable_check(partition->part, &err) == STI_OK) {
         return true;
     }
-    row_fail(row, corruption_status(row->part, row->row->offset, &err), &err);
+    partition_fail(partition, corruption_status(partition->part, partition->data->offset, &err),
+                   &err);
     return false;
 }
 
 /* Report the offsets of the partition, and compare the position of the row with them. */
-static enum row_step row_locate(struct broker_fetch_row *row, const struct broker_range *range)
+static enum partition_step partition_locate(struct broker_fetch_partition *partition,
+                                            const struct broker_range *range)
 {
-    struct sti_fetch_row *out = row->row;
+    struct sti_fetch_row *out = partition->data;
     out->high_watermark = range->high_known ? range->high_watermark : -1;
     out->last_stable = range->high_known ? range->stable : -1;
-    if (row->reader.committed && range->stable < 0 && !row_await_stable(row)) {
-        return ROW_ANSWERED;
+    if (partition->reader.committed && range->stable < 0 && !partition_await_stable(partition)) {
+        return PARTITION_COMPLETE;
     }
     out->log_start = range->start;
-    if (row->reader.follows && (range->diverges || out->offset < broker_local_start(row->part))) {
-        row_fail_out_of_range(row, range->start, range->high_watermark); /* the leader decides */
-        return ROW_ANSWERED;
+    if (partition->reader.follows &&
+        (range->diverges || out->offset < broker_local_start(partition->part))) {
+        partition_fail_out_of_range(partition, range->start,
+                                    range->high_watermark); /* the leader decides */
+        return PARTITION_COMPLETE;
     }
     if (range->diverges) {
         out->diverging_offset = range->diverging_offset;
         out->diverging_epoch = range->diverging_epoch;
-        row->fetch->respond_now = true;
-        return ROW_ANSWERED;
+        partition->fetch->respond_now = true;
+        return PARTITION_COMPLETE;
     }
     if (out->offset < range->start || out->offset > range->written_end) {
-        row_fail_out_of_range(row, range->start, range->high_watermark);
-        return ROW_ANSWERED;
+        partition_fail_out_of_range(partition, range->start, range->high_watermark);
+        return PARTITION_COMPLETE;
     }
-    if (row->fetch->rack != NULL && !row->fetch->in_rack && range->high_known &&
-        broker_row_redirect(row)) {
-        return ROW_ANSWERED;
+    if (partition->fetch->rack != NULL && !partition->fetch->in_rack && range->high_known &&
+        broker_fetch_redirect(partition)) {
+        return PARTITION_COMPLETE;
     }
-    return row->from < row->reader.end ? ROW_READ : ROW_ANSWERED;
+    return partition->from < partition->reader.end ? PARTITION_READ : PARTITION_COMPLETE;
 }
 
 /* Fill the row with the state of its partition, and decide what to do with it.
- * @param loaded  row_load has just run */
-static enum row_step row_prepare(struct broker_fetch_row *row, bool loaded)
+ * @param loaded  partition_load has just run */
+static enum partition_step partition_prepare(struct broker_fetch_partition *partition, bool loaded)
 {
-    struct broker_partition *part = row->part;
-    struct sti_fetch_row *out = row->row;
+    struct broker_partition *part = partition->part;
+    struct sti_fetch_row *out = partition->data;
     struct sti_err err;
-    struct broker_range range = {.committed = row->fetch->call->isolation == STI_READ_COMMITTED,
-                                 .drops_empty = drops_empty(row),
-                                 .in_rack = row->fetch->in_rack};
-    int rc = broker_readable_range(part, &row->reader, out, &range, &err);
-    if (rc == STI_OK && !row->reader.opening &&
+    struct broker_range range = {.committed =
+                                     partition->fetch->call->isolation == STI_READ_COMMITTED,
+                                 .drops_empty = drops_empty(partition),
+                                 .in_rack = partition->fetch->in_rack};
+    int rc = broker_readable_range(part, &partition->reader, out, &range, &err);
+    if (rc == STI_OK && !partition->reader.opening &&
         (range.needs_epochs || (range.empty_end < 0 && !loaded))) {
-        return ROW_LOAD;
+        return PARTITION_LOAD;
     }
-    if (row->reader.follows) {
-        row->fetch->recheck_us = MIN(row->fetch->recheck_us, range.until_us);
+    if (partition->reader.follows) {
+        partition->fetch->recheck_us = MIN(partition->fetch->recheck_us, range.until_us);
     }
-    row->fetch->version = range.version;
-    row->fetch->compacted = range.empty_end < 0 || row->from < range.empty_end;
-    out->bytes = 0; /* the row may be read for a second time */
+    partition->fetch->version = range.version;
+    partition->fetch->compacted = range.empty_end < 0 || partition->from < range.empty_end;
+    out->bytes = 0; /* the partition may be read for a second time */
     out->next_offset = out->offset;
     out->next_last_epoch = -1;
-    if (row->reader.opening) {
+    if (partition->reader.opening) {
         broker_open_queue_prioritize(part);
-        return ROW_ANSWERED;
+        return PARTITION_COMPLETE;
     }
     if (rc != STI_OK) {
-        row_fail(row, err.code, &err);
-        return ROW_ANSWERED;
+        partition_fail(partition, err.code, &err);
+        return PARTITION_COMPLETE;
     }
-    return row_locate(row, &range);
+    return partition_locate(partition, &range);
 }
 
-/* Load the leader epochs and the cleaner checkpoint, if the row needs them. Returns false if the row
+/* Load the leader epochs and the cleaner checkpoint, if the partition needs them. Returns false if the partition
  * has failed. */
-static bool row_load(struct broker_fetch_row *row)
+static bool partition_load(struct broker_fetch_partition *partition)
 {
-    struct broker_log *log = broker_log_get(row->part);
+    struct broker_log *log = broker_log_get(partition->part);
     struct sti_err err;
     if (log == NULL) {
-        return true; /* closed meanwhile: row_prepare reports it */
+        return true; /* closed meanwhile: partition_prepare reports it */
     }
-    if (drops_empty(row)) {
+    if (drops_empty(partition)) {
         broker_compacted_load(log);
     }
-    int rc = row->row->last_epoch < 0 ? STI_OK : broker_epochs_load(row->part, log, &err);
+    int rc =
+        partition->data->last_epoch < 0 ? STI_OK : broker_epochs_load(partition->part, log, &err);
     broker_log_put(log);
     if (rc != STI_OK) {
-        row_fail(row, rc, &err);
+        partition_fail(partition, rc, &err);
     }
     return rc == STI_OK;
 }
@@ -491,13 +505,14 @@ static bool row_load(struct broker_fetch_row *row)
 /* Remove the empty batches from the read that has just ended. Skipping them counts towards
  * BROKER_FETCH_COPY_MAX.
  * @return as broker_fetch_drop_empty; STI_E_WOULD_BLOCK: read on behind them, on the executor */
-static int drop_empty(struct broker_fetch *f, struct broker_fetch_row *row, struct sti_err *err)
+static int drop_empty(struct broker_fetch *f, struct broker_fetch_partition *partition,
+                      struct sti_err *err)
 {
     struct sti_storage_read *op = &f->read;
     uint64_t read_bytes = op->bytes;
     bool at_end = op->next_offset >= op->end_offset;
-    int rc =
-        broker_fetch_drop_empty(row, at_end && (f->call->flags & STI_FETCH_NO_EMPTY_END) == 0, err);
+    int rc = broker_fetch_drop_empty(partition,
+                                     at_end && (f->call->flags & STI_FETCH_NO_EMPTY_END) == 0, err);
 
     bool all_empty = rc == STI_OK && op->bytes == 0;
     uint64_t cost = all_empty ? MAX(read_bytes, (uint64_t)SKIP_BYTES_MIN) : read_bytes;
@@ -507,69 +522,71 @@ static int drop_empty(struct broker_fetch *f, struct broker_fetch_row *row, stru
         return rc;
     }
 
-    row->from = op->next_offset;
+    partition->from = op->next_offset;
     return at_end ? STI_OK : STI_E_WOULD_BLOCK;
 }
 
-/* True if the next read of a row is inside the log, but below the local one of a leader. */
-static bool row_is_remote(const struct broker_fetch_row *row)
+/* True if the next read of a partition is inside the log, but below the local one of a leader. */
+static bool partition_is_remote(const struct broker_fetch_partition *partition)
 {
-    return broker_has_remote(row->part) && !row->reader.follows &&
-           row->from >= broker_log_start(row->part) && row->from < broker_local_start(row->part);
+    return broker_has_remote(partition->part) && !partition->reader.follows &&
+           partition->from >= broker_log_start(partition->part) &&
+           partition->from < broker_local_start(partition->part);
 }
 
-/* Fail a row whose read has failed. `err` may be NULL. */
-static void row_fail_read(struct broker_fetch_row *row, int status, const struct sti_err *err)
+/* Fail a partition whose read has failed. `err` may be NULL. */
+static void partition_fail_read(struct broker_fetch_partition *partition, int status,
+                                const struct sti_err *err)
 {
     struct sti_err own;
-    if (status == STI_E_DATA_LOSS && !row->fetch->is_remote &&
-        (status = corruption_status(row->part, row->from, &own)) != STI_E_DATA_LOSS) {
+    if (status == STI_E_DATA_LOSS && !partition->fetch->is_remote &&
+        (status = corruption_status(partition->part, partition->from, &own)) != STI_E_DATA_LOSS) {
         err = &own;
     }
-    if (status == STI_E_IO && !row->fetch->is_remote &&
-        broker_replica_report_read_error(row->part)) {
+    if (status == STI_E_IO && !partition->fetch->is_remote &&
+        broker_replica_report_read_error(partition->part)) {
         status = sti_err_set(
             &own, STI_E_UNAVAILABLE,
             "%s-%d cannot be read from the disk of this node: another replica takes over",
-            row->part->topic, row->part->index);
+            partition->part->topic, partition->part->index);
         err = &own;
     }
     if (err == NULL || err->msg[0] == '\0') {
-        sti_err_set(&own, status, "%s-%d: offset %lld: %s", row->part->topic, row->part->index,
-                    (long long)row->from, sti_status_text(status));
+        sti_err_set(&own, status, "%s-%d: offset %lld: %s", partition->part->topic,
+                    partition->part->index, (long long)partition->from, sti_status_text(status));
         err = &own;
     }
-    broker_metrics_failed_and_log(row->part->broker, BROKER_CALL_FETCH, row->part->topic,
-                                  row->part->index, status, err);
-    row_fail(row, status, err);
+    broker_metrics_failed_and_log(partition->part->broker, BROKER_CALL_FETCH,
+                                  partition->part->topic, partition->part->index, status, err);
+    partition_fail(partition, status, err);
 }
 
 /* Add the aborted transactions to a read that has ended, drop its log, and charge or filter its batches.
  * @return the new status; `err` is set with STI_E_THROTTLED */
-static int read_complete(struct broker_fetch *f, struct broker_fetch_row *row, int status,
-                         struct sti_err *err)
+static int read_complete(struct broker_fetch *f, struct broker_fetch_partition *partition,
+                         int status, struct sti_err *err)
 {
     const struct sti_storage_read *op = &f->read;
-    if (status == STI_OK && row->reader.committed && op->bytes > 0) {
-        status = broker_fetch_list_aborted(row, f->may_scan ? f->log : NULL, err);
+    if (status == STI_OK && partition->reader.committed && op->bytes > 0) {
+        status = broker_fetch_list_aborted(partition, f->may_scan ? f->log : NULL, err);
         f->needs_scan = status == STI_E_WOULD_BLOCK;
-        f->listed += status == STI_OK ? row->row->aborted.len : 0;
+        f->listed += status == STI_OK ? partition->data->aborted.len : 0;
     }
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
-        broker_log_start_refresh(row->part, f->log);
-        status = !f->is_remote && row_is_remote(row) ? STI_E_WOULD_BLOCK : status;
+        broker_log_start_refresh(partition->part, f->log);
+        status = !f->is_remote && partition_is_remote(partition) ? STI_E_WOULD_BLOCK : status;
     }
     broker_log_put(f->log);
     if (status == STI_OK && f->compacted && op->bytes > 0) {
-        status = drop_empty(f, row, err);
+        status = drop_empty(f, partition, err);
     } else if (status == STI_OK && op->bytes > 0) {
-        status = broker_fetch_charge_stored(row, err);
+        status = broker_fetch_charge_stored(partition, err);
     }
     return status;
 }
 
 /* Put the batches of a successful read into the response, if they fit. */
-static void row_accept(struct broker_fetch *f, struct broker_fetch_row *row)
+static void partition_accept(struct broker_fetch *f, struct broker_fetch_partition *partition)
 {
     const struct sti_storage_read *op = &f->read;
     if (f->bytes > 0 && f->bytes + op->bytes > fetch_limit(f)) {
@@ -582,10 +599,10 @@ static void row_accept(struct broker_fetch *f, struct broker_fetch_row *row)
     } else {
         /* There is more than fits, so waiting would not help. */
         f->respond_now = f->respond_now || (op->bytes > 0 && op->next_offset < op->end_offset);
-        row->row->slice_count = op->slice_count;
-        row->row->bytes = op->bytes;
-        row->row->next_offset = op->next_offset;
-        row->row->next_last_epoch = op->last_epoch;
+        partition->data->slice_count = op->slice_count;
+        partition->data->bytes = op->bytes;
+        partition->data->next_offset = op->next_offset;
+        partition->data->next_last_epoch = op->last_epoch;
         f->bytes += op->bytes;
     }
 }
@@ -593,31 +610,32 @@ static void row_accept(struct broker_fetch *f, struct broker_fetch_row *row)
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
     struct broker_fetch *f = STI_CONTAINER_OF(op, struct broker_fetch, read);
-    struct broker_fetch_row *row = f->rows[f->next_row];
+    struct broker_fetch_partition *partition = f->partitions[f->next_partition];
     struct sti_err own;
     sti_err_clear(&own);
-    status = read_complete(f, row, status, &own);
+    status = read_complete(f, partition, status, &own);
     f->is_full = status == STI_E_THROTTLED;
     if (status == STI_OK) {
-        row_accept(f, row);
+        partition_accept(f, partition);
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
-        row_fail_out_of_range(row, broker_log_start(row->part), op->end_offset);
+        partition_fail_out_of_range(partition, broker_log_start(partition->part), op->end_offset);
     } else if (f->is_full && f->bytes > 0) {
         f->respond_now = true;
     } else if (status == STI_E_THROTTLED && !sti_request_delays(f->call->request)) {
-        row_fail(row, status, &own); /* a Kafka client gets the row without records instead */
+        partition_fail(partition, status,
+                       &own); /* a Kafka client gets the partition without records instead */
     } else if (status != STI_E_WOULD_BLOCK && status != STI_E_THROTTLED) {
-        row_fail_read(row, status, err);
+        partition_fail_read(partition, status, err);
     }
-    if (row->reader.committed && row->row->slice_count == 0) {
-        sti_fetch_release_aborted(row->row);
+    if (partition->reader.committed && partition->data->slice_count == 0) {
+        sti_fetch_release_aborted(partition->data);
     }
     f->may_scan = false;
     f->would_block = status == STI_E_WOULD_BLOCK;
-    f->next_row += f->would_block ? 0 : 1;
-    /* Both read_rows and this callback set read_step. The second one to do so continues. */
+    f->next_partition += f->would_block ? 0 : 1;
+    /* Both read_partitions and this callback set read_step. The second one to do so continues. */
     if (atomic_exchange(&f->read_step, 1) == 1) {
-        read_rows(f);
+        read_partitions(f);
     }
 }
 
@@ -632,42 +650,42 @@ static bool is_overdrawn(const struct broker_fetch *f)
 }
 
 /* Serve f->read from the cache of the object store. @return as read_start */
-static bool read_remote(struct broker_fetch *f, struct broker_fetch_row *row)
+static bool read_remote(struct broker_fetch *f, struct broker_fetch_partition *partition)
 {
     struct sti_err err;
-    f->remote =
-        (struct broker_remote_read){.owner = f->claim.owner, .committed = row->reader.committed};
-    int rc = broker_remote_read(row->part, &f->read, &f->remote, &err);
-    row->reader.loading = rc == STI_E_WOULD_BLOCK;
-    f->compacted = f->remote.has_empty && drops_empty(row);
-    if (row->reader.loading) {
+    f->remote = (struct broker_remote_read){.client_key = f->reservation.client_key,
+                                            .committed = partition->reader.committed};
+    int rc = broker_remote_read(partition->part, &f->read, &f->remote, &err);
+    partition->reader.loading = rc == STI_E_WOULD_BLOCK;
+    f->compacted = f->remote.has_empty && drops_empty(partition);
+    if (partition->reader.loading) {
         broker_log_put(f->log);
     } else {
         read_done(&f->read, rc, rc == STI_OK ? NULL : &err);
     }
-    return !row->reader.loading;
+    return !partition->reader.loading;
 }
 
-/* Start the read of row next_row.
- * @return false if no read was started: the row has its result, or would_block is set */
+/* Start the read of row next_partition.
+ * @return false if no read was started: the partition has its result, or would_block is set */
 static bool read_start(struct broker_fetch *f, uint32_t flags)
 {
-    struct broker_fetch_row *row = f->rows[f->next_row];
-    struct sti_fetch_row *out = row->row;
+    struct broker_fetch_partition *partition = f->partitions[f->next_partition];
+    struct sti_fetch_row *out = partition->data;
     uint64_t limit = fetch_limit(f);
-    row->reader.loading = false;
+    partition->reader.loading = false;
     if (out->status != STI_OK) {
         return false;
     }
-    enum row_step step = row_prepare(row, false);
-    if (step == ROW_LOAD && !f->may_block) {
+    enum partition_step step = partition_prepare(partition, false);
+    if (step == PARTITION_LOAD && !f->may_block) {
         f->would_block = true;
         return false;
     }
-    if (step == ROW_LOAD && row_load(row)) {
-        step = row_prepare(row, true);
+    if (step == PARTITION_LOAD && partition_load(partition)) {
+        step = partition_prepare(partition, true);
     }
-    if (step != ROW_READ || f->is_full) {
+    if (step != PARTITION_READ || f->is_full) {
         return false;
     }
     if (f->bytes == 0 && is_overdrawn(f)) { /* the next fetch reports the quota */
@@ -696,23 +714,23 @@ static bool read_start(struct broker_fetch *f, uint32_t flags)
         f->respond_now = true;
         return false;
     }
-    struct broker_log *log = broker_log_get(row->part);
+    struct broker_log *log = broker_log_get(partition->part);
     if (log == NULL) {
         return false; /* closed meanwhile: return nothing */
     }
     f->log = log;
     f->has_files = (log->vt->iface.caps & STI_STORAGE_FILES) != 0;
-    f->is_remote = row_is_remote(row);
+    f->is_remote = partition_is_remote(partition);
     f->read = (struct sti_storage_read){.struct_size = sizeof f->read,
                                         .flags = flags,
-                                        .offset = row->from,
-                                        .end_offset = row->reader.end,
+                                        .offset = partition->from,
+                                        .end_offset = partition->reader.end,
                                         .max_bytes = MIN(out->max_bytes, left),
                                         .slices = out->slices,
                                         .slice_max = STI_FETCH_SLICES_MAX,
                                         .done = read_done};
     if (f->is_remote) {
-        return read_remote(f, row);
+        return read_remote(f, partition);
     }
     int rc = log->vt->read(log->store, &f->read);
     if (rc != STI_OK) {
@@ -721,11 +739,11 @@ static bool read_start(struct broker_fetch *f, uint32_t flags)
     return true;
 }
 
-/* Read the remaining rows. Reads block only in the turns for the disk and for scans. */
-static void read_rows(struct broker_fetch *f)
+/* Read the remaining partitions. Reads block only in the turns for the disk and for scans. */
+static void read_partitions(struct broker_fetch *f)
 {
     uint32_t memory = (f->call->flags & STI_FETCH_MEMORY) != 0 ? STI_READ_MEMORY : 0u;
-    while (f->next_row < f->row_count) {
+    while (f->next_partition < f->partition_count) {
         if (f->needs_scan) {
             f->may_scan = true; /* a search for aborted transactions can take long */
             f->needs_scan = false;
@@ -739,7 +757,7 @@ static void read_rows(struct broker_fetch *f)
         f->would_block = false;
         atomic_store(&f->read_step, 0);
         if (!read_start(f, memory | (f->may_block ? 0u : STI_READ_NO_WAIT))) {
-            f->next_row += f->would_block ? 0 : 1;
+            f->next_partition += f->would_block ? 0 : 1;
         } else if (atomic_exchange(&f->read_step, 1) == 0) {
             return; /* read_done continues */
         }
@@ -749,136 +767,137 @@ static void read_rows(struct broker_fetch *f)
 
 static void read_turn_run(struct sti_task *task)
 {
-    struct broker_fetch *f = STI_CONTAINER_OF(task, struct broker_fetch, turn.task);
+    struct broker_fetch *f = STI_CONTAINER_OF(task, struct broker_fetch, fair_task.task);
     struct broker *broker = f->broker;
-    uint64_t owner = f->turn.owner;
+    uint64_t owner = f->fair_task.client_key;
     struct quota_timer timer;
     quota_timer_start(&timer, &broker->limits->quota, f->call->request);
     f->may_block = true;
-    f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
-    read_rows(f);
+    f->next_partition = fetch_cancelled(f) ? f->partition_count : f->next_partition;
+    read_partitions(f);
     quota_timer_stop(&timer);
-    broker_fetch_turn_leave(broker, &broker->fair_queues.reads, owner);
+    broker_fetch_task_leave(broker, &broker->fair_queues.reads, owner);
 }
 
 void broker_fetch_post_read(struct broker_fetch *f)
 {
-    broker_fetch_turn_enter(f->broker, &f->broker->fair_queues.reads, &f->turn, f->claim.owner,
-                            read_turn_run);
+    broker_fetch_task_enter(f->broker, &f->broker->fair_queues.reads, &f->fair_task,
+                            f->reservation.client_key, read_turn_run);
 }
 
-/* Start to read from the first row. */
+/* Start to read from the first partition. */
 static void read_begin(struct broker_fetch *f)
 {
     struct quota *quota = &f->broker->limits->quota;
-    f->next_row = fetch_cancelled(f) ? f->row_count : 0;
+    f->next_partition = fetch_cancelled(f) ? f->partition_count : 0;
     f->copied = f->task_copied = f->storage_copied = f->listed = 0;
     f->may_scan = f->is_full = false;
     if (f->watch == NULL) {
         f->recheck_us = f->times.mark_us + BROKER_RECHECK_US;
     }
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        f->rows[i]->from = f->rows[i]->row->offset;
+    for (uint32_t i = 0; i < f->partition_count; i++) {
+        f->partitions[i]->from = f->partitions[i]->data->offset;
     }
     f->quota_left = UINT64_MAX;
     if (quota_active(quota, QUOTA_FETCH_BYTES)) {
         f->quota_left =
             quota_left(quota, f->call->request, QUOTA_FETCH_BYTES, sti_now_us(f->broker->host));
     }
-    read_rows(f);
+    read_partitions(f);
 }
 
-/* Check the permission again, because it may have been revoked while the fetch was parked. */
-static void row_authorize_again(struct broker_fetch *f, struct broker_fetch_row *row)
+/* Check the permission again, because it may have been revoked while the fetch was delayed. */
+static void partition_authorize_again(struct broker_fetch *f,
+                                      struct broker_fetch_partition *partition)
 {
-    const char *topic = row->part == NULL ? row->row->topic : row->part->topic;
+    const char *topic = partition->part == NULL ? partition->data->topic : partition->part->topic;
     struct sti_err err;
     if (!broker_is_authorized(f->broker, f->call->request, STI_OP_READ, STI_RESOURCE_TOPIC,
                               topic) &&
         broker_authorize(f->broker, f->call->request, STI_OP_READ, topic, &err) != STI_OK) {
-        row_fail(row, err.code, &err);
+        partition_fail(partition, err.code, &err);
     }
 }
 
-/* Continue a fetch that was parked, from its first row. */
+/* Continue a fetch that was delayed, from its first partition. */
 static void fetch_continue(struct broker_fetch *f)
 {
     uint64_t now = sti_now_us(f->broker->host);
-    f->parked = false;
+    f->delayed = false;
     f->may_block = false;
     f->times.wait_us += now - f->times.mark_us;
     f->times.mark_us = now;
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        broker_row_unlink(f->rows[i]);
+    for (uint32_t i = 0; i < f->partition_count; i++) {
+        broker_fetch_unlink(f->partitions[i]);
         if (!fetch_cancelled(f)) {
-            row_authorize_again(f, f->rows[i]);
+            partition_authorize_again(f, f->partitions[i]);
         }
     }
     if (f->watch != NULL) {
-        rows_open(f, f->row_count);
+        partitions_open(f, f->partition_count);
     }
-    parked_set(f, NULL);
-    sti_metric_sub(f->broker->metrics.fetches_parked, 1);
+    delayed_set(f, NULL);
+    sti_metric_sub(f->broker->metrics.fetches_delayed, 1);
     read_begin(f);
 }
 
 static void fetch_task_run(struct sti_task *task)
 {
-    fetch_continue(STI_CONTAINER_OF(task, struct broker_fetch, turn.task));
+    fetch_continue(STI_CONTAINER_OF(task, struct broker_fetch, fair_task.task));
 }
 
 /* ---- the call ------------------------------------------------------------------------------ */
 
-static void row_open(struct broker_fetch *f, struct broker_fetch_row *row)
+static void partition_open(struct broker_fetch *f, struct broker_fetch_partition *partition)
 {
     struct broker *broker = f->broker;
-    struct sti_fetch_row *in = row->row;
+    struct sti_fetch_row *in = partition->data;
     const char *topic = in->topic;
     char name[STI_TOPIC_NAME_MAX + 1];
     struct sti_err err;
-    row->fetch = f;
-    row->reader.opening = row->reader.loading = false;
-    row->reader.follows = row->reader.redirected = false;
-    row_clear(in);
-    int rc = broker_authorize_row(broker, f->call->request, STI_OP_READ, NULL, &topic, in->topic_id,
-                                  name, &err);
-    if (rc == STI_OK && row->part == NULL) { /* a row of a watch keeps its partition */
-        rc = broker_lookup(broker, topic, in->topic_id, in->partition, &row->part, &err);
+    partition->fetch = f;
+    partition->reader.opening = partition->reader.loading = false;
+    partition->reader.follows = partition->reader.redirected = false;
+    fetch_result_clear(in);
+    int rc = broker_authorize_partition(broker, f->call->request, STI_OP_READ, NULL, &topic,
+                                        in->topic_id, name, &err);
+    if (rc == STI_OK && partition->part == NULL) { /* a row of a watch keeps its partition */
+        rc = broker_lookup(broker, topic, in->topic_id, in->partition, &partition->part, &err);
     }
     if (rc == STI_E_NOT_LEADER) {
         rc = broker_not_leader_error(broker, topic, in->partition, &in->leader_hint,
                                      &in->current_leader_epoch, &err);
     }
     if (rc != STI_OK) {
-        row_fail(row, rc, &err);
+        partition_fail(partition, rc, &err);
     }
 }
 
-/* Open the rows from `first` on. With a watch, these are the rows with news. */
-static void rows_open(struct broker_fetch *f, uint32_t first)
+/* Open the partitions from `first` on. With a watch, these are the partitions with changes. */
+static void partitions_open(struct broker_fetch *f, uint32_t first)
 {
     if (f->watch != NULL) {
         broker_watch_take(f);
     }
-    for (uint32_t i = first; i < f->row_count; i++) {
-        row_open(f, f->rows[i]);
+    for (uint32_t i = first; i < f->partition_count; i++) {
+        partition_open(f, f->partitions[i]);
     }
 }
 
 /* @return as broker_fetch_check_unique */
 static int fetch_open(struct broker_fetch *f, struct sti_err *err)
 {
-    rows_open(f, 0);
-    return f->row_count > 1 ? broker_fetch_check_unique(f, err) : STI_OK;
+    partitions_open(f, 0);
+    return f->partition_count > 1 ? broker_fetch_check_unique(f, err) : STI_OK;
 }
 
-/* The call has already been accepted, so an error of the whole request goes into each row. */
+/* The call has already been accepted, so an error of the whole request goes into each partition. */
 static void fetch_begin_in_turn(struct broker_fetch *f)
 {
     struct sti_err err;
     int rc = fetch_open(f, &err);
-    for (uint32_t i = 0; rc != STI_OK && i < f->row_count; i++) {
-        row_fail(f->rows[i], rc, &err);
+    for (uint32_t i = 0; rc != STI_OK && i < f->partition_count; i++) {
+        partition_fail(f->partitions[i], rc, &err);
     }
     read_begin(f);
 }
@@ -898,11 +917,11 @@ static struct broker_fetch *fetch_new(struct broker *broker, struct sti_fetch *c
     f->broker = broker;
     f->call = call;
     f->watch = call->watch;
-    f->row_count = call->row_count;
-    f->rows = (struct broker_fetch_row **)(void *)(f->own + f->row_count);
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        f->rows[i] = &f->own[i];
-        f->own[i].row = call->rows[i];
+    f->partition_count = call->row_count;
+    f->partitions = (struct broker_fetch_partition **)(void *)(f->own + f->partition_count);
+    for (uint32_t i = 0; i < f->partition_count; i++) {
+        f->partitions[i] = &f->own[i];
+        f->own[i].data = call->rows[i];
     }
     f->timeout.expire = on_timeout;
     f->started_us = now_us;
@@ -932,8 +951,8 @@ int broker_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     if (call->watch != NULL) {
         call->row_count = 0;
     }
-    struct broker_claim claim = {0};
-    int rc = broker_fetch_enter(broker, call, now, &claim, &retry_after_ms, err);
+    struct broker_reservation reservation = {0};
+    int rc = broker_fetch_enter(broker, call, now, &reservation, &retry_after_ms, err);
     if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
         broker_fetch_throttle(broker, call, err, retry_after_ms);
         return STI_OK;
@@ -943,14 +962,14 @@ int broker_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     struct broker_fetch *f = fetch_new(broker, call, now);
     if (f == NULL) {
-        broker_budget_leave(&broker->limits->fetch_budget, &claim);
+        broker_budget_leave(&broker->limits->fetch_budget, &reservation);
         return sti_err_set(err, STI_E_NO_MEMORY, "fetch: out of memory");
     }
-    f->claim = claim;
+    f->reservation = reservation;
     sti_metric_add(broker->metrics.fetch_requests, 1);
-    if (broker_fetch_work(f) > BROKER_FETCH_ROWS_FREE ||
-        pool_held(claim.account) > claim.amount + BROKER_FETCH_ROWS_FREE) {
-        f->takes_turns = true;
+    if (broker_fetch_work(f) > BROKER_FETCH_PARTITIONS_FREE ||
+        pool_held(reservation.account) > reservation.amount + BROKER_FETCH_PARTITIONS_FREE) {
+        f->uses_fair_queue = true;
         fetch_resume(f);
         return STI_OK;
     }
@@ -960,7 +979,7 @@ int broker_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
             broker_watch_return(f);
             call->row_count = 0; /* the caller may close the watch before it releases the call */
         }
-        broker_budget_leave(&broker->limits->fetch_budget, &claim);
+        broker_budget_leave(&broker->limits->fetch_budget, &reservation);
         fetch_unref(f);
         return rc;
     }

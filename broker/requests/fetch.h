@@ -1,5 +1,5 @@
 /* fetch.h -- the state of a fetch request, shared with watch.c and fetch_copies.c, and access to
- * the fields that the rows of an older transport lack. */
+ * the fields that the partitions of an older transport lack. */
 #ifndef STREAMIT_BROKER_REQUESTS_FETCH_H
 #define STREAMIT_BROKER_REQUESTS_FETCH_H
 
@@ -8,8 +8,8 @@
 #include "broker/tiering/tiering.h"
 
 enum {
-    BROKER_RECHECK_US = 1000000,       /* between two checks of the rows that have no news */
-    BROKER_FETCH_COPY_MAX = 1 << 20,   /* a task ends once it has copied this from compacted logs */
+    BROKER_RECHECK_US = 1000000,     /* between two checks of the partitions that have no changes */
+    BROKER_FETCH_COPY_MAX = 1 << 20, /* a task ends once it has copied this from compacted logs */
     BROKER_FETCH_EXCESS_MAX = 16 << 20 /* what may be copied beyond the size of the response */
 };
 
@@ -20,13 +20,13 @@ enum {
  * store, and at most for max_wait_ms. A read that takes longer continues, and is not an error. */
 #define BROKER_FETCH_POLL 0x40000000u
 
-enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
+enum fetch_state { FETCH_RUNNING = 0, FETCH_DELAYED = 1 };
 
-struct broker_fetch_row {
+struct broker_fetch_partition {
     struct broker_reader reader;
-    struct broker_fetch *fetch; /* with a watch: valid only while that fetch has the row */
+    struct broker_fetch *fetch; /* with a watch: valid only while that fetch has the partition */
     struct sti_watch *watch;    /* or NULL */
-    struct sti_fetch_row *row;
+    struct sti_fetch_row *data;
     struct broker_partition *part; /* holds a reference, or NULL */
     int64_t from; /* the offset to read at; above row->offset after empty batches */
 };
@@ -35,50 +35,52 @@ struct broker_fetch {
     struct broker *broker;
     struct sti_fetch *call;
     struct sti_watch *watch; /* or NULL */
-    struct fair_task turn;   /* its task continues the fetch on the executor, also without a turn */
+    struct fair_task
+        fair_task; /* its task continues the fetch on the executor, also without a turn */
     struct broker_timeout timeout;
-    struct broker_claim claim;
+    struct broker_reservation reservation;
     _Atomic uint32_t refs;
     _Atomic int state;
     _Atomic int read_step; /* decides which thread continues after a read: see read_done */
     _Atomic bool cancelled;
     _Atomic bool timer_armed;
-    _Atomic int64_t bytes_needed; /* while parked: bytes still needed; 0: any record is enough */
-    bool may_wait, respond_now, parked, may_block, would_block, takes_turns;
-    uint32_t row_count, next_row;
+    _Atomic int64_t bytes_needed; /* while delayed: bytes still needed; 0: any record is enough */
+    bool may_wait, respond_now, delayed, may_block, would_block, uses_fair_queue;
+    uint32_t partition_count, next_partition;
     uint64_t started_us, due_us, open_due_us, bytes;
     const char *rack;    /* of the consumer; NULL if it has none, or on a standalone node */
     bool in_rack;        /* this node is in that rack */
-    uint64_t recheck_us; /* with in_rack: when a parked fetch must check its followers again */
+    uint64_t recheck_us; /* with in_rack: when a delayed fetch must check its followers again */
     struct broker_fetch_times times;
-    uint64_t copied;                  /* bytes that fetch_copies.c has copied */
-    uint64_t task_copied;             /* the part of them since the fetch last yielded its thread */
-    uint64_t storage_copied;          /* bytes that storage may have copied */
-    uint64_t listed;                  /* bytes of the lists of aborted transactions */
-    bool is_full;                     /* no further row is read, for lack of memory or of room */
-    bool needs_scan, may_scan;        /* the current row: a scan for aborted transactions */
-    uint64_t quota_left;              /* the client's remaining quota when reading began */
-    struct sti_storage_read read;     /* the read of row next_row */
-    struct broker_log *log;           /* the log of that row; a reference until the read ends */
-    bool has_files;                   /* its storage has STI_STORAGE_FILES */
-    uint32_t version;                 /* broker_transactions_version before the current read */
-    bool is_remote;                   /* only the object store has the offset of the current read */
-    bool compacted;                   /* the current read may return batches without records */
-    struct broker_remote_read remote; /* more results of that read, if the row is remote */
-    struct broker_fetch_row **rows;
-    struct broker_fetch_row own[]; /* the rows of a fetch without a watch; `rows` follows them */
+    uint64_t copied;              /* bytes that fetch_copies.c has copied */
+    uint64_t task_copied;         /* the part of them since the fetch last yielded its thread */
+    uint64_t storage_copied;      /* bytes that storage may have copied */
+    uint64_t listed;              /* bytes of the lists of aborted transactions */
+    bool is_full;                 /* no further partition is read, for lack of memory or of room */
+    bool needs_scan, may_scan;    /* the current partition: a scan for aborted transactions */
+    uint64_t quota_left;          /* the client's remaining quota when reading began */
+    struct sti_storage_read read; /* the read of row next_partition */
+    struct broker_log *log;       /* the log of that partition; a reference until the read ends */
+    bool has_files;               /* its storage has STI_STORAGE_FILES */
+    uint32_t version;             /* broker_transactions_version before the current read */
+    bool is_remote;               /* only the object store has the offset of the current read */
+    bool compacted;               /* the current read may return batches without records */
+    struct broker_remote_read remote; /* more results of that read, if the partition is remote */
+    struct broker_fetch_partition **partitions;
+    struct broker_fetch_partition
+        own[]; /* the partitions of a fetch without a watch; `partitions` follows them */
 };
 
-/* True if the fetch of a row leaves out batches without records. */
-static inline bool drops_empty(const struct broker_fetch_row *row)
+/* True if the fetch of a partition leaves out batches without records. */
+static inline bool drops_empty(const struct broker_fetch_partition *partition)
 {
-    return (row->fetch->call->flags & STI_FETCH_NO_EMPTY) != 0;
+    return (partition->fetch->call->flags & STI_FETCH_NO_EMPTY) != 0;
 }
 
-/* Try to become the owner of a parked fetch. Only one caller succeeds. */
+/* Try to become the owner of a delayed fetch. Only one caller succeeds. */
 static inline bool fetch_claim(struct broker_fetch *f)
 {
-    int expected = FETCH_PARKED;
+    int expected = FETCH_DELAYED;
     return atomic_compare_exchange_strong(&f->state, &expected, FETCH_RUNNING);
 }
 
@@ -87,47 +89,48 @@ static inline bool fetch_claim(struct broker_fetch *f)
 /* Check that no partition is listed twice.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
 int broker_fetch_check_unique(const struct broker_fetch *f, struct sti_err *err);
-/* Fail every row with STI_E_THROTTLED, and respond. */
+/* Fail every partition with STI_E_THROTTLED, and respond. */
 void broker_fetch_throttle(struct broker *broker, struct sti_fetch *call,
                            const struct sti_err *reason, uint32_t retry_after_ms);
-/* Check the request against the quotas and limits, and reserve its rows in the fetch budget. The
- * caller reports STI_E_THROTTLED in the rows, and returns other errors. */
+/* Check the request against the quotas and limits, and reserve its partitions in the fetch budget. The
+ * caller reports STI_E_THROTTLED in the partitions, and returns other errors. */
 int broker_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_t now_us,
-                       struct broker_claim *claim, uint32_t *retry_after_ms, struct sti_err *err);
+                       struct broker_reservation *reservation, uint32_t *retry_after_ms,
+                       struct sti_err *err);
 
 /* ---- fetch_racks.c */
 
 /* Set `rack` and `in_rack` of a new fetch. */
 void broker_fetch_set_rack(struct broker_fetch *f);
-/* On a leader outside the consumer's rack: send a valid row to a follower in that rack.
+/* On a leader outside the consumer's rack: send a valid partition to a follower in that rack.
  * @return false if this node must serve it */
-bool broker_row_redirect(struct broker_fetch_row *row);
-/* Complete a failed row of a consumer with a rack. The error of a follower may become NOT_LEADER. */
-void broker_row_refer_to_leader(struct broker_fetch_row *row);
+bool broker_fetch_redirect(struct broker_fetch_partition *partition);
+/* Complete a failed partition of a consumer with a rack. The error of a follower may become NOT_LEADER. */
+void broker_fetch_refer_to_leader(struct broker_fetch_partition *partition);
 
 /* ---- watch.c */
 
-/* Add a row that was read to the list of its partition. Its fetch must not be parked. */
-void broker_row_link(struct broker_fetch_row *row, uint64_t owner);
-/* Remove a row from that list, if it is in it. */
-void broker_row_unlink(struct broker_fetch_row *row);
-/* Record the news of a linked row. This may unlink it.
+/* Add a row that was read to the list of its partition. Its fetch must not be delayed. */
+void broker_fetch_link(struct broker_fetch_partition *partition, uint64_t owner);
+/* Remove a partition from that list, if it is in it. */
+void broker_fetch_unlink(struct broker_fetch_partition *partition);
+/* Record the changes of a linked partition. This may unlink it.
  * @return its fetch, if that must continue and the caller has claimed it; otherwise NULL
  * @locks part->mu held */
-struct broker_fetch *broker_row_notify(struct broker_fetch_row *row, enum broker_news news,
-                                       int64_t grown);
-/* Mark a fetch as parked, after its rows were linked. Another thread may own it from then on.
- * @return true if enough has happened since the rows were read */
-bool broker_rows_park(struct broker_fetch *f);
-/* The number of rows that a fetch visits if it begins or continues now. For its owner. */
+struct broker_fetch *broker_fetch_partition_notify(struct broker_fetch_partition *partition,
+                                                   enum broker_reader_change change, int64_t grown);
+/* Mark a fetch as delayed, after its partitions were linked. Another thread may own it from then on.
+ * @return true if enough has happened since the partitions were read */
+bool broker_fetch_delay_partitions(struct broker_fetch *f);
+/* The number of partitions that a fetch visits if it begins or continues now. For its owner. */
 uint32_t broker_fetch_work(struct broker_fetch *f);
 
 uint32_t broker_watch_count(const struct sti_watch *watch);
-/* Append the rows with news to those of the fetch and of its call. They are unlinked. */
+/* Append the partitions with changes to those of the fetch and of its call. They are unlinked. */
 void broker_watch_take(struct broker_fetch *f);
-/* Give the unlinked rows of a fetch back to its watch. */
+/* Give the unlinked partitions of a fetch back to its watch. */
 void broker_watch_return(struct broker_fetch *f);
-/* Make all rows the results of a call that reads nothing. The next fetch reads all of them. */
+/* Make all partitions the results of a call that reads nothing. The next fetch reads all of them. */
 void broker_watch_list_all(struct sti_watch *watch, struct sti_fetch *call);
 
 /* ---- fetch_copies.c */
@@ -140,28 +143,29 @@ uint64_t broker_fetch_copy_room(const struct broker_fetch *f, uint64_t wanted);
  * no batch is left and `keeps_last` is set, the last one stays, with codec 0.
  * @param err  set only with STI_E_THROTTLED
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
-int broker_fetch_drop_empty(struct broker_fetch_row *row, bool keeps_last, struct sti_err *err);
+int broker_fetch_drop_empty(struct broker_fetch_partition *partition, bool keeps_last,
+                            struct sti_err *err);
 
 /* Charge the slices of a completed read that storage may have copied, or the part of the remote
  * cache that they hold, until they are released.
  * @param err  set only with STI_E_THROTTLED
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY: the slices were released */
-int broker_fetch_charge_stored(struct broker_fetch_row *row, struct sti_err *err);
+int broker_fetch_charge_stored(struct broker_fetch_partition *partition, struct sti_err *err);
 
 /* Set row->aborted for a completed read that has batches.
  * @param log  NULL if this thread must not read headers
  * @param err    set only with STI_E_THROTTLED
  * @return as broker_aborted_find, STI_E_THROTTLED or STI_E_UNSUPPORTED; after an error the slices were
  * released. STI_E_WOULD_BLOCK also means that the log has changed, and must be read again */
-int broker_fetch_list_aborted(struct broker_fetch_row *row, struct broker_log *log,
+int broker_fetch_list_aborted(struct broker_fetch_partition *partition, struct broker_log *log,
                               struct sti_err *err);
 
-/* Read the remaining rows in a turn of the client, in which it may wait for the disk. */
+/* Read the remaining partitions in a turn of the client, in which it may wait for the disk. */
 void broker_fetch_post_read(struct broker_fetch *f);
 
 /* ---- fields that older transports lack */
 
-static inline void row_clear(struct sti_fetch_row *row)
+static inline void fetch_result_clear(struct sti_fetch_row *row)
 {
     row->status = STI_OK;
     row->current_leader_epoch = -1;

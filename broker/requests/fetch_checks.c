@@ -1,4 +1,4 @@
-/* fetch_checks.c -- the checks of a fetch request as a whole, before any row is read. */
+/* fetch_checks.c -- the checks of a fetch request as a whole, before any partition is read. */
 #include <stdlib.h>
 
 #include "broker/requests/fetch.h"
@@ -10,7 +10,7 @@ int broker_fetch_check_unique(const struct broker_fetch *f, struct sti_err *err)
     const struct broker_partition *few[FEW_SLOTS] = {NULL}, **seen = few;
     size_t size = FEW_SLOTS;
     int rc = STI_OK;
-    while (size < 2 * (size_t)f->row_count) {
+    while (size < 2 * (size_t)f->partition_count) {
         size *= 2;
     }
     if (size > FEW_SLOTS) {
@@ -19,8 +19,8 @@ int broker_fetch_check_unique(const struct broker_fetch *f, struct sti_err *err)
     if (seen == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "fetch: out of memory");
     }
-    for (uint32_t i = 0; i < f->row_count && rc == STI_OK; i++) {
-        const struct broker_partition *part = f->rows[i]->part;
+    for (uint32_t i = 0; i < f->partition_count && rc == STI_OK; i++) {
+        const struct broker_partition *part = f->partitions[i]->part;
         size_t at = (size_t)(((uint64_t)(uintptr_t)part * UINT64_C(0x9e3779b97f4a7c15)) >> 32);
         while (seen[at & (size - 1)] != NULL && seen[at & (size - 1)] != part) {
             at++;
@@ -29,7 +29,7 @@ int broker_fetch_check_unique(const struct broker_fetch *f, struct sti_err *err)
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "fetch: %s-%d is listed twice",
                              part->topic, part->index);
         }
-        seen[at & (size - 1)] = part; /* a failed row stores NULL in a free slot */
+        seen[at & (size - 1)] = part; /* a failed partition stores NULL in a free slot */
     }
     if (seen != few) {
         free((void *)seen);
@@ -45,7 +45,7 @@ void broker_fetch_throttle(struct broker *broker, struct sti_fetch *call,
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_fetch_row *row = call->rows[i];
-        row_clear(row);
+        fetch_result_clear(row);
         row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
                                   row->partition, reason->msg);
         row->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
@@ -56,7 +56,8 @@ void broker_fetch_throttle(struct broker *broker, struct sti_fetch *call,
 }
 
 int broker_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_t now_us,
-                       struct broker_claim *claim, uint32_t *retry_after_ms, struct sti_err *err)
+                       struct broker_reservation *reservation, uint32_t *retry_after_ms,
+                       struct sti_err *err)
 {
     struct quota_refusal refusal;
     uint32_t count = call->watch != NULL ? broker_watch_count(call->watch) : call->row_count;
@@ -74,7 +75,8 @@ int broker_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint
     }
     if (rc == STI_OK) {
         *retry_after_ms = BROKER_RETRY_AFTER_MS;
-        rc = broker_budget_enter(&broker->limits->fetch_budget, call->request, count, claim, err);
+        rc = broker_budget_enter(&broker->limits->fetch_budget, call->request, count, reservation,
+                                 err);
     }
     return rc;
 }

@@ -3,7 +3,7 @@
  *
  * Compaction leaves such batches, to cover offsets and to keep the state of producers. Several Kafka
  * clients stall or crash on them (STI_FETCH_NO_EMPTY). They may alternate with other batches, so
- * the rest is copied; a row has too few slices to describe it. Only the compacted part of a log is
+ * the rest is copied; a partition has too few slices to describe it. Only the compacted part of a log is
  * read this way.
  *
  * Copies and lists are charged to their client until they are released. A fetch can wait in several
@@ -156,9 +156,10 @@ static size_t put_end_gap(const struct broker_partition *part, uint8_t *to, cons
     return STI_BATCH_HEADER_LEN;
 }
 
-int broker_fetch_drop_empty(struct broker_fetch_row *row, bool keeps_last, struct sti_err *err)
+int broker_fetch_drop_empty(struct broker_fetch_partition *partition, bool keeps_last,
+                            struct sti_err *err)
 {
-    struct broker_fetch *f = row->fetch;
+    struct broker_fetch *f = partition->fetch;
     struct sti_storage_read *read = &f->read;
     size_t len = read->bytes, capacity = MAX(len, STI_MARKER_LEN), kept = 0;
     int rc = STI_OK;
@@ -180,7 +181,7 @@ int broker_fetch_drop_empty(struct broker_fetch_row *row, bool keeps_last, struc
             memmove(copy->bytes + kept, batch, header.total_len);
             kept += header.total_len;
         } else if (kept == 0 && pos == len && keeps_last) {
-            kept = put_end_gap(row->part, copy->bytes, batch, &header);
+            kept = put_end_gap(partition->part, copy->bytes, batch, &header);
         }
     }
     if (kept == 0) {
@@ -193,9 +194,9 @@ int broker_fetch_drop_empty(struct broker_fetch_row *row, bool keeps_last, struc
     return STI_OK;
 }
 
-int broker_fetch_charge_stored(struct broker_fetch_row *row, struct sti_err *err)
+int broker_fetch_charge_stored(struct broker_fetch_partition *partition, struct sti_err *err)
 {
-    struct broker_fetch *f = row->fetch;
+    struct broker_fetch *f = partition->fetch;
     struct sti_storage_read *read = &f->read;
     size_t len = 0;
     int rc = STI_OK;
@@ -221,24 +222,26 @@ int broker_fetch_charge_stored(struct broker_fetch_row *row, struct sti_err *err
     return STI_OK;
 }
 
-int broker_fetch_list_aborted(struct broker_fetch_row *row, struct broker_log *log,
+int broker_fetch_list_aborted(struct broker_fetch_partition *partition, struct broker_log *log,
                               struct sti_err *err)
 {
-    struct sti_storage_read *read = &row->fetch->read;
+    struct sti_storage_read *read = &partition->fetch->read;
     struct buffer found = {0};
     int rc;
-    if (row->fetch->is_remote) {
-        found = row->fetch->remote.aborted;
+    if (partition->fetch->is_remote) {
+        found = partition->fetch->remote.aborted;
         rc = found.failed ? STI_E_NO_MEMORY : STI_OK;
     } else {
-        rc = broker_aborted_find(row->part, log, read->offset, read->next_offset, &found);
-        rc = row->fetch->version != broker_transactions_version(row->part) ? STI_E_WOULD_BLOCK : rc;
+        rc = broker_aborted_find(partition->part, log, read->offset, read->next_offset, &found);
+        rc = partition->fetch->version != broker_transactions_version(partition->part)
+                 ? STI_E_WOULD_BLOCK
+                 : rc;
     }
     if (rc == STI_OK && found.len > 0) {
-        struct copy *copy = copy_new(row->fetch, found.len, found.len, &rc, err);
+        struct copy *copy = copy_new(partition->fetch, found.len, found.len, &rc, err);
         if (copy != NULL) {
             memcpy(copy->bytes, found.data, found.len);
-            row->row->aborted = copy_slice(copy, found.len);
+            partition->data->aborted = copy_slice(copy, found.len);
         }
     }
     free(found.data);

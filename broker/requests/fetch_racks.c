@@ -48,20 +48,20 @@ static uint32_t keep_near(const struct broker_fetch *f, int32_t *nodes, uint32_t
     return kept;
 }
 
-bool broker_row_redirect(struct broker_fetch_row *row)
+bool broker_fetch_redirect(struct broker_fetch_partition *partition)
 {
-    struct broker_fetch *f = row->fetch;
+    struct broker_fetch *f = partition->fetch;
     int32_t nodes[CATALOG_REPLICATION_MAX];
     if (!f->broker->requests->conf->follower_reads) {
         return false;
     }
-    uint32_t count = broker_serving_followers(row->part, row->row->offset, nodes);
+    uint32_t count = broker_serving_followers(partition->part, partition->data->offset, nodes);
     if (count == 0 || (count = keep_near(f, nodes, count)) == 0) {
         return false;
     }
     /* All consumers of a partition get the same follower, and share its cache. */
-    row->row->preferred_replica = nodes[(uint32_t)row->part->index % count];
-    row->reader.redirected = f->respond_now = true;
+    partition->data->preferred_replica = nodes[(uint32_t)partition->part->index % count];
+    partition->reader.redirected = f->respond_now = true;
     sti_metric_add(f->broker->metrics.fetch_redirects, 1);
     return true;
 }
@@ -73,15 +73,15 @@ static bool depends_on_replica(int status)
            status == STI_E_UNAVAILABLE;
 }
 
-void broker_row_refer_to_leader(struct broker_fetch_row *row)
+void broker_fetch_refer_to_leader(struct broker_fetch_partition *partition)
 {
-    struct sti_fetch_row *out = row->row;
-    if (row->reader.follows && depends_on_replica(out->status)) {
-        out->leader_hint = broker_partition_snapshot(row->part).leader;
+    struct sti_fetch_row *out = partition->data;
+    if (partition->reader.follows && depends_on_replica(out->status)) {
+        out->leader_hint = broker_partition_snapshot(partition->part).leader;
         out->status =
             sti_err_set(&out->err, STI_E_NOT_LEADER,
                         "%s-%d: this follower cannot serve offset %lld: fetch from the leader",
-                        row->part->topic, row->part->index, (long long)out->offset);
+                        partition->part->topic, partition->part->index, (long long)out->offset);
     }
     /* After the error alone, librdkafka stays at a follower as long as the leader is the same. */
     bool knows_leader = out->leader_epoch < 0 || out->leader_epoch == out->current_leader_epoch;

@@ -4,10 +4,10 @@
  * request waits for it without a thread.
  *
  * Storage finds the first batch whose max timestamp is high enough. That batch is decoded, and its
- * first record with such a timestamp is the answer. There may be none, because that record lies
+ * first record with such a timestamp is the response. There may be none, because that record lies
  * before the start of the log, or because an older version stored a wrong max timestamp in the
  * header, or because the batch is a marker. Then the following batches are decoded one by one. As in
- * Kafka, the answer may be an aborted record, and the largest timestamp may be that of a marker.
+ * Kafka, the response may be an aborted record, and the largest timestamp may be that of a marker.
  *
  * In a tiered partition the search begins in the remote log. A row that needs a load keeps its
  * position, and the request goes on with the next row, so the partitions load side by side. Such rows
@@ -30,10 +30,10 @@
 #include "lib/limits/resource_pool.h"
 
 enum {
-    GOAL_PAUSE_US = 20000, /* between two looks at the uploads and deletions of tiered partitions */
-    LOADING_ROWS_MAX = 64, /* the searches of one request that wait for the object store */
-    FOUND_LARGE = 1,       /* a result of batch_find: repeat it with `large` set */
-    DELETION_BYTES = 8 << 10 /* about what a new log start writes to disk */
+    WAIT_PAUSE_US = 20000, /* between two looks at the uploads and deletions of tiered partitions */
+    LOADING_PARTITIONS_MAX = 64, /* the searches of one request that wait for the object store */
+    FOUND_LARGE = 1,             /* a result of batch_find: repeat it with `large` set */
+    DELETION_BYTES = 8 << 10     /* about what a new log start writes to disk */
 };
 
 enum request_kind { LISTS, DELETES, UPLOADS };
@@ -65,9 +65,9 @@ struct broker_list_offsets {
     _Atomic int read_step; /* decides whether search_read or its callback continues */
     bool deletes, deleted; /* the request is a deletion or an upload; the current row's has ended */
     bool uploads;
-    bool in_row;          /* row `next` has begun, so its status is that of this pass */
+    bool in_partition;    /* row `next` has begun, so its status is that of this pass */
     bool unfinished;      /* a row of this pass waits for its commit */
-    uint64_t goal_due_us; /* the end of that wait */
+    uint64_t wait_due_us; /* the end of that wait */
     struct broker_deletion deletion;
 };
 
@@ -78,7 +78,7 @@ static void turn_enter(struct broker_list_offsets *o)
 {
     if (o->turns != NULL) {
         /* A search decompresses, so more of them than cores would only take memory. */
-        fair_queue_enter_limited(o->turns, &o->turn, o->broker->fair_queues.cpu.per_owner_max);
+        fair_queue_enter_limited(o->turns, &o->turn, o->broker->fair_queues.cpu.per_client_max);
     } else {
         o->broker->host->post(o->broker->host->ctx, &o->turn.task);
     }
@@ -100,18 +100,18 @@ static bool turn_yield(struct broker_list_offsets *o)
     if (o->turns == NULL || (!moves && sti_now_us(o->broker->host) < o->turn_ends_us)) {
         return false;
     }
-    fair_queue_leave(o->turns, o->turn.owner);
+    fair_queue_leave(o->turns, o->turn.client_key);
     if (moves) {
         o->turns = o->large ? &queues->large : &queues->reads;
     }
-    fair_queue_enter_limited(o->turns, &o->turn, queues->cpu.per_owner_max);
+    fair_queue_enter_limited(o->turns, &o->turn, queues->cpu.per_client_max);
     return true;
 }
 
 /* ---- search by timestamp ------------------------------------------------------------------- */
 
 /* Set the row's status to the reason why the partition has no storage handle. */
-static void row_not_open(struct broker_partition *part, struct sti_list_offsets_row *row)
+static void partition_not_open(struct broker_partition *part, struct sti_list_offsets_row *row)
 {
     row->status = broker_partition_not_open_error(part, &row->err);
 }
@@ -137,7 +137,7 @@ static bool is_search(const struct sti_list_offsets_row *row)
     return row->timestamp_ms >= 0 || asks_for(row, STI_OFFSET_MAX_TIMESTAMP);
 }
 
-/* True if the answer may need the header of a batch. */
+/* True if the response may need the header of a batch. */
 static bool reads_headers(const struct sti_list_offsets_row *row)
 {
     return asks_for(row, STI_OFFSET_EARLIEST) || asks_for(row, STI_OFFSET_EPOCH_END);
@@ -194,7 +194,7 @@ static struct broker_log *log_for_lookup(struct broker_partition *part,
 
     struct broker_log *log = broker_log_get(part);
     if (log == NULL) {
-        row_not_open(part, row);
+        partition_not_open(part, row);
     }
     return log;
 }
@@ -251,9 +251,10 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
 static int search_remote(struct broker_list_offsets *o, int64_t local_start, struct sti_err *err)
 {
     struct broker_remote_read remote = {
-        .owner = o->turn.owner, .searches = true, .timestamp_ms = o->timestamp_ms};
+        .client_key = o->turn.client_key, .searches = true, .timestamp_ms = o->timestamp_ms};
     o->located = false;
-    int rc = broker_remote_find_time(o->part, o->turn.owner, o->timestamp_ms, &o->read.offset, err);
+    int rc =
+        broker_remote_find_time(o->part, o->turn.client_key, o->timestamp_ms, &o->read.offset, err);
     return rc != STI_OK                    ? rc
            : o->read.offset >= local_start ? STI_E_END
                                            : broker_remote_read(o->part, &o->read, &remote, err);
@@ -381,7 +382,7 @@ static void search_batch(struct broker_list_offsets *o)
     o->searched = true;
     o->large = false;
     if (o->log == NULL) { /* the log was closed between two reads */
-        row_not_open(o->part, row);
+        partition_not_open(o->part, row);
         search_end(o, row->status, -1, -1);
         return;
     }
@@ -436,7 +437,7 @@ static bool search_continues(struct broker_list_offsets *o, struct sti_list_offs
 
 /* ---- rows ---------------------------------------------------------------------------------- */
 
-static void row_clear(struct sti_list_offsets_row *row)
+static void fetch_result_clear(struct sti_list_offsets_row *row)
 {
     row->status = STI_OK;
     row->offset = -1;
@@ -447,12 +448,12 @@ static void row_clear(struct sti_list_offsets_row *row)
 }
 
 /* Authorize a row and return its partition, with a reference. Returns NULL if the row fails. */
-static struct broker_partition *row_partition(struct broker_list_offsets *o,
-                                              struct sti_list_offsets_row *row)
+static struct broker_partition *authorized_partition(struct broker_list_offsets *o,
+                                                     struct sti_list_offsets_row *row)
 {
     struct broker_partition *part = NULL;
     int64_t before = row->offset;
-    row_clear(row);
+    fetch_result_clear(row);
     row->offset = o->deletes ? before : -1; /* for a deletion the offset is an input */
     /* A wait repeats this function, but not the check. */
     const struct sti_request *request =
@@ -461,8 +462,8 @@ static struct broker_partition *row_partition(struct broker_list_offsets *o,
     char name[STI_TOPIC_NAME_MAX + 1];
     int operation = o->uploads ? STI_OP_ALTER : o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE;
     const char *action = o->uploads ? "upload records" : o->deletes ? "delete records" : NULL;
-    row->status = broker_authorize_row(o->broker, request, operation, action, &topic, row->topic_id,
-                                       name, &row->err);
+    row->status = broker_authorize_partition(o->broker, request, operation, action, &topic,
+                                             row->topic_id, name, &row->err);
     o->authorized = MAX(o->authorized, o->next + 1);
     if (row->status == STI_OK && o->deletes) {
         row->status = broker_topic_check_not_reserved(topic, &row->err);
@@ -488,8 +489,8 @@ static bool needs_watermark(const struct broker_list_offsets *o,
 }
 
 /* Return the offset at which the log ends for a row; -1 while its transactions are not loaded. */
-static int64_t row_end(const struct broker_list_offsets *o, struct broker_partition *part,
-                       const struct sti_list_offsets_row *row)
+static int64_t partition_end(const struct broker_list_offsets *o, struct broker_partition *part,
+                             const struct sti_list_offsets_row *row)
 {
     return o->deletes ? broker_deletable_end(part)
            : has_flag(row, STI_OFFSETS_COMMITTED) && broker_is_isolated(part) &&
@@ -499,7 +500,7 @@ static int64_t row_end(const struct broker_list_offsets *o, struct broker_partit
 }
 
 /* Find the end of an epoch, or else the epoch of the batch at the row's offset. Both read headers. */
-static void row_read_epoch(struct broker_partition *part, struct sti_list_offsets_row *row)
+static void partition_read_epoch(struct broker_partition *part, struct sti_list_offsets_row *row)
 {
     struct sti_batch_header header = {.leader_epoch = -1}; /* stays so if it was just deleted */
     struct broker_log *log = log_for_lookup(part, row);
@@ -537,8 +538,8 @@ static int deletion_charge(struct broker_list_offsets *o, struct sti_list_offset
 }
 
 /* Process a row. It has its result afterwards, unless o->part is set for a search or deletion. */
-static void row_answer(struct broker_list_offsets *o, struct broker_partition *part,
-                       struct sti_list_offsets_row *row)
+static void partition_process(struct broker_list_offsets *o, struct broker_partition *part,
+                              struct sti_list_offsets_row *row)
 {
     struct broker_partition_snapshot snapshot;
     row->status = broker_partition_check_serving(part, has_epochs(row) ? row->known_epoch : -1,
@@ -547,7 +548,7 @@ static void row_answer(struct broker_list_offsets *o, struct broker_partition *p
     if (row->status != STI_OK) {
         return;
     }
-    int64_t end = row_end(o, part, row);
+    int64_t end = partition_end(o, part, row);
     if (end < 0 && snapshot.isr_count <= 1 &&
         (row->status = broker_stable_check(part, &row->err)) != STI_OK) {
         return;
@@ -568,16 +569,16 @@ static void row_answer(struct broker_list_offsets *o, struct broker_partition *p
     } else if (is_search(row)) {
         search_begin(o, part, row, end);
     } else if (asks_for(row, STI_OFFSET_EPOCH_END)) {
-        row_read_epoch(part, row);
+        partition_read_epoch(part, row);
     } else if (row->timestamp_ms == STI_OFFSET_LATEST || row->timestamp_ms == STI_OFFSET_EARLIEST) {
         if (snapshot.readable) {
             bool latest = row->timestamp_ms == STI_OFFSET_LATEST;
             row->offset = latest ? end : snapshot.log_start;
             if (!latest && has_epochs(row) && row->offset < snapshot.written_end) {
-                row_read_epoch(part, row);
+                partition_read_epoch(part, row);
             }
         } else {
-            row_not_open(part, row);
+            partition_not_open(part, row);
         }
     } else {
         row->status = sti_err_set(&row->err, STI_E_INVALID_ARGUMENT,
@@ -599,7 +600,7 @@ static void deletion_done(struct broker_deletion *deletion, int status, const st
         row->err = *err;
     }
     o->part = NULL;
-    turn_leave(o->turns, o->turn.owner);
+    turn_leave(o->turns, o->turn.client_key);
     if (status == STI_E_NOT_ENOUGH_REPLICAS && broker_await_pause(&o->await)) {
         return;
     }
@@ -610,18 +611,18 @@ static void deletion_done(struct broker_deletion *deletion, int status, const st
 }
 
 /* Start the current row. Returns false if it waits for its partition; `o` must then not be used. */
-static bool row_begin(struct broker_list_offsets *o, struct sti_list_offsets_row *row)
+static bool partition_begin(struct broker_list_offsets *o, struct sti_list_offsets_row *row)
 {
     struct fair_queue *turns = o->turns;
-    uint64_t owner = o->turn.owner;
-    struct broker_partition *part = row_partition(o, row);
+    uint64_t owner = o->turn.client_key;
+    struct broker_partition *part = authorized_partition(o, row);
     bool waits = part != NULL && broker_await_partition(&o->await, part, needs_watermark(o, row));
-    if (part != NULL && !waits && row_end(o, part, row) < 0 &&
+    if (part != NULL && !waits && partition_end(o, part, row) < 0 &&
         broker_partition_snapshot(part).readable && broker_stable_check(part, NULL) == STI_OK) {
         waits = broker_await_pause(&o->await);
     }
     if (part != NULL && !waits) {
-        row_answer(o, part, row);
+        partition_process(o, part, row);
     }
     if (part != NULL) {
         broker_partition_unref(part);
@@ -640,12 +641,12 @@ static bool is_unfinished(const struct broker_list_offsets *o,
 }
 
 /* Continue the current row. Returns false if it has to wait; a callback then continues it. */
-static bool row_continue(struct broker_list_offsets *o)
+static bool partition_continue(struct broker_list_offsets *o)
 {
     struct sti_list_offsets_row *row = o->call->rows[o->next];
     if (o->part != NULL && !o->searched) { /* a batch was read */
         search_batch(o);
-    } else if (o->part == NULL && !o->deleted && !row_begin(o, row)) {
+    } else if (o->part == NULL && !o->deleted && !partition_begin(o, row)) {
         return false;
     }
     o->deleted = false;
@@ -682,15 +683,15 @@ static bool row_continue(struct broker_list_offsets *o)
 /* ---- the call ------------------------------------------------------------------------------ */
 
 /* Fail the remaining rows, because the client has disconnected or the deadline has passed. */
-static void fail_remaining_rows(struct broker_list_offsets *o, int status)
+static void fail_remaining_partitions(struct broker_list_offsets *o, int status)
 {
     for (; o->next < o->call->row_count; o->next++) {
         struct sti_list_offsets_row *row = o->call->rows[o->next];
-        if (o->next < o->visited && !o->in_row && (o->deletes || !is_unfinished(o, row))) {
+        if (o->next < o->visited && !o->in_partition && (o->deletes || !is_unfinished(o, row))) {
             continue; /* the row has its result, or says how far it has come */
         }
-        o->in_row = false;
-        row_clear(row);
+        o->in_partition = false;
+        fetch_result_clear(row);
         row->status =
             sti_err_set(&row->err, status, "%.80s-%d: %s", row->topic, row->partition,
                         status == STI_E_CANCELLED ? "the client has disconnected" : "timed out");
@@ -701,12 +702,12 @@ static void fail_remaining_rows(struct broker_list_offsets *o, int status)
 static bool repeat_unfinished(struct broker_list_offsets *o)
 {
     struct fair_queue *turns = o->turns;
-    uint64_t owner = o->turn.owner;
+    uint64_t owner = o->turn.client_key;
     bool unfinished = o->unfinished;
     o->unfinished = false;
     o->next = 0;
-    o->await.due_us = o->goal_due_us;
-    o->await.pause_us = GOAL_PAUSE_US;
+    o->await.due_us = o->wait_due_us;
+    o->await.pause_us = WAIT_PAUSE_US;
     if (unfinished && broker_await_pause(&o->await)) {
         turn_leave(turns, owner);
         return true;
@@ -723,7 +724,7 @@ static bool repeat_unfinished(struct broker_list_offsets *o)
 static bool repeat_loading(struct broker_list_offsets *o)
 {
     struct fair_queue *turns = o->turns;
-    uint64_t owner = o->turn.owner;
+    uint64_t owner = o->turn.client_key;
     if (o->loading == 0) {
         return false;
     }
@@ -741,34 +742,34 @@ static void offsets_continue(struct broker_list_offsets *o)
 {
     struct sti_list_offsets *call = o->call;
     o->turn_ends_us = sti_now_us(o->broker->host) + FAIR_SLICE_US;
-    for (; o->next < call->row_count && o->loading < LOADING_ROWS_MAX; o->next++) {
+    for (; o->next < call->row_count && o->loading < LOADING_PARTITIONS_MAX; o->next++) {
         const struct sti_list_offsets_row *row = call->rows[o->next];
         bool repeats = o->next < o->visited;
-        if (repeats && !o->in_row && !is_unfinished(o, row)) {
+        if (repeats && !o->in_partition && !is_unfinished(o, row)) {
             continue;
         }
         int rc = o->part == NULL && !o->deleted
                      ? broker_request_check_alive(o->broker, call->request)
                      : STI_OK;
         if (rc != STI_OK) {
-            fail_remaining_rows(o, rc);
+            fail_remaining_partitions(o, rc);
             break;
         }
-        if (!o->in_row) {
+        if (!o->in_partition) {
             o->resume_offset = repeats ? row->offset : -1;
             o->resume_ms = repeats ? row->found_ms : -1;
         }
-        o->in_row = true;
-        if ((o->part == NULL && turn_yield(o)) || !row_continue(o)) {
+        o->in_partition = true;
+        if ((o->part == NULL && turn_yield(o)) || !partition_continue(o)) {
             return;
         }
-        o->in_row = false;
+        o->in_partition = false;
         o->visited = MAX(o->visited, o->next + 1);
     }
     if (o->deletes ? repeat_unfinished(o) : repeat_loading(o)) {
         return;
     }
-    turn_leave(o->turns, o->turn.owner);
+    turn_leave(o->turns, o->turn.client_key);
     free(o);
     call->done(call);
 }
@@ -798,7 +799,7 @@ static struct fair_queue *turns_of(struct broker *broker, const struct sti_list_
     if (deletes) {
         return &broker->fair_queues.syncs;
     }
-    bool slow = call->row_count > BROKER_QUICK_ROWS_MAX;
+    bool slow = call->row_count > BROKER_QUICK_PARTITIONS_MAX;
     for (uint32_t i = 0; i < call->row_count && !slow; i++) {
         slow = is_search(call->rows[i]) || reads_headers(call->rows[i]);
     }
@@ -810,7 +811,7 @@ static void offsets_throttle(struct sti_list_offsets *call, const struct sti_err
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_list_offsets_row *row = call->rows[i];
-        row_clear(row);
+        fetch_result_clear(row);
         row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
                                   row->partition, reason->msg);
         row->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
@@ -828,7 +829,7 @@ static int offsets_start(struct broker *broker, struct sti_list_offsets *call,
         return sti_err_set(err, STI_E_NO_MEMORY, "list offsets: out of memory");
     }
     o->turn.task.run = offsets_run;
-    o->turn.owner = client_key_of(call->request);
+    o->turn.client_key = client_key_of(call->request);
     o->broker = broker;
     o->call = call;
     o->authorized = authorized;
@@ -836,7 +837,7 @@ static int offsets_start(struct broker *broker, struct sti_list_offsets *call,
     o->uploads = kind == UPLOADS;
     o->turns = turns_of(broker, call, o->deletes);
     broker_await_init(&o->await, broker, call->request, offsets_resume);
-    o->goal_due_us = o->await.due_us;
+    o->wait_due_us = o->await.due_us;
     turn_enter(o);
     return STI_OK;
 }

@@ -2,9 +2,9 @@
  *
  *     measure the topics -> begin, which may refuse the size -> show each topic -> done
  *
- * A client chooses the size of the answer, with a request of a few bytes. So only a small call runs
+ * A client chooses the size of the response, with a request of a few bytes. So only a small call runs
  * on the caller's thread; a large one continues in the turns of its client. A topic that is named
- * many times is shown once, so the answer is never larger than the request plus all topics.
+ * many times is shown once, so the response is never larger than the request plus all topics.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -34,7 +34,7 @@ struct metadata_call {
     uint32_t creations, logged;
     size_t slot_count;
     /* A hash set of the named topics: 1 + their first index, or 0. For all topics: a bit for each
-     * one that was measured, so that a change of rules cannot make the answer larger. */
+     * one that was measured, so that a change of rules cannot make the response larger. */
     uint32_t slots[];
 };
 
@@ -76,7 +76,7 @@ static void list_nodes(struct metadata_call *m, struct sti_topology_node *nodes)
     const struct catalog_node alone = {.id = m->broker->host->node->node_id,
                                        .rack = m->broker->cluster->conf->rack};
     for (uint32_t i = 0; i < (all == NULL ? 1 : all->count); i++) {
-        const struct catalog_node *node = all == NULL ? &alone : all->rows[i];
+        const struct catalog_node *node = all == NULL ? &alone : all->nodes[i];
         const struct catalog_listener *listener = broker_listener_of(node, m->call->request);
         if ((!node->fenced || has_flag(m, STI_TOPOLOGY_FENCED)) && !node->controller_only &&
             (listener != NULL || node->id == alone.id)) {
@@ -133,7 +133,7 @@ static int show_cluster(struct metadata_call *m)
     }
     return call->begin(call, &cluster)
                ? STI_OK
-               : sti_err_set(&call->err, STI_E_RESOURCE_EXHAUSTED, "the answer is too large");
+               : sti_err_set(&call->err, STI_E_RESOURCE_EXHAUSTED, "the response is too large");
 }
 
 static int begin(struct metadata_call *m)
@@ -143,29 +143,29 @@ static int begin(struct metadata_call *m)
     uint32_t disk_count = has_flag(m, STI_TOPOLOGY_STORAGE) ? m->disks->count : 0;
     struct sti_topology_node *nodes = calloc(node_count + 1, sizeof *nodes);
     struct sti_topology_disk *disks = calloc(disk_count + 1u, sizeof *disks);
-    const struct sti_topology_node **node_rows = calloc(node_count + 1, sizeof(void *));
-    const struct sti_topology_disk **disk_rows = calloc(disk_count + 1u, sizeof(void *));
+    const struct sti_topology_node **node_partitions = calloc(node_count + 1, sizeof(void *));
+    const struct sti_topology_disk **disk_partitions = calloc(disk_count + 1u, sizeof(void *));
     int rc;
     m->listed = calloc(node_count + 1, sizeof *m->listed);
-    if (nodes == NULL || disks == NULL || node_rows == NULL || disk_rows == NULL ||
+    if (nodes == NULL || disks == NULL || node_partitions == NULL || disk_partitions == NULL ||
         m->listed == NULL) {
         rc = sti_err_set(&m->call->err, STI_E_NO_MEMORY, "metadata: out of memory");
     } else {
         list_nodes(m, nodes);
         for (uint32_t i = 0; i < m->cluster.node_count; i++) {
-            node_rows[i] = &nodes[i];
+            node_partitions[i] = &nodes[i];
         }
         for (uint32_t i = 0; i < disk_count; i++) {
-            disks[i] = disk_of(m->disks->rows[i]);
-            disk_rows[i] = &disks[i];
+            disks[i] = disk_of(m->disks->disks[i]);
+            disk_partitions[i] = &disks[i];
         }
-        m->cluster.nodes = node_rows;
-        m->cluster.disks = disk_rows;
+        m->cluster.nodes = node_partitions;
+        m->cluster.disks = disk_partitions;
         m->cluster.disk_count = disk_count;
         rc = show_cluster(m);
     }
-    free((void *)disk_rows);
-    free((void *)node_rows);
+    free((void *)disk_partitions);
+    free((void *)node_partitions);
     free(disks);
     free(nodes);
     return rc;
@@ -186,7 +186,7 @@ static void describe_replica(const struct metadata_call *m, const struct catalog
     if (log != NULL) {
         state = broker_log_state(log);
         out->disk = (int32_t)m->disks->count - 1;
-        while (out->disk >= 0 && m->disks->rows[out->disk] != log->disk) {
+        while (out->disk >= 0 && m->disks->disks[out->disk] != log->disk) {
             out->disk--;
         }
         out->bytes = state.bytes;
@@ -208,7 +208,7 @@ static void show_partition(const struct metadata_call *m, const struct catalog_t
                                          .replica_count = p->replica_count,
                                          .in_sync = p->isr,
                                          .eligible = p->eligible,
-                                         .doubtful = p->doubtful,
+                                         .doubtful = p->may_lack_records,
                                          .adding = p->joining & staying,
                                          .removing =
                                              catalog_replica_mask(p->replica_count) & ~staying,
@@ -381,7 +381,7 @@ static int admit(struct metadata_call *m)
 static bool is_large(const struct metadata_call *m)
 {
     uint64_t topics = has_flag(m, STI_TOPOLOGY_ALL) ? m->image->topic_count : m->call->count;
-    return topics > BROKER_QUICK_ROWS_MAX ||
+    return topics > BROKER_QUICK_PARTITIONS_MAX ||
            (m->begun && m->cluster.partition_count > QUICK_PARTITIONS_MAX);
 }
 
@@ -421,7 +421,7 @@ static void run(struct sti_task *task)
     struct metadata_call *m = STI_CONTAINER_OF(task, struct metadata_call, turn.task);
     struct broker *broker = m->broker;
     struct sti_topology *call = m->call;
-    uint64_t owner = m->turn.owner;
+    uint64_t owner = m->turn.client_key;
     bool had_turn = m->in_turn;
     struct quota_timer timer;
     quota_timer_start(&timer, &broker->limits->quota, had_turn ? call->request : NULL);
@@ -429,7 +429,7 @@ static void run(struct sti_task *task)
         catalog_unref(m->image);
         free(m->listed);
         free(m);
-        call->done(call); /* within the turn, because the transport encodes the answer here */
+        call->done(call); /* within the turn, because the transport encodes the response here */
     } else {
         m->in_turn = true;
         sti_work_begin(broker->pending);
@@ -469,7 +469,7 @@ int broker_metadata(void *self, struct sti_topology *call, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "metadata: out of memory");
     }
     m->turn.task.run = run;
-    m->turn.owner = client_key_of(call->request);
+    m->turn.client_key = client_key_of(call->request);
     m->broker = broker;
     m->call = call;
     m->image = image;

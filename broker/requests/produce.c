@@ -1,25 +1,25 @@
 /* produce.c -- a produce request: each row is checked and queued at its partition; the request is
- * answered when its last row has a result.
+ * answered when its last partition has a result.
  *
  * Everything that does not need the log is checked on the caller's thread: limits, authorization,
  * topic and partition, the CRC of the batch, and each of its records, so that consumers can decode
- * everything that is stored. A row that fails gets its own error; the others continue.
+ * everything that is stored. A partition that fails gets its own error; the others continue.
  *
- * A request with a compressed batch or very many rows is checked on the executor instead
- * (produce_offload.c). Its remaining rows fail when its client has gone, or when it has reached
+ * A request with a compressed batch or very many partitions is checked on the executor instead
+ * (produce_offload.c). Its remaining partitions fail when its client has gone, or when it has reached
  * inflate_bytes_max.
  * A large batch has its turn in another queue, so that smaller batches do not wait for it.
  *
  * A request that is over a quota (limits/quota.c) or a limit on requests in flight
- * (limits/admission.c) fails with THROTTLED in all rows. A disk that fills up only affects the rows
- * that use it (limits/diskspace.c). With STI_REQUEST_DELAY, a throttled row does not fail: its
+ * (limits/admission.c) fails with THROTTLED in all partitions. A disk that fills up only affects the partitions
+ * that use it (limits/diskspace.c). With STI_REQUEST_DELAY, a throttled partition does not fail: its
  * request pauses in the queue of its connection, so that no later batch overtakes it.
  *
  * Validators have their own fair queue, so that a slow one takes no turns from other topics.
  * A validator that has no result yet pauses the request in the same way, with any transport.
  *
- * Lifetime. A request has one block of memory. `pending` counts the rows without a result, plus one
- * while rows are being queued, so that the request is not answered too early. `refs` keeps the
+ * Lifetime. A request has one block of memory. `pending` counts the partitions without a result, plus one
+ * while partitions are being queued, so that the request is not answered too early. `refs` keeps the
  * memory until the timeout, which may fire late, has ended too.
  */
 #include <stdlib.h>
@@ -31,14 +31,14 @@
 
 enum { PAUSE_MAX_MS = 100 }; /* a paused request sees a cancellation or a stop after this time */
 
-/* ---- answering ----------------------------------------------------------------------------- */
+/* ---- responding ---------------------------------------------------------------------------- */
 
 static void produce_unref(struct broker_produce *p)
 {
     if (atomic_fetch_sub_explicit(&p->refs, 1, memory_order_acq_rel) == 1) {
-        for (uint32_t i = 0; i < p->row_count; i++) {
-            if (p->rows[i].batch.part != NULL) {
-                broker_partition_unref(p->rows[i].batch.part);
+        for (uint32_t i = 0; i < p->partition_count; i++) {
+            if (p->partitions[i].batch.part != NULL) {
+                broker_partition_unref(p->partitions[i].batch.part);
             }
         }
         free(p);
@@ -46,7 +46,7 @@ static void produce_unref(struct broker_produce *p)
 }
 
 /* Decrement `pending`, and respond to the request when it reaches zero. */
-static void produce_row_finished(struct broker_produce *p)
+static void produce_partition_finished(struct broker_produce *p)
 {
     struct broker *broker = p->broker;
     const struct sti_host *host = broker->host;
@@ -61,20 +61,21 @@ static void produce_row_finished(struct broker_produce *p)
     broker_timings_produced(p, now);
     struct sti_produce *call = p->call;
     /* Release the budget first, because the broker may be freed after its last response. */
-    broker_admission_leave(broker, &p->claim);
+    broker_admission_leave(broker, &p->reservation);
     call->done(call);
     produce_unref(p);
 }
 
-/* Store the result of a row. @locks none */
-static void row_done(struct broker_batch *batch, int status, const struct sti_err *err)
+/* Store the result of a partition. @locks none */
+static void partition_done(struct broker_batch *batch, int status, const struct sti_err *err)
 {
-    struct broker_produce *p = STI_CONTAINER_OF(batch, struct broker_produce_row, batch)->produce;
+    struct broker_produce *p =
+        STI_CONTAINER_OF(batch, struct broker_produce_partition, batch)->produce;
     struct broker_metrics *m = &p->broker->metrics;
-    struct sti_produce_row *out = batch->row;
+    struct sti_produce_row *out = batch->data;
     out->status = status;
     if (status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY) {
-        sti_metric_add(m->produce_rows_ok, 1);
+        sti_metric_add(m->produce_partitions_ok, 1);
         sti_err_clear(&out->err); /* a duplicate may have the reason of a refusal */
     } else {
         broker_metrics_failed(p->broker, BROKER_CALL_PRODUCE, status);
@@ -89,7 +90,7 @@ static void row_done(struct broker_batch *batch, int status, const struct sti_er
             out->retry_after_ms = BROKER_RETRY_AFTER_MS;
         }
     }
-    produce_row_finished(p);
+    produce_partition_finished(p);
 }
 
 /* Return the time at which the request times out: after timeout_ms, or at its deadline. */
@@ -100,22 +101,22 @@ static uint64_t produce_due_us(const struct broker_produce *p)
     return MIN(due, deadline);
 }
 
-/* The acks did not arrive in time. Fail the rows that storage is not writing now; the others get
+/* The acks did not arrive in time. Fail the partitions that storage is not writing now; the others get
  * their result when they are written. */
 static void on_timeout(struct broker_timeout *timeout)
 {
     struct broker_produce *p = STI_CONTAINER_OF(timeout, struct broker_produce, timeout);
-    for (uint32_t i = 0; i < p->row_count; i++) {
-        struct broker_batch *batch = &p->rows[i].batch;
+    for (uint32_t i = 0; i < p->partition_count; i++) {
+        struct broker_batch *batch = &p->partitions[i].batch;
         struct sti_err err;
         struct broker_partition *part = batch->part;
-        /* `call` is valid only while a row has no result: check the row first. */
+        /* `call` is valid only while a partition has no result: check the partition first. */
         if (part != NULL && broker_batch_cancel(part, batch)) {
             sti_err_set(&err, STI_E_TIMED_OUT,
                         "%s-%d: not acknowledged within %llu ms; the records may be stored",
                         part->topic, part->index,
                         (unsigned long long)(produce_due_us(p) - p->started_us) / 1000u);
-            row_done(batch, STI_E_TIMED_OUT, &err);
+            partition_done(batch, STI_E_TIMED_OUT, &err);
         }
     }
     produce_unref(p);
@@ -123,7 +124,7 @@ static void on_timeout(struct broker_timeout *timeout)
 
 /* ---- checking ------------------------------------------------------------------------------ */
 
-static void row_clear(struct sti_produce_row *row)
+static void fetch_result_clear(struct sti_produce_row *row)
 {
     row->status = STI_OK;
     row->base_offset = -1;
@@ -136,7 +137,7 @@ static void row_clear(struct sti_produce_row *row)
     row->retry_after_ms = 0;
     row->bytes_needed = 0;
     sti_err_clear(&row->err);
-    if (broker_row_has_conditions(row)) {
+    if (broker_produce_has_conditions(row)) {
         row->log_end = -1;
         row->refused_record = -1;
     }
@@ -147,11 +148,11 @@ static int batch_submit(struct broker_produce *p, struct broker_batch *batch, bo
 {
     struct broker *broker = p->broker;
     const struct sti_produce *call = p->call;
-    const struct sti_produce_row *in = batch->row;
+    const struct sti_produce_row *in = batch->data;
     const char *topic = in->topic;
     char name[STI_TOPIC_NAME_MAX + 1];
-    int rc = broker_authorize_row(broker, call->request, STI_OP_WRITE, NULL, &topic, in->topic_id,
-                                  name, err);
+    int rc = broker_authorize_partition(broker, call->request, STI_OP_WRITE, NULL, &topic,
+                                        in->topic_id, name, err);
     if (rc == STI_OK) {
         rc = broker_lookup(broker, topic, in->topic_id, in->partition, &batch->part, err);
     }
@@ -160,8 +161,8 @@ static int batch_submit(struct broker_produce *p, struct broker_batch *batch, bo
         return broker_auto_create(broker, call->request, in->topic, err); /* the topic is missing */
     }
     if (rc == STI_E_NOT_LEADER) {
-        return broker_not_leader_error(broker, topic, in->partition, &batch->row->leader_hint,
-                                       &batch->row->leader_epoch, err);
+        return broker_not_leader_error(broker, topic, in->partition, &batch->data->leader_hint,
+                                       &batch->data->leader_epoch, err);
     }
     if (rc == STI_OK) {
         rc = broker_topic_check_not_reserved(topic, err);
@@ -171,11 +172,11 @@ static int batch_submit(struct broker_produce *p, struct broker_batch *batch, bo
     }
     if (rc == STI_OK) {
         rc = broker_disk_admit(broker_partition_disk(batch->part), batch->header.total_len,
-                               &batch->row->retry_after_ms, err);
+                               &batch->data->retry_after_ms, err);
         if (rc != STI_OK) {
             (void)sti_err_wrap(err, rc, "%.80s-%d", topic, in->partition);
         }
-        batch->row->bytes_needed = rc == STI_E_DISK_FULL ? batch->header.total_len : 0;
+        batch->data->bytes_needed = rc == STI_E_DISK_FULL ? batch->header.total_len : 0;
         if (rc == STI_E_DISK_FULL) {
             broker_replica_report_disk_full(batch->part);
         }
@@ -191,7 +192,7 @@ static int batch_submit(struct broker_produce *p, struct broker_batch *batch, bo
 }
 
 /* A request with STI_REQUEST_DELAY can outlive its connection, and has no deadline. Its limit is
- * later than that of may_pause, so that a throttled row still fails with its own reason. */
+ * later than that of may_pause, so that a throttled partition still fails with its own reason. */
 static int check_queue_time(const struct broker_produce *p, const struct sti_produce_row *row,
                             struct sti_err *err)
 {
@@ -240,7 +241,7 @@ static bool may_pause(const struct broker_produce *p)
            sti_now_us(p->broker->host) < MIN(produce_due_us(p), limit_us);
 }
 
-/* Decide whether a row waits for its validator. The wait ends after half of the timeout, so that the
+/* Decide whether a partition waits for its validator. The wait ends after half of the timeout, so that the
  * client gets the reason. The pauses grow, because each check decompresses the batch again. */
 static bool awaits_validator(const struct broker_produce *p, struct sti_produce_row *row)
 {
@@ -253,26 +254,26 @@ static bool awaits_validator(const struct broker_produce *p, struct sti_produce_
 static void pause_ended(struct sti_task *task)
 {
     struct broker_produce *p = STI_CONTAINER_OF(task, struct broker_produce, pause.task);
-    fair_queue_enter(broker_produce_turns(p), &p->turn);
+    fair_queue_enter(broker_produce_fair_queue(p), &p->fair_task);
 }
 
-/* Repeat the next row later. The request must be queued, and the caller must not use it any more. */
+/* Repeat the next partition later. The request must be queued, and the caller must not use it any more. */
 static void produce_pause(struct broker_produce *p)
 {
     const struct sti_host *host = p->broker->host;
-    struct broker_batch *batch = &p->rows[p->next_row].batch;
-    uint32_t asked_ms = batch->row->retry_after_ms;
+    struct broker_batch *batch = &p->partitions[p->next_partition].batch;
+    uint32_t asked_ms = batch->data->retry_after_ms;
     uint64_t pause_ms = asked_ms == 0 ? PAUSE_MAX_MS : MIN(asked_ms, PAUSE_MAX_MS);
     p->inflated = 0;
-    batch->row->retry_after_ms = 0;
+    batch->data->retry_after_ms = 0;
     p->pause.task.run = pause_ended;
     host->timer_arm(host->ctx, &p->pause, sti_now_us(host) + pause_ms * 1000u);
 }
 
 enum next_step { STEP_CONTINUE, STEP_PAUSE, STEP_TURN };
 
-/* Let the request check a row again, after a pause or in another turn. */
-static enum next_step row_repeat(struct broker_batch *batch, enum next_step step)
+/* Let the request check a partition again, after a pause or in another turn. */
+static enum next_step partition_repeat(struct broker_batch *batch, enum next_step step)
 {
     if (batch->part != NULL) {
         broker_partition_unref(batch->part);
@@ -282,27 +283,27 @@ static enum next_step row_repeat(struct broker_batch *batch, enum next_step step
 }
 
 /* Check the next row, and queue it at its partition, unless it must be checked again. */
-static enum next_step row_submit(struct broker_produce *p, bool queued)
+static enum next_step partition_submit(struct broker_produce *p, bool queued)
 {
-    struct broker_batch *batch = &p->rows[p->next_row].batch;
+    struct broker_batch *batch = &p->partitions[p->next_partition].batch;
     struct sti_err err;
     sti_err_clear(&err);
-    int rc = queued ? check_continues(p, batch->row, &err) : STI_OK;
+    int rc = queued ? check_continues(p, batch->data, &err) : STI_OK;
     if (rc == STI_OK) {
         rc = batch_submit(p, batch, queued, &err);
     }
-    if (rc == BROKER_FOUND_LARGE || rc == BROKER_NEEDS_TURN) {
+    if (rc == BROKER_FOUND_LARGE || rc == BROKER_NEEDS_FAIR_QUEUE) {
         p->large = rc == BROKER_FOUND_LARGE;
-        return row_repeat(batch, STEP_TURN);
+        return partition_repeat(batch, STEP_TURN);
     }
     if ((rc == STI_E_THROTTLED && may_pause(p)) ||
-        (rc == BROKER_VALIDATOR_WAITS && awaits_validator(p, batch->row))) {
-        return row_repeat(batch, STEP_PAUSE);
+        (rc == BROKER_VALIDATOR_WAITS && awaits_validator(p, batch->data))) {
+        return partition_repeat(batch, STEP_PAUSE);
     }
-    p->next_row++;
+    p->next_partition++;
     p->large = false;
     if (rc != STI_OK) {
-        row_done(batch, rc == BROKER_VALIDATOR_WAITS ? STI_E_UNAVAILABLE : rc, &err);
+        partition_done(batch, rc == BROKER_VALIDATOR_WAITS ? STI_E_UNAVAILABLE : rc, &err);
     }
     return STEP_CONTINUE;
 }
@@ -313,11 +314,11 @@ static void produce_defer(struct broker_produce *p, enum next_step step)
     if (step == STEP_PAUSE) {
         produce_pause(p);
     } else {
-        fair_queue_enter(broker_produce_turns(p), &p->turn);
+        fair_queue_enter(broker_produce_fair_queue(p), &p->fair_task);
     }
 }
 
-/* Wait for the acks, after the last row was submitted. The caller must not use `p` afterwards. */
+/* Wait for the acks, after the last partition was submitted. The caller must not use `p` afterwards. */
 static void produce_submitted(struct broker_produce *p)
 {
     if (atomic_load(&p->pending) > 1) {
@@ -325,25 +326,25 @@ static void produce_submitted(struct broker_produce *p)
         p->timer_armed = true;
         broker_timeout_start(&p->broker->timeouts, &p->timeout, produce_due_us(p));
     }
-    produce_row_finished(p);
+    produce_partition_finished(p);
 }
 
-/* Submit rows of a queued request for one turn. @thread executor */
+/* Submit partitions of a queued request for one turn. @thread executor */
 static void on_turn(struct sti_task *task)
 {
-    struct broker_produce *p = STI_CONTAINER_OF(task, struct broker_produce, turn.task);
-    struct fair_queue *turns = broker_produce_turns(p);
+    struct broker_produce *p = STI_CONTAINER_OF(task, struct broker_produce, fair_task.task);
+    struct fair_queue *turns = broker_produce_fair_queue(p);
     uint64_t ends_us = sti_now_us(p->broker->host) + FAIR_SLICE_US;
     enum next_step step;
     struct quota_timer timer;
     quota_timer_start(&timer, &p->broker->limits->quota, p->call->request);
     do {
-        step = row_submit(p, true);
-    } while (step == STEP_CONTINUE && p->next_row < p->row_count &&
-             broker_produce_turns(p) == turns && sti_now_us(p->broker->host) < ends_us);
+        step = partition_submit(p, true);
+    } while (step == STEP_CONTINUE && p->next_partition < p->partition_count &&
+             broker_produce_fair_queue(p) == turns && sti_now_us(p->broker->host) < ends_us);
     quota_timer_stop(&timer);
-    fair_queue_leave(turns, p->turn.owner);
-    if (p->next_row < p->row_count) {
+    fair_queue_leave(turns, p->fair_task.client_key);
+    if (p->next_partition < p->partition_count) {
         produce_defer(p, step);
     } else {
         broker_produce_dequeue(p);
@@ -360,38 +361,39 @@ static struct broker_produce *produce_new(struct broker *broker, struct sti_prod
     for (uint32_t i = 0; i < call->row_count; i++) {
         slices += call->rows[i]->slice_count + 1u;
     }
-    size_t rows_len = call->row_count * sizeof(struct broker_produce_row);
-    struct broker_produce *p = calloc(1, sizeof *p + rows_len + slices * sizeof(struct sti_slice));
+    size_t partitions_len = call->row_count * sizeof(struct broker_produce_partition);
+    struct broker_produce *p =
+        calloc(1, sizeof *p + partitions_len + slices * sizeof(struct sti_slice));
     if (p == NULL) {
         return NULL;
     }
     p->broker = broker;
     p->call = call;
-    p->row_count = call->row_count;
+    p->partition_count = call->row_count;
     atomic_init(&p->pending, call->row_count + 1);
     atomic_init(&p->refs, 1);
     p->timeout.expire = on_timeout;
     p->started_us = now_us;
-    p->slices = (struct sti_slice *)(void *)((char *)p->rows + rows_len);
+    p->slices = (struct sti_slice *)(void *)((char *)p->partitions + partitions_len);
     uint32_t first = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct broker_produce_row *row = &p->rows[i];
-        row->produce = p;
-        row->batch = (struct broker_batch){.row = call->rows[i],
-                                           .request = call->request,
-                                           .transaction = call->transaction,
-                                           .done = row_done,
-                                           .acks = call->acks,
-                                           .replicas_min = call->replicas_min,
-                                           .replicas_synced_min = call->replicas_synced_min,
-                                           .started_us = now_us,
-                                           .slices = p->slices + first};
+        struct broker_produce_partition *partition = &p->partitions[i];
+        partition->produce = p;
+        partition->batch = (struct broker_batch){.data = call->rows[i],
+                                                 .request = call->request,
+                                                 .transaction = call->transaction,
+                                                 .done = partition_done,
+                                                 .acks = call->acks,
+                                                 .replicas_min = call->replicas_min,
+                                                 .replicas_synced_min = call->replicas_synced_min,
+                                                 .started_us = now_us,
+                                                 .slices = p->slices + first};
         first += call->rows[i]->slice_count + 1u;
     }
     return p;
 }
 
-/* Fail every row with STI_E_THROTTLED, and respond. */
+/* Fail every partition with STI_E_THROTTLED, and respond. */
 static void produce_throttle(struct broker *broker, struct sti_produce *call,
                              const struct sti_err *reason, uint32_t retry_after_ms)
 {
@@ -407,21 +409,21 @@ static void produce_throttle(struct broker *broker, struct sti_produce *call,
 }
 
 /* Take the request's part of the produce budget and of its quota. A transport repeats a refused
- * request, so this comes before all other work on its rows.
+ * request, so this comes before all other work on its partitions.
  * @param bytes  out: the length of its batches */
 static int produce_admit(struct broker *broker, const struct sti_produce *call, uint64_t now_us,
-                         struct broker_claim *claim, uint64_t *bytes, uint32_t *retry_after_ms,
-                         struct sti_err *err)
+                         struct broker_reservation *reservation, uint64_t *bytes,
+                         uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct broker_limits *limits = broker->limits;
     struct quota_refusal refusal;
     uint64_t cost = sti_produce_cost(call);
-    int rc = broker_budget_enter(&limits->produce_budget, call->request, cost, claim, err);
+    int rc = broker_budget_enter(&limits->produce_budget, call->request, cost, reservation, err);
     *bytes = cost - (uint64_t)call->row_count * STI_PRODUCE_ROW_COST;
     *retry_after_ms = BROKER_RETRY_AFTER_MS;
     if (rc == STI_OK && quota_active(&limits->quota, QUOTA_PRODUCE_BYTES) &&
         !quota_take(&limits->quota, call->request, QUOTA_PRODUCE_BYTES, *bytes, now_us, &refusal)) {
-        broker_admission_leave(broker, claim);
+        broker_admission_leave(broker, reservation);
         rc = broker_quota_refused(call->request, &refusal, err);
         *retry_after_ms = refusal.retry_after_ms;
     }
@@ -446,7 +448,7 @@ int broker_produce(void *self, struct sti_produce *call, struct sti_err *err)
     uint64_t now = sti_now_us(host);
     uint32_t retry_after_ms = 0;
     uint64_t bytes = 0;
-    struct broker_claim claim;
+    struct broker_reservation reservation;
     struct sti_err own;
     if (err == NULL) {
         err = &own;
@@ -462,13 +464,13 @@ int broker_produce(void *self, struct sti_produce *call, struct sti_err *err)
     }
     if (rc == STI_OK) {
         sti_metric_add(broker->metrics.produce_requests, 1);
-        rc = produce_admit(broker, call, now, &claim, &bytes, &retry_after_ms, err);
+        rc = produce_admit(broker, call, now, &reservation, &bytes, &retry_after_ms, err);
     }
     if (rc == STI_E_THROTTLED && sti_request_delays(call->request)) {
         return rc;
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
-        row_clear(call->rows[i]);
+        fetch_result_clear(call->rows[i]);
     }
     if (rc == STI_E_THROTTLED) {
         produce_throttle(broker, call, err, retry_after_ms);
@@ -482,23 +484,23 @@ int broker_produce(void *self, struct sti_produce *call, struct sti_err *err)
     }
     struct broker_produce *p = produce_new(broker, call, now);
     if (p == NULL) {
-        broker_admission_leave(broker, &claim);
+        broker_admission_leave(broker, &reservation);
         return sti_err_set(err, STI_E_NO_MEMORY, "produce: out of memory");
     }
-    p->claim = claim;
+    p->reservation = reservation;
     p->bytes = bytes;
     if (call->timeout_ms == 0) {
         call->timeout_ms = (uint32_t)broker->requests->conf->produce_timeout_ms;
     }
-    p->may_inline = p->row_count <= BROKER_INLINE_ROWS &&
+    p->may_inline = p->partition_count <= BROKER_INLINE_PARTITIONS &&
                     p->bytes <= (uint64_t)broker->partitions->conf->inline_append_bytes_max;
-    p->turn.task.run = on_turn;
-    p->turn.owner = p->claim.owner;
+    p->fair_task.task.run = on_turn;
+    p->fair_task.client_key = p->reservation.client_key;
     if (broker_produce_enqueue(p)) {
         return STI_OK;
     }
-    while (p->next_row < p->row_count) {
-        enum next_step step = row_submit(p, false);
+    while (p->next_partition < p->partition_count) {
+        enum next_step step = partition_submit(p, false);
         if (step != STEP_CONTINUE) {
             broker_produce_hold(p);
             produce_defer(p, step);

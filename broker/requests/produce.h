@@ -4,7 +4,7 @@
 
 #include "broker/requests/requests.h"
 
-struct broker_produce_row {
+struct broker_produce_partition {
     struct broker_batch batch;
     struct broker_produce *produce;
 };
@@ -12,33 +12,34 @@ struct broker_produce_row {
 struct broker_produce {
     struct broker *broker;
     struct sti_produce *call;
-    _Atomic uint32_t pending; /* rows without a result, plus one while rows are being queued */
+    _Atomic uint32_t
+        pending; /* partitions without a result, plus one while partitions are being queued */
     _Atomic uint32_t refs;
     struct broker_timeout timeout;
     bool timer_armed, may_inline;
-    bool large;     /* the next row decompresses to more than STI_BATCH_SMALL_MAX */
-    bool validated; /* the topic of the row that was checked last has a validator */
-    uint32_t row_count, next_row;
+    bool large;     /* the next partition decompresses to more than STI_BATCH_SMALL_MAX */
+    bool validated; /* the topic of the partition that was checked last has a validator */
+    uint32_t partition_count, next_partition;
     uint64_t started_us, bytes;
-    uint64_t inflated;         /* bytes that its batches have decompressed to */
-    struct broker_claim claim; /* the request's part of the produce budget */
-    struct fair_task turn;
-    struct sti_timer pause; /* after a throttled row, or one that its validator delays */
+    uint64_t inflated;                     /* bytes that its batches have decompressed to */
+    struct broker_reservation reservation; /* the request's part of the produce budget */
+    struct fair_task fair_task;
+    struct sti_timer pause; /* after a throttled partition, or one that its validator delays */
     struct list_node node;  /* in a queue. @locks its mu */
     struct list later;      /* the requests that wait behind this one. @locks mu of its queue */
     struct sti_slice *slices;
-    struct broker_produce_row rows[];
+    struct broker_produce_partition partitions[];
 };
 
-/* The reasons to check a row again. */
+/* The reasons to check a partition again. */
 enum {
-    BROKER_FOUND_LARGE = 1, /* with `large` set */
-    BROKER_NEEDS_TURN,      /* in the fair queue for validators */
-    BROKER_VALIDATOR_WAITS  /* after its retry_after_ms; `err` has STI_E_UNAVAILABLE */
+    BROKER_FOUND_LARGE = 1,  /* with `large` set */
+    BROKER_NEEDS_FAIR_QUEUE, /* in the fair queue for validators */
+    BROKER_VALIDATOR_WAITS   /* after its retry_after_ms; `err` has STI_E_UNAVAILABLE */
 };
 
 /* Return the fair queue for the next turn of a request. */
-static inline struct fair_queue *broker_produce_turns(const struct broker_produce *p)
+static inline struct fair_queue *broker_produce_fair_queue(const struct broker_produce *p)
 {
     if (p->large) {
         return &p->broker->fair_queues.large;
@@ -48,16 +49,16 @@ static inline struct fair_queue *broker_produce_turns(const struct broker_produc
 
 /* Check a batch whose partition is set. This fills in its header, its condition and its refusal.
  * @param queued  the request has its turn in a fair queue
- * @return STI_OK (append it); one of the reasons above; the error of the row */
+ * @return STI_OK (append it); one of the reasons above; the error of the partition */
 int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *batch, bool queued,
                                struct sti_err *err);
-/* Queue a request if it has a compressed batch or very many rows, or if its connection has a queued
+/* Queue a request if it has a compressed batch or very many partitions, or if its connection has a queued
  * request. Its turn starts after those of the connection's earlier requests.
  * @return true if it was queued; the caller must then not use it any more */
 bool broker_produce_enqueue(struct broker_produce *p);
 /* Queue a request for which broker_produce_enqueue has returned false, without starting its turn. */
 void broker_produce_hold(struct broker_produce *p);
-/* Remove a queued request whose rows are all submitted, and continue its connection. */
+/* Remove a queued request whose partitions are all submitted, and continue its connection. */
 void broker_produce_dequeue(struct broker_produce *p);
 
 #endif /* STREAMIT_BROKER_REQUESTS_PRODUCE_H */

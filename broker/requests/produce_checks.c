@@ -1,6 +1,6 @@
 /* produce_checks.c -- checks a produced batch, before it is queued at its partition.
  *
- *     the condition of the row -> the size -> the format -> the rules of the topic -> its validator
+ *     the condition of the partition -> the size -> the format -> the rules of the topic -> its validator
  *
  * The check of the format decompresses and decodes all records, once. A rule that needs the records
  * gets a copy of that iterator, so a topic without such a rule does not read them again. With
@@ -23,12 +23,12 @@
 /* The part of node.memory_bytes_max for one decompressed batch. Its compaction needs it twice more. */
 enum { DECOMPRESSED_PERCENT = 20 };
 
-/* Check the condition that a row has in its flags. */
+/* Check the condition that a partition has in its flags. */
 static int condition_check(struct broker_batch *batch, struct sti_err *err)
 {
-    const struct sti_produce_row *row = batch->row;
+    const struct sti_produce_row *row = batch->data;
     struct broker_partition *part = batch->part;
-    if (!batch->conditional || !broker_row_has_conditions(row) || row->expected_offset < 0 ||
+    if (!batch->conditional || !broker_produce_has_conditions(row) || row->expected_offset < 0 ||
         row->expected_offset > EXPECTED_OFFSET_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "%.80s-%d: expected_offset is missing, or is not from 0 to 2^62",
@@ -85,8 +85,8 @@ memory_check(struct broker_produce *p, const struct broker_batch *batch, struct 
     }
 
     struct sti_batch_iter records = {0};
-    int rc =
-        sti_batch_iter_init_slices(&records, batch->row->slices, batch->row->slice_count, max, err);
+    int rc = sti_batch_iter_init_slices(&records, batch->data->slices, batch->data->slice_count,
+                                        max, err);
     sti_batch_iter_fini(&records);
     if (rc == STI_OK) {
         return STI_OK;
@@ -119,7 +119,7 @@ static int format_check(struct broker_produce *p, struct broker_batch *batch, ui
     checks |= batch->mirrored ? STI_CHECK_SPARSE : 0;
 
     uint64_t inflated = 0;
-    int rc = sti_batch_check_and_iter(batch->row->slices, batch->row->slice_count, checks, len,
+    int rc = sti_batch_check_and_iter(batch->data->slices, batch->data->slice_count, checks, len,
                                       &batch->header, &inflated, records, err);
     if (rc == STI_E_MESSAGE_TOO_LARGE && p->validated) {
         /* Nothing can interrupt a validator, so it must not get the only slot for large batches. */
@@ -258,8 +258,8 @@ static int rules_check(struct broker_batch *batch, const struct sti_batch_iter *
         atomic_load_explicit(&config->timestamp_type, memory_order_relaxed) == TOPIC_CREATE_TIME;
     int rc =
         broker_timestamp_check(batch, limits_age ? oldest_timestamp(*records) : INT64_MAX, err);
-    if (rc != STI_OK && broker_row_has_conditions(batch->row)) {
-        batch->row->refused_record = first_invalid_timestamp(batch->part, *records);
+    if (rc != STI_OK && broker_produce_has_conditions(batch->data)) {
+        batch->data->refused_record = first_invalid_timestamp(batch->part, *records);
     }
     return rc;
 }
@@ -267,18 +267,18 @@ static int rules_check(struct broker_batch *batch, const struct sti_batch_iter *
 int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *batch, bool queued,
                                struct sti_err *err)
 {
-    const struct sti_produce_row *row = batch->row;
+    const struct sti_produce_row *row = batch->data;
     struct sti_batch_iter records = {0};
     uint64_t len = sti_slices_len(row->slices, row->slice_count);
     batch->conditional = (row->flags & STI_PRODUCE_CONDITIONAL) != 0;
     batch->mirrored = (row->flags & STI_PRODUCE_KEEP_OFFSETS) != 0;
-    batch->refused = false;           /* a paused row is checked again */
+    batch->refused = false;           /* a paused partition is checked again */
     bool may_validate = p->validated; /* the request has the right kind of turn */
     p->validated =
         atomic_load_explicit(&broker_live_config(batch->part)->validated, memory_order_relaxed) &&
         !batch->mirrored;
     if (p->validated && !may_validate) {
-        return BROKER_NEEDS_TURN;
+        return BROKER_NEEDS_FAIR_QUEUE;
     }
     int rc = batch->conditional || batch->mirrored ? condition_check(batch, err) : STI_OK;
     if (rc == STI_OK) {
@@ -294,7 +294,7 @@ int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *ba
         rc = rules_check(batch, &records, err);
     }
     if (p->validated && rc == STI_OK && !batch->refused) {
-        rc = broker_validator_check_batch(batch, &records, &batch->row->retry_after_ms, err);
+        rc = broker_validator_check_batch(batch, &records, &batch->data->retry_after_ms, err);
         rc = row->retry_after_ms > 0 ? BROKER_VALIDATOR_WAITS : rc;
     }
     sti_batch_iter_fini(&records);

@@ -2,7 +2,7 @@
  *
  * A compressed batch is decompressed to check its records, and a few kilobytes can grow to
  * STI_BATCH_INFLATED_MAX. So a request with such a batch takes turns with those of other clients
- * (lib/limits/fair_queue.h). So does one with more than BROKER_PRODUCE_ROWS_FREE rows. Later requests of its
+ * (lib/limits/fair_queue.h). So does one with more than BROKER_PRODUCE_PARTITIONS_FREE partitions. Later requests of its
  * connection wait behind it, which keeps the order of their appends. All of them count towards
  * inflight_bytes_max, which limits the queue.
  *
@@ -29,7 +29,7 @@ static bool is_compressed(const struct sti_produce_row *row)
 
 static struct broker_produce_queue *queue_of(const struct broker_produce *p)
 {
-    return &p->broker->requests->queues[p->claim.connection % BROKER_SHARDS];
+    return &p->broker->requests->queues[p->reservation.connection % BROKER_SHARDS];
 }
 
 static const char *listener_of(const struct broker_produce *p)
@@ -43,7 +43,7 @@ static struct broker_produce *first_of(struct broker_produce_queue *queue,
                                        const struct broker_produce *p)
 {
     LIST_FOR_EACH (first, &queue->firsts, struct broker_produce, node) {
-        if (first->claim.connection == p->claim.connection &&
+        if (first->reservation.connection == p->reservation.connection &&
             strcmp(listener_of(first), listener_of(p)) == 0) {
             return first;
         }
@@ -54,8 +54,8 @@ static struct broker_produce *first_of(struct broker_produce_queue *queue,
 bool broker_produce_enqueue(struct broker_produce *p)
 {
     struct broker_produce_queue *queue = queue_of(p);
-    bool slow = p->row_count > BROKER_PRODUCE_ROWS_FREE;
-    for (uint32_t i = 0; i < p->row_count && !slow; i++) {
+    bool slow = p->partition_count > BROKER_PRODUCE_PARTITIONS_FREE;
+    for (uint32_t i = 0; i < p->partition_count && !slow; i++) {
         slow = is_compressed(p->call->rows[i]);
     }
     /* An earlier request of this connection was counted before its call returned. */
@@ -72,7 +72,7 @@ bool broker_produce_enqueue(struct broker_produce *p)
     }
     pthread_mutex_unlock(&queue->mu);
     if (first == NULL && slow) {
-        fair_queue_enter(&p->broker->fair_queues.cpu, &p->turn);
+        fair_queue_enter(&p->broker->fair_queues.cpu, &p->fair_task);
     }
     return first != NULL || slow;
 }
@@ -102,6 +102,6 @@ void broker_produce_dequeue(struct broker_produce *p)
     pthread_mutex_unlock(&queue->mu);
     if (next != NULL) {
         next->validated = p->validated; /* it is probably for the same topic, which saves a turn */
-        fair_queue_enter(broker_produce_turns(next), &next->turn);
+        fair_queue_enter(broker_produce_fair_queue(next), &next->fair_task);
     }
 }

@@ -14,7 +14,7 @@ bool broker_requests_init(struct broker *broker, const void *options)
                                            .total = pool_total(broker->host, POOL_FETCH_COPIES,
                                                                conf->fetch_copy_bytes_max)});
     for (int i = 0; i < BROKER_SHARDS; i++) {
-        pthread_mutex_init(&requests->parked_mu[i], NULL);
+        pthread_mutex_init(&requests->delayed_mu[i], NULL);
         pthread_mutex_init(&requests->queues[i].mu, NULL);
     }
     return true;
@@ -36,7 +36,7 @@ void broker_requests_fini(struct broker *broker)
     pool_fini(&requests->copies);
     fair_queue_fini(&requests->validations);
     for (int i = 0; i < BROKER_SHARDS; i++) {
-        pthread_mutex_destroy(&requests->parked_mu[i]);
+        pthread_mutex_destroy(&requests->delayed_mu[i]);
         pthread_mutex_destroy(&requests->queues[i].mu);
     }
 }

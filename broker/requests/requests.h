@@ -8,11 +8,15 @@
 #include "lib/limits/resource_pool.h"
 
 enum {
-    BROKER_QUICK_ROWS_MAX = 64, /* a lookup of more offsets takes turns even without a search */
-    BROKER_INLINE_ROWS = 8,     /* the most rows of a produce request that is appended inline */
-    BROKER_PRODUCE_ROWS_FREE = 1024, /* the most rows of a produce request that takes no turns */
-    BROKER_FETCH_ROWS_FREE = 1024,   /* the partitions that a client's fetches hold without turns */
-    BROKER_AWAIT_SLOTS = 1024,       /* for the clients whose requests wait in await.c */
+    BROKER_QUICK_PARTITIONS_MAX =
+        64, /* a lookup of more offsets takes turns even without a search */
+    BROKER_INLINE_PARTITIONS =
+        8, /* the most partitions of a produce request that is appended inline */
+    BROKER_PRODUCE_PARTITIONS_FREE =
+        1024, /* the most partitions of a produce request that takes no turns */
+    BROKER_FETCH_PARTITIONS_FREE =
+        1024,                  /* the partitions that a client's fetches hold without turns */
+    BROKER_AWAIT_SLOTS = 1024, /* for the clients whose requests wait in await.c */
 };
 
 struct broker_requests_conf {
@@ -33,12 +37,12 @@ struct broker_produce_queue {
 struct broker_requests {
     const struct broker_requests_conf *conf;
     /* For cancelling fetches; chosen by the call's address. */
-    pthread_mutex_t parked_mu[BROKER_SHARDS];
+    pthread_mutex_t delayed_mu[BROKER_SHARDS];
     struct broker_produce_queue queues[BROKER_SHARDS];
     struct fair_queue validations; /* the turns of produce requests that call a validator */
     struct resource_pool copies;   /* fetch_copies.c */
     /* await.c: for each client, the number of its requests that wait for their next check. */
-    _Atomic uint64_t paused_owners[BROKER_AWAIT_SLOTS];
+    _Atomic uint64_t paused_clients[BROKER_AWAIT_SLOTS];
     _Atomic uint32_t paused_counts[BROKER_AWAIT_SLOTS];
 };
 
@@ -47,9 +51,10 @@ bool broker_requests_init(struct broker *broker, const void *options);
 void broker_requests_start(struct broker *broker);
 void broker_requests_stop(struct broker *broker);
 void broker_requests_fini(struct broker *broker);
-/* Implements `news` of struct broker_partitions_callbacks. */
-struct sti_task *broker_fetch_on_news(struct broker_reader *reader, enum broker_news news,
-                                      int64_t grown, bool may_inline);
+/* Implements `reader_changed` of struct broker_partitions_callbacks. */
+struct sti_task *broker_fetch_on_change(struct broker_reader *reader,
+                                        enum broker_reader_change change, int64_t grown,
+                                        bool may_inline);
 
 /* ---- the broker interface: struct sti_broker documents these calls and their errors ---------- */
 

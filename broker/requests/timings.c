@@ -24,12 +24,12 @@ enum { STAMPS = 5 }; /* the stages of a row from ADMIT to ACK */
 
 /* Compute the time of each stage of a row. If the row was not acknowledged, its last stage lasted
  * until the end of the request. @return the stamp at which the row was finished */
-static uint32_t row_times(const struct broker_produce_row *row, uint32_t end,
-                          uint64_t us[BROKER_PRODUCE_STAGES])
+static uint32_t partition_times(const struct broker_produce_partition *partition, uint32_t end,
+                                uint64_t us[BROKER_PRODUCE_STAGES])
 {
-    const uint32_t stamps[STAMPS] = {row->batch.stamps.queued, row->batch.stamps.taken,
-                                     row->batch.stamps.written, row->batch.stamps.synced,
-                                     row->batch.stamps.acked};
+    const uint32_t stamps[STAMPS] = {partition->batch.stamps.queued, partition->batch.stamps.taken,
+                                     partition->batch.stamps.written,
+                                     partition->batch.stamps.synced, partition->batch.stamps.acked};
     uint32_t last = 1; /* the stamp of the start of the request */
     int stage = BROKER_PRODUCE_ADMIT;
     memset(us, 0, BROKER_PRODUCE_STAGES * sizeof us[0]);
@@ -41,16 +41,16 @@ static uint32_t row_times(const struct broker_produce_row *row, uint32_t end,
         }
     }
     if (stage == BROKER_PRODUCE_SYNC &&
-        !atomic_load_explicit(&broker_live_config(row->batch.part)->acks_need_sync,
+        !atomic_load_explicit(&broker_live_config(partition->batch.part)->acks_need_sync,
                               memory_order_relaxed)) {
         stage = BROKER_PRODUCE_ACK;
     }
     us[stage] += end > last ? end - last : 0;
-    return stage == BROKER_PRODUCE_ANSWER ? last : end;
+    return stage == BROKER_PRODUCE_RESPOND ? last : end;
 }
 
-static void row_record(const struct broker_stages *stages, const struct broker_stamps *at,
-                       const uint64_t us[BROKER_PRODUCE_STAGES])
+static void partition_record(const struct broker_stages *stages, const struct broker_stamps *at,
+                             const uint64_t us[BROKER_PRODUCE_STAGES])
 {
     const uint32_t stamps[STAMPS] = {at->queued, at->taken, at->written, at->synced, at->acked};
     for (int i = 0; i < STAMPS; i++) {
@@ -60,7 +60,7 @@ static void row_record(const struct broker_stages *stages, const struct broker_s
         }
     }
     if (at->acked != 0) {
-        sti_histogram_record(stages->produce[BROKER_PRODUCE_ANSWER], us[BROKER_PRODUCE_ANSWER]);
+        sti_histogram_record(stages->produce[BROKER_PRODUCE_RESPOND], us[BROKER_PRODUCE_RESPOND]);
     }
 }
 
@@ -69,19 +69,20 @@ static double ms(uint64_t us)
     return (double)us / 1e3;
 }
 
-static void log_produce(const struct broker_produce *p, const struct broker_produce_row *slowest,
-                        uint64_t took_us, const uint64_t us[BROKER_PRODUCE_STAGES])
+static void log_produce(const struct broker_produce *p,
+                        const struct broker_produce_partition *slowest, uint64_t took_us,
+                        const uint64_t us[BROKER_PRODUCE_STAGES])
 {
     const struct sti_host *host = p->broker->host;
     const struct sti_request *request = p->call->request;
-    const struct sti_produce_row *row = slowest->batch.row;
+    const struct sti_produce_row *row = slowest->batch.data;
     sti_log(host, STI_LOG_WARN, "slow_request", "slow produce request",
             STI_F_STR("trace_id", REQUEST_TEXT(request, trace_id)), STI_F_STR("call", "produce"),
             STI_F_STR("client_id", REQUEST_TEXT(request, client_id)),
             STI_F_STR("principal", REQUEST_TEXT(request, principal)),
             STI_F_STR("peer", REQUEST_TEXT(request, peer)),
             STI_F_STR("listener", REQUEST_TEXT(request, listener)), STI_F_STR("topic", row->topic),
-            STI_F_INT("partition", row->partition), STI_F_UINT("partitions", p->row_count),
+            STI_F_INT("partition", row->partition), STI_F_UINT("partitions", p->partition_count),
             STI_F_UINT("bytes", p->bytes), STI_F_INT("acks", p->call->acks),
             STI_F_STR("status", sti_status_name(row->status)),
             STI_F_DOUBLE("total_ms", ms(took_us)),
@@ -91,24 +92,24 @@ static void log_produce(const struct broker_produce *p, const struct broker_prod
             STI_F_DOUBLE("append_ms", ms(us[BROKER_PRODUCE_APPEND])),
             STI_F_DOUBLE("sync_ms", ms(us[BROKER_PRODUCE_SYNC])),
             STI_F_DOUBLE("ack_ms", ms(us[BROKER_PRODUCE_ACK])),
-            STI_F_DOUBLE("answer_ms", ms(us[BROKER_PRODUCE_ANSWER])));
+            STI_F_DOUBLE("answer_ms", ms(us[BROKER_PRODUCE_RESPOND])));
 }
 
 void broker_timings_produced(const struct broker_produce *p, uint64_t now_us)
 {
     const struct broker_stages *stages = &p->broker->metrics.stages;
-    const struct broker_produce_row *slowest = &p->rows[0];
+    const struct broker_produce_partition *slowest = &p->partitions[0];
     uint64_t us[BROKER_PRODUCE_STAGES], slowest_us[BROKER_PRODUCE_STAGES] = {0};
     uint32_t latest = 0;
     uint64_t received = receive_us(p->call->request, p->started_us);
     uint32_t end = broker_stamp(p->started_us, now_us);
     sti_histogram_record(stages->produce[BROKER_PRODUCE_RECEIVE], received);
-    for (uint32_t i = 0; i < p->row_count; i++) {
-        uint32_t done_at = row_times(&p->rows[i], end, us);
-        row_record(stages, &p->rows[i].batch.stamps, us);
+    for (uint32_t i = 0; i < p->partition_count; i++) {
+        uint32_t done_at = partition_times(&p->partitions[i], end, us);
+        partition_record(stages, &p->partitions[i].batch.stamps, us);
         if (done_at > latest) {
             latest = done_at;
-            slowest = &p->rows[i];
+            slowest = &p->partitions[i];
             memcpy(slowest_us, us, sizeof us);
         }
     }

@@ -1,21 +1,21 @@
 /* watch.c -- links the rows of fetches to their partitions, and keeps them there between fetches.
  *
- * A row of a plain fetch is linked only while its fetch is parked. A row of a watch is in one of
+ * A row of a plain fetch is linked only while its fetch is delayed. A row of a watch is in one of
  * three states:
  *
- *     quiet  -- the partition changes, or watch_update -->  news  -- a fetch takes it -->  taken
+ *     idle   -- the partition changes, or watch_update --> changed -- a fetch takes it -->  taken
  *       ^                                                    ^                               |
  *       +------- it is at the end of its partition ----------+------- otherwise -------------+
  *
- * A quiet row is linked, and costs nothing until its partition changes. A fetch takes the rows with
- * news when it begins and each time it wakes, and gives them back when it responds. In between they
+ * An idle row is linked, and costs nothing until its partition changes. A fetch takes the rows with
+ * changes when it begins and each time it wakes, and gives them back when it responds. In between they
  * are ordinary rows of fetch.c.
  *
- * While a fetch runs, a row with news stays linked, so that it counts bytes for min_bytes. Otherwise
- * its first news unlinks it. So a watch that nobody reads costs each partition one check.
+ * While a fetch runs, a row with changes stays linked, so that it counts bytes for min_bytes. Otherwise
+ * its first change unlinks it. So a watch that nobody reads costs each partition one check.
  *
  * Permissions and the contact to the cluster can change without an event at a partition. So a fetch
- * checks them for the quiet rows, but only every BROKER_RECHECK_US, while the node is impaired, or when
+ * checks them for the idle rows, but only every BROKER_RECHECK_US, while the node is impaired, or when
  * a follower has not heard from its leader in time.
  *
  * Locks. part->mu > watch->mu. What they do not protect belongs to the one user of the watch.
@@ -29,42 +29,44 @@ enum { CAPACITY_MIN = 4 };
 
 struct sti_watch {
     pthread_mutex_t mu;
-    struct list news;           /* of struct watch_row, in the order of reading. @locks mu */
-    uint32_t news_count;        /* @locks mu */
+    struct list
+        changed_partitions;     /* of struct watch_partition, in the order of reading. @locks mu */
+    uint32_t changed_count;     /* @locks mu */
     struct broker_fetch *fetch; /* the one in progress, or NULL. @locks mu */
-    int64_t grown;              /* bytes that have arrived since it took the news. @locks mu */
-    bool changed;               /* since then, a row has news that ends a wait. @locks mu */
+    int64_t grown;              /* bytes that have arrived since it took the changes. @locks mu */
+    bool changed;               /* since then, a row has a change that ends a wait. @locks mu */
 
-    struct list all; /* of struct watch_row */
+    struct list all; /* of struct watch_partition */
     uint32_t count, capacity;
     uint64_t recheck_us;
-    struct broker_fetch_row **taken; /* the rows of `fetch`; both arrays have `capacity` entries */
-    struct sti_fetch_row **results;  /* the same rows, for its caller */
+    struct broker_fetch_partition *
+        *taken;                     /* the rows of `fetch`; both arrays have `capacity` entries */
+    struct sti_fetch_row **results; /* the same rows, for its caller */
 };
 
-struct watch_row {
-    struct broker_fetch_row base; /* first */
+struct watch_partition {
+    struct broker_fetch_partition base; /* first */
     struct list_node all_node;
-    struct list_node news_node; /* @locks watch->mu */
-    bool quiet;                 /* @locks watch->mu */
+    struct list_node changed_node; /* @locks watch->mu */
+    bool idle;                     /* @locks watch->mu */
 };
-_Static_assert(sizeof(struct watch_row) + 6 * sizeof(void *) <= STI_WATCH_ROW_COST,
+_Static_assert(sizeof(struct watch_partition) + 6 * sizeof(void *) <= STI_WATCH_ROW_COST,
                "the cost covers a row, its allocation, and arrays that are half empty");
 
-static struct watch_row *watch_row_of(struct broker_fetch_row *row)
+static struct watch_partition *watch_partition_of(struct broker_fetch_partition *partition)
 {
-    return STI_CONTAINER_OF(row, struct watch_row, base);
+    return STI_CONTAINER_OF(partition, struct watch_partition, base);
 }
 
 /* ---- rows at their partitions ---------------------------------------------------------------- */
 
-/* Move a row to the end of the news. @locks watch->mu held */
-static void news_append(struct sti_watch *watch, struct watch_row *row)
+/* Move a row to the end of the changes. @locks watch->mu held */
+static void changed_append(struct sti_watch *watch, struct watch_partition *partition)
 {
-    watch->news_count += list_is_linked(&row->news_node) ? 0 : 1;
-    row->quiet = false;
-    list_remove(&row->news_node);
-    list_push_back(&watch->news, &row->news_node);
+    watch->changed_count += list_is_linked(&partition->changed_node) ? 0 : 1;
+    partition->idle = false;
+    list_remove(&partition->changed_node);
+    list_push_back(&watch->changed_partitions, &partition->changed_node);
 }
 
 /* True if the fetch in progress has a reason to read again. @locks watch->mu held */
@@ -74,74 +76,78 @@ static bool is_due(const struct sti_watch *watch)
            (watch->grown > 0 && watch->grown >= atomic_load(&watch->fetch->bytes_needed));
 }
 
-/* Record the news of a row in its watch. @return as broker_row_notify  @locks part->mu held */
-static struct broker_fetch *watch_notify(struct broker_fetch_row *row, enum broker_news news,
-                                         int64_t grown)
+/* Record the changes of a row in its watch. @return as broker_fetch_partition_notify  @locks part->mu held */
+static struct broker_fetch *watch_notify(struct broker_fetch_partition *partition,
+                                         enum broker_reader_change change, int64_t grown)
 {
-    struct sti_watch *watch = row->watch;
+    struct sti_watch *watch = partition->watch;
     pthread_mutex_lock(&watch->mu);
     struct broker_fetch *f = watch->fetch;
-    if (watch_row_of(row)->quiet) {
-        news_append(watch, watch_row_of(row));
+    if (watch_partition_of(partition)->idle) {
+        changed_append(watch, watch_partition_of(partition));
     }
-    watch->changed = watch->changed || news == BROKER_NEWS_STATE;
+    watch->changed = watch->changed || change == BROKER_CHANGED_STATE;
     watch->grown +=
-        news == BROKER_NEWS_RECORDS ? MAX(grown, 1) : 0; /* the count of bytes can lag */
+        change == BROKER_CHANGED_RECORDS ? MAX(grown, 1) : 0; /* the count of bytes can lag */
     if (f == NULL) {
-        list_remove(&row->reader.node);
+        list_remove(&partition->reader.node);
     }
     bool claimed = f != NULL && is_due(watch) && fetch_claim(f);
     pthread_mutex_unlock(&watch->mu);
     return claimed ? f : NULL;
 }
 
-/* True if the news is enough for a row without a watch. */
-static bool ends_wait(struct broker_fetch_row *row, enum broker_news news, int64_t grown)
+/* True if the change is enough for a row without a watch. */
+static bool ends_wait(struct broker_fetch_partition *partition, enum broker_reader_change change,
+                      int64_t grown)
 {
-    return news == BROKER_NEWS_STATE ||
-           (news == BROKER_NEWS_RECORDS &&
-            atomic_fetch_sub(&row->fetch->bytes_needed, grown) <= grown);
+    return change == BROKER_CHANGED_STATE ||
+           (change == BROKER_CHANGED_RECORDS &&
+            atomic_fetch_sub(&partition->fetch->bytes_needed, grown) <= grown);
 }
 
-struct broker_fetch *broker_row_notify(struct broker_fetch_row *row, enum broker_news news,
-                                       int64_t grown)
+struct broker_fetch *broker_fetch_partition_notify(struct broker_fetch_partition *partition,
+                                                   enum broker_reader_change change, int64_t grown)
 {
-    if (row->watch != NULL) {
-        return watch_notify(row, news, grown);
+    if (partition->watch != NULL) {
+        return watch_notify(partition, change, grown);
     }
-    return ends_wait(row, news, grown) && fetch_claim(row->fetch) ? row->fetch : NULL;
+    return ends_wait(partition, change, grown) && fetch_claim(partition->fetch) ? partition->fetch
+                                                                                : NULL;
 }
 
-void broker_row_link(struct broker_fetch_row *row, uint64_t owner)
+void broker_fetch_link(struct broker_fetch_partition *partition, uint64_t owner)
 {
-    /* The fetch is not parked, so the check only records the news in the watch. */
-    broker_reader_link(row->part, &row->reader, row->row, owner, row->watch != NULL);
+    /* The fetch is not delayed, so the check only records the changes in the watch. */
+    broker_reader_link(partition->part, &partition->reader, partition->data, owner,
+                       partition->watch != NULL);
 }
 
-void broker_row_unlink(struct broker_fetch_row *row)
+void broker_fetch_unlink(struct broker_fetch_partition *partition)
 {
-    if (row->part != NULL) {
-        broker_reader_unlink(row->part, &row->reader);
+    if (partition->part != NULL) {
+        broker_reader_unlink(partition->part, &partition->reader);
     }
 }
 
-bool broker_rows_park(struct broker_fetch *f)
+bool broker_fetch_delay_partitions(struct broker_fetch *f)
 {
     struct sti_watch *watch = f->watch;
     bool ready = false;
     if (watch != NULL) { /* the lock keeps the next owner from responding, and so the watch alive */
         pthread_mutex_lock(&watch->mu);
-        atomic_store(&f->state, FETCH_PARKED);
+        atomic_store(&f->state, FETCH_DELAYED);
         ready = is_due(watch);
         pthread_mutex_unlock(&watch->mu);
         return ready;
     }
-    atomic_store(&f->state, FETCH_PARKED);
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        struct broker_fetch_row *row = f->rows[i];
+    atomic_store(&f->state, FETCH_DELAYED);
+    for (uint32_t i = 0; i < f->partition_count; i++) {
+        struct broker_fetch_partition *partition = f->partitions[i];
         int64_t grown;
-        enum broker_news news = broker_reader_poll(row->part, &row->reader, &grown);
-        ready = ends_wait(row, news, grown) || ready;
+        enum broker_reader_change change =
+            broker_reader_poll(partition->part, &partition->reader, &grown);
+        ready = ends_wait(partition, change, grown) || ready;
     }
     return ready;
 }
@@ -156,24 +162,24 @@ static bool must_recheck(const struct broker *broker, const struct sti_watch *wa
 }
 
 /* Make the next fetch read a row, without changing its place if it has one. */
-static void row_stir(struct sti_watch *watch, struct watch_row *row)
+static void mark_changed(struct sti_watch *watch, struct watch_partition *partition)
 {
     pthread_mutex_lock(&watch->mu);
-    if (row->quiet) {
-        news_append(watch, row);
+    if (partition->idle) {
+        changed_append(watch, partition);
     }
     pthread_mutex_unlock(&watch->mu);
 }
 
-/* Find the quiet rows that would fail if they were read. */
+/* Find the idle rows that would fail if they were read. */
 static void recheck(struct broker_fetch *f)
 {
     struct broker *broker = f->broker;
     const char *topic = "";
     bool allowed = false;
     uint64_t next_us = sti_now_us(broker->host) + BROKER_RECHECK_US;
-    LIST_FOR_EACH (row, &f->watch->all, struct watch_row, all_node) {
-        struct broker_partition *part = row->base.part;
+    LIST_FOR_EACH (partition, &f->watch->all, struct watch_partition, all_node) {
+        struct broker_partition *part = partition->base.part;
         if (part != NULL && strcmp(part->topic, topic) != 0) {
             topic = part->topic;
             allowed = broker_is_authorized(broker, f->call->request, STI_OP_READ,
@@ -183,7 +189,7 @@ static void recheck(struct broker_fetch *f)
                                 ? broker_serves_until(part, f->in_rack)
                                 : BROKER_NEVER;
         if (part != NULL && (!allowed || until_us == 0)) {
-            row_stir(f->watch, row);
+            mark_changed(f->watch, partition);
         } else {
             next_us = MIN(next_us, until_us);
         }
@@ -200,10 +206,10 @@ uint32_t broker_fetch_work(struct broker_fetch *f)
 {
     struct sti_watch *watch = f->watch;
     if (watch == NULL) {
-        return f->row_count;
+        return f->partition_count;
     }
     pthread_mutex_lock(&watch->mu);
-    uint32_t count = f->row_count + watch->news_count;
+    uint32_t count = f->partition_count + watch->changed_count;
     pthread_mutex_unlock(&watch->mu);
     return must_recheck(f->broker, watch) ? watch->count : count;
 }
@@ -211,7 +217,7 @@ uint32_t broker_fetch_work(struct broker_fetch *f)
 void broker_watch_take(struct broker_fetch *f)
 {
     struct sti_watch *watch = f->watch;
-    uint32_t first = f->row_count;
+    uint32_t first = f->partition_count;
     if (must_recheck(f->broker, watch)) {
         recheck(f);
     }
@@ -219,64 +225,65 @@ void broker_watch_take(struct broker_fetch *f)
     watch->fetch = f;
     watch->grown = 0;
     watch->changed = false;
-    for (; watch->news_count > 0; watch->news_count--) {
-        struct watch_row *row =
-            STI_CONTAINER_OF(list_pop_front(&watch->news), struct watch_row, news_node);
-        watch->taken[f->row_count++] = &row->base;
+    for (; watch->changed_count > 0; watch->changed_count--) {
+        struct watch_partition *partition = STI_CONTAINER_OF(
+            list_pop_front(&watch->changed_partitions), struct watch_partition, changed_node);
+        watch->taken[f->partition_count++] = &partition->base;
     }
     pthread_mutex_unlock(&watch->mu);
-    for (uint32_t i = first; i < f->row_count; i++) {
-        broker_row_unlink(watch->taken[i]);
-        watch->results[i] = watch->taken[i]->row;
+    for (uint32_t i = first; i < f->partition_count; i++) {
+        broker_fetch_unlink(watch->taken[i]);
+        watch->results[i] = watch->taken[i]->data;
     }
     f->recheck_us = watch->recheck_us;
-    f->rows = watch->taken;
+    f->partitions = watch->taken;
     f->call->rows = watch->results;
-    f->call->row_count = f->row_count;
+    f->call->row_count = f->partition_count;
 }
 
 /* True if reading the row again would give the same result, as long as its partition stays. */
-static bool is_settled(const struct broker_fetch_row *row)
+static bool is_settled(const struct broker_fetch_partition *partition)
 {
-    const struct sti_fetch_row *out = row->row;
-    return out->status == STI_OK && out->high_watermark >= 0 && out->offset == row->reader.end &&
-           out->diverging_offset < 0 && !row->reader.redirected;
+    const struct sti_fetch_row *out = partition->data;
+    return out->status == STI_OK && out->high_watermark >= 0 &&
+           out->offset == partition->reader.end && out->diverging_offset < 0 &&
+           !partition->reader.redirected;
 }
 
 /* Give up the partition of an unlinked row. If the row is read again, it is looked up again. */
-static void row_detach(struct broker_fetch_row *row)
+static void partition_detach(struct broker_fetch_partition *partition)
 {
-    if (row->part != NULL) {
-        broker_partition_unref(row->part);
-        row->part = NULL;
+    if (partition->part != NULL) {
+        broker_partition_unref(partition->part);
+        partition->part = NULL;
     }
 }
 
 void broker_watch_return(struct broker_fetch *f)
 {
     struct sti_watch *watch = f->watch;
-    struct watch_row *first_served = NULL;
+    struct watch_partition *first_served = NULL;
     watch->recheck_us = f->recheck_us; /* the rows of followers may have lowered it */
     pthread_mutex_lock(&watch->mu);
     watch->fetch = NULL;
-    for (uint32_t i = f->row_count; i-- > 0;) { /* backwards, so that they keep their order */
-        struct watch_row *row = watch_row_of(f->rows[i]);
-        row->quiet = is_settled(&row->base);
-        if (!row->quiet) {
-            list_push_front(&watch->news, &row->news_node);
-            watch->news_count++;
-            first_served = row->base.row->slice_count > 0 ? row : first_served;
+    for (uint32_t i = f->partition_count; i-- > 0;) { /* backwards, so that they keep their order */
+        struct watch_partition *partition = watch_partition_of(f->partitions[i]);
+        partition->idle = is_settled(&partition->base);
+        if (!partition->idle) {
+            list_push_front(&watch->changed_partitions, &partition->changed_node);
+            watch->changed_count++;
+            first_served = partition->base.data->slice_count > 0 ? partition : first_served;
         }
     }
     if (first_served != NULL) {
-        news_append(watch, first_served);
+        changed_append(watch, first_served);
     }
     pthread_mutex_unlock(&watch->mu);
-    for (uint32_t i = 0; i < f->row_count; i++) {
-        if (is_settled(f->rows[i])) {
-            broker_row_link(f->rows[i], f->claim.owner);
-        } else if (f->rows[i]->row->status != STI_OK) {
-            row_detach(f->rows[i]);
+    for (uint32_t i = 0; i < f->partition_count; i++) {
+        if (is_settled(f->partitions[i])) {
+            broker_fetch_link(f->partitions[i], f->reservation.client_key);
+        } else if (f->partitions[i]->data->status != STI_OK) {
+            partition_detach(f->partitions[i]);
         }
     }
 }
@@ -285,10 +292,10 @@ void broker_watch_list_all(struct sti_watch *watch, struct sti_fetch *call)
 {
     call->rows = watch->results;
     call->row_count = 0;
-    LIST_FOR_EACH (row, &watch->all, struct watch_row, all_node) {
-        broker_row_unlink(&row->base);
-        row_stir(watch, row);
-        watch->results[call->row_count++] = row->base.row;
+    LIST_FOR_EACH (partition, &watch->all, struct watch_partition, all_node) {
+        broker_fetch_unlink(&partition->base);
+        mark_changed(watch, partition);
+        watch->results[call->row_count++] = partition->base.data;
     }
 }
 
@@ -316,7 +323,7 @@ static bool watch_grow(struct sti_watch *watch)
     if (taken == NULL) {
         return false;
     }
-    watch->taken = (struct broker_fetch_row **)taken;
+    watch->taken = (struct broker_fetch_partition **)taken;
     void *results = realloc((void *)watch->results, capacity * sizeof(void *));
     if (results == NULL) {
         return false;
@@ -328,45 +335,45 @@ static bool watch_grow(struct sti_watch *watch)
 
 int broker_watch_update(void *self, struct sti_watch *watch, struct sti_fetch_row *in)
 {
-    struct watch_row *row = in->state;
+    struct watch_partition *partition = in->state;
     (void)self;
-    if (row == NULL) {
-        row = watch_grow(watch) ? calloc(1, sizeof *row) : NULL;
-        if (row == NULL) {
+    if (partition == NULL) {
+        partition = watch_grow(watch) ? calloc(1, sizeof *partition) : NULL;
+        if (partition == NULL) {
             return STI_E_NO_MEMORY;
         }
-        row->base.watch = watch;
-        row->base.row = in;
-        in->state = row;
-        list_push_back(&watch->all, &row->all_node);
+        partition->base.watch = watch;
+        partition->base.data = in;
+        in->state = partition;
+        list_push_back(&watch->all, &partition->all_node);
         watch->count++;
     }
     pthread_mutex_lock(&watch->mu);
-    news_append(watch, row);
+    changed_append(watch, partition);
     pthread_mutex_unlock(&watch->mu);
     return STI_OK;
 }
 
 void broker_watch_remove(void *self, struct sti_watch *watch, struct sti_fetch_row *in)
 {
-    struct watch_row *row = in->state;
+    struct watch_partition *partition = in->state;
     (void)self;
-    broker_row_unlink(&row->base);
-    row_detach(&row->base);
+    broker_fetch_unlink(&partition->base);
+    partition_detach(&partition->base);
     pthread_mutex_lock(&watch->mu);
-    watch->news_count -= list_is_linked(&row->news_node) ? 1 : 0;
-    list_remove(&row->news_node);
+    watch->changed_count -= list_is_linked(&partition->changed_node) ? 1 : 0;
+    list_remove(&partition->changed_node);
     pthread_mutex_unlock(&watch->mu);
-    list_remove(&row->all_node);
+    list_remove(&partition->all_node);
     watch->count--;
     in->state = NULL;
-    free(row);
+    free(partition);
 }
 
 void broker_watch_close(void *self, struct sti_watch *watch)
 {
-    LIST_FOR_EACH_SAFE (row, &watch->all, struct watch_row, all_node) {
-        broker_watch_remove(self, watch, row->base.row);
+    LIST_FOR_EACH_SAFE (partition, &watch->all, struct watch_partition, all_node) {
+        broker_watch_remove(self, watch, partition->base.data);
     }
     pthread_mutex_destroy(&watch->mu);
     free((void *)watch->taken);

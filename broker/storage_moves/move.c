@@ -3,8 +3,8 @@
  *   1. Write the row "the old copy counts" (log_locations.c), and create the new copy.
  *   2. Copy the batches below the high watermark, at a limited rate.
  *   3. Copy the blobs, sync, and copy what was appended meanwhile. Repeat that until it is little.
- *   4. Hold the log: appends wait in their queue. Copy the rest, and sync it. If that takes too long,
- *      the ticker of move_queue.c releases the log, and the job goes back to step 2.
+ *   4. Pause appends: appends wait in their queue. Copy the rest, and sync it. If that takes too long,
+ *      the periodic task of move_queue.c releases the log, and the job goes back to step 2.
  *   5. In one task of the strand: check that both logs are equal, write the row "the new copy
  *      counts", and switch the partition to it. Release the log.
  *   6. Wait for the reads of the old copy, remove it, and drop the row.
@@ -16,8 +16,7 @@
  * A restart empties storage that is not durable, and open transactions must then fail. So a move to
  * such storage repeats steps 2 to 4 until their coordinators have stored that (verification.c).
  *
- * If the write of step 5 fails, a restart may find either row. Both copies are equal then, so the
- * log stays held until the old row is durable again.
+ * If the write of step 5 fails, a restart may find either row. Both copies are equal then, so appends stay paused until the old row is durable again.
  *
  * A move is a job (partition/log/log.h), so a close or a reopen of the partition waits for its end.
  */
@@ -29,11 +28,11 @@
 
 enum {
     STEP_BYTES = 1 << 20,   /* of one read and append */
-    TAIL_BYTES = 256 << 10, /* the log is held when a round of step 3 has copied no more */
+    TAIL_BYTES = 256 << 10, /* appends are paused when a round of step 3 has copied no more */
     ROUNDS_MAX = 8,         /* or after this many rounds */
     WAIT_US = 10000,        /* between two checks of something that the job waits for */
     NOTE_RETRY_US = 200000,
-    REPORT_WAIT_US = 100000, /* for the answers of transaction coordinators */
+    REPORT_WAIT_US = 100000, /* for the responses of transaction coordinators */
     FAILURES_MAX = 20        /* the retry delay doubles at most this often */
 };
 
@@ -48,7 +47,7 @@ struct move {
     uint32_t rounds;     /* of step 3 */
     double debt;         /* bytes that were copied ahead of the rate */
     uint64_t paid_us;    /* when `debt` was last reduced */
-    uint64_t started_us, hold_started_us;
+    uint64_t started_us, pause_started_us;
     bool held;
     bool undecided; /* the write of step 5 has failed */
     struct broker_replicated_set *set;
@@ -84,23 +83,23 @@ static int check(struct broker_job *job, const struct broker_partition_snapshot 
                : sti_err_set(&job->err, STI_E_UNAVAILABLE, "the replica is offline");
 }
 
-bool broker_move_release(struct broker_partition *part, enum broker_hold reason)
+bool broker_move_release(struct broker_partition *part, enum broker_pause_reason reason)
 {
     bool held =
-        broker_log_convert_hold(part, reason, BROKER_HOLD_TASK); /* only one caller succeeds */
+        broker_log_convert_pause(part, reason, BROKER_PAUSE_TASK); /* only one caller succeeds */
     if (held) {
-        broker_log_release(part, BROKER_HOLD_TASK);
+        broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     }
     return held;
 }
 
 /* Let appends go on. The copying continues with step 2. */
-static void hold_end(struct move *move)
+static void pause_end(struct move *move)
 {
     move->held = false;
     move->rounds = 0;
-    (void)broker_move_release(move->job.part, BROKER_HOLD_MOVE);
-    (void)broker_move_release(move->job.part, BROKER_HOLD_SWITCH);
+    (void)broker_move_release(move->job.part, BROKER_PAUSE_MOVE);
+    (void)broker_move_release(move->job.part, BROKER_PAUSE_SWITCH);
 }
 
 static void batches_free(struct move *move)
@@ -162,7 +161,8 @@ void broker_move_forget(struct broker_partition *part)
 void broker_moves_schedule(struct broker *broker, uint64_t delay_us)
 {
     if (atomic_load(&broker->moves->started)) {
-        broker_ticker_schedule(&broker->moves->ticker, sti_now_us(broker->host) + delay_us);
+        broker_periodic_task_schedule(&broker->moves->periodic_task,
+                                      sti_now_us(broker->host) + delay_us);
     }
 }
 
@@ -182,7 +182,7 @@ static void move_end(struct broker_job *job)
     struct broker_partition *part = job->part;
     struct sti_err err = {.code = STI_OK};
     if (!move->undecided || broker_locations_save(part->broker, &err) == STI_OK) {
-        hold_end(move);
+        pause_end(move);
         if (move->copy != NULL) {
             (void)broker_log_close(move->copy, true, NULL);
         }
@@ -191,7 +191,7 @@ static void move_end(struct broker_job *job)
     } else if (!broker_partition_snapshot(part).closing && !is_stopping(part->broker)) {
         broker_job_next(job, NULL, NOTE_RETRY_US);
         return;
-    } else { /* Keep both copies, and the hold. The next start obeys the row that it finds. */
+    } else { /* Keep both copies, and the pause. The next start obeys the row that it finds. */
         (void)broker_log_close(move->copy, false, NULL);
     }
     batches_free(move);
@@ -260,7 +260,7 @@ static bool copy_follow(struct move *move)
     struct sti_storage_state copy = broker_log_state(move->copy);
     atomic_store(&part->broker->moves->copied, copy.bytes);
     if (lowest_end < move->next || start > move->next || start < copy.log_start) {
-        hold_end(move);
+        pause_end(move);
         return copy_reset(move, start);
     }
     return start == copy.log_start ||
@@ -279,17 +279,17 @@ static void switch_run(struct broker_job *job)
     struct sti_err err = {.code = STI_OK};
     const struct topic_config values = broker_partition_config(part);
     struct broker_log *old = job->log;
-    if (!broker_log_convert_hold(part, BROKER_HOLD_MOVE,
-                                 BROKER_HOLD_SWITCH)) { /* the ticker has ended it */
-        hold_end(move);
+    if (!broker_log_convert_pause(part, BROKER_PAUSE_MOVE,
+                                  BROKER_PAUSE_SWITCH)) { /* the periodic task has ended it */
+        pause_end(move);
     }
     if (!copy_follow(move) || !move->held || move->next != broker_log_state(job->log).written_end) {
-        (void)broker_log_convert_hold(part, BROKER_HOLD_SWITCH, BROKER_HOLD_MOVE);
+        (void)broker_log_convert_pause(part, BROKER_PAUSE_SWITCH, BROKER_PAUSE_MOVE);
         broker_job_next(job, copy_next, 0);
         return;
     }
     if (!broker_is_durable(&move->to) && !broker_verification_report_volatile(part)) {
-        hold_end(move); /* the answers need the log */
+        pause_end(move); /* the responses need the log */
         broker_job_next(job, copy_next, REPORT_WAIT_US);
         return;
     }
@@ -319,14 +319,14 @@ static void switch_run(struct broker_job *job)
     move->copy = old;
     broker_log_switch(job->log);
     atomic_store(&part->broker->moves->copied, 0);
-    hold_end(move);
+    pause_end(move);
     uint64_t now_us = sti_now_us(host);
     sti_log(host, STI_LOG_INFO, "replica_moved", "the replica is in its new storage",
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
             STI_F_STR("from", old->storage.name), STI_F_STR("to", move->to.name),
             STI_F_UINT("bytes", broker_log_state(job->log).bytes),
             STI_F_UINT("us", now_us - move->started_us),
-            STI_F_UINT("hold_started_us", now_us - move->hold_started_us));
+            STI_F_UINT("hold_started_us", now_us - move->pause_started_us));
     if (broker_log_retire(old, &move->unused)) {
         broker_job_next(job, NULL, 0);
     }
@@ -345,29 +345,29 @@ static void synced(struct broker_job *job)
     }
 }
 
-/* Step 4 begins: the log stays held after this exclusive step. */
-static void hold_run(struct broker_job *job)
+/* Step 4 begins: appends stay paused after this exclusive step. */
+static void pause_run(struct broker_job *job)
 {
     struct move *move = move_of(job);
-    atomic_store(&job->part->broker->moves->hold_started_us, sti_now_us(job->part->broker->host));
-    move->held = broker_log_try_hold(job->part, NULL, BROKER_HOLD_MOVE);
+    atomic_store(&job->part->broker->moves->pause_started_us, sti_now_us(job->part->broker->host));
+    move->held = broker_log_try_pause_appends(job->part, NULL, BROKER_PAUSE_MOVE);
     STI_CRASH_POINT("move.after_hold");
     broker_job_next(job, copy_next, 0);
 }
 
-/* The copy has reached its limit: sync it, or hold the log. */
+/* The copy has reached its limit: sync it, or pause appends. */
 static void caught_up(struct broker_job *job)
 {
     struct move *move = move_of(job);
     if (!move->held && move->rounds > 0 &&
         (move->unsynced <= TAIL_BYTES || move->rounds >= ROUNDS_MAX)) {
-        move->hold_started_us = sti_now_us(job->part->broker->host);
-        broker_job_exclusive(job, hold_run);
+        move->pause_started_us = sti_now_us(job->part->broker->host);
+        broker_job_exclusive(job, pause_run);
         return;
     }
     move->rounds++;
     move->unsynced = 0;
-    /* Blobs are copied under the hold too, so that step 5 rarely writes to a slow target. */
+    /* Blobs are copied under the pause too, so that step 5 rarely writes to a slow target. */
     if (blobs_copy(move) && broker_is_durable(&move->to)) {
         broker_job_sync(job, move->copy, synced);
     } else {
@@ -402,7 +402,7 @@ static int append_prepare(struct move *move, struct sti_err *err)
         return STI_E_NO_MEMORY;
     }
     for (uint32_t i = 0; i < move->set->count; i++) {
-        struct sti_append_batch *entry = move->entries[i] = &move->set->rows[i].batch.entry;
+        struct sti_append_batch *entry = move->entries[i] = &move->set->batches[i].batch.entry;
         sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
     }
     /* The log may start in the middle of its first batch. copy_follow trims the copy afterwards. */
@@ -452,8 +452,8 @@ static uint64_t rate_of(struct broker *broker)
 /* Return how many bytes the next read may return; 0 if it must wait. Step 4 never waits. */
 static uint64_t read_budget(struct move *move)
 {
-    if (move->held && !broker_log_is_held_for(move->job.part, BROKER_HOLD_MOVE)) {
-        hold_end(move); /* the ticker has ended it */
+    if (move->held && !broker_log_is_paused_for(move->job.part, BROKER_PAUSE_MOVE)) {
+        pause_end(move); /* the periodic task has ended it */
     }
     if (move->held) {
         return STEP_BYTES;

@@ -1,6 +1,6 @@
 /* move_queue.c -- chooses the next replica to move, and reports those that cannot move.
  *
- * A ticker looks at all replicas: after a start, when the storage of a topic is altered, when a move
+ * A periodic task looks at all replicas: after a start, when the storage of a topic is altered, when a move
  * ends, and every second while a replica waits. One move runs at a time, in the order of topic names.
  * A replica whose wanted instance is missing or too small stays where it is and keeps serving.
  */
@@ -12,8 +12,8 @@
 
 enum {
     RECHECK_US = 1000000,
-    DOUBLINGS_MAX = 4,    /* of HOLD_US, so that a move to a slow disk ends too */
-    HOLD_US = 2000000,    /* the longest time for which a slow target may delay appends */
+    DOUBLINGS_MAX = 4,         /* of APPEND_PAUSE_US, so that a move to a slow disk ends too */
+    APPEND_PAUSE_US = 2000000, /* the longest time for which a slow target may delay appends */
     STALLED_US = 60000000 /* a move is reported if it gets no closer to its end for this long */
 };
 
@@ -23,22 +23,23 @@ struct round {
     bool logged;
 };
 
-/* Check that a running move gets on, and end a hold that lasts too long.
+/* Check that a running move gets on, and end a pause that lasts too long.
  * @return STI_OK, STI_E_TIMED_OUT, STI_E_THROTTLED */
 static int progress_check(struct broker_partition *part, struct sti_err *err)
 {
     struct broker_moves *moves = part->broker->moves;
     uint64_t bytes = broker_log_bytes(part), now_us = sti_now_us(part->broker->host);
     uint64_t left = bytes - MIN(bytes, atomic_load(&moves->copied));
-    bool held = broker_log_is_held_for(
-        part, BROKER_HOLD_MOVE); /* first: hold_started_us is set before a hold */
+    bool held = broker_log_is_paused_for(
+        part, BROKER_PAUSE_MOVE); /* first: pause_started_us is set before a pause */
     bool late =
-        atomic_load(&moves->hold_started_us) + ((uint64_t)HOLD_US << moves->releases) < now_us;
-    if (held && late && broker_move_release(part, BROKER_HOLD_MOVE)) {
+        atomic_load(&moves->pause_started_us) + ((uint64_t)APPEND_PAUSE_US << moves->releases) <
+        now_us;
+    if (held && late && broker_move_release(part, BROKER_PAUSE_MOVE)) {
         moves->releases = (uint8_t)MIN(moves->releases + 1, DOUBLINGS_MAX);
         return sti_err_set(err, STI_E_TIMED_OUT, "that storage is too slow for the last step");
     }
-    if (late && broker_log_is_held_for(part, BROKER_HOLD_SWITCH)) {
+    if (late && broker_log_is_paused_for(part, BROKER_PAUSE_SWITCH)) {
         return sti_err_set(err, STI_E_TIMED_OUT,
                            "appends wait, because the end of the move is not stored yet");
     }
@@ -166,13 +167,13 @@ bool broker_moves_init(struct broker *broker, const void *conf)
     (void)conf;
     broker->moves->key = broker_partitions_extend(broker, sizeof(struct broker_move_result));
     pthread_mutex_init(&broker->moves->mu, NULL);
-    broker_ticker_init(&broker->moves->ticker, broker->host, moves_run, broker);
+    broker_periodic_task_init(&broker->moves->periodic_task, broker->host, moves_run, broker);
     return true;
 }
 
 void broker_moves_fini(struct broker *broker)
 {
-    broker_ticker_fini(&broker->moves->ticker);
+    broker_periodic_task_fini(&broker->moves->periodic_task);
     pthread_mutex_destroy(&broker->moves->mu);
 }
 
@@ -186,7 +187,7 @@ void broker_moves_start(struct broker *broker)
 void broker_moves_stop(struct broker *broker)
 {
     struct sti_err err;
-    broker_ticker_stop(&broker->moves->ticker);
+    broker_periodic_task_stop(&broker->moves->periodic_task);
     (void)broker_locations_save(broker, &err);
 }
 

@@ -10,16 +10,16 @@
 
 /* The moves of this node. One runs at a time. */
 struct broker_moves {
-    struct broker_ticker ticker;
+    struct broker_periodic_task periodic_task;
     size_t key; /* of struct broker_move_result in a partition */
     _Atomic bool started;
-    struct broker_partition *_Atomic current; /* the partition that is moving, or NULL */
-    _Atomic uint64_t copied, hold_started_us; /* the size of its copy; when its last hold began */
-    pthread_mutex_t mu;                       /* a leaf; protects `target` and the results */
-    const char *target;                       /* the instance that it copies to, or NULL */
-    /* Only the ticker uses the fields from here on. */
+    struct broker_partition *_Atomic current;  /* the partition that is moving, or NULL */
+    _Atomic uint64_t copied, pause_started_us; /* the size of its copy; when its last hold began */
+    pthread_mutex_t mu;                        /* a leaf; protects `target` and the results */
+    const char *target;                        /* the instance that it copies to, or NULL */
+    /* Only the periodic task uses the fields from here on. */
     uint64_t least_left, progress_us; /* the fewest bytes to copy so far, and since when */
-    uint8_t releases;                 /* holds of this move that the ticker has ended */
+    uint8_t releases;                 /* holds of this move that the periodic task has ended */
     bool reported;                    /* the health condition has been set */
 };
 
@@ -28,7 +28,7 @@ struct broker_move_result {
     struct sti_err *failure; /* NULL if it has not failed */
     uint64_t retry_us;       /* no move starts before this time */
     uint8_t failures;        /* consecutive failed moves */
-    int code;                /* the last reported obstacle. @thread the ticker */
+    int code;                /* the last reported obstacle. @thread the periodic task */
 };
 
 /* The lifecycle: see struct broker_module. A running move ends at its next step after the stop. */
@@ -41,7 +41,7 @@ void broker_moves_schedule(struct broker *broker, uint64_t delay_us);
 void broker_move_forget(struct broker_partition *part);
 /* True if a replica on this node is in the storage instance `name`, has a copy there, or should
  * move there. That includes logs that are not open yet, are being deleted, or are orphans. A
- * command that is applied later can change the answer.
+ * command that is applied later can change the response.
  * @thread any that may wait for the disk @locks none */
 bool broker_storage_is_used(struct broker *broker, const char *name);
 
@@ -60,9 +60,9 @@ static inline uint64_t broker_move_copied(const struct broker_partition *part)
 /* ---- for this folder ------------------------------------------------------------------------- */
 
 /* Start to remove the other copy of an online replica, and then to move it if it must. The end
- * schedules the ticker. Does nothing if memory has run out. @thread the ticker */
+ * schedules the periodic task. Does nothing if memory has run out. @thread the periodic task */
 void broker_move_begin(struct broker_partition *part);
-/* End the hold of a move, if it has this reason. Returns true if so. Any thread. */
-bool broker_move_release(struct broker_partition *part, enum broker_hold reason);
+/* End the pause of a move, if it has this reason. Returns true if so. Any thread. */
+bool broker_move_release(struct broker_partition *part, enum broker_pause_reason reason);
 
 #endif /* STREAMIT_BROKER_STORAGE_MOVES_STORAGE_MOVES_H */

@@ -87,8 +87,8 @@ static void fake_sever(struct sti_peer_connection *connection)
 static void fake_hang_up(struct sti_peer_connection *connection)
 {
     struct fake_peer *fp = connection->fp;
-    (void)fake_peer_answer(fp, connection->node, true, STI_E_CANCELLED, NULL, 0);
-    (void)fake_peer_answer(fp, connection->node, false, STI_E_CANCELLED, NULL, 0);
+    (void)fake_peer_respond(fp, connection->node, true, STI_E_CANCELLED, NULL, 0);
+    (void)fake_peer_respond(fp, connection->node, false, STI_E_CANCELLED, NULL, 0);
     FAKE_SET(fp, nodes[connection->node].dialed, false);
     free(connection);
 }
@@ -119,14 +119,14 @@ void fake_peer_state(struct fake_peer *fp, int32_t id, int state, uint64_t incar
     }
     pthread_mutex_unlock(&fp->mu);
     if (state != STI_PEER_UP) {
-        (void)fake_peer_answer(fp, id, true, STI_E_CONNECTION_LOST, NULL, 0);
-        (void)fake_peer_answer(fp, id, false, STI_E_CONNECTION_LOST, NULL, 0);
+        (void)fake_peer_respond(fp, id, true, STI_E_CONNECTION_LOST, NULL, 0);
+        (void)fake_peer_respond(fp, id, false, STI_E_CONNECTION_LOST, NULL, 0);
     }
     dial.state(dial.ctx, NULL, &event);
 }
 
-bool fake_peer_answer(struct fake_peer *fp, int32_t id, bool ping, int status, const void *data,
-                      size_t len)
+bool fake_peer_respond(struct fake_peer *fp, int32_t id, bool ping, int status, const void *data,
+                       size_t len)
 {
     const struct sti_slice slice = sti_slice_borrow(data, len);
     struct sti_err err;
@@ -148,7 +148,7 @@ struct question {
     int status;
     uint8_t *out;
     size_t *out_len;
-    struct flag answered;
+    struct flag responded;
 };
 
 static void fake_respond(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
@@ -162,7 +162,7 @@ static void fake_respond(struct sti_peer_incoming *incoming, int status, const s
         memcpy(question->out + *question->out_len, response[i].data, response[i].len);
         *question->out_len += response[i].len;
     }
-    flag_raise(&question->answered);
+    flag_raise(&question->responded);
 }
 
 int fake_peer_ask(struct fake_peer *fp, const char *method, const void *data, size_t len,
@@ -180,7 +180,7 @@ int fake_peer_ask(struct fake_peer *fp, const char *method, const void *data, si
     struct sti_peer_service service = fp->service;
     pthread_mutex_unlock(&fp->mu);
     service.handle(service.ctx, &question.incoming);
-    flag_wait(&question.answered, 1);
+    flag_wait(&question.responded, 1);
     return question.status;
 }
 

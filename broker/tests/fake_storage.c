@@ -211,7 +211,7 @@ static int fake_open(void *self, const struct sti_storage_open *args,
         state_fill(fs, log, state);
         *part = p;
         if (rc == STI_E_DATA_LOSS) {
-            sti_err_set(err, rc, "the fake is damaged");
+            sti_err_set(err, rc, "the fake is corrupt");
         }
     }
     bool fails = fs->fail_on_open && *part != NULL;
@@ -332,7 +332,7 @@ static void fake_state(struct sti_storage_partition *part, struct sti_storage_st
 {
     pthread_mutex_lock(&part->fs->mu);
     state_fill(part->fs, part->log, out);
-    out->flags = part->fs->damage_untold ? STI_STORAGE_STATE_DAMAGED : 0;
+    out->flags = part->fs->corruption_untold ? STI_STORAGE_STATE_DAMAGED : 0;
     pthread_mutex_unlock(&part->fs->mu);
 }
 
@@ -403,7 +403,7 @@ static int fake_append(struct sti_storage_partition *part, struct sti_storage_ap
             return STI_E_WOULD_BLOCK;
         }
     }
-    int rc = part->log->poisoned || fs->damage_untold ? STI_E_POISONED : fs->append_refuse;
+    int rc = part->log->poisoned || fs->corruption_untold ? STI_E_POISONED : fs->append_refuse;
     fs->violations += part->appending ? 1u : 0u;
     fs->appends++;
     fs->batches_last = op->batch_count;

@@ -96,7 +96,7 @@ void fake_storage_move_start(struct fake_storage *fs, const char *topic, int32_t
     pthread_mutex_unlock(&fs->mu);
 }
 
-void fake_storage_damage(struct fake_storage *fs, const char *topic, int32_t partition)
+void fake_storage_corrupt(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     struct sti_err err;
     pthread_mutex_lock(&fs->mu);

@@ -58,7 +58,7 @@ struct fake_storage {
     bool fail_on_open;        /* the next open is poisoned before it returns */
     bool hold_configures;     /* configure waits */
     bool hold_removes;        /* remove waits */
-    bool damage_untold;       /* the log is corrupted, but no event has been sent yet */
+    bool corruption_untold;   /* the log is corrupted, but no event has been sent yet */
     bool unsynced_on_open;    /* open reports no records as synced */
     int append_status;        /* of the next appends */
     int append_refuse;        /* returned by append itself */
@@ -115,7 +115,7 @@ void fake_storage_fail(struct fake_storage *fs, const char *topic, int32_t parti
 void fake_storage_move_start(struct fake_storage *fs, const char *topic, int32_t partition,
                              int64_t start);
 /* Report corruption, as a scrub would. Appends are refused from then on; syncs continue. */
-void fake_storage_damage(struct fake_storage *fs, const char *topic, int32_t partition);
+void fake_storage_corrupt(struct fake_storage *fs, const char *topic, int32_t partition);
 /* Remove a partition, as if its folder had been deleted. */
 void fake_storage_lose(struct fake_storage *fs, const char *topic, int32_t partition);
 /* Remove the records from the batch boundary `end` on, as a power failure would. */
@@ -188,7 +188,7 @@ struct fake_peer {
     struct sti_peer_service service; /* the broker's */
     struct fake_peer_node {
         struct sti_peer_dial dial;
-        struct sti_peer_call *held[2]; /* until fake_peer_answer: a ping, and another call */
+        struct sti_peer_call *held[2]; /* until fake_peer_respond: a ping, and another call */
         bool dialed, up;
         unsigned calls, severed;
     } nodes[FAKE_PEER_NODES];
@@ -200,9 +200,9 @@ void fake_peer_free(struct fake_peer *fp);
 /* Report the state of a dialed connection to the broker: enum sti_peer_state. */
 void fake_peer_state(struct fake_peer *fp, int32_t id, int state, uint64_t incarnation);
 /* End the ping, or the other call, that is held for a node. @return false: there is none */
-bool fake_peer_answer(struct fake_peer *fp, int32_t id, bool ping, int status, const void *data,
-                      size_t len);
-/* Call the broker's service. @param out  room for the answer @return its status */
+bool fake_peer_respond(struct fake_peer *fp, int32_t id, bool ping, int status, const void *data,
+                       size_t len);
+/* Call the broker's service. @param out  room for the response @return its status */
 int fake_peer_ask(struct fake_peer *fp, const char *method, const void *data, size_t len,
                   uint8_t *out, size_t *out_len);
 

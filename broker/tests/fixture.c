@@ -471,7 +471,7 @@ void fix_wait_idle(struct fixture *fix)
     assert_int_equal(sti_work_wait(broker->pending, FIX_PATIENCE_S * 1000, NULL), STI_OK);
 }
 
-void fix_wait_parked(struct fixture *fix, uint64_t count)
+void fix_wait_delayed(struct fixture *fix, uint64_t count)
 {
     fix_wait_metric(fix, "streamit_fetch_parked", count);
 }

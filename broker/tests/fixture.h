@@ -43,7 +43,7 @@ int fix_teardown(void **state);
 /* The same without starting the broker, so that knobs can be turned first. */
 struct fixture *fix_new(void);
 /* Like fix_new, on a host of the caller, who must also register the fakes with that host. `th` is
- * NULL, so fix_wait_metric and fix_wait_parked are not available. */
+ * NULL, so fix_wait_metric and fix_wait_delayed are not available. */
 struct fixture *fix_new_on(const struct sti_host *host);
 void fix_start(struct fixture *fix);
 /* Wait until a cluster node has registered and its partitions are open. */
@@ -138,8 +138,8 @@ void fetch_add(struct fetch_call *f, const char *topic, int32_t partition, int64
 void fetch_send(struct fixture *fix, struct fetch_call *f);
 void fetch_wait(struct fetch_call *f);
 void fetch_fini(struct fetch_call *f);
-/* Wait until so many fetches are parked. */
-void fix_wait_parked(struct fixture *fix, uint64_t count);
+/* Wait until so many fetches are delayed. */
+void fix_wait_delayed(struct fixture *fix, uint64_t count);
 /* Stop the broker's monotonic clock, so that no timeout expires until the test resumes it. */
 void fix_clock_stop(void);
 void fix_clock_resume(void);

@@ -223,15 +223,15 @@ struct group_shard *shard_of_g(struct fixture *fix)
     return group_shard_of(((struct broker *)fix->self)->groups->coordinator.shards['g' % 2]);
 }
 
-static void (*calls_ran)(struct broker_journal_queue *queue);
+static void (*calls_ran)(struct state_topic_queue *queue);
 
-static void ran_slowly(struct broker_journal_queue *queue)
+static void ran_slowly(struct state_topic_queue *queue)
 {
     assert_int_equal(nanosleep(&(struct timespec){.tv_nsec = GROUP_RETRY_US * 1000L}, NULL), 0);
     calls_ran(queue);
 }
 
-void slow_down(struct broker_journal_queue *queue)
+void slow_down(struct state_topic_queue *queue)
 {
     calls_ran = queue->ran;
     queue->ran = ran_slowly;

@@ -1,6 +1,6 @@
 /* group_fixture.h -- one node with consumer groups, and the calls of their clients.
  *
- * The broker runs on a virtual host. Its tasks run while the test waits for an answer or calls
+ * The broker runs on a virtual host. Its tasks run while the test waits for a response or calls
  * virtual_host_run, and timeouts take no real time.
  */
 #ifndef STREAMIT_BROKER_TESTS_GROUP_FIXTURE_H
@@ -51,7 +51,7 @@ int setup_first_level(void **state);
 int teardown(void **state);
 void reader_init(struct reader *r, const char *group, const char *topic);
 void reader_send(struct fixture *fix, struct reader *r);
-/* Poll until there is an answer that is not "try again". @return its status */
+/* Poll until there is a response that is not "try again". @return its status */
 int reader_poll(struct fixture *fix, struct reader *r);
 /* Poll until the member has `count` partitions. */
 void reader_await(struct fixture *fix, struct reader *r, uint32_t count);
@@ -67,7 +67,7 @@ void leave(struct fixture *fix, const struct reader *r);
 #define TEST_FIRST_LEVEL(name) cmocka_unit_test_setup_teardown(name, setup_first_level, teardown)
 
 /* From now on, a coordinator blocks for 100 ms after each round of its waiting calls. */
-void slow_down(struct broker_journal_queue *queue);
+void slow_down(struct state_topic_queue *queue);
 /* The same for the coordinator of "g". */
 void slow_down_slices(struct fixture *fix);
 

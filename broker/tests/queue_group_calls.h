@@ -7,7 +7,7 @@
 #include "broker/groups/queue_store.h"
 #include "group_users.h"
 
-enum { SESSION_US = 45000000, PENDING = 1 /* the status of a call without an answer */ };
+enum { SESSION_US = 45000000, PENDING = 1 /* the status of a call without a response */ };
 
 struct worker {
     struct reader r;

@@ -364,15 +364,15 @@ static void test_poison_before_the_append_is_done(void **state)
     fix_stop_unsaved(fix);
 }
 
-/* Damage that is found while the partition is open refuses what comes, not what was written. */
+/* Corruption that is found while the partition is open refuses what comes, not what was written. */
 static void test_damage(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call waiting, late;
     start(fix, &waiting, STI_ACKS_LEADER);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
-    fake_storage_damage(fix->fs, "t", 0);
-    fake_storage_damage(fix->fs, "t", 0); /* a second range changes nothing */
+    fake_storage_corrupt(fix->fs, "t", 0);
+    fake_storage_corrupt(fix->fs, "t", 0); /* a second range changes nothing */
     start(fix, &late, STI_ACKS_LEADER);
     produce_wait(&late);
     assert_string_equal(late.rows[0].err.msg, "t-0 takes no appends: offsets 0 to 0 are damaged");
@@ -388,8 +388,8 @@ static void test_damage(void **state)
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
 }
 
-/* What waits for the strand when damage is found is refused with the damage, not as poisoned. */
-static void test_damage_beside_an_append(void **state)
+/* What waits for the strand when corruption is found is refused with the corruption, not as poisoned. */
+static void test_corruption_beside_an_append(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call first, queued;
@@ -397,7 +397,7 @@ static void test_damage_beside_an_append(void **state)
     start(fix, &first, STI_ACKS_LEADER);
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     start(fix, &queued, STI_ACKS_LEADER);
-    fake_storage_damage(fix->fs, "t", 0);
+    fake_storage_corrupt(fix->fs, "t", 0);
     fake_storage_release_appends(fix->fs);
     produce_wait(&first);
     assert_int_equal(first.rows[0].base_offset, 0);
@@ -411,11 +411,11 @@ static void test_damage_beside_an_append(void **state)
  * -------------------------------------------------------------------- */
 
 /* Storage refuses before the event that says why has reached the broker. */
-static void test_damage_before_its_event(void **state)
+static void test_corruption_before_its_event(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
-    FAKE_SET(fix->fs, damage_untold, true);
+    FAKE_SET(fix->fs, corruption_untold, true);
     start(fix, &p, STI_ACKS_LEADER);
     produce_wait(&p);
     assert_string_equal(p.rows[0].err.msg,
@@ -440,11 +440,11 @@ int main(void)
         TEST(timeout_while_waiting),
         TEST(timeouts_leave_the_rest_of_a_queue),
         TEST(errors_pass_through),
-        TEST(damage_before_its_event),
+        TEST(corruption_before_its_event),
         TEST(poison),
         TEST(poison_before_the_append_is_done),
         TEST(damage),
-        TEST(damage_beside_an_append),
+        TEST(corruption_beside_an_append),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

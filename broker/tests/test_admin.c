@@ -156,7 +156,7 @@ static void test_alter(void **state)
     assert_int_equal(fix_alter(fix, "t", 4, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 3, 1), 0);
     assert_int_equal(fix_alter(fix, "t", -1, "max.message.bytes", "1024"), STI_OK);
-    produce_init(&p, STI_ACKS_LEADER); /* from the answer on */
+    produce_init(&p, STI_ACKS_LEADER); /* from the response on */
     produce_add(&p, "t", 0, 1, 2000, 0);
     produce_send(fix, &p);
     produce_wait(&p);
@@ -261,7 +261,7 @@ static void visit_setting(void *arg, const struct sti_topic_info *topic)
     }
 }
 
-/* A call that is sent again, since its answer was lost, finds what it has created. */
+/* A call that is sent again, since its response was lost, finds what it has created. */
 static void test_create_again(void **state)
 {
     struct fixture *fix = *state;

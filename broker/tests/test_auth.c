@@ -158,7 +158,7 @@ static void test_fetch(void **state)
     struct sti_request bob = who("User:bob");
     struct fetch_call f;
     atomic_store(&guard.allowed, STI_OP_READ);
-    fetch_init(&f, 60000); /* a refusal is an answer */
+    fetch_init(&f, 60000); /* a refusal is a response */
     fetch_add(&f, "open", 0, 0);
     fetch_add(&f, "shut", 0, 0);
     f.call.request = &bob;
@@ -445,7 +445,7 @@ static int check_proof(void *self, const struct sti_credentials *from,
     return rc;
 }
 
-/* The test runs the ticker of the logins, and the clock stands still. */
+/* The test runs the periodic task of the logins, and the clock stands still. */
 static int setup_logins(void **state)
 {
     static struct sti_auth managed;
@@ -461,8 +461,8 @@ static int setup_logins(void **state)
     fix->conf.limits.logins_waiting_max = 100;
     fix_start(fix);
     struct broker *broker = fix->self;
-    broker_ticker_stop(&broker->users->ticker);
-    broker_ticker_stop(&broker->users->logins.ticker);
+    broker_periodic_task_stop(&broker->users->periodic_task);
+    broker_periodic_task_stop(&broker->users->logins.periodic_task);
     broker_logins_pause(broker, 0);
     fix_clock_stop();
     return 0;
@@ -512,7 +512,7 @@ static void login_send(struct fixture *fix, struct login *login, uint32_t ip, co
     assert_int_equal(fix->vt->login(fix->self, &login->call, NULL), STI_OK);
 }
 
-/* Send a login and run the ticker once. @return its status */
+/* Send a login and run the periodic task once. @return its status */
 static int login_try(struct fixture *fix, struct login *login, uint32_t ip, const char *password,
                      struct sti_exchange *exchange)
 {

@@ -59,14 +59,16 @@ static void test_lost_partition(void **state)
 static bool wait_compared(struct fixture *fix)
 {
     const struct timespec moment = {.tv_nsec = 100000};
-    struct broker_ticker *ticker = &((struct broker *)fix->self)->topics->orphans.ticker;
+    struct broker_periodic_task *periodic_task =
+        &((struct broker *)fix->self)->topics->orphans.periodic_task;
     bool over = false, again = false;
     for (int i = 0; i < FIX_PATIENCE_S * 10000 && !over && !again; i++) {
         nanosleep(&moment, NULL);
-        pthread_mutex_lock(&ticker->mu);
-        over = !ticker->running && !ticker->armed;
-        again = ticker->armed && atomic_load(&ticker->due_us) > sti_now_us(&fix->host) + 1000000u;
-        pthread_mutex_unlock(&ticker->mu);
+        pthread_mutex_lock(&periodic_task->mu);
+        over = !periodic_task->running && !periodic_task->armed;
+        again = periodic_task->armed &&
+                atomic_load(&periodic_task->due_us) > sti_now_us(&fix->host) + 1000000u;
+        pthread_mutex_unlock(&periodic_task->mu);
     }
     assert_true(over || again);
     return again;
@@ -318,7 +320,7 @@ static void test_what_is_left_is_noted(void **state)
     assert_int_equal(fix_partition(fix, "t", 1).status, STI_E_DATA_LOSS);
 }
 
-static void test_damaged_is_readable(void **state)
+static void test_corrupt_is_readable(void **state)
 {
     struct fixture *fix = *state;
     struct fetch_call f;
@@ -459,7 +461,7 @@ int main(void)
         TEST(a_deletion_is_repeated),
         TEST(missed_deletions_are_bounded),
         TEST(what_is_left_is_noted),
-        TEST(damaged_is_readable),
+        TEST(corrupt_is_readable),
         TEST(metadata_does_not_open),
         TEST(many_topics),
         TEST(memory_raises_the_epoch),

@@ -576,7 +576,7 @@ static void test_snapshot_of_isr(void **state)
     catalog_unref(again);
 }
 
-static void test_damaged_snapshots(void **state)
+static void test_corrupt_snapshots(void **state)
 {
     static struct bytes whole, copy;
     struct machine *m = *state;
@@ -607,7 +607,7 @@ static void test_damaged_snapshots(void **state)
     }
 }
 
-static void test_damaged_commands(void **state)
+static void test_corrupt_commands(void **state)
 {
     struct machine *m = *state;
     struct sti_err err;
@@ -890,8 +890,8 @@ int main(void)
         TEST(many),
         TEST(chosen_ids),
         TEST(readers),
-        TEST(damaged_snapshots),
-        TEST(damaged_commands),
+        TEST(corrupt_snapshots),
+        TEST(corrupt_commands),
         TEST(versions_and_shapes),
         TEST(levels),
         TEST(access),

@@ -23,7 +23,7 @@ struct member {
     uint32_t assigned_len;
 };
 
-static void answered(struct sti_group_classic *call)
+static void responded(struct sti_group_classic *call)
 {
     struct member *m = call->user;
     m->waits = false;
@@ -56,7 +56,7 @@ static void member_init(struct member *m, const char *instance_id)
                                          .entry_count = 1,
                                          .session_timeout_ms = SESSION_MS,
                                          .rebalance_timeout_ms = REBALANCE_MS,
-                                         .done = answered,
+                                         .done = responded,
                                          .user = m};
 }
 

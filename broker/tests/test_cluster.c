@@ -249,7 +249,7 @@ static void test_refuses_without_contact(void **state)
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 1);
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     atomic_store(&broker->contact_until_us, 1);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_E_UNAVAILABLE);
@@ -295,18 +295,18 @@ static void lead(struct fixture *fix, bool leads, uint64_t term)
     fix->fm->fsm->leadership(fix->fm->fsm_ctx, leads, term);
 }
 
-/* Answer the next ping of a node. */
-static void answer_ping(struct fixture *fix, int32_t id, uint64_t incarnation, uint64_t applied,
-                        bool stopping)
+/* Respond to the next ping of a node. */
+static void respond_to_ping(struct fixture *fix, int32_t id, uint64_t incarnation, uint64_t applied,
+                            bool stopping)
 {
-    Streamit__Internal__PingAnswer m = STREAMIT__INTERNAL__PING_ANSWER__INIT;
+    Streamit__Internal__PingResponse m = STREAMIT__INTERNAL__PING_RESPONSE__INIT;
     const struct timespec moment = {.tv_nsec = 1000000};
     uint8_t data[64];
     m.incarnation = incarnation;
     m.applied = applied;
     m.stopping = stopping;
-    size_t len = streamit__internal__ping_answer__pack(&m, data);
-    for (int i = 0; !fake_peer_answer(fix->fp, id, true, STI_OK, data, len); i++) {
+    size_t len = streamit__internal__ping_response__pack(&m, data);
+    for (int i = 0; !fake_peer_respond(fix->fp, id, true, STI_OK, data, len); i++) {
         assert_true(i < FIX_PATIENCE_S * 1000);
         nanosleep(&moment, NULL);
     }
@@ -338,7 +338,7 @@ static void test_a_silent_node_delays_changes_once(void **state)
     assert_int_equal(fix_create(fix, "second", 1, NULL, NULL), STI_OK);
 
     /* Once it has caught up, changes wait for it again, also in a new term. */
-    answer_ping(fix, OTHER, 7, 1000, false);
+    respond_to_ping(fix, OTHER, 7, 1000, false);
     lead(fix, true, 5);
     FAKE_SET(c, barrier_timeout_us, 1000);
     assert_int_equal(fix_create(fix, "third", 1, NULL, NULL), STI_OK);
@@ -379,7 +379,7 @@ static void test_a_change_of_a_validator_needs_every_leader(void **state)
     assert_int_equal(setting_reset(fix, "far", "retention.ms"), STI_OK);
     assert_int_equal(setting_reset(fix, "near", "validator"), STI_OK);
 
-    answer_ping(fix, OTHER, 7, 1000, false);
+    respond_to_ping(fix, OTHER, 7, 1000, false);
     assert_int_equal(setting_reset(fix, "far", "validator"), STI_OK);
     fix_free(fix);
 }
@@ -394,12 +394,12 @@ static void test_a_response_that_overtakes_the_monitor_fences_no_node(void **sta
 
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     lead(fix, true, 5);
-    answer_ping(fix, OTHER, 7, 1000, false);
+    respond_to_ping(fix, OTHER, 7, 1000, false);
 
     /* The monitor waits for the lock, while the response to a ping is recorded. */
     pthread_mutex_lock(&c->mu);
     struct broker_member *member = broker_member_find(c, OTHER);
-    broker_ticker_schedule(&c->monitor, sti_now_us(broker->host));
+    broker_periodic_task_schedule(&c->monitor, sti_now_us(broker->host));
     nanosleep(&moment, NULL);
     member->heard_us = member->applying_us = sti_now_us(broker->host);
 
@@ -425,11 +425,11 @@ static void test_fences_what_is_gone(void **state)
     fake_peer_state(fix->fp, OTHER, STI_PEER_GONE, 0);
     lead(fix, true, 5);
     wait_image(fix, other_is_fenced);
-    /* The same process answers: something else had refused the connection. */
+    /* The same process responds: something else had refused the connection. */
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
-    answer_ping(fix, OTHER, 7, 1000, false);
+    respond_to_ping(fix, OTHER, 7, 1000, false);
     wait_image(fix, other_is_up);
-    /* Another process answers, and is not registered yet. */
+    /* Another process responds, and is not registered yet. */
     fake_peer_state(fix->fp, OTHER, STI_PEER_DOWN, 0);
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 8);
     wait_image(fix, other_is_fenced);
@@ -467,7 +467,7 @@ static void test_fences_what_was_replaced_before_it_was_known(void **state)
     assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
     test_host_settle(fix->th, NULL);
     lead(fix, true, 5);
-    answer_ping(fix, OTHER, 9, 1000, false);
+    respond_to_ping(fix, OTHER, 9, 1000, false);
     wait_image(fix, other_is_fenced);
     fix_free(fix);
 }
@@ -500,15 +500,15 @@ static void test_unfences_what_has_caught_up(void **state)
     uint64_t changed = catalog_node(image, OTHER)->changed;
     catalog_unref(image);
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
-    answer_ping(fix, OTHER, 7, changed - 1, false);  /* it has not seen that it was fenced */
-    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7); /* a new connection is pinged at once */
-    answer_ping(fix, OTHER, 7, changed, true);       /* it stops */
+    respond_to_ping(fix, OTHER, 7, changed - 1, false); /* it has not seen that it was fenced */
+    fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);    /* a new connection is pinged at once */
+    respond_to_ping(fix, OTHER, 7, changed, true);      /* it stops */
     test_host_settle(fix->th, fix->host.urgent);
     image = catalog_get(broker->catalog);
     assert_true(other_is_fenced(image));
     catalog_unref(image);
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
-    answer_ping(fix, OTHER, 7, changed, false);
+    respond_to_ping(fix, OTHER, 7, changed, false);
     wait_image(fix, other_is_up);
     fix_free(fix);
 }
@@ -571,13 +571,13 @@ static void test_answers_pings(void **state)
     fix_start(fix);
     fix_wait_serving(fix);
     assert_int_equal(fake_peer_ask(fix->fp, "ping", "", 0, out, &len), STI_OK);
-    Streamit__Internal__PingAnswer *m = streamit__internal__ping_answer__unpack(NULL, len, out);
+    Streamit__Internal__PingResponse *m = streamit__internal__ping_response__unpack(NULL, len, out);
     assert_non_null(m);
     assert_int_equal(m->incarnation, 100);
     assert_true(m->applied >= 1);
     assert_false(m->stopping);
     assert_true(m->deposed); /* the ping has term 0, and this node knows term 1 */
-    streamit__internal__ping_answer__free_unpacked(m, NULL);
+    streamit__internal__ping_response__free_unpacked(m, NULL);
     assert_int_equal(fake_peer_ask(fix->fp, "nonsense", "", 0, out, &len), STI_E_UNSUPPORTED);
     fix_free(fix);
 }
@@ -646,7 +646,7 @@ static struct fixture *leaderless_new(void)
                                           .partition_epoch = p.epoch,
                                           .node = OTHER,
                                           .incarnation = 7,
-                                          .state = CATALOG_DOUBTFUL};
+                                          .state = CATALOG_MAY_LACK_RECORDS};
     struct sti_err err;
     uint64_t index;
     size_t len;
@@ -664,11 +664,11 @@ static struct fixture *leaderless_new(void)
     return fix;
 }
 
-/* The same answer for each partition of the next question. */
+/* The same response for each partition of the next question. */
 static void other_reports(struct fixture *fix, struct broker_replica_end log)
 {
     enum { ROWS = 1000 };
-    Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
+    Streamit__Internal__EndsResponse m = STREAMIT__INTERNAL__ENDS_RESPONSE__INIT;
     Streamit__Internal__ReplicaEnd end = STREAMIT__INTERNAL__REPLICA_END__INIT, *rows[ROWS];
     uint8_t data[ROWS * 32];
     for (m.rows = rows; m.n_rows < ROWS; m.n_rows++) {
@@ -676,12 +676,12 @@ static void other_reports(struct fixture *fix, struct broker_replica_end log)
     }
     end.known = log.known;
     end.failed = log.failed;
-    end.damaged = log.damaged;
+    end.damaged = log.corrupt;
     end.epoch = log.epoch;
     end.end = log.end;
     end.high_watermark = log.high_watermark;
-    size_t len = streamit__internal__ends_answer__pack(&m, data);
-    while (!fake_peer_answer(fix->fp, OTHER, false, STI_OK, data, len)) {
+    size_t len = streamit__internal__ends_response__pack(&m, data);
+    while (!fake_peer_respond(fix->fp, OTHER, false, STI_OK, data, len)) {
         test_host_settle(fix->th, NULL);
     }
 }
@@ -710,10 +710,10 @@ static void test_the_longest_log_leads(void **state)
 }
 
 /* The log of this node has three records. */
-static void test_a_damaged_log_yields_to_one_that_has_its_records(void **state)
+static void test_a_corrupt_log_yields_to_one_that_has_its_records(void **state)
 {
     struct fixture *fix = leaderless_new();
-    struct broker_replica_end missing = {.failed = true, .damaged = true, .epoch = -1};
+    struct broker_replica_end missing = {.failed = true, .corrupt = true, .epoch = -1};
     (void)state;
     lead(fix, true, 5);
     missing.high_watermark = 4;
@@ -734,7 +734,7 @@ static void test_an_unclean_election_passes_over_a_failed_replica(void **state)
         {{.known = true, .epoch = -1}, SELF},
         {{.known = true, .end = 4}, OTHER},
         {{.failed = true, .end = 4}, SELF},
-        {{.failed = true, .damaged = true, .end = 4}, SELF},
+        {{.failed = true, .corrupt = true, .end = 4}, SELF},
     };
     (void)state;
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
@@ -901,8 +901,8 @@ static void test_an_operator_accepts_a_loss(void **state)
         {{.known = true, .epoch = -1}, SELF},
         {{.known = true, .end = 4}, OTHER},
         {{.known = true, .epoch = 1, .end = 2}, OTHER},
-        {{.damaged = true, .end = 4}, OTHER},
-        {{.damaged = true, .end = 3}, SELF},
+        {{.corrupt = true, .end = 4}, OTHER},
+        {{.corrupt = true, .end = 3}, SELF},
         {{.known = false}, -1}, /* it is still being opened */
     };
     (void)state;
@@ -1114,7 +1114,7 @@ int main(void)
         cmocka_unit_test(test_a_clock_differs),
         cmocka_unit_test(test_a_power_loss_is_noted_at_once),
         cmocka_unit_test(test_the_longest_log_leads),
-        cmocka_unit_test(test_a_damaged_log_yields_to_one_that_has_its_records),
+        cmocka_unit_test(test_a_corrupt_log_yields_to_one_that_has_its_records),
         cmocka_unit_test(test_partitions_that_cannot_be_decided_block_no_others),
         cmocka_unit_test(test_an_unclean_election_passes_over_a_failed_replica),
         cmocka_unit_test(test_describes_the_cluster),

@@ -109,7 +109,7 @@ static void test_deadline_bounds_waits(void **state)
     fetch_add(&f, "t", 0, 0);
     f.call.request = &r;
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     fix_clock_resume();
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_OK);
@@ -264,7 +264,7 @@ static void test_waiting_fetches_are_bounded(void **state)
     }
     polite.call.request = &other;
     fetch_send(fix, &polite); /* as much as is there, at once */
-    fix_wait_parked(fix, ROOM / 2 + 1);
+    fix_wait_delayed(fix, ROOM / 2 + 1);
     fetch_init(&refused, 0);
     for (int i = 0; i < FIX_ROWS; i++) {
         fetch_add(&refused, "t", i, 0);
@@ -291,8 +291,8 @@ static void test_waiting_fetches_are_bounded(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
-static int claim_as(struct broker *broker, const char *principal, uint64_t amount,
-                    struct broker_claim **next)
+static int reservation_as(struct broker *broker, const char *principal, uint64_t amount,
+                          struct broker_reservation **next)
 {
     const struct sti_request request = {.struct_size = sizeof request,
                                         .principal = principal,
@@ -308,18 +308,19 @@ static void test_two_users_cannot_keep_others_out(void **state)
 {
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
-    struct broker_claim claims[16], *next = claims;
+    struct broker_reservation reservations[16], *next = reservations;
     uint64_t limit = broker->limits->produce_budget.pool.limits.total;
-    assert_int_equal(claim_as(broker, "User:a", limit, &next), STI_OK); /* counts as a quarter */
-    assert_int_equal(claim_as(broker, "User:b", limit, &next), STI_OK);
-    assert_int_equal(claim_as(broker, "User:a", limit, &next), STI_E_THROTTLED);
-    assert_int_equal(claim_as(broker, "User:a", limit / 16 * 3, &next), STI_OK);
-    assert_int_equal(claim_as(broker, "User:b", limit / 16 * 3, &next), STI_OK);
-    assert_int_equal(claim_as(broker, "User:a", 1, &next), STI_E_THROTTLED);
-    assert_int_equal(claim_as(broker, "User:c", limit / 32, &next), STI_OK);
-    assert_int_equal(claim_as(broker, "User:c", 1, &next), STI_E_THROTTLED);
-    assert_int_equal(claim_as(broker, STI_PRINCIPAL_ANONYMOUS, 1, &next), STI_OK);
-    while (next > claims) {
+    assert_int_equal(reservation_as(broker, "User:a", limit, &next),
+                     STI_OK); /* counts as a quarter */
+    assert_int_equal(reservation_as(broker, "User:b", limit, &next), STI_OK);
+    assert_int_equal(reservation_as(broker, "User:a", limit, &next), STI_E_THROTTLED);
+    assert_int_equal(reservation_as(broker, "User:a", limit / 16 * 3, &next), STI_OK);
+    assert_int_equal(reservation_as(broker, "User:b", limit / 16 * 3, &next), STI_OK);
+    assert_int_equal(reservation_as(broker, "User:a", 1, &next), STI_E_THROTTLED);
+    assert_int_equal(reservation_as(broker, "User:c", limit / 32, &next), STI_OK);
+    assert_int_equal(reservation_as(broker, "User:c", 1, &next), STI_E_THROTTLED);
+    assert_int_equal(reservation_as(broker, STI_PRINCIPAL_ANONYMOUS, 1, &next), STI_OK);
+    while (next > reservations) {
         broker_admission_leave(broker, --next);
     }
 }
@@ -328,13 +329,13 @@ static void test_clients_beyond_the_cache_have_their_own_accounts(void **state)
 {
     struct broker *broker = ((struct fixture *)*state)->self;
     for (int i = 0; i < BROKER_CACHED_ACCOUNTS; i++) {
-        struct broker_claim claims[2] = {{0}}, *next = claims;
+        struct broker_reservation reservations[2] = {{0}}, *next = reservations;
         char name[32];
         (void)snprintf(name, sizeof name, "User:%d", i);
-        assert_int_equal(claim_as(broker, name, UINT32_MAX, &next), STI_OK);
-        assert_int_equal(claim_as(broker, name, UINT32_MAX, &next), STI_E_THROTTLED);
-        assert_string_equal(claims[0].account->owner, name);
-        broker_admission_leave(broker, &claims[0]);
+        assert_int_equal(reservation_as(broker, name, UINT32_MAX, &next), STI_OK);
+        assert_int_equal(reservation_as(broker, name, UINT32_MAX, &next), STI_E_THROTTLED);
+        assert_string_equal(reservations[0].account->owner, name);
+        broker_admission_leave(broker, &reservations[0]);
     }
 }
 

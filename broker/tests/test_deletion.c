@@ -32,7 +32,7 @@ static void test_wakes_fetches(void **state)
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_E_UNKNOWN_TOPIC);

@@ -92,7 +92,7 @@ static void level_wait(struct fixture *fix, uint64_t level)
     assert_int_equal(seen, level);
 }
 
-/* One batch of a record; the call's answer. */
+/* One batch of a record; the call's response. */
 static struct sti_produce_row produce_one(struct fixture *fix, const char *topic, size_t value_len)
 {
     struct produce_call p;
@@ -339,7 +339,7 @@ static void test_storage_says_full(void **state)
     /* And it is a reason to look. */
     FAKE_SET(fix->fs, space_free, 10);
     assert_int_equal(produce_one(fix, "t", 100).status, STI_E_DISK_FULL);
-    level_wait(fix, BROKER_DISK_READ_ONLY); /* the look may come after the answer */
+    level_wait(fix, BROKER_DISK_READ_ONLY); /* the look may come after the response */
     FAKE_SET(fix->fs, append_status, STI_OK);
     free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 1);
@@ -378,7 +378,7 @@ static void test_other_instances_go_on(void **state)
 static void wait_over(struct fixture *fix)
 {
     struct broker *broker = fix->self;
-    atomic_store(&broker->limits->disks->rows[0]->next_us, 0);
+    atomic_store(&broker->limits->disks->disks[0]->next_us, 0);
 }
 
 static void test_slows(void **state)
@@ -442,7 +442,7 @@ static void test_delays(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     free_bytes(fix, 99000, BROKER_DISK_THROTTLED);
     struct broker *broker = fix->self;
-    atomic_store(&broker->limits->disks->rows[0]->next_us, UINT64_MAX / 2);
+    atomic_store(&broker->limits->disks->disks[0]->next_us, UINT64_MAX / 2);
     for (int i = 0; i < 3; i++) {
         produce_init(&calls[i], STI_ACKS_LEADER);
         produce_add(&calls[i], "t", 0, 1, 1000, 1000);

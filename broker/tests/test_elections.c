@@ -167,7 +167,7 @@ static const char *state(struct world *w)
     snprintf(w->text, sizeof w->text, "%d", p->leader);
     add_set(w->text, sizeof w->text, "isr", p, p->isr);
     add_set(w->text, sizeof w->text, "eligible", p, p->eligible);
-    add_set(w->text, sizeof w->text, "doubtful", p, p->doubtful);
+    add_set(w->text, sizeof w->text, "doubtful", p, p->may_lack_records);
     return w->text;
 }
 
@@ -477,24 +477,25 @@ static void test_lost_records(void **state_at)
 }
 
 /* A disk fails. */
-static void test_faulty_replicas(void **state_at)
+static void test_unwritable_replicas(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
     int32_t epoch = part(w)->epoch;
-    assert_int_equal(report(w, 1, CATALOG_FAULTY), STI_OK);
+    assert_int_equal(report(w, 1, CATALOG_UNWRITABLE), STI_OK);
     EXPECT(w, "2 isr 2,3 eligible doubtful");
     assert_true(part(w)->epoch > epoch);
     change(w, 3, CATALOG_FENCE);
     change(w, 3, CATALOG_UNFENCE);
     EXPECT(w, "2 isr 2 eligible 3 doubtful");
-    assert_int_equal(report(w, 2, CATALOG_FAULTY), STI_OK); /* the eligible one has everything */
+    assert_int_equal(report(w, 2, CATALOG_UNWRITABLE),
+                     STI_OK); /* the eligible one has everything */
     EXPECT(w, "3 isr 3 eligible doubtful");
     epoch = part(w)->epoch;
-    assert_int_equal(report(w, 3, CATALOG_FAULTY),
+    assert_int_equal(report(w, 3, CATALOG_UNWRITABLE),
                      STI_OK); /* no other: it serves what it can read */
     EXPECT(w, "3 isr 3 eligible doubtful");
     assert_int_equal(part(w)->epoch, epoch); /* or it would report again with each new role */
-    assert_int_equal(report(w, 3, CATALOG_DOUBTFUL), STI_OK);
+    assert_int_equal(report(w, 3, CATALOG_MAY_LACK_RECORDS), STI_OK);
     EXPECT(w, "-1 isr eligible doubtful 3");
     w->incarnations[3]++;
     assert_int_equal(report(w, 3, CATALOG_LOST), STI_E_PRECONDITION); /* of another process */
@@ -633,7 +634,7 @@ static void test_old_controller(void **state_at)
         .known = true, .epoch = (last_epoch), .end = (log_end), .high_watermark = (high)           \
     }
 
-/* The controller has these answers. Returns the row that it proposes. */
+/* The controller has these responses. Returns the row that it proposes. */
 static struct catalog_elect compare(struct world *w, uint64_t sessions,
                                     const struct broker_replica_end ends[3])
 {
@@ -717,7 +718,7 @@ static void test_the_last_member_is_a_snapshot(void **state_at)
     assert_int_equal(elect(w, -1, false), STI_OK);
     EXPECT(w, "-1 isr 3 eligible 2 doubtful");
     struct catalog_elect row = COMPARE(w, 0, {0}, LOG(0, 200, 0), LOG(0, 100, 0));
-    restart(w, 2, CATALOG_END_KILLED); /* the answer came from another process */
+    restart(w, 2, CATALOG_END_KILLED); /* the response came from another process */
     assert_int_equal(propose(w, row), STI_E_STALE_EPOCH);
     assert_int_equal(COMPARE(w, 99, LOG(0, 200, 0), {0}, LOG(0, 100, 0)).leader, -1);
     assert_int_equal(propose(w, COMPARE(w, 0, {0}, LOG(0, 200, 0), LOG(0, 100, 0))), STI_OK);
@@ -809,10 +810,10 @@ static void test_the_last_member_reports_a_loss(void **state_at)
 {
     struct world *w = begin(state_at, 3, "min.insync.replicas", "1");
     finalize(w);
-    assert_int_equal(report(w, 1, CATALOG_DOUBTFUL), STI_OK);
+    assert_int_equal(report(w, 1, CATALOG_MAY_LACK_RECORDS), STI_OK);
     EXPECT(w, "2 isr 2,3 eligible doubtful");
     change(w, 2, CATALOG_FENCE);
-    assert_int_equal(report(w, 3, CATALOG_DOUBTFUL), STI_OK);
+    assert_int_equal(report(w, 3, CATALOG_MAY_LACK_RECORDS), STI_OK);
     EXPECT(w, "-1 isr eligible doubtful 1,2,3");
     assert_int_equal(elect(w, 1, true), STI_OK);
     EXPECT(w, "1 isr 1 eligible doubtful");
@@ -837,7 +838,7 @@ int main(void)
         TEST(first_registration),
         TEST(joining_the_isr),
         TEST(lost_records),
-        TEST(faulty_replicas),
+        TEST(unwritable_replicas),
         TEST(unclean),
         TEST(a_node_that_refuses_clients_yields),
         TEST(drain),

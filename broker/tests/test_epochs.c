@@ -6,14 +6,14 @@
 #include "fixture.h"
 
 /* What a fetch says whose caller has read up to `offset`, in `last_epoch`. */
-struct answer {
+struct response {
     int32_t status;
     int64_t diverging_offset;
     int32_t diverging_epoch;
     uint32_t slices;
 };
 
-static struct answer fetch(struct fixture *fix, int64_t offset, int32_t last_epoch)
+static struct response fetch(struct fixture *fix, int64_t offset, int32_t last_epoch)
 {
     struct fetch_call f;
     fetch_init(&f, 0);
@@ -21,27 +21,27 @@ static struct answer fetch(struct fixture *fix, int64_t offset, int32_t last_epo
     f.rows[0].last_epoch = last_epoch;
     fetch_send(fix, &f);
     fetch_wait(&f);
-    struct answer answer = {f.rows[0].status, f.rows[0].diverging_offset, f.rows[0].diverging_epoch,
-                            f.rows[0].slice_count};
+    struct response response = {f.rows[0].status, f.rows[0].diverging_offset,
+                                f.rows[0].diverging_epoch, f.rows[0].slice_count};
     fetch_fini(&f);
-    return answer;
+    return response;
 }
 
 static void goes_on(struct fixture *fix, int64_t offset, int32_t last_epoch)
 {
-    struct answer answer = fetch(fix, offset, last_epoch);
-    assert_int_equal(answer.status, STI_OK);
-    assert_int_equal(answer.diverging_offset, -1);
+    struct response response = fetch(fix, offset, last_epoch);
+    assert_int_equal(response.status, STI_OK);
+    assert_int_equal(response.diverging_offset, -1);
 }
 
 static void diverges(struct fixture *fix, int64_t offset, int32_t last_epoch, int64_t at,
                      int32_t epoch)
 {
-    struct answer answer = fetch(fix, offset, last_epoch);
-    assert_int_equal(answer.status, STI_OK);
-    assert_int_equal(answer.diverging_offset, at);
-    assert_int_equal(answer.diverging_epoch, epoch);
-    assert_int_equal(answer.slices, 0);
+    struct response response = fetch(fix, offset, last_epoch);
+    assert_int_equal(response.status, STI_OK);
+    assert_int_equal(response.diverging_offset, at);
+    assert_int_equal(response.diverging_epoch, epoch);
+    assert_int_equal(response.slices, 0);
     goes_on(fix, at, epoch); /* a fetch from the diverging offset succeeds */
     goes_on(fix, at, last_epoch);
 }

@@ -34,12 +34,12 @@ static void expect_other(struct fixture *fix)
     assert_int_equal(info.isr_count, 1);
 }
 
-/* A damaged replica would refuse appends for ever. The other one leads, and this one is copied
+/* A corrupt replica would refuse appends for ever. The other one leads, and this one is copied
  * again. */
 static void test_damage(void **state)
 {
     struct fixture *fix = *state;
-    fake_storage_damage(fix->fs, "t", 0);
+    fake_storage_corrupt(fix->fs, "t", 0);
     expect_other(fix);
     fake_storage_wait(fix->fs, &fix->fs->creates, 2);
     fix_wait_idle(fix);
@@ -49,12 +49,12 @@ static void test_damage(void **state)
 }
 
 /* The log of the last replica in sync is not thrown away: what can be read is served. */
-static void test_damage_without_another(void **state)
+static void test_corruption_without_another(void **state)
 {
     struct fixture *fix = *state;
     struct fetch_call f;
     unsigned proposals = fix->fm->proposals;
-    fake_storage_damage(fix->fs, "t", 0);
+    fake_storage_corrupt(fix->fs, "t", 0);
     fix_wait_metric(fix, "streamit_partitions_offline", 1);
     fix_settle(fix, "t", 0);
     fix_settle(fix, "t", 0);
@@ -69,7 +69,7 @@ static void test_damage_without_another(void **state)
 }
 
 /* A read of corrupted data gets a retriable error if another replica can take over. */
-static int read_damage(struct fixture *fix)
+static int read_corruption(struct fixture *fix)
 {
     struct fetch_call f;
     FAKE_SET(fix->fs, read_status, STI_E_DATA_LOSS);
@@ -82,14 +82,14 @@ static int read_damage(struct fixture *fix)
     return status;
 }
 
-static void test_read_damage(void **state)
+static void test_read_corruption(void **state)
 {
-    assert_int_equal(read_damage(*state), STI_E_UNAVAILABLE);
+    assert_int_equal(read_corruption(*state), STI_E_UNAVAILABLE);
 }
 
-static void test_read_damage_without_another(void **state)
+static void test_read_corruption_without_another(void **state)
 {
-    assert_int_equal(read_damage(*state), STI_E_DATA_LOSS);
+    assert_int_equal(read_corruption(*state), STI_E_DATA_LOSS);
 }
 
 /* After a failed write the log is read again. Meanwhile another replica leads. */
@@ -182,9 +182,10 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(damage),
-        cmocka_unit_test_setup_teardown(test_damage_without_another, setup_two, fix_teardown),
-        TEST(read_damage),
-        cmocka_unit_test_setup_teardown(test_read_damage_without_another, setup_two, fix_teardown),
+        cmocka_unit_test_setup_teardown(test_corruption_without_another, setup_two, fix_teardown),
+        TEST(read_corruption),
+        cmocka_unit_test_setup_teardown(test_read_corruption_without_another, setup_two,
+                                        fix_teardown),
         TEST(poisoned),
         TEST(a_full_disk),
         TEST(lost_while_down),

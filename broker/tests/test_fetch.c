@@ -62,7 +62,7 @@ static void test_woken(void **state)
     fetch_add(&f, "t", 1, 0);
     fetch_send(fix, &f);
     assert_int_equal(flag_get(&f.done), 0);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     fix_produce(fix, "t", 1, 4);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].bytes, 0);
@@ -87,7 +87,7 @@ static void test_only_those_concerned_wake(void **state)
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
-    fix_wait_parked(fix, OTHERS + 1);
+    fix_wait_delayed(fix, OTHERS + 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_requests_waiting", NULL), OTHERS + 1);
     unsigned reads = fake_storage_get(fix->fs, &fix->fs->reads);
     fix_produce(fix, "t", 0, 1);
@@ -133,7 +133,7 @@ static void test_min_bytes(void **state)
     fetch_add(&f, "t", 0, 0);
     f.call.min_bytes = 150; /* a batch of one record has some 80 */
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     assert_int_equal(flag_get(&f.done), 0);
     fix_produce(fix, "t", 0, 1);
     fetch_wait(&f);
@@ -172,7 +172,7 @@ static void test_min_bytes_are_counted(void **state)
     fetch_add(&f, "t", 1, 0);
     f.call.min_bytes = (uint32_t)(len * (2 * ROUNDS + 1));
     fetch_send(fix, &f);
-    fix_wait_parked(fix, OTHERS + 1);
+    fix_wait_delayed(fix, OTHERS + 1);
     unsigned reads = fake_storage_get(fix->fs, &fix->fs->reads);
     for (int i = 0; i < ROUNDS; i++) {
         assert_int_equal(flag_get(&f.done), 0);
@@ -207,7 +207,7 @@ static void test_min_bytes_behind_a_watermark(void **state)
     fetch_add(&f, "t", 0, 0);
     f.call.min_bytes = 3 * len;
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     assert_int_equal(flag_get(&f.done), 0);
     fake_replication_release(fix->fr);
     fetch_wait(&f);
@@ -335,7 +335,7 @@ static void test_watermark_bounds(void **state)
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 4); /* between watermark and end: legal, and waits */
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     fake_replication_release(fix->fr);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count, 1);
@@ -467,7 +467,7 @@ static void test_slow_read(void **state)
 /* ---- giving up
  * ----------------------------------------------------------------------------------- */
 
-static void test_cancel_parked(void **state)
+static void test_cancel_delayed(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
@@ -476,7 +476,7 @@ static void test_cancel_parked(void **state)
     fetch_add(&f, "t", 0, 0);
     f.call.min_bytes = 1 << 20;
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     unsigned reads = fake_storage_get(fix->fs, &fix->fs->reads);
     fix->vt->fetch_cancel(fix->self, &f.call);
     fetch_wait(&f);
@@ -511,7 +511,7 @@ static void test_drain_wakes(void **state)
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     assert_int_equal(sti_broker_plugin.life->drain(fix->self, 1000, &f.err), STI_OK);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_OK);
@@ -537,9 +537,9 @@ static void test_many_wait(void **state)
         f[i].call.min_bytes = i % 4 == 0 ? 150 : 1; /* a quarter wants more than one batch */
         fetch_send(fix, &f[i]);
     }
-    fix_wait_parked(fix, MANY);
+    fix_wait_delayed(fix, MANY);
     fix_produce(fix, "t", 0, 1);
-    fix_wait_parked(fix, MANY / 4);
+    fix_wait_delayed(fix, MANY / 4);
     fix_produce(fix, "t", 1, 1);
     for (int i = 0; i < MANY; i++) {
         fetch_fini(&f[i]);
@@ -556,9 +556,9 @@ static void do_nothing(struct sti_task *task)
 static void turns_hold_of(struct fair_queue *turns, bool hold)
 {
     static struct fair_task held[FAIR_SLOTS_MAX];
-    for (uint32_t i = 0; i < turns->per_owner_max; i++) {
+    for (uint32_t i = 0; i < turns->per_client_max; i++) {
         if (hold) {
-            held[i] = (struct fair_task){.task.run = do_nothing, .owner = client_key_of(NULL)};
+            held[i] = (struct fair_task){.task.run = do_nothing, .client_key = client_key_of(NULL)};
             fair_queue_enter(turns, &held[i]);
         } else {
             fair_queue_leave(turns, client_key_of(NULL));
@@ -571,8 +571,8 @@ static void turns_hold(struct fixture *fix, bool hold)
     turns_hold_of(&((struct broker *)fix->self)->fair_queues.cpu, hold);
 }
 
-/* Send fetches for partition 0 of "t", and wait until they are parked. */
-static struct fetch_call *park_many(struct fixture *fix, int count)
+/* Send fetches for partition 0 of "t", and wait until they are delayed. */
+static struct fetch_call *delay_many(struct fixture *fix, int count)
 {
     struct fetch_call *f = calloc((size_t)count, sizeof *f);
     assert_non_null(f);
@@ -581,7 +581,7 @@ static struct fetch_call *park_many(struct fixture *fix, int count)
         fetch_add(&f[i], "t", 0, 0);
         fetch_send(fix, &f[i]);
     }
-    fix_wait_parked(fix, (uint64_t)count);
+    fix_wait_delayed(fix, (uint64_t)count);
     return f;
 }
 
@@ -670,7 +670,7 @@ static void test_a_woken_fetch_waits_for_the_disk_in_a_turn(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fair_queue *reading = &((struct broker *)fix->self)->fair_queues.reads;
-    struct fetch_call *f = park_many(fix, 2);
+    struct fetch_call *f = delay_many(fix, 2);
     turns_hold_of(reading, true);
     FAKE_SET(fix->fs, would_block, 2);
     fix_produce(fix, "t", 0, 1);
@@ -692,7 +692,7 @@ static void test_reading_the_same_records_again_takes_turns(void **state)
         f[i].call.min_bytes = 150; /* a batch of one record has some 80 */
         fetch_send(fix, &f[i]);
     }
-    fix_wait_parked(fix, 2);
+    fix_wait_delayed(fix, 2);
     turns_hold(fix, true);
     fix_produce(fix, "t", 0, 1);
     test_host_settle(fix->th, NULL);
@@ -708,12 +708,12 @@ static void test_reading_the_same_records_again_takes_turns(void **state)
 
 static void test_a_client_with_many_fetches_takes_turns(void **state)
 {
-    enum { MANY = BROKER_FETCH_ROWS_FREE + 1 };
+    enum { MANY = BROKER_FETCH_PARTITIONS_FREE + 1 };
     struct fixture *fix = with_topic(state, 2);
     struct fetch_call own, twice, other;
     fix_produce(fix, "t", 1, 1);
     turns_hold(fix, true);
-    struct fetch_call *many = park_many(fix, MANY); /* these need no turn */
+    struct fetch_call *many = delay_many(fix, MANY); /* these need no turn */
     fetch_init(&own, 0);
     fetch_add(&own, "t", 1, 0);
     fetch_send(fix, &own);
@@ -745,10 +745,10 @@ enum { LONG_LIST = 3 * BROKER_FETCH_CHECKS_MAX + 1 };
 /* Append while no turn is free, so that only the first rows of a long list are checked. */
 static struct fetch_call *leave_unchecked(struct fixture *fix)
 {
-    struct fetch_call *f = park_many(fix, LONG_LIST);
+    struct fetch_call *f = delay_many(fix, LONG_LIST);
     turns_hold(fix, true);
     fix_produce(fix, "t", 0, 1);
-    fix_wait_parked(fix, LONG_LIST - BROKER_FETCH_CHECKS_MAX);
+    fix_wait_delayed(fix, LONG_LIST - BROKER_FETCH_CHECKS_MAX);
     assert_int_equal(flag_get(&f[0].done), 0);
     return f;
 }
@@ -782,7 +782,7 @@ static void test_only_empty_batches(void **state)
     struct sti_fetch call = {.request = NULL};
     struct broker_fetch f = {.broker = fix->self, .call = &call};
     struct broker_partition part = {.broker = fix->self};
-    struct broker_fetch_row row = {.fetch = &f, .part = &part};
+    struct broker_fetch_partition partition = {.fetch = &f, .part = &part};
     sti_batch_gap(log[0], 0, 4, 1);
     sti_batch_gap(log[1], 5, 9, 2);
     log[1][22] |= STI_CODEC_GZIP;
@@ -794,7 +794,7 @@ static void test_only_empty_batches(void **state)
                                            .bytes = sizeof log,
                                            .next_offset = 10,
                                            .end_offset = end};
-        assert_int_equal(broker_fetch_drop_empty(&row, end == 10, NULL), STI_OK);
+        assert_int_equal(broker_fetch_drop_empty(&partition, end == 10, NULL), STI_OK);
         assert_int_equal(f.read.slice_count, end == 10 ? 1 : 0);
         assert_int_equal(atomic_load(&f.broker->requests->copies.used), f.read.bytes);
         if (f.read.slice_count > 0) {
@@ -826,7 +826,7 @@ int main(void)
         TEST(beside_a_trim),
         TEST(would_block),
         TEST(slow_read),
-        TEST(cancel_parked),
+        TEST(cancel_delayed),
         TEST(cancel_while_reading),
         TEST(drain_wakes),
         TEST(many_wait),

@@ -37,7 +37,7 @@ static struct fixture *cluster_new(void)
     fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     fix->conf.cluster.leader_rebalance_interval_ms = 1;
     cl_start(fix);
-    broker_ticker_stop(&((struct broker *)fix->self)->cluster->watchdog.ticker);
+    broker_periodic_task_stop(&((struct broker *)fix->self)->cluster->watchdog.periodic_task);
     return fix;
 }
 
@@ -217,19 +217,19 @@ static void test_keeps_a_partition_that_is_being_opened(void **state)
 /* Make the controller ping the second node, and answer. */
 static void second_answers(struct fixture *fix, bool followers_lost)
 {
-    Streamit__Internal__PingAnswer m = STREAMIT__INTERNAL__PING_ANSWER__INIT;
+    Streamit__Internal__PingResponse m = STREAMIT__INTERNAL__PING_RESPONSE__INIT;
     uint8_t data[64];
     m.incarnation = 100 + SECOND;
     m.applied = 1000;
     m.followers_lost = followers_lost;
-    size_t len = streamit__internal__ping_answer__pack(&m, data);
+    size_t len = streamit__internal__ping_response__pack(&m, data);
     for (int i = 0; (broker_impairment_of(fix->self, SECOND) != NULL) != followers_lost; i++) {
         pthread_mutex_lock(&fix->fp->mu);
         bool dialed = fix->fp->nodes[SECOND].dialed;
         pthread_mutex_unlock(&fix->fp->mu);
         if (dialed) {
             fake_peer_state(fix->fp, SECOND, STI_PEER_UP, m.incarnation);
-            (void)fake_peer_answer(fix->fp, SECOND, true, STI_OK, data, len);
+            (void)fake_peer_respond(fix->fp, SECOND, true, STI_OK, data, len);
         }
         pause_or_fail(i);
     }
@@ -302,7 +302,7 @@ static void test_one_interval_elects_all_preferred_leaders(void **state)
     struct broker *broker = fix->self;
     size_t len = 0;
     (void)state;
-    broker_ticker_stop(&broker->cluster->maintenance.ticker);
+    broker_periodic_task_stop(&broker->cluster->maintenance.periodic_task);
     fix->conf.cluster.leader_rebalance_interval_ms = 86400000;
     for (int32_t i = 0; i < 2 * PARTITIONS; i++) {
         replicas[i] = i % 2 == 0 ? SECOND : THIRD;
@@ -327,7 +327,7 @@ static void test_one_interval_elects_all_preferred_leaders(void **state)
 struct positions {
     struct sti_peer_incoming incoming; /* first */
     struct flag done;
-    _Atomic bool answered;
+    _Atomic bool responded;
 };
 
 static void on_positions(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
@@ -336,7 +336,7 @@ static void on_positions(struct sti_peer_incoming *incoming, int status, const s
     struct positions *p = (struct positions *)(void *)incoming;
     (void)err;
     (void)response;
-    atomic_store(&p->answered, status == STI_OK && count == 1);
+    atomic_store(&p->responded, status == STI_OK && count == 1);
     flag_raise(&p->done);
 }
 
@@ -366,20 +366,20 @@ static void test_searches_for_other_nodes_take_the_turns_of_their_clients(void *
 {
     struct fixture *fix = fix_new();
     const struct sti_request eve = {.principal = "User:eve"};
-    struct fair_task turn = {.task.run = keep_turn, .owner = client_key_of(&eve)};
+    struct fair_task turn = {.task.run = keep_turn, .client_key = client_key_of(&eve)};
     struct positions slow, other;
     (void)state;
     cl_start(fix);
     struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.reads;
-    turns->per_owner_max = 1;
+    turns->per_client_max = 1;
     fix->fp->vtable.respond = on_positions;
     fair_queue_enter(turns, &turn);
     ask_positions(fix, &slow, eve.principal);
     ask_positions(fix, &other, ""); /* an older version names no client */
     flag_wait(&other.done, 1);
     test_host_settle(fix->th, NULL);
-    assert_true(other.answered && !slow.answered);
-    fair_queue_leave(turns, turn.owner);
+    assert_true(other.responded && !slow.responded);
+    fair_queue_leave(turns, turn.client_key);
     flag_wait(&slow.done, 1);
     fix_free(fix);
 }

@@ -264,7 +264,7 @@ static void poll(struct world *w, struct client *c, bool calm)
     }
     if (member->epoch != c->epoch && member->epoch <= group->stored_epoch) {
         member->notified_epoch = member->epoch;
-        if (calm || any(w, 5) > 0) { /* else the answer is lost */
+        if (calm || any(w, 5) > 0) { /* else the response is lost */
             learn(w, c, group, member);
         }
     }

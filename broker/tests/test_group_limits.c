@@ -404,8 +404,8 @@ static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **sta
 {
     struct fixture *fix = *state;
     struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.reads;
-    turns->per_owner_max = 1;
-    struct fair_task turn = {.task.run = keep_turn, .owner = client_key_of(&eve)};
+    turns->per_client_max = 1;
+    struct fair_task turn = {.task.run = keep_turn, .client_key = client_key_of(&eve)};
     struct sti_request hurried = eve;
     struct offsets slow, o;
     struct sti_err err;
@@ -423,7 +423,7 @@ static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **sta
     assert_int_equal(fix->vt->group_call(fix->self, &slow.call, &err), STI_OK);
     assert_int_equal(offsets_run(fix, &o), STI_OK);
     virtual_host_run(vh, 2 * TICK_US);
-    fair_queue_leave(turns, turn.owner);
+    fair_queue_leave(turns, turn.client_key);
     flag_wait(&slow.done, 1);
     assert_int_equal(slow.call.status, STI_E_UNAVAILABLE);
     assert_non_null(strstr(slow.call.err.msg, sti_status_text(STI_E_TIMED_OUT)));
@@ -433,9 +433,9 @@ static void the_start_offsets_of_a_deleted_group_do_not_reach_its_successor(void
 {
     struct fixture *fix = *state;
     struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.cpu;
-    struct fair_task turn = {.task.run = keep_turn, .owner = client_key_of(&eve)};
+    struct fair_task turn = {.task.run = keep_turn, .client_key = client_key_of(&eve)};
     struct reader r;
-    turns->per_owner_max = 1;
+    turns->per_client_max = 1;
     assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
     fair_queue_enter(turns, &turn);
     reader_init(&r, "g", "t");
@@ -445,7 +445,7 @@ static void the_start_offsets_of_a_deleted_group_do_not_reach_its_successor(void
     leave(fix, &r);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "g", NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 1, NULL), STI_OK); /* it has only two partitions */
-    fair_queue_leave(turns, turn.owner);
+    fair_queue_leave(turns, turn.client_key);
     virtual_host_run(vh, TICK_US);
     assert_int_equal(committed(fix, 0), -1);
 }

@@ -17,7 +17,7 @@ static struct offsets slow[CALLS];
 static unsigned answers;
 
 /* A response that takes long to encode. */
-static void answer_slowly(struct sti_group_call *call)
+static void respond_slowly(struct sti_group_call *call)
 {
     assert_int_equal(call->status, STI_OK);
     assert_int_equal(nanosleep(&(struct timespec){.tv_nsec = CALL_US * 1000L}, NULL), 0);
@@ -50,7 +50,7 @@ static void flood(struct fixture *fix, const char *one, const char *other)
     for (int i = 0; i < CALLS; i++) {
         offsets_init(&slow[i], STI_GROUP_DESCRIBE, i % 2 == 0 ? one : other, NULL);
         slow[i].call.request = &eve;
-        slow[i].call.done = answer_slowly;
+        slow[i].call.done = respond_slowly;
         assert_int_equal(fix->vt->group_call(fix->self, &slow[i].call, NULL), STI_OK);
     }
 }

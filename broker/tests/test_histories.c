@@ -88,7 +88,7 @@ static void check(struct world *w, const struct catalog_partition *was)
     struct node *leader = p->leader < 0 ? NULL : &w->nodes[p->leader];
     assert_true(p->leader_epoch >= was->leader_epoch && p->leader_epoch < EPOCHS);
     assert_int_equal(p->isr & p->eligible, 0);
-    assert_int_equal((p->isr | p->eligible) & p->doubtful, 0);
+    assert_int_equal((p->isr | p->eligible) & p->may_lack_records, 0);
     if (leader != NULL) {
         int32_t *leads = &w->leader_of[p->leader_epoch];
         assert_true(*leads == 0 || *leads == p->leader);
@@ -148,7 +148,7 @@ static int apply(struct world *w, uint8_t *command, size_t len)
             print_message(" %d", p->replicas[i]);
         }
         print_message(" isr %x eligible %x doubtful %x; %d acked\n", p->isr, p->eligible,
-                      p->doubtful, w->acked_count);
+                      p->may_lack_records, w->acked_count);
     }
     return verdict;
 }
@@ -306,14 +306,14 @@ static void resolve_doubts(struct world *w)
 {
     const struct catalog_partition *p = part(w);
     int32_t best = -1;
-    if (p->leader >= 0 || (p->isr | p->eligible) != 0 || p->doubtful == 0) {
+    if (p->leader >= 0 || (p->isr | p->eligible) != 0 || p->may_lack_records == 0) {
         return;
     }
     for (uint32_t i = 0; i < p->replica_count; i++) {
         int32_t id = p->replicas[i];
         const struct node *n = &w->nodes[id], *other = best < 0 ? NULL : &w->nodes[best];
         bool up = n->alive && catalog_node_is_up(w->catalog.image, id);
-        if ((p->doubtful >> i & 1u) != 0 && !up) {
+        if ((p->may_lack_records >> i & 1u) != 0 && !up) {
             return;
         }
         int32_t epoch = n->len == 0 ? -1 : n->log[n->len - 1].epoch;
@@ -380,7 +380,7 @@ static void report(struct world *w, int32_t id)
                                        .partition_epoch = part(w)->epoch,
                                        .node = id,
                                        .incarnation = w->nodes[id].known,
-                                       .state = CATALOG_FAULTY};
+                                       .state = CATALOG_UNWRITABLE};
     size_t len;
     uint8_t *command = catalog_encode_report(&row, &len);
     (void)apply(w, command, len);
@@ -394,7 +394,7 @@ static void assert_same(const struct catalog_partition *a, const struct catalog_
     assert_int_equal(a->loss_epoch, b->loss_epoch);
     assert_int_equal(a->isr, b->isr);
     assert_int_equal(a->eligible, b->eligible);
-    assert_int_equal(a->doubtful, b->doubtful);
+    assert_int_equal(a->may_lack_records, b->may_lack_records);
     assert_int_equal(a->target, b->target);
     assert_int_equal(a->joining, b->joining);
     assert_int_equal(a->min_insync, b->min_insync);
@@ -439,7 +439,8 @@ static void restore(struct world *w)
     assert_int_equal(catalog_restore(w->index, bytes.data, bytes.len, &image, &err), STI_OK);
     assert_same(part(w), &catalog_find_id(image, topic_id)->partitions[0]);
     for (uint32_t i = 0; i < image->nodes->count; i++) {
-        const struct catalog_node *a = image->nodes->rows[i], *b = w->catalog.image->nodes->rows[i];
+        const struct catalog_node *a = image->nodes->nodes[i],
+                                  *b = w->catalog.image->nodes->nodes[i];
         assert_true(a->id == b->id && a->fenced == b->fenced && a->draining == b->draining &&
                     a->incarnation == b->incarnation && a->changed == b->changed);
     }

@@ -253,7 +253,7 @@ static void stop_saved(struct fixture *fix)
     free(snapshot);
 }
 
-/* With a snapshot, without, and with one that is damaged. */
+/* With a snapshot, without, and with one that is corrupt. */
 static void test_restarts(void **state)
 {
     struct fixture *fix = *state;

@@ -74,9 +74,9 @@ static void test_a_busy_client_delays_only_its_connection(void **state)
     struct busy busy[BUSY];
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     turns->max = BUSY + 1;
-    turns->per_owner_max = BUSY; /* as on a machine with three cores */
+    turns->per_client_max = BUSY; /* as on a machine with three cores */
     for (int i = 0; i < BUSY; i++) {
-        busy[i] = (struct busy){.turn = {.task.run = on_busy, .owner = client_key_of(&heavy)}};
+        busy[i] = (struct busy){.turn = {.task.run = on_busy, .client_key = client_key_of(&heavy)}};
         fair_queue_enter(turns, &busy[i].turn);
         flag_wait(&busy[i].started, 1);
     }
@@ -168,7 +168,7 @@ static void test_only_large_batches_wait_for_the_single_slot(void **state)
     struct sti_list_offsets_row row = row_of_time(1), *rows[] = {&row};
     struct sti_list_offsets search = search_of(&other, rows, &found);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    ((struct broker *)fix->self)->fair_queues.cpu.per_owner_max = 1;
+    ((struct broker *)fix->self)->fair_queues.cpu.per_client_max = 1;
     send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
     produce_fini(&large);
     fair_queue_enter(queue, &held.turn);
@@ -182,7 +182,7 @@ static void test_only_large_batches_wait_for_the_single_slot(void **state)
     struct sti_list_offsets quick = search_of(&other, late_rows, &found);
     assert_int_equal(broker_list_offsets(fix->self, &quick, NULL), STI_OK);
     flag_wait(&found, 1);
-    fair_queue_leave(queue, held.turn.owner);
+    fair_queue_leave(queue, held.turn.client_key);
     produce_fini(&large);
     flag_wait(&found, 2);
     assert_int_equal(small.rows[0].base_offset, 1);
@@ -213,7 +213,7 @@ static struct waiting_search *search_behind_a_turn(struct fixture *fix)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     send_zeros(fix, &large, &s.request, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
     produce_fini(&large);
-    s.held.turn = (struct fair_task){.task.run = on_busy, .owner = client_key_of(&s.request)};
+    s.held.turn = (struct fair_task){.task.run = on_busy, .client_key = client_key_of(&s.request)};
     fair_queue_enter(s.turns, &s.held.turn);
     flag_wait(&s.held.started, 1);
     assert_int_equal(broker_list_offsets(fix->self, &s.call, NULL), STI_OK);
@@ -225,7 +225,7 @@ static struct waiting_search *search_behind_a_turn(struct fixture *fix)
 static int search_status(struct waiting_search *s)
 {
     assert_int_equal(flag_get(&s->found), 0);
-    fair_queue_leave(s->turns, s->held.turn.owner);
+    fair_queue_leave(s->turns, s->held.turn.client_key);
     flag_wait(&s->found, 1);
     return s->row.status;
 }
@@ -251,17 +251,17 @@ static void test_a_request_without_a_deadline_does_not_wait_forever(void **state
     struct fixture *fix = *state;
     struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.cpu;
     struct sti_request r = from("User:heavy", 1);
-    struct busy held = {.turn = {.task.run = on_busy, .owner = client_key_of(&r)}};
+    struct busy held = {.turn = {.task.run = on_busy, .client_key = client_key_of(&r)}};
     struct produce_call p;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     r.flags = STI_REQUEST_DELAY;
     fix->conf.requests.produce_timeout_ms = 1;
-    turns->per_owner_max = 1;
+    turns->per_client_max = 1;
     fair_queue_enter(turns, &held.turn);
     flag_wait(&held.started, 1);
     send_rows(fix, &p, &r, STI_CODEC_ZSTD, 1);
     (void)usleep(202000); /* the limit of check_queue_time */
-    fair_queue_leave(turns, held.turn.owner);
+    fair_queue_leave(turns, held.turn.client_key);
     produce_fini(&p);
     assert_int_equal(p.rows[0].status, STI_E_TIMED_OUT);
     assert_non_null(strstr(p.rows[0].err.msg, "(broker.produce_timeout_ms = 1)"));

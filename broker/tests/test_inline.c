@@ -124,7 +124,7 @@ static void test_left_to_the_strand(void **state)
     ends_at(&p, 2);
     wait_idle(fix);
     produce_init(&p, STI_ACKS_LEADER); /* many rows */
-    for (int i = 0; i < BROKER_INLINE_ROWS + 1; i++) {
+    for (int i = 0; i < BROKER_INLINE_PARTITIONS + 1; i++) {
         produce_add(&p, "t", 0, 1, 10, 0);
     }
     produce_send(fix, &p);
@@ -132,10 +132,10 @@ static void test_left_to_the_strand(void **state)
     wait_idle(fix);
     fix->conf.partitions.inline_append_bytes_max = 0; /* not wanted */
     start(fix, &p, 10);
-    ends_at(&p, BROKER_INLINE_ROWS + 4);
+    ends_at(&p, BROKER_INLINE_PARTITIONS + 4);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends_no_wait), 1);
     assert_int_equal(inlined(fix), 0);
-    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), BROKER_INLINE_ROWS + 5);
+    assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), BROKER_INLINE_PARTITIONS + 5);
 }
 
 /* Kafka's Java producer sends nearly 16 KB for each of several partitions. After a stall,
@@ -261,13 +261,13 @@ static void test_waiting_fetches(void **state)
         fetch_add(&f[i], "t", 0, 1);
         fetch_send(fix, &f[i]);
     }
-    fix_wait_parked(fix, 3);
+    fix_wait_delayed(fix, 3);
     start(fix, &p, 10);
-    unsigned answered = 0;
+    unsigned responded = 0;
     for (int i = 0; i < 3; i++) {
-        answered += flag_get(&f[i].done);
+        responded += flag_get(&f[i].done);
     }
-    assert_true(answered >= 1);
+    assert_true(responded >= 1);
     ends_at(&p, 1);
     for (int i = 0; i < 3; i++) {
         fetch_wait(&f[i]);
@@ -287,7 +287,7 @@ static void test_waiting_fetch_of_cold_data(void **state)
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 1);
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     FAKE_SET(fix->fs, would_block, 1);
     FAKE_SET(fix->fs, hold_reads, true);
     start(fix, &p, 10);
@@ -311,7 +311,7 @@ static void test_waiting_fetch_that_was_cold(void **state)
     f.call.min_bytes = STI_BATCH_HEADER_LEN + 40; /* more than one batch, less than two */
     FAKE_SET(fix->fs, would_block, 1);
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     const struct timespec moment = {.tv_nsec = 50000000};
     nanosleep(&moment, NULL); /* it is counted a little before an append can wake it */
     FAKE_SET(fix->fs, would_block, 1);

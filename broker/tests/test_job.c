@@ -18,7 +18,7 @@ static void copy_append(struct broker_job *job)
     struct copy_job *copy = STI_CONTAINER_OF(job, struct copy_job, job);
     assert_non_null(job->slice.owner);
     assert_int_equal(broker_replicated_set_parse(&job->slice, 1, &copy->set), STI_OK);
-    copy->entry = &copy->set->rows[0].batch.entry;
+    copy->entry = &copy->set->batches[0].batch.entry;
     memcpy(copy->entry->head, job->slice.data, sizeof copy->entry->head);
     const struct sti_storage_append op = {.batch_count = 1, .batches = &copy->entry};
     broker_job_append(job, copy->to, &op, NULL);

@@ -103,15 +103,15 @@ static void cause_ping(struct fixture *fix)
     pthread_mutex_unlock(&c->mu);
 }
 
-static void answer_ping(struct fixture *fix, bool deposed)
+static void respond_to_ping(struct fixture *fix, bool deposed)
 {
-    Streamit__Internal__PingAnswer m = STREAMIT__INTERNAL__PING_ANSWER__INIT;
+    Streamit__Internal__PingResponse m = STREAMIT__INTERNAL__PING_RESPONSE__INIT;
     uint8_t data[64];
     m.incarnation = 100 + SECOND;
     m.applied = 1000;
     m.deposed = deposed;
-    size_t len = streamit__internal__ping_answer__pack(&m, data);
-    assert_true(fake_peer_answer(fix->fp, SECOND, true, STI_OK, data, len));
+    size_t len = streamit__internal__ping_response__pack(&m, data);
+    assert_true(fake_peer_respond(fix->fp, SECOND, true, STI_OK, data, len));
     cause_ping(fix);
 }
 
@@ -126,9 +126,9 @@ static void test_a_deposed_controller_has_no_contact(void **state)
     fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
     cause_ping(fix);
     atomic_store(&broker->contact_until_us, 1);
-    answer_ping(fix, true);
+    respond_to_ping(fix, true);
     assert_true(broker_is_cut_off(broker, later_us));
-    answer_ping(fix, false);
+    respond_to_ping(fix, false);
     assert_false(broker_is_cut_off(broker, later_us));
     fix_free(fix);
 }

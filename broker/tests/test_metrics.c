@@ -59,7 +59,7 @@ static void test_stages_of_a_fetch_call(void **state)
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     fix_produce(fix, "t", 0, 1);
     fetch_wait(&f);
     assert_int_equal(stage(fix, "fetch", "receive"), 1);

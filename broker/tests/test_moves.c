@@ -165,7 +165,7 @@ static void test_requests_while_it_leaves(void **state)
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &appending);
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
@@ -432,7 +432,7 @@ static unsigned check_stale(struct fixture *fix, const char *known)
 {
     static const uint8_t any[16];
     const struct timespec moment = {.tv_nsec = 100000};
-    Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
+    Streamit__Internal__EndsResponse m = STREAMIT__INTERNAL__ENDS_RESPONSE__INIT;
     Streamit__Internal__ReplicaEnd ends[COMPACTED], *rows[COMPACTED];
     unsigned unchecked = 0;
     size_t len = 0;
@@ -441,7 +441,7 @@ static unsigned check_stale(struct fixture *fix, const char *known)
         ends[m.n_rows].known = known[m.n_rows] == '+';
     }
     uint8_t *data = catalog_pack(&m.base, &len);
-    for (int i = 0; !fake_peer_answer(fix->fp, SECOND, false, STI_OK, data, len); i++) {
+    for (int i = 0; !fake_peer_respond(fix->fp, SECOND, false, STI_OK, data, len); i++) {
         assert_true(i < FIX_PATIENCE_S * 10000);
         nanosleep(&moment, NULL); /* the node may not have dialed yet */
         FAKE_SET(fix->fp, nodes[SECOND].up, true);
@@ -458,14 +458,14 @@ static unsigned check_stale(struct fixture *fix, const char *known)
     return unchecked;
 }
 
-/* One call checks all stale replicas of a leader, and each gets its own row of the answer. */
+/* One call checks all stale replicas of a leader, and each gets its own row of the response. */
 static void test_stale_replicas_share_a_call(void **state)
 {
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
-    broker_ticker_stop(&broker->compaction->stale); /* the test runs it */
+    broker_periodic_task_stop(&broker->compaction->stale); /* the test runs it */
     follow_compacted(fix);
-    assert_int_equal(check_stale(fix, "++"), 7); /* an answer that lacks a row is ignored */
+    assert_int_equal(check_stale(fix, "++"), 7); /* a response that lacks a row is ignored */
     assert_int_equal(check_stale(fix, "++-"), 4);
     assert_int_equal(check_stale(fix, "+"), 0);
 }

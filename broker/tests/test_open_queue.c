@@ -270,8 +270,8 @@ static void test_the_partitions_of_coordinators_go_first(void **state)
 {
     struct fixture *fix = *state;
     int32_t index, leader;
-    (void)broker_journal_find(&((struct broker *)fix->self)->groups->coordinator.topic, "g", &index,
-                              &leader, NULL);
+    (void)state_topic_find(&((struct broker *)fix->self)->groups->coordinator.topic, "g", &index,
+                           &leader, NULL);
     fix_wait_idle(fix);
     restarted(state, NULL, NULL, NULL);
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2); /* the background has only one place */
@@ -300,8 +300,8 @@ static void test_a_request_overtakes_promoted_partitions(void **state)
     struct broker_open_queue *queue = &broker->partitions->open_queue;
     char order[9] = "";
     pthread_mutex_lock(&queue->mu);
-    for (int lane = 0; lane < BROKER_OPEN_LANES; lane++) {
-        LIST_FOR_EACH (part, &queue->urgent[lane], struct broker_partition, open.node) {
+    for (int subqueue = 0; subqueue < BROKER_OPEN_SUBQUEUES; subqueue++) {
+        LIST_FOR_EACH (part, &queue->urgent[subqueue], struct broker_partition, open.node) {
             order[strlen(order)] = (char)('0' + part->index);
         }
     }
@@ -366,7 +366,7 @@ static void test_fetches_and_looks_wait(void **state)
     fetch_start(fix, &later, "d", 60000);
     offsets_start(fix, &o, "d");
     await_start(fix, &a, "d", NULL);
-    fix_wait_parked(fix, 2);
+    fix_wait_delayed(fix, 2);
     test_host_settle(fix->th, NULL);
     assert_int_equal(
         flag_get(&now.done) + flag_get(&later.done) + flag_get(&o.done) + flag_get(&a.done), 0);
@@ -396,10 +396,10 @@ static void test_a_fetch_waits_for_both(void **state)
     fetch_init(&f, 60000);
     fetch_add(&f, "d", 0, 3);
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     release(fix);
     fix_wait_idle(fix);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     assert_int_equal(flag_get(&f.done), 0);
     assert_int_equal(fix_produce(fix, "d", 0, 1), 3);
     fetch_wait(&f);
@@ -452,7 +452,7 @@ static void test_a_cancelled_fetch_leaves(void **state)
     struct fixture *fix = restarted(state, "d", NULL, NULL);
     struct fetch_call f;
     fetch_start(fix, &f, "d", 60000);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     fix->vt->fetch_cancel(fix->self, &f.call);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_E_CANCELLED);
@@ -638,8 +638,8 @@ static void test_many_waits_of_a_client_are_checked_less_often(void **state)
     eve.cancelled = bob.cancelled = 1;
     struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.cpu;
     static struct fair_task kept[FAIR_SLOTS_MAX]; /* all turns that eve can get */
-    for (uint32_t i = 0; i < turns->per_owner_max; i++) {
-        kept[i] = (struct fair_task){.task.run = keep_turn, .owner = client_key_of(&eve)};
+    for (uint32_t i = 0; i < turns->per_client_max; i++) {
+        kept[i] = (struct fair_task){.task.run = keep_turn, .client_key = client_key_of(&eve)};
         fair_queue_enter(turns, &kept[i]);
     }
     for (int i = 0; i <= MANY; i++) {
@@ -647,8 +647,8 @@ static void test_many_waits_of_a_client_are_checked_less_often(void **state)
     }
     flag_wait(&calls[MANY].done, 1);
     assert_int_equal(flag_get(&calls[0].done), 0);
-    for (uint32_t i = 0; i < turns->per_owner_max; i++) {
-        fair_queue_leave(turns, kept[i].owner);
+    for (uint32_t i = 0; i < turns->per_client_max; i++) {
+        fair_queue_leave(turns, kept[i].client_key);
     }
     for (int i = 0; i < MANY; i++) {
         flag_wait(&calls[i].done, 1);

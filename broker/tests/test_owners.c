@@ -158,13 +158,14 @@ static int create_elsewhere(struct fixture *fix, const char *owner, const char *
 {
     static const int32_t replicas[] = {1, 1, 1, 1, 1};
     const uint8_t id[16] = {(uint8_t)name[0]};
-    const struct catalog_create command = {.name = name,
-                                           .id = id,
-                                           .partitions = partitions,
-                                           .replication = 1,
-                                           .replicas = replicas,
-                                           .owner = owner,
-                                           .limits = {.topics_share = 2, .partitions_share = 5}};
+    const struct catalog_create command = {
+        .name = name,
+        .id = id,
+        .partitions = partitions,
+        .replication = 1,
+        .replicas = replicas,
+        .owner = owner,
+        .limits = {.topics_per_client = 2, .partitions_per_client = 5}};
     struct sti_err err;
     uint64_t index;
     size_t len;

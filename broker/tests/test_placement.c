@@ -89,7 +89,7 @@ static uint32_t carry_out(struct world *w, const struct catalog_selection *wish)
     size_t len;
     assert_int_equal(catalog_plan(image, wish, &plan, &err), STI_OK);
     for (uint32_t i = 0; i < plan.count; i++) {
-        const struct catalog_move *row = &plan.rows[i];
+        const struct catalog_move *row = &plan.moves[i];
         uint8_t *command = catalog_encode_reassign(row, 1, &len);
         assert_int_equal(apply(w, command, len), STI_OK);
         const struct catalog_partition *p =
@@ -105,7 +105,7 @@ static uint32_t carry_out(struct world *w, const struct catalog_selection *wish)
             assert_int_equal(apply(w, command, len), STI_OK);
         }
     }
-    free(plan.rows);
+    free(plan.moves);
     catalog_unref(image);
     return plan.count;
 }
@@ -276,7 +276,7 @@ static void test_a_node_goes(void **state)
     assert_null(catalog_node(w->catalog.image, 4));
     const struct catalog_selection next = {.partition = -1, .excluded_node = 3};
     assert_int_equal(catalog_plan(w->catalog.image, &next, &plan, &err), STI_E_PRECONDITION);
-    assert_null(plan.rows);
+    assert_null(plan.moves);
 }
 
 static void test_more_replicas_and_back(void **state)
@@ -302,8 +302,8 @@ static void test_more_replicas_and_back(void **state)
     assert_int_equal(catalog_plan(w->catalog.image, &wish, &plan, &err), STI_OK);
     assert_int_equal(plan.count, 1);
     size_t len;
-    uint8_t *command = catalog_encode_reassign(plan.rows, 1, &len);
-    free(plan.rows);
+    uint8_t *command = catalog_encode_reassign(plan.moves, 1, &len);
+    free(plan.moves);
     assert_int_equal(apply(w, command, len), STI_OK);
     assert_int_equal(catalog_find(w->catalog.image, "t")->partitions[0].replica_count, 2);
     wish = (struct catalog_selection){.partition = -1, .excluded_node = -1, .cancel = true};
@@ -567,14 +567,14 @@ static void test_balance_copies_only_the_share_of_a_new_node(void **state)
     join(w, 5, "", false);
     assert_int_equal(catalog_plan(w->catalog.image, &balance_all, &plan, &err), STI_OK);
     uint32_t copies = 0;
-    for (const struct catalog_move *move = plan.rows; move < plan.rows + plan.count; move++) {
+    for (const struct catalog_move *move = plan.moves; move < plan.moves + plan.count; move++) {
         const struct catalog_topic *topic = catalog_find(w->catalog.image, "t");
         for (uint32_t i = 0; i < move->replica_count; i++) {
             copies +=
                 catalog_replica_index(&topic->partitions[move->partition], move->replicas[i]) < 0;
         }
     }
-    free(plan.rows);
+    free(plan.moves);
     assert_int_equal(copies, PARTITIONS * 3 / 5);
 }
 

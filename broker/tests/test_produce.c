@@ -281,13 +281,14 @@ static void note_resumed(struct sti_admit *admit)
     resumed[resumed_count++] = admit;
 }
 
-static struct broker_claim take(struct broker *broker, const struct sti_request *request,
-                                uint64_t bytes)
+static struct broker_reservation take(struct broker *broker, const struct sti_request *request,
+                                      uint64_t bytes)
 {
-    struct broker_claim claim;
+    struct broker_reservation reservation;
     assert_int_equal(
-        broker_budget_enter(&broker->limits->produce_budget, request, bytes, &claim, NULL), STI_OK);
-    return claim;
+        broker_budget_enter(&broker->limits->produce_budget, request, bytes, &reservation, NULL),
+        STI_OK);
+    return reservation;
 }
 
 static void test_only_waiters_that_fit_are_resumed(void **state)
@@ -300,7 +301,7 @@ static void test_only_waiters_that_fit_are_resumed(void **state)
     struct sti_admit floods[WAITERS];
     struct sti_admit small = {.bytes = 10, .resume = note_resumed, .request = &sibling};
     fix_budget(&broker->limits->produce_budget, 1000);
-    struct broker_claim held = take(broker, &flood, 500);
+    struct broker_reservation held = take(broker, &flood, 500);
     for (int i = 0; i < WAITERS; i++) {
         floods[i] = (struct sti_admit){.bytes = 250, .resume = note_resumed, .request = &flood};
         assert_int_equal(broker_admit(broker, &floods[i]), STI_E_THROTTLED);
@@ -309,7 +310,7 @@ static void test_only_waiters_that_fit_are_resumed(void **state)
     /* The end of a request resumes only the client that has room. */
     small.request = &other;
     small.bytes = 250;
-    struct broker_claim rest = take(broker, &other, 500);
+    struct broker_reservation rest = take(broker, &other, 500);
     assert_int_equal(broker_admit(broker, &small), STI_E_THROTTLED);
     broker_admission_leave(broker, &rest);
     assert_int_equal(resumed_count, 1);
@@ -335,12 +336,12 @@ static void test_one_request_leaves_room(void **state)
     const struct sti_request sibling = {.principal = "a", .connection = 2};
     const struct sti_request other = {.principal = "b", .connection = 3};
     struct sti_admit admit = {.bytes = 5000, .resume = note_resumed, .request = &other};
-    struct broker_claim refused;
+    struct broker_reservation refused;
     fix_budget(budget, 1000);
-    struct broker_claim first = take(broker, &large, 5000);
+    struct broker_reservation first = take(broker, &large, 5000);
     assert_int_equal(broker_budget_enter(budget, &sibling, 5000, &refused, NULL), STI_E_THROTTLED);
     assert_int_equal(broker_admit(broker, &admit), STI_OK);
-    struct broker_claim second = take(broker, &other, admit.bytes);
+    struct broker_reservation second = take(broker, &other, admit.bytes);
     broker_admission_leave(broker, &first);
     broker_admission_leave(broker, &second);
     assert_int_equal(atomic_load(&budget->pool.used), 0);

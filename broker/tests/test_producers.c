@@ -277,7 +277,7 @@ static void test_layout(void **state)
     producers_clear(&p);
 }
 
-static void test_damaged_snapshots(void **state)
+static void test_corrupt_snapshots(void **state)
 {
     struct producers p = {.tables = NULL}, q = {.tables = NULL};
     struct producers_end end;
@@ -601,7 +601,7 @@ int main(void)
         cmocka_unit_test(test_new_producers_between_transactional_batches),
         cmocka_unit_test(test_expiry),
         cmocka_unit_test(test_layout),
-        cmocka_unit_test(test_damaged_snapshots),
+        cmocka_unit_test(test_corrupt_snapshots),
         cmocka_unit_test(test_random_logs),
         cmocka_unit_test(test_owners_are_separate),
         cmocka_unit_test(test_share_on_a_leader),

@@ -134,7 +134,7 @@ static void grow(int32_t partitions)
     open_both();
 }
 
-static void park(struct worker *w, uint32_t max_records)
+static void delay(struct worker *w, uint32_t max_records)
 {
     assert_int_equal(worker_send(w, max_records, LONG_MS), STI_OK);
     run_ms(10);
@@ -184,7 +184,7 @@ static void a_lock_ends_by_time_or_with_its_session(void **state)
     put(1, 2);
     TAKE(&a, 2, "0-1");
     assert_int_equal(a.call.lock_ms, 1000);
-    park(&b, 2);
+    delay(&b, 2);
     assert_string_equal(got_within(&b, 900), "no response");
     ACK(&a, RENEW, 1, 1);
     assert_string_equal(got_within(&b, 150), "0x2");
@@ -258,11 +258,11 @@ static void the_backoff_follows_a_lost_lock(void **state)
 
     close_both();
     open_both();
-    park(&a, 1);
+    delay(&a, 1);
     assert_string_equal(got_within(&a, 850), "no response");
     assert_string_equal(got_within(&a, 150), "0x2");
 
-    park(&b, 1); /* for the lock, and twice the backoff */
+    delay(&b, 1); /* for the lock, and twice the backoff */
     assert_string_equal(got_within(&b, 2800), "no response");
     assert_string_equal(got_within(&b, 300), "0x3");
 }
@@ -295,7 +295,7 @@ static void a_backoff_doubles_and_outlives_the_sessions(void **state)
         ACK(&a, RELEASE, 0, 0);
         close_both();
         open_both();
-        park(&a, 1);
+        delay(&a, 1);
         assert_string_equal(got_within(&a, ms - 150), "no response");
         assert_string_equal(got_within(&a, 150), ms == 1000 ? "0x2" : "0x3");
     }
@@ -312,7 +312,7 @@ static void the_limit_counts_records_and_not_their_distance(void **state)
         ACK(&b, ACCEPT, i, i + 1);
     }
     TAKE(&b, 9, "41-42");
-    park(&b, 9);
+    delay(&b, 9);
     METRIC("limited_fetches_total", 1);
     queue_set(fix, "share.partition.max.record.locks", "4");
     assert_string_equal(got_within(&b, 1000), "43");
@@ -350,17 +350,17 @@ static void only_the_writes_of_large_states_are_paced(void **state)
 static void cancelled_and_returned_deliveries_do_not_count(void **state)
 {
     (void)state;
-    park(&a, 1);
+    delay(&a, 1);
     fix->vt->queue_cancel(fix->self, &a.call);
     assert_string_equal(got_within(&a, 1), "");
     put(1, 1);
     FAKE_SET(fix->fs, hold_reads, true);
-    park(&a, 1);
+    delay(&a, 1);
     fix->vt->queue_cancel(fix->self, &a.call);
     (void)fake_storage_release_reads(fix->fs);
     assert_string_equal(got_within(&a, 1), "");
     TAKE(&a, 1, "0");
-    park(&b, 1);
+    delay(&b, 1);
     fix->vt->queue_return(fix->self, a.call.session, 0);
     assert_string_equal(got_within(&b, 1), "0");
 }
@@ -398,7 +398,7 @@ static void a_thousand_workers_take_turns(void **state)
     TAKE(&a, 1, "");
     for (int i = 0; i < WORKERS; i++) {
         worker_open(fix, &many[i], &bob);
-        park(&many[i], 1);
+        delay(&many[i], 1);
     }
     unsigned reads = fix->fs->reads;
     put(WORKERS / 100, 100);
@@ -451,9 +451,9 @@ static void a_lasting_error_is_repeated_after_a_pause(void **state)
     grow(2);
     fix_role(fix, "t", 1, 2, 2);
     TAKE(&a, 1, "NOT_LEADER");
-    park(&a, 1);
+    delay(&a, 1);
     assert_string_equal(got_within(&a, 100), "NOT_LEADER");
-    park(&a, 1);
+    delay(&a, 1);
     put(1, 1);
     assert_string_equal(got_within(&a, 1), "0");
     assert_int_equal(worker_send(&a, 1, 0), STI_OK);
@@ -466,9 +466,9 @@ static void a_slow_read_delays_others_only_briefly(void **state)
     TAKE(&a, 1, "");
     put(1, 2);
     FAKE_SET(fix->fs, hold_reads, true);
-    park(&a, 1);
+    delay(&a, 1);
     FAKE_SET(fix->fs, hold_reads, false);
-    park(&b, 1);
+    delay(&b, 1);
     assert_string_equal(got_within(&b, 50), "0");
     (void)fake_storage_release_reads(fix->fs);
     assert_string_equal(got_within(&a, 1), "1");
@@ -483,10 +483,10 @@ static void acknowledgements_wait_for_their_write(void **state)
     TAKE(&a, 1, "0");
     seen.holds = true;
     worker_prepare(&a, STI_QUEUE_ACCEPT, 0, 0);
-    park(&a, 1);
+    delay(&a, 1);
     TAKE(&b, 1, "1"); /* `a` has locked nothing yet */
     worker_prepare(&b, STI_QUEUE_ACCEPT, 0, 0);
-    park(&b, 0);
+    delay(&b, 0);
     put(1, 1);
     release_stores();
     assert_string_equal(got_within(&a, 10), "2");
@@ -536,7 +536,7 @@ static void a_reset_and_a_deletion_drop_the_state(void **state)
     TAKE(&b, 9, "1-2");
     assert_int_equal(operate(fix, &o, STI_GROUP_DELETE), STI_OK);
     REFUSED(&b, ACCEPT, 1, PRECONDITION);
-    park(&a, 9);
+    delay(&a, 9);
     assert_string_equal(got_within(&a, 10000), "no response");
     assert_in_range(seen.loads, 3, 40);
     queue_create(fix);
@@ -556,7 +556,7 @@ static void a_new_leader_continues_from_the_stored_state(void **state)
     ACK(&a, ACCEPT, 0, 0);
     ACK(&a, RELEASE, 1, 1);
     TAKE(&a, 3, "1x2");
-    park(&b, 1);
+    delay(&b, 1);
     fix_role(fix, "t", 0, 2, 2);
     assert_string_equal(got_within(&b, 1), "NOT_LEADER");
     REFUSED(&a, ACCEPT, 2, NOT_LEADER);
@@ -625,7 +625,7 @@ static void a_topic_that_is_created_again_starts_again(void **state)
     (void)state;
     put(1, 2);
     TAKE(&a, 2, "0-1");
-    park(&b, 1);
+    delay(&b, 1);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_string_equal(got_within(&b, 1), "UNKNOWN_TOPIC");
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
@@ -645,7 +645,7 @@ static void only_committed_records_are_delivered(void **state)
         SEND(&p, 0);
     }
     put(1, 1);
-    park(&a, 1);
+    delay(&a, 1);
     assert_int_equal(end(fix, &p, false), STI_OK);
     assert_string_equal(got_within(&a, 100), "200");
     for (int i = 0; i < 45; i++) { /* later, aborts make more runs than a row has slices */
@@ -671,8 +671,8 @@ static void a_drain_ends_all_waits(void **state)
     TAKE(&a, 1, "0");
     seen.status = STI_E_UNAVAILABLE;
     worker_prepare(&a, STI_QUEUE_ACCEPT, 0, 0);
-    park(&a, 1);
-    park(&b, 1);
+    delay(&a, 1);
+    delay(&b, 1);
     assert_int_equal(sti_broker_plugin.life->drain(fix->self, 1000, NULL), STI_OK);
     assert_string_equal(got_within(&b, 1), "");
     assert_true(worker_is_done(&a) && a.row.status == STI_E_TIMED_OUT);
@@ -817,8 +817,8 @@ static void rights_are_checked_after_a_wait(void **state)
     node()->limits->has_auth = true;
     for (int i = 0; i < 2; i++) {
         seen.denied = -1;
-        park(&a, 1);
-        park(&b, 1);
+        delay(&a, 1);
+        delay(&b, 1);
         seen.denied = i == 0 ? STI_RESOURCE_TOPIC : STI_RESOURCE_GROUP;
         put(1, 1);
         assert_string_equal(got_within(&a, 1), i == 0 ? "PERMISSION_DENIED" : "");
@@ -846,8 +846,8 @@ static void the_quota_pays_for_what_is_sent(void **state)
     assert_in_range(before - quota_left(quota, &eve, QUOTA_FETCH_BYTES, virtual_host_now_us(vh)), 1,
                     a.call.fetched[0]->bytes + 1); /* the rest is rounded down */
     TAKE(&b, 20, "1-19");
-    park(&a, 1);
-    park(&b, 1);
+    delay(&a, 1);
+    delay(&b, 1);
     (void)quota_charge(quota, &eve, QUOTA_FETCH_BYTES, 1000000, virtual_host_now_us(vh));
     put(1, 2);
     assert_string_equal(got_within(&b, 1), "20");

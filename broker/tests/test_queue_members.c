@@ -116,7 +116,7 @@ static void each_worker_gets_all_partitions_of_a_single_leader_at_once(void **st
     b.r.call.topic_count = 5;
     assert_int_equal(worker_beat(fix, &b), 4);
     assert_int_equal(b.r.epoch, 2);
-    b.r.epoch = 1; /* the answer was lost */
+    b.r.epoch = 1; /* the response was lost */
     assert_int_equal(worker_beat(fix, &b), 4);
     assert_false(b.r.call.unchanged);
     assert_int_equal(worker_beat(fix, &a), 3);

@@ -468,7 +468,7 @@ static void a_reset_waits_until_each_node_has_confirmed_or_is_fenced(void **stat
     assert_int_equal(call_once(fix, &o), PENDING);
     fake_peer_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND);
     virtual_host_run(vh, 2 * GROUP_RETRY_US);
-    assert_true(fake_peer_answer(fix->fp, SECOND, false, STI_OK, NULL, 0));
+    assert_true(fake_peer_respond(fix->fp, SECOND, false, STI_OK, NULL, 0));
     virtual_host_run(vh, 2 * GROUP_RETRY_US);
     assert_int_equal(o.call.status, PENDING);
     cl_fence(fix, THIRD);
@@ -480,8 +480,8 @@ static void calls_between_nodes_survive_bad_messages_and_a_kill(void **state)
 {
     struct fixture *fix = *state;
     Streamit__Internal__QueueStoreRequest m = STREAMIT__INTERNAL__QUEUE_STORE_REQUEST__INIT;
-    uint8_t empty[14] = {0}, request[128], answer[128];
-    size_t answer_len;
+    uint8_t empty[14] = {0}, request[128], response[128];
+    size_t response_len;
     cluster_begin(fix);
     assert_int_equal(queue_call(fix, STI_GROUP_COMMIT, 5), STI_E_UNAVAILABLE); /* it is stored */
     struct group_queue_store call = leader_of(fix, 0);
@@ -491,25 +491,25 @@ static void calls_between_nodes_survive_bad_messages_and_a_kill(void **state)
     m.loads = true;
     size_t len = protobuf_c_message_pack(&m.base, request);
     for (size_t cut = 0; cut <= len; cut++) {
-        assert_int_equal(fake_peer_ask(fix->fp, "queue_store", request, cut, answer, &answer_len) ==
-                             STI_OK,
-                         cut == len);
+        assert_int_equal(
+            fake_peer_ask(fix->fp, "queue_store", request, cut, response, &response_len) == STI_OK,
+            cut == len);
     }
     call.group = "f";
     assert_int_equal(store(fix, &call, NULL), STI_E_UNAVAILABLE);
     fake_peer_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND);
-    for (size_t cut = 0; cut <= answer_len; cut++) {
+    for (size_t cut = 0; cut <= response_len; cut++) {
         assert_int_equal(store(fix, &call, NULL), PENDING);
-        assert_true(fake_peer_answer(fix->fp, SECOND, false, STI_OK, answer, cut));
-        assert_int_equal(call.status == STI_OK, cut == answer_len);
+        assert_true(fake_peer_respond(fix->fp, SECOND, false, STI_OK, response, cut));
+        assert_int_equal(call.status == STI_OK, cut == response_len);
     }
     assert_int_equal(call.state.end, 5);
     assert_int_equal(store(fix, &call, &some), PENDING);
     fake_peer_state(fix->fp, SECOND, STI_PEER_GONE, 0);
     assert_int_equal(call.status, STI_E_CONNECTION_LOST);
-    assert_int_equal(fake_peer_ask(fix->fp, "queue_change", "\n\1g", 2, answer, &answer_len),
+    assert_int_equal(fake_peer_ask(fix->fp, "queue_change", "\n\1g", 2, response, &response_len),
                      STI_E_UNAVAILABLE);
-    assert_int_equal(fake_peer_ask(fix->fp, "queue_change", "\n\1g", 3, answer, &answer_len),
+    assert_int_equal(fake_peer_ask(fix->fp, "queue_change", "\n\1g", 3, response, &response_len),
                      STI_OK);
     assert_int_equal(drops, 2);
 }

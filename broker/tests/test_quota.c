@@ -410,7 +410,7 @@ static void test_produce_and_fetch(void **state)
         assert_int_equal(f.rows[0].status, i == 1 ? STI_E_THROTTLED : STI_OK);
         assert_true((f.rows[0].retry_after_ms > 900000) == (i == 1));
         assert_true((f.rows[0].bytes > 0) == (i != 1));
-        /* What is left of the quota bounds the answer, its first batch aside. */
+        /* What is left of the quota bounds the response, its first batch aside. */
         assert_true(i != 0 || f.rows[0].bytes < 1500);
         assert_true(i != 2 || f.rows[0].bytes > 2000);
         fetch_fini(&f);

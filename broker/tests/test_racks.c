@@ -186,7 +186,7 @@ static void test_a_follower_serves_below_its_watermark(void **state)
     send_next();
     assert_row(STI_OK, -1, 3);
     fetch("a", 2);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     set_watermark(3);
     assert_row(STI_OK, -1, 3);
 }
@@ -221,7 +221,7 @@ static void test_waits_end_without_the_leader(void **state)
     (void)state;
     elect(SECOND);
     fetch("a", 2);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     has_contact = false;
     assert_row(STI_E_NOT_LEADER, SECOND, 2);
 
@@ -232,7 +232,7 @@ static void test_waits_end_without_the_leader(void **state)
     assert_row(STI_OK, -1, 2); /* the row is quiet from now on */
     f.call.max_wait_ms = LONG_MS;
     send_next();
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     has_contact = false;
     assert_row(STI_E_NOT_LEADER, SECOND, 2);
     fix->vt->watch_close(fix->self, f.call.watch);

@@ -47,13 +47,13 @@ static void test_it_is_tried_until_it_works(void **state)
     assert_int_equal(fix_produce(fix, "t", 0, 1), 2);
 }
 
-static void test_damage_is_not_tried_again(void **state)
+static void test_corruption_is_not_tried_again(void **state)
 {
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
     unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
-    fake_storage_damage(fix->fs, "t", 0);
+    fake_storage_corrupt(fix->fs, "t", 0);
     fake_storage_fail(fix->fs, "u", 0); /* several rounds of the timer pass */
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), opens + 1);
@@ -132,7 +132,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(a_poisoned_partition_comes_back),
         TEST(it_is_tried_until_it_works),
-        TEST(damage_is_not_tried_again),
+        TEST(corruption_is_not_tried_again),
         TEST(the_high_watermark_does_not_move_back),
         TEST(a_failure_while_it_is_opened_is_kept),
         TEST(a_lost_folder_is_not_created_again),

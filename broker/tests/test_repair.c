@@ -120,7 +120,7 @@ static int on_open(void *self, const struct sti_storage_open *args,
     return test.plain.open(self, args, part, state, err);
 }
 
-static int on_damage(struct sti_storage_partition *part, int64_t *from, int64_t *to)
+static int on_corruption(struct sti_storage_partition *part, int64_t *from, int64_t *to)
 {
     (void)part;
     pthread_mutex_lock(&test.mu);
@@ -179,16 +179,16 @@ static int on_truncate(struct sti_storage_partition *part, int64_t offset, struc
 
 /* ---- the leader ---------------------------------------------------------------------------- */
 
-struct answer {
+struct response {
     struct sti_task task;
     struct sti_replica_part *op;
 };
 
-static void answer_run(struct sti_task *task)
+static void respond_run(struct sti_task *task)
 {
-    struct answer *answer = (struct answer *)(void *)task;
-    struct sti_replica_part *op = answer->op;
-    free(answer);
+    struct response *response = (struct response *)(void *)task;
+    struct sti_replica_part *op = response->op;
+    free(response);
     pthread_mutex_lock(&test.mu);
     bool digest = (op->flags & STI_PART_DIGEST) != 0;
     int status = !digest && test.refuse > 0 ? test.status : STI_OK;
@@ -217,17 +217,17 @@ static void answer_run(struct sti_task *task)
 static int on_fetch_part(struct sti_replication_partition *part, int32_t leader,
                          int32_t leader_epoch, struct sti_replica_part *op)
 {
-    struct answer *answer = calloc(1, sizeof *answer);
+    struct response *response = calloc(1, sizeof *response);
     (void)part;
-    assert_non_null(answer);
+    assert_non_null(response);
     assert_int_equal(leader, SECOND);
     /* A partition gets its role before the image is published, so teardown checks the epoch. */
     pthread_mutex_lock(&test.mu);
     test.asked_epoch = leader_epoch > test.asked_epoch ? leader_epoch : test.asked_epoch;
     pthread_mutex_unlock(&test.mu);
-    answer->task.run = answer_run;
-    answer->op = op;
-    test.fix->host.post(test.fix->host.ctx, &answer->task);
+    response->task.run = respond_run;
+    response->op = op;
+    test.fix->host.post(test.fix->host.ctx, &response->task);
     return STI_OK;
 }
 
@@ -278,7 +278,7 @@ static int setup_with(void **state, int64_t compare_interval_ms)
     fix->fs->segment_batches = SEGMENT;
     test.plain = fix->fs->vtable;
     fix->fs->vtable.open = on_open;
-    fix->fs->vtable.damage = on_damage;
+    fix->fs->vtable.damage = on_corruption;
     fix->fs->vtable.stage = on_stage;
     fix->fs->vtable.replace = on_replace;
     fix->fs->vtable.truncate = on_truncate;
@@ -346,7 +346,7 @@ static void expect_repaired(struct fixture *fix, int64_t end)
     assert_int_equal(test_host_logged(fix->th, "replica_replaced"), 0);
 }
 
-/* Both batches of the damaged segment are fetched, and no other. */
+/* Both batches of the corrupt segment are fetched, and no other. */
 static void test_closed_segment(void **state)
 {
     struct fixture *fix = *state;
@@ -394,7 +394,7 @@ static void test_a_batch_without_its_marker(void **state)
     assert_int_equal(get(&test.replaced), 0);
 }
 
-/* The newest segment cannot be replaced. Everything before the damage stays. */
+/* The newest segment cannot be replaced. Everything before the corruption stays. */
 static void test_newest_segment(void **state)
 {
     struct fixture *fix = *state;
@@ -404,7 +404,7 @@ static void test_newest_segment(void **state)
     assert_int_equal(test_host_logged(fix->th, "log_cut_at_damage"), 1);
 }
 
-/* The leader cannot be reached, or its log is damaged there as well: nothing is cut. */
+/* The leader cannot be reached, or its log is corrupt there as well: nothing is cut. */
 static void test_leader_fails(void **state)
 {
     struct fixture *fix = *state;

@@ -295,7 +295,7 @@ static void test_appends_are_repeated(void **state)
         assert_int_equal(append.last_epoch, 1);
     }
     same(fix);
-    /* Of another epoch, damaged, or not what follows. */
+    /* Of another epoch, corrupt, or not what follows. */
     assert_int_equal(append_to(&follower, &append, 0, slices, 1), STI_E_STALE_EPOCH);
     assert_int_equal(append_to(&follower, &append, 2, slices, 1), STI_E_UNKNOWN_EPOCH);
     assert_int_equal(append_to(&leader, &append, 1, slices, 1), STI_E_STALE_EPOCH);
@@ -699,7 +699,7 @@ static void test_a_new_log_begins(void **state)
         fix_produce(fix, "t", 0, 10);
     }
     struct fake_replication_partition old = part_of(fix, 1);
-    for (int i = 0; i < 2; i++) { /* as with each answer of the leader */
+    for (int i = 0; i < 2; i++) { /* as with each response of the leader */
         old.ops->set_log_start(old.ctx, old.role.generation, 30);
     }
     do { /* it may wait for an append that ends */
@@ -738,7 +738,7 @@ static void test_a_new_log_begins_within_a_batch(void **state)
     assert_int_equal(follower.role.written_end, 25);
     assert_int_equal(replicate(fix, 0), 0);
     assert_int_equal(part_of(fix, 1).role.generation, follower.role.generation);
-    safe(fix, 1, 40); /* with the leader's answer, as its start */
+    safe(fix, 1, 40); /* with the leader's response, as its start */
     follower.ops->set_log_start(follower.ctx, follower.role.generation, 25);
     fix_settle(fix, "t", 1);
     assert_int_equal(fix_partition(fix, "t", 1).log_start, 25);

@@ -139,13 +139,13 @@ static void test_by_age(void **state)
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 6);
 }
 
-/* A damaged log takes no appends, and its records expire even so. */
-static void test_damaged(void **state)
+/* A corrupt log takes no appends, and its records expire even so. */
+static void test_corrupt(void **state)
 {
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     produce_at(fix, sti_now_ms(&fix->host) - HOUR_MS);
-    fake_storage_damage(fix->fs, "t", 0);
+    fake_storage_corrupt(fix->fs, "t", 0);
     assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "1000"), STI_OK);
     fix_wait_metric(fix, "streamit_retention_segments_total", 1);
 }
@@ -558,8 +558,8 @@ static bool has_progressed(struct fixture *fix, struct broker_partition *part)
 
 static void release_log(struct sti_task *task)
 {
-    broker_log_release(STI_CONTAINER_OF(task, struct broker_deletion, task)->part,
-                       BROKER_HOLD_TASK);
+    broker_log_resume_appends(STI_CONTAINER_OF(task, struct broker_deletion, task)->part,
+                              BROKER_PAUSE_TASK);
 }
 
 /* One request can post such tasks in thousands of partitions, and an append waits behind them. */
@@ -571,15 +571,15 @@ static void test_tasks_that_write_nothing_are_progress(void **state)
     (void)has_progressed(fix, part);
     broker_retention_post(part);
     assert_true(has_progressed(fix, part));
-    assert_true(broker_log_try_hold(part, &job.task, BROKER_HOLD_TASK));
+    assert_true(broker_log_try_pause_appends(part, &job.task, BROKER_PAUSE_TASK));
     assert_true(has_progressed(fix, part));
     broker_partition_unref(part);
 }
 
 static void hold_for_a_move(struct sti_task *task)
 {
-    (void)broker_log_convert_hold(STI_CONTAINER_OF(task, struct broker_deletion, task)->part,
-                                  BROKER_HOLD_TASK, BROKER_HOLD_MOVE);
+    (void)broker_log_convert_pause(STI_CONTAINER_OF(task, struct broker_deletion, task)->part,
+                                   BROKER_PAUSE_TASK, BROKER_PAUSE_MOVE);
 }
 
 static struct broker_stall_counts *counts_of(struct broker_partition *part)
@@ -594,7 +594,7 @@ static void test_an_append_does_not_hang_while_a_move_holds_it(void **state)
     struct broker_deletion job = {.task.run = hold_for_a_move, .part = part};
     struct produce_call p;
     uint32_t count = 0;
-    assert_true(broker_log_try_hold(part, &job.task, BROKER_HOLD_TASK));
+    assert_true(broker_log_try_pause_appends(part, &job.task, BROKER_PAUSE_TASK));
     test_host_settle(fix->th, &part->strand);
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, part->topic, part->index, 1, 10, 1000);
@@ -602,7 +602,7 @@ static void test_an_append_does_not_hang_while_a_move_holds_it(void **state)
     for (int i = 0; i < BACKLOG; i++) {
         count += broker_progress_check(fix->self, false).hung;
     }
-    broker_log_release(part, BROKER_HOLD_MOVE);
+    broker_log_resume_appends(part, BROKER_PAUSE_MOVE);
     produce_wait(&p);
     produce_fini(&p);
     broker_partition_unref(part);
@@ -740,7 +740,7 @@ int main(void)
         TEST(by_bytes),
         TEST(a_long_load_of_producers_does_not_hang),
         TEST(by_age),
-        TEST(damaged),
+        TEST(corrupt),
         TEST(at_start),
         TEST(clock_jumps),
         TEST(clock_settles),

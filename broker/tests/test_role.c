@@ -159,7 +159,7 @@ static void test_fetches(void **state)
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     fix_role(fix, "t", 0, OTHER, 3);
     expect_moved(&f);
     assert_int_equal(f.rows[0].bytes, 0);
@@ -244,7 +244,7 @@ static void test_a_new_leader_waits(void **state)
     fetch_init(&beyond, 60000);
     fetch_add(&beyond, "t", 0, 8);
     fetch_send(fix, &beyond);
-    fix_wait_parked(fix, 1);
+    fix_wait_delayed(fix, 1);
     latest(fix, &end, STI_OFFSET_LATEST);
     latest(fix, &start_of_log, STI_OFFSET_EARLIEST);
     flag_wait(&start_of_log.done, 1);

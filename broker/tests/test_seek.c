@@ -171,7 +171,7 @@ static void test_lookups_take_turns(void **state)
 {
     enum { MANY = 12 };
     struct fixture *fix = with_times(state);
-    ((struct broker *)fix->self)->fair_queues.cpu.per_owner_max = 1; /* as with one core */
+    ((struct broker *)fix->self)->fair_queues.cpu.per_client_max = 1; /* as with one core */
     struct sti_request one = {.struct_size = sizeof one, .connection = 1}, other = one;
     struct seek many[MANY], s;
     struct sti_request connections[MANY];
@@ -203,7 +203,7 @@ static void test_many_rows_take_turns(void **state)
 {
     enum { ROWS = 100 };
     struct fixture *fix = with_times(state);
-    ((struct broker *)fix->self)->fair_queues.cpu.per_owner_max = 1; /* as with one core */
+    ((struct broker *)fix->self)->fair_queues.cpu.per_client_max = 1; /* as with one core */
     static struct sti_list_offsets_row rows[ROWS], *pointers[ROWS];
     struct seek held, s;
     FAKE_SET(fix->fs, hold_reads, true);
@@ -237,7 +237,7 @@ static void test_reads_of_headers_take_turns(void **state)
 {
     static const int64_t asked[] = {STI_OFFSET_EARLIEST, STI_OFFSET_EPOCH_END};
     struct fixture *fix = with_times(state);
-    ((struct broker *)fix->self)->fair_queues.cpu.per_owner_max = 1; /* as with one core */
+    ((struct broker *)fix->self)->fair_queues.cpu.per_client_max = 1; /* as with one core */
     struct seek held, s[2];
     FAKE_SET(fix->fs, hold_reads, true);
     seek_start(fix, &held, 150, 250);

@@ -69,7 +69,7 @@ static int objects_list(struct sti_objects_call *call)
 }
 
 /* The inputs of a call show its kind. A remove has no effect. */
-static void store_answer(struct sti_task *task)
+static void store_respond(struct sti_task *task)
 {
     struct store_request *request = STI_CONTAINER_OF(task, struct store_request, timer.task);
     struct sti_objects_call *call = request->call;
@@ -88,7 +88,7 @@ static int store_call(void *self, struct sti_objects_call *call, struct sti_err 
     (void)self;
     (void)err;
     assert_non_null(request);
-    *request = (struct store_request){.timer.task.run = store_answer, .call = call};
+    *request = (struct store_request){.timer.task.run = store_respond, .call = call};
     store.waiting++;
     store.waiting_max = MAX(store.waiting_max, store.waiting);
     store.host->timer_arm(store.host->ctx, &request->timer,
@@ -136,7 +136,7 @@ int setup(void **state)
     fix->fs->auto_sync = true;
     fix->fs->segment_batches = 1;
     fix->conf.tiering.cache_bytes = 8 << 20;
-    fix->conf.tiering.delete_delay_ms = DAY_MS; /* no sweep adds to the requests */
+    fix->conf.tiering.delete_delay_ms = DAY_MS; /* no garbage collection adds to the requests */
     fix_start(fix);
     *state = fix;
     return 0;
@@ -193,7 +193,7 @@ static int64_t past_ms(struct fixture *fix)
 
 /* ---- fetches --------------------------------------------------------------------------------- */
 
-/* Fetch from "old" and from "live", which answers at once. @return the status of the first */
+/* Fetch from "old" and from "live", which responds at once. @return the status of the first */
 static int fetch_both(struct fixture *fix, int64_t *offset)
 {
     struct fetch_call f;
@@ -564,10 +564,10 @@ static void assert_upload_without_followers(struct fixture *fix, bool commits)
     struct sti_task hold = {.run = keep_the_hold};
     part->role->min_insync = 2;
     atomic_store(&part->min_insync, 2);
-    assert_true(broker_log_try_hold(part, &hold, BROKER_HOLD_TASK));
+    assert_true(broker_log_try_pause_appends(part, &hold, BROKER_PAUSE_TASK));
     assert_int_equal(end(fix, &p, commits), STI_OK);
     FAKE_SET(fix->fr, hold, true);
-    broker_log_release(part, BROKER_HOLD_TASK);
+    broker_log_resume_appends(part, BROKER_PAUSE_TASK);
 
     run_s(6); /* less than the timeout of the other transaction */
     assert_int_equal(broker_stable_offset_load(part), 0);

@@ -228,10 +228,10 @@ static void assert_deletion_without_followers(struct fixture *fix, bool commit)
     atomic_store(&part->min_insync, 2);
     assert_int_equal(ask(fix, true, STI_OFFSET_LATEST), 0);
     /* Hold the log until the coordinator has stored its decision. */
-    assert_true(broker_log_try_hold(part, &hold, BROKER_HOLD_TASK));
+    assert_true(broker_log_try_pause_appends(part, &hold, BROKER_PAUSE_TASK));
     assert_int_equal(end(fix, &p, commit), STI_OK);
     FAKE_SET(fix->fr, hold, true);
-    broker_log_release(part, BROKER_HOLD_TASK);
+    broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     virtual_host_run(vh, SECOND_US); /* less than the timeout of the transaction */
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 3);
     assert_int_equal(ask(fix, true, 1), 1);
@@ -328,7 +328,7 @@ static void test_storage_without_blobs(void **state)
     assert_int_equal(restart_and_check(fix), -1);
 }
 
-static int damaged_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
+static int corrupt_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
                            int (*visit)(void *arg, const struct sti_batch_header *header),
                            void *arg, struct sti_err *err)
 {
@@ -342,7 +342,7 @@ static void test_a_corrupted_log_fails_and_can_be_deleted(void **state)
     struct producer p = start(fix, "a", 0);
     struct fetch_call f;
     transact(fix, &p, NULL, true);
-    fix->fs->vtable.headers = damaged_headers;
+    fix->fs->vtable.headers = corrupt_headers;
     restart_with_snapshot(fix);
     fetch_from(fix, &f, 0, STI_READ_COMMITTED);
     fetch_wait(&f);
@@ -545,10 +545,10 @@ static void test_extra_checks_do_not_repeat_retention(void **state)
     put(fix, "x");
     rolls = 0;
     for (int i = 0; i < 100; i++) {
-        broker_ticker_schedule(&broker->compaction->ticker, virtual_host_now_us(vh));
+        broker_periodic_task_schedule(&broker->compaction->periodic_task, virtual_host_now_us(vh));
         virtual_host_run(vh, SECOND_US / 100);
     }
-    assert_in_range(rolls, 8, 12); /* five intervals of both tickers */
+    assert_in_range(rolls, 8, 12); /* five intervals of both periodic tasks */
 }
 
 static void test_a_fetch_overlaps_a_compaction(void **state)
@@ -686,7 +686,7 @@ static void test_an_evicted_transaction_ends_without_its_marker(void **state)
          shard++) {
         txn = *shard == NULL ? NULL : txn_find(txn_shard_of(*shard), "a");
     }
-    struct txn_owner *owner = txn->owner;
+    struct txn_client *owner = txn->client;
     owner->round = sti_now_us(broker->host) / TXN_ROUND_US;
     owner->flying = TXN_WINDOW;
     assert_int_equal(end(fix, &p, false), STI_OK);

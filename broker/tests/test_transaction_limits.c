@@ -46,8 +46,8 @@ static const char *id_of(struct fixture *fix, int n)
     int32_t index = -1, leader;
     for (int i = 0; index != 0; i++) {
         snprintf(ids[n], sizeof ids[n], "%d-%d", n, i);
-        assert_int_equal(broker_journal_find(&broker->transactions->coordinator.topic, ids[n],
-                                             &index, &leader, NULL),
+        assert_int_equal(state_topic_find(&broker->transactions->coordinator.topic, ids[n], &index,
+                                          &leader, NULL),
                          STI_OK);
     }
     return ids[n];
@@ -286,8 +286,8 @@ static void a_batch_that_has_timed_out_causes_no_question(void **state)
                                  .timed_out = true,
                                  .done = late_batch_done};
     const struct broker_partitions_callbacks *usual = keep_questions(parts);
-    assert_int_equal(broker_verification_check(part, &batch, NULL), BROKER_MUST_PARK);
-    broker_verification_park(part, &batch);
+    assert_int_equal(broker_verification_check(part, &batch, NULL), BROKER_MUST_DELAY);
+    broker_verification_delay(part, &batch);
     parts->callbacks = usual;
     assert_true(question_count == 0 && part->transactions.entry_count == 0);
     broker_partition_unref(part);
@@ -316,7 +316,7 @@ static void writes_count_against_the_quota(void **state)
 
 enum { FLOOD = 50 };
 static struct flag answers;
-static unsigned place; /* of bob's answer */
+static unsigned place; /* of bob's response */
 
 static void flood_answered(struct sti_transaction_call *call)
 {
@@ -357,7 +357,7 @@ static void a_client_lists_and_describes_one_at_a_time(void **state)
     struct fixture *fix = *state;
     struct producer eve = user("User:eve", "a"), bob = start_as(fix, "User:bob", "b");
     struct fair_queue *turns = &((struct broker *)fix->self)->transactions->inquiring;
-    struct fair_task running = {.task.run = keep_turn, .owner = client_key_of(&eve.request)};
+    struct fair_task running = {.task.run = keep_turn, .client_key = client_key_of(&eve.request)};
     struct sti_transaction_row row = {.struct_size = sizeof row, .topic = "t"}, *rows[] = {&row};
     struct sti_transaction_call calls[3];
     unsigned before = flag_get(&answers);
@@ -375,7 +375,7 @@ static void a_client_lists_and_describes_one_at_a_time(void **state)
     }
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(flag_get(&answers), before);
-    fair_queue_leave(turns, running.owner);
+    fair_queue_leave(turns, running.client_key);
     flag_wait(&answers, before + 3);
     assert_true(calls[0].status == STI_OK && calls[1].status == STI_E_NOT_FOUND &&
                 calls[2].status == STI_OK);
@@ -391,8 +391,7 @@ static void a_listing_in_slices_shows_each_id_once(void **state)
     int32_t index, leader;
     for (int i = 0, count = 0; count < IDS; i++) {
         snprintf(id, sizeof id, "%d", i);
-        (void)broker_journal_find(&broker->transactions->coordinator.topic, id, &index, &leader,
-                                  NULL);
+        (void)state_topic_find(&broker->transactions->coordinator.topic, id, &index, &leader, NULL);
         p = user("User:eve", id);
         if (index == 0) {
             assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
@@ -486,8 +485,8 @@ static void markers_that_keep_failing_are_sent_less_often(void **state)
 static uint32_t count_markers(const struct txn *txn, enum txn_marker state)
 {
     uint32_t count = 0;
-    for (uint32_t i = 0; i < txn->row_count; i++) {
-        count += txn->rows[i].marker == state;
+    for (uint32_t i = 0; i < txn->partition_count; i++) {
+        count += txn->partitions[i].marker == state;
     }
     return count;
 }
@@ -510,7 +509,7 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
     assert_int_equal(call(fix, &bob, STI_TRANSACTION_ADD, WIDE - 1), STI_OK);
     struct broker_partition *stalled = partition_of(fix, 0);
     pthread_mutex_lock(&stalled->mu);
-    broker_log_hold(stalled, NULL, BROKER_HOLD_TASK);
+    broker_log_pause_appends(stalled, NULL, BROKER_PAUSE_TASK);
     pthread_mutex_unlock(&stalled->mu);
     virtual_host_run(vh, TXN_ROUND_US - virtual_host_now_us(vh) % TXN_ROUND_US);
     assert_int_equal(end(fix, &eve, false), STI_OK);
@@ -518,15 +517,15 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(count_markers(txn, TXN_MARKER_SENT), TXN_WINDOW);
     assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), 0);
-    assert_int_equal(
-        txn_find(txn_shard_of(broker->transactions->coordinator.shards[0]), bob.t.id)->row_count,
-        0);
+    assert_int_equal(txn_find(txn_shard_of(broker->transactions->coordinator.shards[0]), bob.t.id)
+                         ->partition_count,
+                     0);
     virtual_host_run(vh, TXN_ROUND_US);
     assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), WIDE - TXN_WINDOW);
-    broker_log_release(stalled, BROKER_HOLD_TASK);
+    broker_log_resume_appends(stalled, BROKER_PAUSE_TASK);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
-    assert_int_equal(txn->owner->flying, 0);
+    assert_int_equal(txn->client->flying, 0);
     broker_partition_unref(stalled);
 }
 
@@ -543,13 +542,13 @@ static void a_leader_with_many_markers_takes_one_for_each_partition(void **state
     struct broker_partition *stalled = partition_of(fix, 0);
     atomic_store(&broker->partitions->markers, TXN_MARKERS_HELD);
     pthread_mutex_lock(&stalled->mu);
-    broker_log_hold(stalled, NULL, BROKER_HOLD_TASK);
+    broker_log_pause_appends(stalled, NULL, BROKER_PAUSE_TASK);
     pthread_mutex_unlock(&stalled->mu);
     assert_int_equal(end(fix, &eve[0], false), STI_OK);
     assert_int_equal(end(fix, &eve[1], false), STI_OK);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(atomic_load(&stalled->transactions.markers), 1);
-    broker_log_release(stalled, BROKER_HOLD_TASK);
+    broker_log_resume_appends(stalled, BROKER_PAUSE_TASK);
     virtual_host_run(vh, TXN_ROUND_US);
     for (int i = 0; i < 2; i++) {
         const struct txn *txn =
@@ -562,7 +561,7 @@ static void a_leader_with_many_markers_takes_one_for_each_partition(void **state
 
 struct overtaking {
     struct txn_shard *shard;
-    unsigned dirty; /* the transactions that still waited for a write at the answer */
+    unsigned dirty; /* the transactions that still waited for a write at the response */
     struct flag done;
 };
 
@@ -589,8 +588,8 @@ static void a_change_does_not_wait_for_the_wide_transactions_of_another_user(voi
     }
     LIST_FOR_EACH (txn, &o.shard->active, struct txn, node) {
         assert_int_equal(txn_resize(txn, ROWS, NULL), STI_OK);
-        while (txn->row_count < ROWS) {
-            txn->rows[txn->row_count++] = txn->rows[0];
+        while (txn->partition_count < ROWS) {
+            txn->partitions[txn->partition_count++] = txn->partitions[0];
         }
     }
     for (int i = 0; i < WIDE; i++) {
@@ -791,7 +790,7 @@ static void a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner(void 
     assert_int_equal(calls[COUNT].rows[0].status, STI_OK);
 }
 
-static void each_producer_has_its_own_parked_batches(void **state)
+static void each_producer_has_its_own_delayed_batches(void **state)
 {
     struct fixture *fix = *state;
     struct producer p[2] = {start(fix, "a", 0), start(fix, "b", 0)};
@@ -801,18 +800,18 @@ static void each_producer_has_its_own_parked_batches(void **state)
     for (int i = 0; i < 2; i++) {
         send_begin(fix, &p[i], 0, &calls[i]);
     }
-    for (int i = 0; i < MOMENT_US && list_is_empty(&part->transactions.parked); i++) {
+    for (int i = 0; i < MOMENT_US && list_is_empty(&part->transactions.delayed); i++) {
         virtual_host_run(vh, 1);
     }
     virtual_host_jitter(vh, 0);
-    struct broker_unverified *parked =
-        LIST_OBJECT(list_first(&part->transactions.parked), struct broker_unverified, node);
-    assert_non_null(parked);
-    struct broker_batch *batch = parked->queue.head;
-    assert_ptr_equal(batch, parked->queue.tail);
+    struct broker_unverified *delayed =
+        LIST_OBJECT(list_first(&part->transactions.delayed), struct broker_unverified, node);
+    assert_non_null(delayed);
+    struct broker_batch *batch = delayed->queue.head;
+    assert_ptr_equal(batch, delayed->queue.tail);
     int late = batch->header.producer_id == p[1].t.producer_id;
     assert_true(broker_batch_cancel(part, batch));
-    assert_false(list_is_linked(&parked->node));
+    assert_false(list_is_linked(&delayed->node));
     batch->done(batch, STI_E_TIMED_OUT, &(struct sti_err){.code = STI_E_TIMED_OUT});
     for (int i = 0; i < 2; i++) {
         produce_fini(&calls[i]);
@@ -830,7 +829,7 @@ static int64_t check_join(struct broker_partition *part, int64_t producer_id, in
                                  .header.producer_id = producer_id};
     clock_t began = clock(); /* clock_gettime is virtual here */
     for (int i = 0; i < times; i++) {
-        assert_int_equal(broker_verification_check(part, &batch, NULL), BROKER_MUST_PARK);
+        assert_int_equal(broker_verification_check(part, &batch, NULL), BROKER_MUST_DELAY);
     }
     return clock() - began;
 }
@@ -868,11 +867,11 @@ static void descriptions_of_producers_do_not_keep_appends_waiting(void **state)
     struct broker_partition *part = partition_of(fix, 0);
     struct sti_task other = {.run = keep_turn}; /* the description of another client */
     struct produce_call c;
-    assert_int_equal(broker_producers_hold(part, &other, NULL), STI_OK);
+    assert_int_equal(broker_producers_pause_appends(part, &other, NULL), STI_OK);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
     send_begin(fix, &eve, 0, &c);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_E_THROTTLED);
-    broker_log_release(part, BROKER_HOLD_DESCRIBE);
+    broker_log_resume_appends(part, BROKER_PAUSE_DESCRIBE);
     produce_fini(&c);
     assert_int_equal(c.rows[0].status, STI_OK);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
@@ -889,8 +888,8 @@ static void aborted_transactions_have_a_limit_and_free_their_memory(void **state
                                      .high_watermark = INT64_MAX};
     struct txnindex logs[2] = {{.account = NULL}, {.account = NULL}};
     parts->span_bytes.limits.per_client = 3000;
-    for (limits.owner = 0; limits.owner < 2; limits.owner++) {
-        struct txnindex *log = &logs[limits.owner];
+    for (limits.client_key = 0; limits.client_key < 2; limits.client_key++) {
+        struct txnindex *log = &logs[limits.client_key];
         for (int64_t offset = 0; offset < 400; offset++) {
             const struct sti_batch_header header = {.attributes =
                                                         offset % 2 == 0 ? 0 : STI_BATCH_CONTROL};
@@ -991,7 +990,7 @@ int main(void)
         TEST(syncs_wait_for_their_turn),
         TEST(scans_for_aborted_transactions_wait_for_their_turn),
         TEST(a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner),
-        TEST(each_producer_has_its_own_parked_batches),
+        TEST(each_producer_has_its_own_delayed_batches),
         TEST(a_batch_does_not_pay_for_the_transactions_of_others),
         TEST(descriptions_of_producers_do_not_keep_appends_waiting),
         TEST(aborted_transactions_have_a_limit_and_free_their_memory),

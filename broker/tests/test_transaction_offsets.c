@@ -237,7 +237,7 @@ static void a_read_that_resumes_after_a_reload_is_not_stable(void **state)
     offsets_add(&o, "t", 0, 0);
     o.call.flags = STI_GROUP_AWAIT_STABLE;
     send_call(fix, &o);
-    struct broker_journal_queue *queue = &shard_of_g(fix)->base.calls;
+    struct state_topic_queue *queue = &shard_of_g(fix)->base.calls;
     queue->posted = true; /* its calls wait */
     shard_of_g(fix)->base.leader_epoch--;
     virtual_host_run(vh, TICK_US);

@@ -90,7 +90,7 @@ static void test_only_rows_with_news_are_read(void **state)
     struct follower *w = *state;
     expect_now(w, "");
     send_next(w, LONG_MS);
-    fix_wait_parked(w->fix, 1);
+    fix_wait_delayed(w->fix, 1);
     produce(w, 2);
     expect(w, "2*");
     expect_now(w, "2*"); /* the caller has not moved on */
@@ -163,7 +163,7 @@ static void test_cancel(void **state)
 {
     struct follower *w = *state;
     send_next(w, LONG_MS);
-    fix_wait_parked(w->fix, 1);
+    fix_wait_delayed(w->fix, 1);
     w->fix->vt->fetch_cancel(w->fix->self, &w->f.call);
     expect(w, "");
     produce(w, 0);

@@ -132,7 +132,7 @@ static int64_t check_batches(struct worker *w, struct sti_fetch_row *row,
     return covered;
 }
 
-static void answered(struct sti_queue_call *call)
+static void responded(struct sti_queue_call *call)
 {
     struct worker *w = call->user;
     int64_t covered = 0;
@@ -176,7 +176,7 @@ void worker_open(struct fixture *fix, struct worker *w, const struct sti_request
                                   .rows = pointers,
                                   .row_count = count,
                                   .max_bytes = 1 << 20,
-                                  .done = answered,
+                                  .done = responded,
                                   .user = w}};
     memcpy(w->row.topic_id, topic->id, sizeof topic->id);
     broker_topic_unref(topic);

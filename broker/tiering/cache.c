@@ -10,9 +10,9 @@
  *
  * A fetch may end before its download, and come back much later. So the end of a download starts the
  * next one for each reader that has waited, down to the blocks. What a client has waited for is
- * *awaited* until it is read: it does not expire, and is evicted last.
+ * marked as unread until that client returns: it does not expire, and is evicted last.
  *
- * A failed download stays for FAILURE_US and while it is awaited, so that its fetches find the error.
+ * A failed download stays for FAILURE_US and while it is unread, so that its fetches find the error.
  */
 #include <search.h>
 #include <stdlib.h>
@@ -64,7 +64,7 @@ bool tier_cache_lock(struct tier_lookup *lookup)
     }
     broker_partition_ref(cached->part);
     list_push_back(&cache->partitions, &cached->node);
-    broker_ticker_schedule(&cache->ticker, lookup->now_us + IDLE_US);
+    broker_periodic_task_schedule(&cache->periodic_task, lookup->now_us + IDLE_US);
     lookup->cached = cached;
     return true;
 }
@@ -121,7 +121,7 @@ struct tier_reader *tier_reader_get(const struct tier_lookup *lookup, int64_t of
     }
     if (found != NULL) {
         found->wanted = -1;
-        found->owner = lookup->owner;
+        found->client_key = lookup->client_key;
         found->used_us = lookup->now_us;
         reader_set_active(cache, found, true);
     }
@@ -149,7 +149,7 @@ static void entry_account(struct tier_entry *entry, uint64_t cost, bool pinned)
     STI_ASSERT_LOCKED(&cache->mu);
     cache->bytes += cost - entry->cost;
     cache->pinned += bytes - entry->pinned;
-    cache->owner_pinned[entry->client_key_slot] += bytes - entry->pinned;
+    cache->client_pinned[entry->client_key_slot] += bytes - entry->pinned;
     entry->cost = cost;
     entry->pinned = bytes;
     sti_metric_set(tiering->metrics.cache_bytes, cache->bytes);
@@ -161,7 +161,7 @@ static void entry_place(struct tier_entry *entry, uint64_t cost, uint64_t now_us
     bool pinned = !entry->consumed && now_us < entry->used_us + PIN_US;
     enum tier_rank rank = entry->state == TIER_DOWNLOADING ? TIER_RANK_DOWNLOADING
                           : pinned                         ? TIER_RANK_PINNED
-                          : entry->awaited                 ? TIER_RANK_AWAITED
+                          : entry->unread                  ? TIER_RANK_UNREAD
                           : entry->kind == TIER_BLOCKS     ? TIER_RANK_BLOCKS
                                                            : TIER_RANK_METADATA;
     entry_account(entry, cost, rank >= TIER_RANK_PINNED);
@@ -182,12 +182,12 @@ static bool entry_is_expired(const struct tier_entry *entry, uint64_t now_us)
     uint64_t keep_us = entry->state == TIER_FAILED                     ? FAILURE_US
                        : entry->kind == TIER_BLOCKS && entry->consumed ? IDLE_US
                                                                        : KEEP_US;
-    return entry->state != TIER_DOWNLOADING && !entry->awaited && now_us > entry->used_us + keep_us;
+    return entry->state != TIER_DOWNLOADING && !entry->unread && now_us > entry->used_us + keep_us;
 }
 
 void tier_cache_use(const struct tier_lookup *lookup, struct tier_entry *entry, bool consumed)
 {
-    entry->awaited = false;
+    entry->unread = false;
     entry->consumed |= consumed;
     if (entry->state == TIER_FAILED && entry_is_expired(entry, lookup->now_us)) {
         entry_evict(entry); /* the client's retry must not get an old error again */
@@ -234,7 +234,7 @@ struct tier_entry *tier_cache_find(struct tier_lookup *lookup, int64_t offset,
         best->used_us = lookup->now_us;
         entry_place(best, best->cost, lookup->now_us);
     } else if (best != NULL && best->state == TIER_DOWNLOADING) {
-        best->awaited |= !lookup->ahead;
+        best->unread |= !lookup->ahead;
     }
     return best;
 }
@@ -257,7 +257,7 @@ static bool make_room(const struct tier_lookup *lookup, size_t slot, uint64_t co
            lookup->now_us >= entry->used_us + PIN_US) {
         entry_place(entry, entry->cost, lookup->now_us);
     }
-    uint64_t own = cache->owner_pinned[slot];
+    uint64_t own = cache->client_pinned[slot];
     uint64_t left = capacity - MIN(capacity, cache->pinned - own);
     if (own + cost > (own == 0 ? left : left / 4 * 3) ||
         (lookup->ahead && cache->pinned + cost > capacity / 8 * 5)) {
@@ -310,16 +310,18 @@ static bool download_failed(struct tier_entry *entry)
     int64_t end = range == entry && entry->kind == TIER_BLOCKS
                       ? entry->parent->io.index->ends[entry->block]
                       : range->end;
-    /* A sweep removes the manifests and pages that later manifests do not name. */
-    bool outdated = entry->kind <= TIER_PAGE && manifest_of(entry)->object.nonce != view.row.nonce;
-    /* A deposed leader and an old cluster state name swept manifests too. A publish finds out. */
+    /* A garbage collection removes the manifests and pages that later manifests do not name. */
+    bool outdated =
+        entry->kind <= TIER_PAGE && manifest_of(entry)->object.nonce != view.committed.nonce;
+    /* A deposed leader and an old cluster state name garbage-collected manifests too. A publish finds out. */
     bool unchecked = io->status == STI_E_DATA_LOSS && entry->kind == TIER_MANIFEST && io->missing;
     if (unchecked) {
         broker_remote_set_manifest_missing(part, entry->object.nonce, true);
     }
     if (io->status == STI_E_DATA_LOSS && tiered && !outdated && !unchecked &&
-        end > view.row.start) {
-        tier_report_damage(io, part->topic, part->index, MAX(range->first, view.row.start), end);
+        end > view.committed.start) {
+        tier_report_corruption(io, part->topic, part->index,
+                               MAX(range->first, view.committed.start), end);
     } else {
         (void)sti_err_wrap(&io->err, io->status, "%.80s-%d", part->topic, part->index);
         io->err.code = STI_E_UNAVAILABLE;
@@ -332,11 +334,11 @@ static bool download_failed(struct tier_entry *entry)
 static void readers_continue(struct tier_lookup *lookup, const struct tier_entry *entry)
 {
     LIST_FOR_EACH (reader, &lookup->cached->readers, struct tier_reader, partition_node) {
-        if (reader->wanted < MAX(entry->first, lookup->view.row.start) ||
-            reader->wanted >= MIN(entry->end, lookup->view.row.end)) {
+        if (reader->wanted < MAX(entry->first, lookup->view.committed.start) ||
+            reader->wanted >= MIN(entry->end, lookup->view.committed.end)) {
             continue;
         }
-        lookup->owner = reader->owner;
+        lookup->client_key = reader->client_key;
         const struct tier_entry *next = entry->state == TIER_READY && entry->kind != TIER_BLOCKS
                                             ? tier_cache_blocks(lookup, reader->wanted, reader)
                                             : NULL;
@@ -427,9 +429,9 @@ static uint64_t entry_plan(struct tier_entry *entry, const struct tier_lookup *l
 {
     const struct tier_entry *parent = entry->parent;
     if (parent == NULL) {
-        entry->first = lookup->view.row.start;
-        entry->end = lookup->view.row.end;
-        entry->object = tier_name_of(&lookup->view.row);
+        entry->first = lookup->view.committed.start;
+        entry->end = lookup->view.committed.end;
+        entry->object = tier_name_of(&lookup->view.committed);
         tier_folder_of(entry->part, entry->generation, entry->folder);
         return 0;
     }
@@ -478,14 +480,15 @@ struct tier_entry *tier_cache_download(struct tier_lookup *lookup, struct tier_e
     struct broker_tiering *tiering = lookup->tiering;
     struct tier_cache *cache = &tiering->cache;
     struct tier_entry *entry = calloc(1, sizeof *entry);
-    broker_ticker_schedule(&cache->ticker, lookup->now_us + TICK_US);
+    broker_periodic_task_schedule(&cache->periodic_task, lookup->now_us + TICK_US);
     if (entry != NULL) {
         sti_shared_init(&entry->shared, entry_free);
         broker_partition_ref(lookup->part);
         entry->part = lookup->part;
         entry->generation = lookup->view.generation;
-        entry->client_key_slot = client_key_slot(cache->owners, TIER_OWNER_SLOTS, lookup->owner);
-        entry->awaited = !lookup->ahead;
+        entry->client_key_slot =
+            client_key_slot(cache->owners, TIER_CLIENT_SLOTS, lookup->client_key);
+        entry->unread = !lookup->ahead;
         entry->io.tiering = tiering;
         entry->parent = parent;
         if (parent != NULL) {

@@ -1,6 +1,6 @@
 /* commit.c -- commits the changes of all partitions with one command, at most once a second.
  *
- * The answer to a proposal decides nothing: a command that has timed out may still be applied. A row
+ * The response to a proposal decides nothing: a command that has timed out may still be applied. A row
  * is proposed again until the cluster state has it, or can no longer accept it.
  */
 #include <stdlib.h>
@@ -17,12 +17,12 @@ static int verdict_of(const struct catalog_image *image, const struct catalog_co
         return STI_E_STALE_EPOCH;
     }
     const struct catalog_remote *row = &topic->remotes[commit->partition];
-    if (row->version == commit->row.version && row->nonce == commit->row.nonce) {
+    if (row->version == commit->remote.version && row->nonce == commit->remote.nonce) {
         return STI_OK;
     }
-    return row->version == commit->replaces && row->start <= commit->row.start &&
-                   row->end <= commit->row.end &&
-                   topic->partitions[commit->partition].leader_epoch == commit->row.epoch
+    return row->version == commit->replaces && row->start <= commit->remote.start &&
+                   row->end <= commit->remote.end &&
+                   topic->partitions[commit->partition].leader_epoch == commit->remote.epoch
                ? STI_E_WOULD_BLOCK
                : STI_E_STALE_EPOCH;
 }
@@ -66,7 +66,7 @@ static uint8_t *commits_encode(struct list *commits, uint32_t count, size_t *len
     return command;
 }
 
-const struct broker_proposal_kind tier_commit_proposals = {.rows_max = ROWS_MAX,
+const struct broker_proposal_kind tier_commit_proposals = {.entries_max = ROWS_MAX,
                                                            .in_flight_max = 1,
                                                            .interval_us = TIER_SECOND_US,
                                                            .flags = STI_PROPOSAL_FREES_SPACE,

@@ -2,7 +2,7 @@
  *
  *     download each page -> list each folder -> look for a named object that was not listed
  *
- * A sweep, a verification and a restore all begin with this. It reads no records.
+ * A garbage collection, a verification and a restore all begin with this. It reads no records.
  */
 #include <stdlib.h>
 

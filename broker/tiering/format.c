@@ -205,7 +205,7 @@ static bool row_is_valid(const struct catalog_remote *row, uint64_t bytes)
 static bool manifest_is_valid(const struct tier_manifest *manifest, const struct tier_object *name)
 {
     const Streamit__Internal__Manifest *m = manifest->message;
-    const struct catalog_remote *row = &manifest->row;
+    const struct catalog_remote *row = &manifest->remote;
     return row->version == name->version && row->epoch == name->epoch &&
            row_is_valid(row, bytes_sum(manifest)) &&
            (name->end == 0 || (row->start == name->start && row->end == name->end)) &&
@@ -225,7 +225,7 @@ bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, c
     bool valid = out->message != NULL && out->message->row != NULL &&
                  out->message->row->nonce == name->nonce && objects_take(out);
     if (valid) {
-        out->row = catalog_remote_of(out->message->row);
+        out->remote = catalog_remote_of(out->message->row);
         valid = kind == TIER_PAGE ? page_is_valid(out, name)
                                   : manifest_is_valid(out, name) &&
                                         len - out->message->state->producers.len <= TIER_LIST_BYTES;
@@ -245,7 +245,7 @@ uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
     catalog_remote_message(row, &row_message);
     m.row = &row_message;
     m.n_objects = count;
-    m.objects = catalog_alloc_rows(count, sizeof **m.objects);
+    m.objects = catalog_alloc_repeated(count, sizeof **m.objects);
     for (uint32_t i = 0; m.objects != NULL && i < count; i++) {
         Streamit__Internal__RemoteObject *to = m.objects[i];
         streamit__internal__remote_object__init(to);

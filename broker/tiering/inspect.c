@@ -62,7 +62,8 @@ static void summary_downloaded(struct tier_io *io)
         m->partition_count = io->manifest.message->partition_count;
         m->topic = io->manifest.message->topic;
         io->manifest.message->topic = NULL;
-        found_of(worker)->manifest = (struct tier_manifest){.message = m, .row = io->manifest.row};
+        found_of(worker)->manifest =
+            (struct tier_manifest){.message = m, .remote = io->manifest.remote};
     } else if (io->status == STI_OK) {
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -121,8 +122,8 @@ static void partition_end(struct tier_worker *worker, int status)
 
 static void partition_begin(struct tier_worker *worker);
 
-/* End a partition with damage. It is verified again if a sweep may have removed the object. */
-static void partition_damaged(struct tier_worker *worker, int64_t from, int64_t to, bool is_list)
+/* End a partition with corruption. It is verified again if a garbage collection may have removed the object. */
+static void partition_corrupt(struct tier_worker *worker, int64_t from, int64_t to, bool is_list)
 {
     struct tier_io *io = &worker->listing.io;
     struct catalog_remote row;
@@ -134,8 +135,8 @@ static void partition_damaged(struct tier_worker *worker, int64_t from, int64_t 
         return;
     }
     if (rc == STI_OK) {
-        tier_report_damage(io, worker->job->call->topic, worker->info.partition,
-                           MAX(from, worker->info.start), to);
+        tier_report_corruption(io, worker->job->call->topic, worker->info.partition,
+                               MAX(from, worker->info.start), to);
         worker->info.err = io->err;
     }
     partition_end(worker, rc);
@@ -150,7 +151,7 @@ static void records_next(struct tier_io *io)
     tier_index *index = worker->index;
     if (io->status == STI_E_DATA_LOSS) {
         bool is_block = index != NULL && !io->missing;
-        partition_damaged(
+        partition_corrupt(
             worker, is_block && worker->block > 0 ? index->ends[worker->block - 1] : object->start,
             is_block ? index->ends[worker->block] : object->end, false);
         return;
@@ -186,7 +187,7 @@ static void partition_compared(struct tier_io *io)
     struct tier_worker *worker = worker_of(io);
     const struct tier_object *lost = worker->listing.lost;
     if (lost != NULL) {
-        partition_damaged(worker, lost->start, lost->end, lost->page_objects > 0);
+        partition_corrupt(worker, lost->start, lost->end, lost->page_objects > 0);
     } else if ((worker->job->call->flags & STI_REMOTE_RECORDS) != 0) {
         records_next(io);
     } else {
@@ -198,7 +199,7 @@ static void manifest_downloaded(struct tier_io *io)
 {
     struct tier_worker *worker = worker_of(io);
     if (io->status == STI_E_DATA_LOSS) {
-        partition_damaged(worker, worker->info.start, worker->info.end, true);
+        partition_corrupt(worker, worker->info.start, worker->info.end, true);
     } else if (io->status != STI_OK) {
         partition_end(worker, io->status);
     } else {

@@ -45,7 +45,7 @@ struct tier_object {
 /* A manifest or a page. All zero is an empty one. */
 struct tier_manifest {
     Streamit__Internal__Manifest *message; /* owned; without its objects */
-    struct catalog_remote row;
+    struct catalog_remote remote;
     struct tier_object *objects; /* owned */
     uint32_t count;
 };
@@ -194,9 +194,9 @@ void tier_fetch_blocks(struct tier_io *io, const char *folder, int32_t partition
 /* Free the results that nobody has taken. */
 void tier_io_clear(struct tier_io *io);
 /* Replace the error of tier_fetch by one that names a range of a partition, and report it. */
-void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition, int64_t from,
-                        int64_t to);
-enum tier_alarm { TIER_ALARM_DAMAGE, TIER_ALARM_SET_ASIDE, TIER_ALARMS };
+void tier_report_corruption(struct tier_io *io, const char *topic, int32_t partition, int64_t from,
+                            int64_t to);
+enum tier_alarm { TIER_ALARM_CORRUPTION, TIER_ALARM_SET_ASIDE, TIER_ALARMS };
 /* Show a message about the records in the store in /ready for some time. */
 void tier_alarm(struct broker_tiering *tiering, enum tier_alarm alarm, const char *message);
 /* End the alarms whose time is over. Returns true if one is still shown. */
@@ -210,7 +210,7 @@ void tier_store_probe_now(struct broker_tiering *tiering);
 int tier_store_failure(struct broker_tiering *tiering, struct sti_err *err);
 /* Cancel all requests, and refuse new ones. */
 void tier_store_stop(struct broker_tiering *tiering);
-/* Run the ticker of tiering.c soon. Any thread, with any lock. */
+/* Run the periodic task of tiering.c soon. Any thread, with any lock. */
 void tier_wake(struct broker_tiering *tiering);
 
 /* ---- cache.c, read.c ------------------------------------------------------------------------- */
@@ -221,13 +221,13 @@ enum tier_state { TIER_DOWNLOADING, TIER_READY, TIER_FAILED };
 enum tier_rank {
     TIER_RANK_BLOCKS,
     TIER_RANK_METADATA, /* manifests, pages and indexes */
-    TIER_RANK_AWAITED,
+    TIER_RANK_UNREAD,
     TIER_RANK_PINNED,
     TIER_RANK_DOWNLOADING,
     TIER_RANKS
 };
 
-enum { TIER_OWNER_SLOTS = 1024 };
+enum { TIER_CLIENT_SLOTS = 1024 };
 
 /* Something from the store that serves the offsets `first` to `end` of a partition. Its range and
  * its content are constant once it is ready. @locks cache.mu */
@@ -241,7 +241,7 @@ struct tier_entry {
     int64_t first, end;
     uint64_t cost, pinned, used_us; /* `pinned`: the bytes that count for its client */
     size_t client_key_slot;
-    bool awaited;  /* a client has asked for it, and has not come back for it yet */
+    bool unread;   /* a client has asked for it, and has not come back for it yet */
     bool consumed; /* it was used; blocks: up to their end */
     struct tier_entry
         *parent; /* that led to it, referenced; NULL: a manifest, a downloaded index */
@@ -251,7 +251,7 @@ struct tier_entry {
     struct tier_io io; /* has the content, or the error */
 };
 
-/* What the cache has of one partition. The ticker frees it when it is empty. @locks cache.mu */
+/* What the cache has of one partition. The periodic task frees it when it is empty. @locks cache.mu */
 struct tier_partition {
     struct broker_partition *part; /* holds a reference; must be first, as the key of the tree */
     struct list_node node, starved_node;
@@ -268,9 +268,9 @@ struct tier_cache {
     struct list active_readers, idle_readers;
     uint32_t starved_count, reader_count, active_count;
     uint64_t bytes, pinned;
-    uint64_t owner_pinned[TIER_OWNER_SLOTS];
-    _Atomic uint64_t owners[TIER_OWNER_SLOTS]; /* for client_key_slot */
-    struct broker_ticker ticker;
+    uint64_t client_pinned[TIER_CLIENT_SLOTS];
+    _Atomic uint64_t owners[TIER_CLIENT_SLOTS]; /* for client_key_slot */
+    struct broker_periodic_task periodic_task;
 };
 
 /* A client that reads a partition in order. @locks cache.mu */
@@ -278,7 +278,7 @@ struct tier_reader {
     struct list_node node, partition_node;
     int64_t from, next; /* the offsets of its last read */
     int64_t wanted;     /* the offset of that read if it had to wait; else -1 */
-    uint64_t owner, window, used_us;
+    uint64_t client_key, window, used_us;
     bool active; /* it has read recently, and has a part of the cache */
 };
 
@@ -288,7 +288,7 @@ struct tier_lookup {
     struct broker_partition *part;
     struct tier_partition *cached; /* set by tier_cache_lock */
     struct broker_remote_view view;
-    uint64_t owner, now_us;
+    uint64_t client_key, now_us;
     bool ahead;        /* nobody waits for it yet */
     int64_t blocks_at; /* set by tier_cache_find: the next cached blocks begin here */
 };
@@ -324,7 +324,7 @@ void tier_cache_drop(struct tier_cache *cache, struct broker_partition *part);
 size_t tier_entry_search(const struct tier_entry *entry, int64_t offset);
 /* Wake the partition that has waited for room the longest. @locks none */
 void tier_cache_wake_one(struct tier_cache *cache);
-/* The function of the ticker. It frees what is idle; after the stop, everything. */
+/* The function of the periodic task. It frees what is idle; after the stop, everything. */
 uint64_t tier_cache_tick(void *ctx);
 
 /* ---- compare_listing.c ----------------------------------------------------------------------- */
@@ -380,7 +380,7 @@ struct tier_upload {
     tier_step *done;
 };
 
-/* The next version of a remote log; on a follower, only the download of its base. */
+/* The next version of a remote log; on a follower, only the download of its remote snapshot. */
 struct tier_publish {
     struct tier_io io;             /* must be first */
     struct broker_partition *part; /* borrowed from its struct tier_log */
@@ -418,7 +418,7 @@ struct tier_publish {
     uint32_t object_count; /* uploaded so far */
     uint64_t object_bytes; /* of those */
     struct tier_upload upload;
-    struct broker_base_offer offer;
+    struct broker_remote_snapshot_offer offer;
 };
 
 /* Upload one object with the batches from the new row's end on that begin below `limit`, and add it
@@ -436,10 +436,10 @@ bool tier_is_expired(const struct broker_remote_view *view, const struct catalog
 /* Start a job whose inputs are set. It sets `ended` and io.status last; then the caller frees it. */
 void tier_publish_start(struct tier_publish *publish);
 
-/* ---- sweep.c --------------------------------------------------------------------------------- */
+/* ---- gc.c ------------------------------------------------------------------------------------ */
 
 /* The removal of objects that a partition no longer needs, or of a deleted remote log. */
-struct tier_sweep {
+struct tier_gc {
     struct tier_listing listing;    /* must be first */
     struct broker_partition *part;  /* borrowed; NULL for a deleted log */
     struct broker_remote_view view; /* its row names the manifest to go by */
@@ -460,7 +460,7 @@ struct tier_sweep {
 };
 
 /* Start a job whose inputs are set. It ends like that of tier_publish_start. */
-void tier_sweep_start(struct tier_sweep *sweep);
+void tier_gc_start(struct tier_gc *gc);
 
 /* ---- scan.c, restore.c ----------------------------------------------------------------------- */
 
@@ -528,7 +528,7 @@ void tier_describe(struct broker *broker, struct tier_found *const *found, uint3
                    char name[CATALOG_FOLDER_SIZE], struct sti_remote_topic *out);
 /* The number of partitions from `found` on that have the same folder. */
 uint32_t tier_log_length(struct tier_found *const *found, uint32_t count);
-/* Answer the call with io->status, and free it. */
+/* Respond to the call with io->status, and free it. */
 void tier_call_end(struct tier_io *io);
 /* The step of a restore that follows the scan. */
 void tier_restore(struct tier_io *io);
@@ -540,7 +540,7 @@ typedef struct sti_metric *_Atomic tier_metric;
 
 struct tier_metrics {
     tier_metric requests[4], failures; /* put, get, list, remove */
-    tier_metric uploaded, downloaded, served, damage;
+    tier_metric uploaded, downloaded, served, corruption;
     tier_metric cache_bytes, bytes, upload_lag, failing, removals, store_up;
 };
 
@@ -554,16 +554,16 @@ struct broker_tiering {
     struct tier_store store;
     struct tier_cache cache;
     struct broker_proposal_queue commits;
-    struct broker_ticker ticker;
+    struct broker_periodic_task periodic_task;
     _Atomic bool started;
     _Atomic uint32_t log_count, uploads, downloads, calls;
     _Atomic uint64_t alarm_until_us[TIER_ALARMS]; /* /ready shows it until then; 0: not shown */
     pthread_mutex_t mu;                           /* a leaf, for `arrivals` */
     struct list arrivals;
-    /* The rest belongs to the ticker. */
+    /* The rest belongs to the periodic task. */
     struct list logs; /* of struct tier_log */
-    uint32_t sweeps;
-    struct tier_sweep *removal;
+    uint32_t gc_jobs;
+    struct tier_gc *removal;
     struct list emptied;    /* the deleted logs that this controller has worked on */
     uint64_t removals_seen; /* the version of image->removals that `emptied` has */
     bool upload_reported;

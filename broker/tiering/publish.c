@@ -1,8 +1,8 @@
-/* publish.c -- writes and commits the next version of a remote log, or downloads the base of a
+/* publish.c -- writes and commits the next version of a remote log, or downloads the remote snapshot of a
  * replica.
  *
  *     list the manifests -> download the manifest -> drop objects -> upload -> write a page
- *         -> write the manifest -> check the marker -> commit -> take it as the base
+ *         -> write the manifest -> check the marker -> commit -> take it as the remote snapshot
  *
  * A follower only downloads the manifest, and takes its state. A leader first lists the manifests,
  * unless its own commit was the last thing that it did. A newer one may be a publish that was never
@@ -10,7 +10,7 @@
  * that manifest, the leader *adopts* it. Otherwise the store may have the only copy of its records.
  * The leader then *sets it aside* as a log of its own, and goes on with a higher version.
  *
- * A publish deletes nothing in the store, even after a failure. sweep.c removes what no committed
+ * A publish deletes nothing in the store, even after a failure. gc.c removes what no committed
  * manifest names.
  */
 #include <inttypes.h>
@@ -30,7 +30,7 @@ static struct tier_publish *publish_of(struct tier_io *io)
 
 static struct catalog_remote *row_of(struct tier_publish *publish)
 {
-    return &publish->commit.value.row;
+    return &publish->commit.value.remote;
 }
 
 /* Let the next job use the store. */
@@ -69,9 +69,9 @@ static bool has_failed(struct tier_io *io)
     return failed;
 }
 
-/* ---- the base -------------------------------------------------------------------------------- */
+/* ---- the remote snapshot --------------------------------------------------------------------- */
 
-static void offer_done(struct broker_base_offer *offer, bool taken)
+static void offer_done(struct broker_remote_snapshot_offer *offer, bool taken)
 {
     struct tier_publish *publish = STI_CONTAINER_OF(offer, struct tier_publish, offer);
     /* This only delays the next attempt; nothing is wrong with the store. */
@@ -81,11 +81,12 @@ static void offer_done(struct broker_base_offer *offer, bool taken)
     tier_continue(&publish->io, taken ? STI_OK : STI_E_WOULD_BLOCK, publish_end);
 }
 
-static void base_offer(struct tier_publish *publish, const Streamit__Internal__RemoteState *state)
+static void snapshot_offer(struct tier_publish *publish,
+                           const Streamit__Internal__RemoteState *state)
 {
-    publish->offer =
-        (struct broker_base_offer){.part = publish->part, .state = state, .done = offer_done};
-    if (!broker_base_offer(&publish->offer)) {
+    publish->offer = (struct broker_remote_snapshot_offer){
+        .part = publish->part, .state = state, .done = offer_done};
+    if (!broker_remote_snapshot_offer(&publish->offer)) {
         offer_done(&publish->offer, false);
     }
 }
@@ -135,7 +136,7 @@ static void committed(struct tier_io *io)
             STI_F_STR("topic", publish->part->topic), STI_F_INT("partition", publish->part->index),
             STI_F_UINT("version", row->version), STI_F_INT("log_start", row->start),
             STI_F_INT("remote_end", row->end));
-    base_offer(publish, &publish->state);
+    snapshot_offer(publish, &publish->state);
 }
 
 static void store_confirmed(struct tier_io *io)
@@ -230,7 +231,7 @@ static void taken_keep(Streamit__Internal__Manifest *m)
     for (const char *list = m->taken; catalog_folders_next(&list, folder);) {
         count++;
     }
-    m->kept = catalog_alloc_rows(count + 1, sizeof(struct range));
+    m->kept = catalog_alloc_repeated(count + 1, sizeof(struct range));
     for (const char *list = m->taken; m->kept != NULL && m->n_kept < count; m->n_kept++) {
         struct range *range = STI_CONTAINER_OF(m->kept[m->n_kept], struct range, versions);
         (void)catalog_folders_next(&list, range->folder);
@@ -280,7 +281,7 @@ static uint8_t *manifest_encode(struct tier_publish *publish, const struct catal
     m.taken = (char *)(uintptr_t)topic->taken;
     m.state = &publish->state;
     m.state->settings_crc = catalog_settings_crc(topic);
-    m.settings = catalog_alloc_rows(topic->setting_count + 2u, sizeof **m.settings);
+    m.settings = catalog_alloc_repeated(topic->setting_count + 2u, sizeof **m.settings);
     for (uint32_t i = 0; m.settings != NULL && i < topic->setting_count + 2u; i++) {
         struct catalog_setting setting =
             i < 2 ? (struct catalog_setting){keys[i], texts[i]} : topic->settings[i - 2];
@@ -312,7 +313,7 @@ static bool is_current(const struct tier_publish *publish)
     return broker_remote_view(publish->part, false, &now) && now.leads &&
            now.generation == publish->view.generation &&
            now.log_generation == publish->view.log_generation &&
-           (now.row.version > 0 || now.local_start == publish->view.local_start);
+           (now.committed.version > 0 || now.local_start == publish->view.local_start);
 }
 
 /* Write a copy of publish->left into publish->aside, where a restore finds it as a log of its own. */
@@ -320,7 +321,7 @@ static void aside_write(struct tier_publish *publish, tier_step *next)
 {
     Streamit__Internal__Manifest m = *publish->left.message;
     Streamit__Internal__RemoteState state = *m.state;
-    struct catalog_remote row = publish->left.row;
+    struct catalog_remote row = publish->left.remote;
     char **folders = (char **)calloc(m.n_folders + 1, sizeof *folders), nothing[] = "";
     uint8_t *data = NULL;
     size_t len = 0;
@@ -348,7 +349,7 @@ static void aside_listed(struct sti_objects_call *call, const char *key, uint64_
     int32_t partition;
     (void)len;
     if (tier_key_parse(key, &kind, folder, &partition, &name) &&
-        name.version != publish->left.row.version) {
+        name.version != publish->left.remote.version) {
         publish->aside_is_used = true;
     }
 }
@@ -468,8 +469,8 @@ static void upload_next(struct tier_io *io)
     }
     if (row->end < row->start) { /* a deletion has split this batch */
         tier_upload(publish, row->start, upload_next);
-    } else if (row->end < publish->view.row.end) { /* the remote end never moves back */
-        tier_upload(publish, publish->view.row.end, upload_next);
+    } else if (row->end < publish->view.committed.end) { /* the remote end never moves back */
+        tier_upload(publish, publish->view.committed.end, upload_next);
     } else if (row->end < publish->upload_end && has_room(publish) &&
                (publish->uploads_all ||
                 tier_segment_is_closed(publish->part, row->end, publish->upload_end))) {
@@ -504,8 +505,8 @@ static void first_page_downloaded(struct tier_io *io)
     struct tier_publish *publish = publish_of(io);
     struct tier_manifest *manifest = &publish->manifest;
     if (io->status == STI_E_DATA_LOSS) {
-        tier_report_damage(io, publish->part->topic, publish->part->index, row_of(publish)->start,
-                           manifest->objects[0].end);
+        tier_report_corruption(io, publish->part->topic, publish->part->index,
+                               row_of(publish)->start, manifest->objects[0].end);
         publish->lost_page_end = manifest->objects[0].end;
         io->status = STI_OK;
     } else if (io->status == STI_OK) {
@@ -563,26 +564,28 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
     struct producers_end end;
     *commit = (struct catalog_commit){.partition = publish->part->index,
                                       .generation = view->generation,
-                                      .replaces = view->row.version,
-                                      .row = publish->manifest.row};
+                                      .replaces = view->committed.version,
+                                      .remote = publish->manifest.remote};
     memcpy(commit->id, publish->part->topic_id, sizeof commit->id);
     if (old == NULL) {
-        commit->row.start = commit->row.end = view->local_start;
-        commit->row.last_epoch = -1;
+        commit->remote.start = commit->remote.end = view->local_start;
+        commit->remote.last_epoch = -1;
     }
-    publish->old_start = commit->row.start;
-    publish->old_end = commit->row.end;
-    commit->row.start = MAX(commit->row.start, view->row.start);
-    commit->row.version = MAX(commit->row.version, publish->kept.last) + 1;
-    commit->row.epoch = view->leader_epoch;
-    commit->row.time_ms = broker_clock_stamp(publish->part->broker);
-    host->random(host->ctx, &commit->row.nonce, sizeof commit->row.nonce);
+    publish->old_start = commit->remote.start;
+    publish->old_end = commit->remote.end;
+    commit->remote.start = MAX(commit->remote.start, view->committed.start);
+    commit->remote.version = MAX(commit->remote.version, publish->kept.last) + 1;
+    commit->remote.epoch = view->leader_epoch;
+    commit->remote.time_ms = broker_clock_stamp(publish->part->broker);
+    host->random(host->ctx, &commit->remote.nonce, sizeof commit->remote.nonce);
     /* Only the last manifest of one version and epoch can be committed, so it must be the newest. */
-    commit->row.nonce = (uint64_t)publish->attempt << 48 | commit->row.nonce >> 16;
-    if (old == NULL && view->row.version > 0 && view->local_start == view->row.end) {
-        const int64_t last = view->row.end - 1; /* the log begins again, and may get no batch */
-        commit->row.last_epoch = view->row.last_epoch;
-        buffer_put(&publish->epochs, &view->row.last_epoch, sizeof view->row.last_epoch);
+    commit->remote.nonce = (uint64_t)publish->attempt << 48 | commit->remote.nonce >> 16;
+    if (old == NULL && view->committed.version > 0 && view->local_start == view->committed.end) {
+        const int64_t last =
+            view->committed.end - 1; /* the log begins again, and may get no batch */
+        commit->remote.last_epoch = view->committed.last_epoch;
+        buffer_put(&publish->epochs, &view->committed.last_epoch,
+                   sizeof view->committed.last_epoch);
         buffer_put(&publish->epoch_starts, &last, sizeof last);
     }
     if (old == NULL) {
@@ -601,7 +604,7 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
     return rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory") : STI_OK;
 }
 
-/* Refuse a version that no node can read, or whose kept versions an older leader would sweep. */
+/* Refuse a version that no node can read, or whose kept versions an older leader would collect as garbage. */
 static int version_check(struct tier_publish *publish, struct sti_err *err)
 {
     const struct broker_partition *part = publish->part;
@@ -626,7 +629,8 @@ static void version_plan(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     struct catalog_remote *row = row_of(publish);
-    int64_t deleted = MAX(publish->view.goals[BROKER_GOAL_DELETE], publish->view.row.start);
+    int64_t deleted =
+        MAX(publish->view.wait_offsets[BROKER_WAIT_DELETE], publish->view.committed.start);
     io->status = version_begin(publish, &io->err);
     if (io->status == STI_OK) {
         io->status = version_check(publish, &io->err);
@@ -660,7 +664,7 @@ static void versions_keep(struct tier_publish *publish, uint64_t after)
     streamit__internal__kept_versions__init(&publish->kept);
     publish->kept.folder = publish->folder;
     publish->kept.after = after;
-    publish->kept.last = MAX(publish->newest.version, publish->view.row.version);
+    publish->kept.last = MAX(publish->newest.version, publish->view.committed.version);
 }
 
 /* Begin the remote log again at the local start, and keep all that the store has. */
@@ -679,29 +683,30 @@ static void manifest_lost(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     const struct broker_remote_view *view = &publish->view;
-    int64_t deleted = view->goals[BROKER_GOAL_DELETE];
+    int64_t deleted = view->wait_offsets[BROKER_WAIT_DELETE];
     struct broker_remote_view now;
     publish->checked = false;
-    bool is_local = view->leads && view->local_start <= MAX(view->row.start, deleted);
-    bool deletes_all = deleted >= view->row.end && deleted > view->row.start;
+    bool is_local = view->leads && view->local_start <= MAX(view->committed.start, deleted);
+    bool deletes_all = deleted >= view->committed.end && deleted > view->committed.start;
     if (is_local && !publish->has_listed) {
         manifests_list(io);
         return;
     }
-    if (is_local && !deletes_all && broker_uploadable_end(publish->part) < view->row.end) {
+    if (is_local && !deletes_all && broker_uploadable_end(publish->part) < view->committed.end) {
         tier_continue(io, STI_E_WOULD_BLOCK, publish_end); /* a new leader cannot upload them yet */
         return;
     }
     if (publish->has_listed && (is_local || deletes_all)) {
-        publish->rebuilt = view->local_start <= view->row.start && publish->kept.last == 0;
+        publish->rebuilt = view->local_start <= view->committed.start && publish->kept.last == 0;
         log_restart(publish);
         return;
     }
-    if (broker_remote_view(publish->part, false, &now) && now.row.nonce == view->row.nonce &&
-        now.generation == view->generation && view->leads &&
-        (publish->has_listed || !io->missing)) { /* another leader may have swept it */
-        tier_report_damage(io, publish->part->topic, publish->part->index, view->row.start,
-                           view->row.end);
+    if (broker_remote_view(publish->part, false, &now) &&
+        now.committed.nonce == view->committed.nonce && now.generation == view->generation &&
+        view->leads &&
+        (publish->has_listed || !io->missing)) { /* another leader may have garbage-collected it */
+        tier_report_corruption(io, publish->part->topic, publish->part->index,
+                               view->committed.start, view->committed.end);
     }
     publish_end(io);
 }
@@ -712,7 +717,7 @@ static void manifest_cut(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     struct tier_manifest *manifest = &publish->manifest;
-    const struct catalog_remote *row = &publish->view.row;
+    const struct catalog_remote *row = &publish->view.committed;
     if (io->status == STI_OK && manifest->message == NULL) {
         *manifest = io->manifest;
         io->manifest = (struct tier_manifest){.count = 0};
@@ -724,7 +729,7 @@ static void manifest_cut(struct tier_io *io)
         (io->status == STI_E_DATA_LOSS ? manifest_lost : publish_end)(io);
         return;
     }
-    while (manifest->count > 0 && (manifest->row.start >= row->end ||
+    while (manifest->count > 0 && (manifest->remote.start >= row->end ||
                                    manifest->objects[manifest->count - 1].start >= row->end)) {
         manifest->count--;
     }
@@ -755,9 +760,9 @@ static void manifest_cut(struct tier_io *io)
     (void)header_before(publish->part, row->end, &header);
     state->last_crc = header.crc;
     state->producers.len = 0;
-    int64_t start = last == NULL ? row->end : manifest->row.start;
-    manifest->row = *row;
-    manifest->row.start = start;
+    int64_t start = last == NULL ? row->end : manifest->remote.start;
+    manifest->remote = *row;
+    manifest->remote.start = start;
     version_plan(io);
 }
 
@@ -765,7 +770,8 @@ static void manifest_downloaded(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     const struct broker_remote_view *view = &publish->view;
-    if (io->status == STI_E_DATA_LOSS && publish->next.version > 0) { /* it was swept since */
+    if (io->status == STI_E_DATA_LOSS &&
+        publish->next.version > 0) { /* it was garbage-collected since */
         tier_fetch(io, TIER_MANIFEST, publish->folder, publish->part->index, &publish->next,
                    manifest_cut);
         return;
@@ -774,11 +780,11 @@ static void manifest_downloaded(struct tier_io *io)
         (io->status == STI_E_DATA_LOSS ? manifest_lost : publish_end)(io);
         return;
     }
-    broker_remote_set_manifest_missing(publish->part, view->row.nonce, false);
+    broker_remote_set_manifest_missing(publish->part, view->committed.nonce, false);
     publish->manifest = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
-    if (!view->leads || view->wants_base) {
-        base_offer(publish, publish->manifest.message->state);
+    if (!view->leads || view->wants_snapshot) {
+        snapshot_offer(publish, publish->manifest.message->state);
     } else {
         version_plan(io);
     }
@@ -787,7 +793,7 @@ static void manifest_downloaded(struct tier_io *io)
 static void manifest_download(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct tier_object name = tier_name_of(&publish->view.row);
+    const struct tier_object name = tier_name_of(&publish->view.committed);
     if (name.version == 0) {
         version_plan(io);
     } else {
@@ -799,19 +805,19 @@ static void manifest_download(struct tier_io *io)
 /* True if the local log begins above the remote end, so that no upload can continue there. */
 static bool has_gap(const struct broker_remote_view *view)
 {
-    return view->row.version > 0 && view->local_start > view->row.end;
+    return view->committed.version > 0 && view->local_start > view->committed.end;
 }
 
 /* True if the local log has the last batch of a manifest, or begins behind it. That batch was below
- * a high watermark once. The present one may be lower until the followers have a base again.
+ * a high watermark once. The present one may be lower until the followers have a remote snapshot again.
  * @param header  of the local batch before the end of the manifest */
 static bool log_continues(const struct tier_publish *publish, const struct tier_manifest *manifest,
                           const struct sti_batch_header *header)
 {
     /* The epochs of an old cluster state may have been used for other records. */
-    return manifest->row.end >= publish->view.row.end &&
-           (manifest->row.end == publish->view.local_start ||
-            (header->leader_epoch == manifest->row.last_epoch &&
+    return manifest->remote.end >= publish->view.committed.end &&
+           (manifest->remote.end == publish->view.local_start ||
+            (header->leader_epoch == manifest->remote.last_epoch &&
              header->crc == manifest->message->state->last_crc));
 }
 
@@ -849,7 +855,7 @@ static void newest_downloaded(struct tier_io *io)
     struct tier_publish *publish = publish_of(io);
     const struct broker_remote_view *view = &publish->view;
     struct sti_batch_header header;
-    if (io->status == STI_OK && !header_before(publish->part, io->manifest.row.end, &header)) {
+    if (io->status == STI_OK && !header_before(publish->part, io->manifest.remote.end, &header)) {
         io->status = STI_E_STALE_EPOCH;
     }
     if (io->status != STI_E_DATA_LOSS && has_failed(io)) {
@@ -863,18 +869,18 @@ static void newest_downloaded(struct tier_io *io)
     }
     publish->left = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
-    versions_keep(publish, keeps_all ? 0 : view->row.version);
+    versions_keep(publish, keeps_all ? 0 : view->committed.version);
     if (adopts) {
         tier_fetch(io, TIER_MANIFEST, publish->folder, publish->part->index, &publish->newest,
                    adopted_downloaded);
     } else if (!has_gap(view)) {
-        publish->checked = view->row.version == 0; /* there may be nothing to commit yet */
+        publish->checked = view->committed.version == 0; /* there may be nothing to commit yet */
         manifest_download(io);
     } else {
         /* A manifest needs the epoch of its last batch, so this cannot wait for a full segment. */
         publish->upload_end = view->stopped ? -1 : broker_uploadable_end(publish->part);
         publish->uploads_all = true;
-        if (MAX(publish->upload_end, view->goals[BROKER_GOAL_DELETE]) > view->local_start) {
+        if (MAX(publish->upload_end, view->wait_offsets[BROKER_WAIT_DELETE]) > view->local_start) {
             log_restart(publish);
             return;
         }
@@ -895,7 +901,7 @@ static void state_confirmed(struct tier_io *io)
     int32_t index = publish->part->index;
     bool leads = io->status == STI_OK && topic != NULL && topic->remotes != NULL &&
                  topic->remote_generation == publish->view.generation &&
-                 topic->remotes[index].version == publish->view.row.version &&
+                 topic->remotes[index].version == publish->view.committed.version &&
                  topic->partitions[index].leader_epoch == publish->view.leader_epoch;
     catalog_unref(image);
     if (leads) {
@@ -933,9 +939,9 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     (void)len;
     /* A stray key must not use up the versions. Those that may follow the row always count. */
     if (tier_key_parse(key, &kind, folder, &partition, &name) &&
-        name.version <= MAX(TIER_VERSION_MAX / 2, publish->view.row.version + UINT32_MAX)) {
+        name.version <= MAX(TIER_VERSION_MAX / 2, publish->view.committed.version + UINT32_MAX)) {
         publish->newest = tier_is_newer(&name, &publish->newest) ? name : publish->newest;
-        if (name.version > publish->view.row.version &&
+        if (name.version > publish->view.committed.version &&
             (publish->next.version == 0 || tier_is_newer(&publish->next, &name))) {
             publish->next = name;
         }
@@ -945,7 +951,7 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
 static void manifests_listed(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
-    const struct catalog_remote *row = &publish->view.row;
+    const struct catalog_remote *row = &publish->view.committed;
     if (has_failed(io)) {
         return;
     }
@@ -987,7 +993,7 @@ void tier_publish_start(struct tier_publish *publish)
     sti_work_begin(publish->io.tiering->work);
     /* Until this leader has committed, a manifest of the one before it may still arrive. */
     const struct broker_remote_view *view = &publish->view;
-    bool lists =
-        !publish->checked || view->row.version == 0 || view->row.epoch != view->leader_epoch;
+    bool lists = !publish->checked || view->committed.version == 0 ||
+                 view->committed.epoch != view->leader_epoch;
     tier_continue(&publish->io, STI_OK, view->leads && lists ? manifests_list : manifest_download);
 }

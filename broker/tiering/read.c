@@ -14,7 +14,7 @@ static bool lookup_init(struct tier_lookup *lookup, struct broker_partition *par
 {
     *lookup = (struct tier_lookup){.tiering = part->broker->tiering,
                                    .part = part,
-                                   .owner = owner,
+                                   .client_key = owner,
                                    .now_us = sti_now_us(part->broker->host)};
     return broker_has_remote(part) && broker_remote_view(part, false, &lookup->view);
 }
@@ -55,7 +55,7 @@ static uint64_t bytes_of(const struct tier_entry *entry)
 static void read_ahead(struct tier_lookup *lookup, const struct tier_reader *reader,
                        const struct tier_entry *entry)
 {
-    int64_t end = MIN(lookup->view.row.end, lookup->view.local_start);
+    int64_t end = MIN(lookup->view.committed.end, lookup->view.local_start);
     uint64_t bytes = entry->kind == TIER_BLOCKS ? 0 : bytes_of(entry);
     uint64_t piece = tier_reader_piece(reader);
     lookup->ahead = true;
@@ -141,11 +141,11 @@ static int range_check(const struct tier_lookup *lookup, bool tiered, int64_t of
                        struct sti_err *err)
 {
     const struct broker_partition *part = lookup->part;
-    if (tiered && offset < lookup->view.row.start) {
+    if (tiered && offset < lookup->view.committed.start) {
         return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE, "%s-%d: offset %lld was deleted",
                            part->topic, part->index, (long long)offset);
     }
-    return tiered && offset < lookup->view.row.end
+    return tiered && offset < lookup->view.committed.end
                ? STI_OK
                : sti_err_set(err, STI_E_UNAVAILABLE,
                              "%.80s-%d: offset %lld is below the local log, and the cluster state "
@@ -180,7 +180,7 @@ int broker_remote_read(struct broker_partition *part, struct sti_storage_read *o
                        struct broker_remote_read *more, struct sti_err *err)
 {
     struct tier_lookup lookup;
-    bool tiered = lookup_init(&lookup, part, more->owner);
+    bool tiered = lookup_init(&lookup, part, more->client_key);
     struct tier_cache *cache = &lookup.tiering->cache;
     struct tier_entry *entry = NULL;
     int rc = range_check(&lookup, tiered, op->offset, err);
@@ -236,10 +236,10 @@ int broker_remote_find_time(struct broker_partition *part, uint64_t owner, int64
 {
     struct tier_lookup lookup;
     bool tiered = lookup_init(&lookup, part, owner);
-    int64_t end = MIN(lookup.view.row.end, lookup.view.local_start);
-    *offset = MAX(*offset, lookup.view.row.start);
-    if (!tiered || lookup.view.row.max_timestamp < timestamp_ms) {
-        *offset = MAX(*offset, lookup.view.row.end);
+    int64_t end = MIN(lookup.view.committed.end, lookup.view.local_start);
+    *offset = MAX(*offset, lookup.view.committed.start);
+    if (!tiered || lookup.view.committed.max_timestamp < timestamp_ms) {
+        *offset = MAX(*offset, lookup.view.committed.end);
         return STI_OK;
     }
     int rc = cache_lock(&lookup, err);
@@ -268,6 +268,7 @@ int64_t broker_remote_max_timestamp(struct broker_partition *part)
 {
     struct tier_lookup lookup;
     bool tiered = lookup_init(&lookup, part, 0);
-    return tiered && lookup.view.row.start < lookup.view.local_start ? lookup.view.row.max_timestamp
-                                                                     : -1;
+    return tiered && lookup.view.committed.start < lookup.view.local_start
+               ? lookup.view.committed.max_timestamp
+               : -1;
 }

@@ -132,7 +132,7 @@ static void manifest_write(struct tier_worker *worker)
     size_t len = 0;
     /* The old cluster may have uploaded more, or may still do so. A take-over must not remove that. */
     later.folder = m.folders[m.n_folders - 1];
-    later.after = found->manifest.row.version;
+    later.after = found->manifest.remote.version;
     later.last = UINT64_MAX;
     state.generation = 0;
     state.nonce = row->nonce;
@@ -164,7 +164,7 @@ static const Streamit__Internal__Manifest *newest_of(const struct tier_restore *
     const struct tier_manifest *newest = &restore->found[0]->manifest;
     for (uint32_t i = 1; i < restore->count; i++) {
         const struct tier_manifest *other = &restore->found[i]->manifest;
-        newest = other->row.time_ms > newest->row.time_ms ? other : newest;
+        newest = other->remote.time_ms > newest->remote.time_ms ? other : newest;
     }
     return newest->message;
 }
@@ -283,9 +283,9 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
     catalog_remote_folder(&draft, restore->folder);
     int32_t epoch = 0;
     for (uint32_t i = 0; i < restore->count; i++) {
-        epoch = MAX(epoch, restore->found[i]->manifest.row.epoch);
+        epoch = MAX(epoch, restore->found[i]->manifest.remote.epoch);
         struct catalog_remote *row = &restore->rows[restore->found[i]->partition];
-        *row = restore->found[i]->manifest.row;
+        *row = restore->found[i]->manifest.remote;
         row->version = 1;
         row->time_ms = sti_now_ms(broker->host);
         broker->host->random(broker->host->ctx, &row->nonce, sizeof row->nonce);
@@ -341,7 +341,7 @@ static int use_check(struct tier_call *job, const struct sti_remote_topic *topic
     }
     for (uint32_t i = 0; takes && i < restore->count; i++) {
         const struct tier_found *found = restore->found[i];
-        if (found->manifest.row.nonce != found->names[0].nonce) {
+        if (found->manifest.remote.nonce != found->names[0].nonce) {
             return sti_err_set(err, STI_E_DATA_LOSS,
                                "%.170s; --take-over would delete the later records permanently",
                                found->info.err.msg);
@@ -434,10 +434,10 @@ static void candidate_take(struct tier_worker *worker)
     *manifest = (struct tier_manifest){.count = 0};
     found->info = (struct sti_remote_partition){.struct_size = sizeof found->info,
                                                 .partition = found->partition,
-                                                .start = found->manifest.row.start,
-                                                .end = found->manifest.row.end,
+                                                .start = found->manifest.remote.start,
+                                                .end = found->manifest.remote.end,
                                                 .objects = objects,
-                                                .bytes = found->manifest.row.bytes};
+                                                .bytes = found->manifest.remote.bytes};
     if (worker->step > 1) {
         sti_err_set(&found->info.err, STI_E_DATA_LOSS,
                     "%.60s-%d ends at offset %lld, because its manifest of version %llu is "
@@ -460,7 +460,8 @@ static void candidate_compared(struct tier_io *io)
         return;
     }
     if (found->manifest.message == NULL) { /* it is used if no manifest has all its objects */
-        tier_report_damage(io, worker->job->call->topic, found->partition, lost->start, lost->end);
+        tier_report_corruption(io, worker->job->call->topic, found->partition, lost->start,
+                               lost->end);
         candidate_take(worker);
         found->info.err = worker->step > 1 ? found->info.err : io->err;
     }

@@ -171,8 +171,8 @@ void tier_describe(struct broker *broker, struct tier_found *const *found, uint3
                           broker_topic_name_check(manifest->message->topic, NULL) == STI_OK;
             out->name = is_cut ? manifest->message->topic : name;
             out->partition_count = MAX(out->partition_count, manifest->message->partition_count);
-            out->bytes += manifest->row.bytes;
-            out->uploaded_ms = MAX(out->uploaded_ms, manifest->row.time_ms);
+            out->bytes += manifest->remote.bytes;
+            out->uploaded_ms = MAX(out->uploaded_ms, manifest->remote.time_ms);
         }
     }
 }

@@ -26,16 +26,17 @@ enum {
     LARGE_BYTES_MAX = 64 << 20, /* of all large gets in progress, unless there is only one */
     PROBE_PAUSE_US = 250000,
     PROBE_DOUBLINGS = 4,
-    WAKE_US_PER_LOG = 2, /* the ticker visits every log, so it must not run too often */
-    DAMAGE_SHOWN = 6     /* /ready shows damage for this many times remote_delete_delay_ms */
+    WAKE_US_PER_LOG = 2, /* the periodic task visits every log, so it must not run too often */
+    CORRUPTION_SHOWN = 6 /* /ready shows damage for this many times remote_delete_delay_ms */
 };
 
 void tier_wake(struct broker_tiering *tiering)
 {
     if (atomic_load(&tiering->started)) {
-        broker_ticker_schedule(&tiering->ticker,
-                               sti_now_us(tiering->broker->host) +
-                                   (uint64_t)atomic_load(&tiering->log_count) * WAKE_US_PER_LOG);
+        broker_periodic_task_schedule(&tiering->periodic_task,
+                                      sti_now_us(tiering->broker->host) +
+                                          (uint64_t)atomic_load(&tiering->log_count) *
+                                              WAKE_US_PER_LOG);
     }
 }
 
@@ -406,7 +407,7 @@ void tier_alarm(struct broker_tiering *tiering, enum tier_alarm alarm, const cha
     const struct sti_host *host = tiering->broker->host;
     atomic_store(&tiering->alarm_until_us[alarm],
                  sti_now_us(host) +
-                     (uint64_t)tiering->conf->delete_delay_ms * DAMAGE_SHOWN * 1000u);
+                     (uint64_t)tiering->conf->delete_delay_ms * CORRUPTION_SHOWN * 1000u);
     host->health(host->ctx, alarm_conditions[alarm], STI_HEALTH_DEGRADED, message);
 }
 
@@ -426,8 +427,8 @@ bool tier_alarms_expire(struct broker_tiering *tiering, uint64_t now_us)
     return shown;
 }
 
-void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition, int64_t from,
-                        int64_t to)
+void tier_report_corruption(struct tier_io *io, const char *topic, int32_t partition, int64_t from,
+                            int64_t to)
 {
     struct broker_tiering *tiering = io->tiering;
     const struct sti_host *host = tiering->broker->host;
@@ -438,11 +439,11 @@ void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition
         " cannot be read from the object store: %s%.64s is %s",
         topic, partition, from, to - 1, io->key[0] == 'm' ? "the manifest " : "",
         name == NULL ? io->key : name + 1, io->missing ? "missing or incomplete" : "corrupted");
-    sti_metric_add(tiering->metrics.damage, 1);
+    sti_metric_add(tiering->metrics.corruption, 1);
     sti_log(host, STI_LOG_ERROR, "remote_damage", io->err.msg, STI_F_STR("topic", topic),
             STI_F_INT("partition", partition), STI_F_INT("from_offset", from),
             STI_F_INT("to_offset", to), STI_F_STR("key", io->key));
-    tier_alarm(tiering, TIER_ALARM_DAMAGE, io->err.msg);
+    tier_alarm(tiering, TIER_ALARM_CORRUPTION, io->err.msg);
 }
 
 /* ---- the probe ------------------------------------------------------------------------------- */

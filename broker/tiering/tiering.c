@@ -1,8 +1,8 @@
-/* tiering.c -- the lifecycle of this folder, and the ticker that starts its jobs.
+/* tiering.c -- the lifecycle of this folder, and the periodic task that starts its jobs.
  *
- * The ticker owns the list of the tiered partitions of this node. It looks at each of them up to
+ * The periodic task owns the list of the tiered partitions of this node. It looks at each of them up to
  * four times a second, which needs no request to the store, and starts the job that is due. A
- * partition has at most one publish and one sweep at a time. A partition that has started a job
+ * partition has at most one publish and one garbage collection at a time. A partition that has started a job
  * moves to the end of the list, so all get their turns.
  *
  * The controller also removes the objects of deleted topics. It forgets a topic when it has found
@@ -16,11 +16,11 @@
 enum {
     ACTIVE_TICK_US = 250000,
     DOWNLOADS_MAX = 16, /* the most jobs at a time that upload nothing */
-    SWEEPS_MAX = 4,
+    GC_JOBS_MAX = 4,
     LATE_MS = 1800000, /* an upload that is overdue by this much counts as failing */
     RETRY_US = 250000,
     RETRY_DOUBLINGS = 6,
-    REFUSALS_MAX = 4,        /* a leader that refuses its base this often has failed */
+    REFUSALS_MAX = 4,        /* a leader that refuses its remote snapshot this often has failed */
     TIGHT_TRIM_US = 5000000, /* between two trims of an idle partition on a low disk */
     DELAYS_PER_HOUR = 6,     /* as multiples of the default remote_delete_delay_ms */
     DELAYS_PER_DAY = 144
@@ -31,7 +31,7 @@ struct tier_log {
     struct list_node node;
     struct broker_partition *part; /* holds a reference */
     struct tier_publish *publish;
-    struct tier_sweep *sweep;
+    struct tier_gc *gc;
     uint32_t failures;
     uint64_t retry_us, trim_us;
     bool tight;
@@ -47,9 +47,10 @@ struct tier_log {
         uint64_t waiting_us; /* since when the oldest record has waited for its upload; 0: none */
         int64_t mark;        /* the records from this offset on are newer than mark_us; 0: none */
         uint64_t mark_us;
-        struct catalog_remote swept; /* the row of the next sweep, or else of the last one */
-        uint64_t sweep_us;           /* when that sweep is due; 0: it is not planned */
-        bool is_daily;               /* nothing was committed since the last sweep */
+        struct catalog_remote
+            collected;  /* the row of the next garbage collection, or else of the last one */
+        uint64_t gc_us; /* when that garbage collection is due; 0: it is not planned */
+        bool is_daily;  /* nothing was committed since the last garbage collection */
     } term;
 };
 
@@ -61,7 +62,7 @@ struct emptied {
     char folder[CATALOG_FOLDER_SIZE];
 };
 
-/* One run of the ticker. */
+/* One run of the periodic task. */
 struct round {
     struct broker_tiering *tiering;
     uint64_t now_us, delay_us;
@@ -78,12 +79,14 @@ struct round {
 
 /* ---- publishing ------------------------------------------------------------------------------ */
 
-static uint32_t goals_of(const struct broker_remote_view *view)
+static uint32_t waits_of(const struct broker_remote_view *view)
 {
-    return (view->goals[BROKER_GOAL_UPLOAD] > (view->outdated ? 0 : view->row.end)
-                ? 1u << BROKER_GOAL_UPLOAD
+    return (view->wait_offsets[BROKER_WAIT_UPLOAD] > (view->outdated ? 0 : view->committed.end)
+                ? 1u << BROKER_WAIT_UPLOAD
                 : 0) |
-           (view->goals[BROKER_GOAL_DELETE] > view->row.start ? 1u << BROKER_GOAL_DELETE : 0);
+           (view->wait_offsets[BROKER_WAIT_DELETE] > view->committed.start
+                ? 1u << BROKER_WAIT_DELETE
+                : 0);
 }
 
 static void publish_collect(struct round *round, struct tier_log *log)
@@ -98,7 +101,7 @@ static void publish_collect(struct round *round, struct tier_log *log)
         publish->view.generation == log->term.generation) {
         log->term.checked = publish->checked;
         log->term.quiet_high = -1;
-        log->term.sweep_us = publish->adopted ? 0 : log->term.sweep_us;
+        log->term.gc_us = publish->adopted ? 0 : log->term.gc_us;
     }
     if ((publish->checked && !publish->adopted) || status == STI_E_PRECONDITION) {
         broker_remote_absent(log->part, publish->view.generation);
@@ -111,7 +114,7 @@ static void publish_collect(struct round *round, struct tier_log *log)
         /* For a client, TIMED_OUT would mean that its upload goes on. */
         bool is_final = status == STI_E_DATA_LOSS || status == STI_E_PRECONDITION;
         sti_err_set(log->failure, is_final ? status : STI_E_UNAVAILABLE, "%s", publish->io.err.msg);
-        broker_goals_fail(log->part, goals_of(&publish->view), log->failure,
+        broker_waits_fail(log->part, waits_of(&publish->view), log->failure,
                           round->now_us + TIER_SECOND_US);
         sti_log(round->tiering->broker->host, STI_LOG_ERROR, "remote_change_failed",
                 log->failure->msg, STI_F_STR("topic", log->part->topic),
@@ -125,7 +128,7 @@ static void publish_collect(struct round *round, struct tier_log *log)
 /* The offset at which the next upload begins. */
 static int64_t uploaded_end(const struct broker_remote_view *view)
 {
-    return view->row.version > 0 ? view->row.end : view->local_start;
+    return view->committed.version > 0 ? view->committed.end : view->local_start;
 }
 
 /* The age of the oldest record that is not uploaded, by its timestamp; 0 if that is not known. */
@@ -174,7 +177,7 @@ static int64_t upload_plan(struct round *round, struct tier_log *log,
 {
     struct tier_term *term = &log->term;
     int64_t from = uploaded_end(view);
-    *all = view->goals[BROKER_GOAL_UPLOAD] > from ||
+    *all = view->wait_offsets[BROKER_WAIT_UPLOAD] > from ||
            (term->waiting_us != 0 &&
             (round->now_us - term->waiting_us) / 1000 >= (uint64_t)view->upload_ms);
     if (term->waiting_us == 0 ||
@@ -194,9 +197,9 @@ static bool manifest_is_due(const struct round *round, const struct tier_log *lo
 {
     /* An old cluster state may lack the remote log that has the first records. */
     bool looks = view->manifest_missing || broker_start_is_unknown(log->part) ||
-                 (view->row.version == 0 && view->local_start > 0 && !log->term.checked);
-    return looks || view->outdated || (goals_of(view) & 1u << BROKER_GOAL_DELETE) != 0 ||
-           tier_is_expired(view, &view->row, round->now_ms);
+                 (view->committed.version == 0 && view->local_start > 0 && !log->term.checked);
+    return looks || view->outdated || (waits_of(view) & 1u << BROKER_WAIT_DELETE) != 0 ||
+           tier_is_expired(view, &view->committed, round->now_ms);
 }
 
 /* Start a job, unless too many run. `upload_end` and `all` are the results of upload_plan. */
@@ -209,10 +212,10 @@ static void publish_try(struct round *round, struct tier_log *log,
         (log->publish = malloc(sizeof *log->publish)) == NULL) {
         return;
     }
-    log->term.attempt = log->term.attempted == view->row.version
+    log->term.attempt = log->term.attempted == view->committed.version
                             ? (uint16_t)MIN(log->term.attempt + 1, UINT16_MAX)
                             : 0;
-    log->term.attempted = view->row.version;
+    log->term.attempted = view->committed.version;
     /* A deletion comes alone: it may be the way around what makes the upload fail. */
     *log->publish = (struct tier_publish){
         .io.tiering = tiering,
@@ -220,7 +223,7 @@ static void publish_try(struct round *round, struct tier_log *log,
         .view = *view,
         .checked = log->term.checked,
         .attempt = log->term.attempt,
-        .upload_end = (goals_of(view) & 1u << BROKER_GOAL_DELETE) != 0 ? -1 : upload_end,
+        .upload_end = (waits_of(view) & 1u << BROKER_WAIT_DELETE) != 0 ? -1 : upload_end,
         .uploads_all = all,
         .now_ms = round->now_ms,
         .slot = slot};
@@ -238,9 +241,9 @@ static void publish_consider(struct round *round, struct tier_log *log,
                              const struct broker_remote_view *view)
 {
     bool leads = view->leads && view->online, all = false;
-    uint32_t goals = leads ? goals_of(view) : 0;
-    int64_t upload_end = leads && !view->wants_base ? upload_plan(round, log, view, &all) : -1;
-    if (upload_end < 0 && !view->wants_base && !(leads && manifest_is_due(round, log, view))) {
+    uint32_t waits = leads ? waits_of(view) : 0;
+    int64_t upload_end = leads && !view->wants_snapshot ? upload_plan(round, log, view, &all) : -1;
+    if (upload_end < 0 && !view->wants_snapshot && !(leads && manifest_is_due(round, log, view))) {
         free(log->failure); /* whatever has failed is no longer needed */
         log->failure = NULL;
         return;
@@ -249,88 +252,88 @@ static void publish_consider(struct round *round, struct tier_log *log,
     if (round->store != STI_OK && round->store != STI_E_WOULD_BLOCK) {
         round->failing++;
         round->failure = &round->store_err;
-        if (goals != 0) {
+        if (waits != 0) {
             tier_store_probe_now(round->tiering); /* the client's retry must not get an old error */
-            broker_goals_fail(log->part, goals, &round->store_err, round->now_us + TIER_SECOND_US);
+            broker_waits_fail(log->part, waits, &round->store_err, round->now_us + TIER_SECOND_US);
         }
     }
-    /* A failure drops the goals, so one that is there now is new, and gets an attempt at once. */
-    bool pauses = round->now_us < log->retry_us && (goals == 0 || log->failure == NULL);
+    /* A failure drops the waits, so one that is there now is new, and gets an attempt at once. */
+    bool pauses = round->now_us < log->retry_us && (waits == 0 || log->failure == NULL);
     if (round->store == STI_OK && !pauses) {
         publish_try(round, log, view, upload_end, all);
     }
 }
 
-/* ---- sweeps ---------------------------------------------------------------------------------- */
+/* ---- garbage collections --------------------------------------------------------------------- */
 
-static void sweep_log(const struct tier_sweep *sweep)
+static void gc_log(const struct tier_gc *gc)
 {
-    const struct tier_io *io = &sweep->listing.io;
+    const struct tier_io *io = &gc->listing.io;
     bool failed =
         io->status != STI_OK && io->status != STI_E_DATA_LOSS && io->status != STI_E_CANCELLED;
-    if (sweep->kept > 0) {
+    if (gc->kept > 0) {
         sti_log(io->tiering->broker->host, STI_LOG_INFO, "remote_objects_kept",
                 "objects that are not in the log stay in the store: they were set aside, or a "
                 "restored topic reads them",
-                STI_F_STR("folder", sweep->folder), STI_F_INT("partition", sweep->part->index),
-                STI_F_UINT("objects", sweep->kept));
+                STI_F_STR("folder", gc->folder), STI_F_INT("partition", gc->part->index),
+                STI_F_UINT("objects", gc->kept));
     }
-    if (failed || (io->status == STI_OK && sweep->count > 0)) {
+    if (failed || (io->status == STI_OK && gc->count > 0)) {
         sti_log(io->tiering->broker->host,
-                failed                ? STI_LOG_WARN
-                : sweep->part == NULL ? STI_LOG_INFO
-                                      : STI_LOG_DEBUG,
+                failed             ? STI_LOG_WARN
+                : gc->part == NULL ? STI_LOG_INFO
+                                   : STI_LOG_DEBUG,
                 failed ? "remote_sweep_failed" : "remote_objects_removed",
                 failed ? io->err.msg : "removed objects that are no longer needed",
-                STI_F_STR("folder", sweep->folder), STI_F_UINT("objects", sweep->count));
+                STI_F_STR("folder", gc->folder), STI_F_UINT("objects", gc->count));
     }
 }
 
-static void sweep_collect(struct round *round, struct tier_log *log)
+static void gc_take_result(struct round *round, struct tier_log *log)
 {
     struct tier_term *term = &log->term;
-    const struct tier_sweep *sweep = log->sweep;
-    int status = sweep->listing.io.status;
-    if (sweep->view.row.nonce == term->swept.nonce && term->sweep_us != 0) {
-        term->is_daily = status == STI_E_DATA_LOSS || (status == STI_OK && !sweep->has_more);
-        term->sweep_us = round->now_us + (term->is_daily     ? round->delay_us * DELAYS_PER_DAY
-                                          : status == STI_OK ? 0
-                                                             : round->delay_us);
+    const struct tier_gc *gc = log->gc;
+    int status = gc->listing.io.status;
+    if (gc->view.committed.nonce == term->collected.nonce && term->gc_us != 0) {
+        term->is_daily = status == STI_E_DATA_LOSS || (status == STI_OK && !gc->has_more);
+        term->gc_us = round->now_us + (term->is_daily     ? round->delay_us * DELAYS_PER_DAY
+                                       : status == STI_OK ? 0
+                                                          : round->delay_us);
     }
-    sweep_log(sweep);
-    free(log->sweep);
-    log->sweep = NULL;
-    round->tiering->sweeps--;
+    gc_log(gc);
+    free(log->gc);
+    log->gc = NULL;
+    round->tiering->gc_jobs--;
 }
 
-static void sweep_consider(struct round *round, struct tier_log *log,
-                           const struct broker_remote_view *view)
+static void gc_consider(struct round *round, struct tier_log *log,
+                        const struct broker_remote_view *view)
 {
     struct broker_tiering *tiering = round->tiering;
     const struct sti_host *host = tiering->broker->host;
     struct tier_term *term = &log->term;
     uint64_t day_us = round->delay_us * DELAYS_PER_DAY;
-    if (term->sweep_us == 0 || (term->is_daily && term->swept.nonce != view->row.nonce)) {
+    if (term->gc_us == 0 || (term->is_daily && term->collected.nonce != view->committed.nonce)) {
         /* A new leader of an idle partition waits for a random part of a day. */
         uint64_t extra_us = 0;
         term->is_daily =
-            term->sweep_us == 0 && round->now_ms - view->row.time_ms > (int64_t)(day_us / 1000);
+            term->gc_us == 0 && round->now_ms - view->committed.time_ms > (int64_t)(day_us / 1000);
         if (term->is_daily) {
             host->random(host->ctx, &extra_us, sizeof extra_us);
         }
-        term->swept = view->row;
-        term->sweep_us = round->now_us + round->delay_us + extra_us % day_us;
+        term->collected = view->committed;
+        term->gc_us = round->now_us + round->delay_us + extra_us % day_us;
     }
-    if (round->now_us < term->sweep_us || round->store != STI_OK || tiering->sweeps >= SWEEPS_MAX ||
-        log->failure != NULL || (log->sweep = calloc(1, sizeof *log->sweep)) == NULL) {
+    if (round->now_us < term->gc_us || round->store != STI_OK || tiering->gc_jobs >= GC_JOBS_MAX ||
+        log->failure != NULL || (log->gc = calloc(1, sizeof *log->gc)) == NULL) {
         return;
     }
-    log->sweep->listing.io.tiering = tiering;
-    log->sweep->part = log->part;
-    log->sweep->view = *view;
-    log->sweep->view.row = term->swept;
-    tiering->sweeps++;
-    tier_sweep_start(log->sweep);
+    log->gc->listing.io.tiering = tiering;
+    log->gc->part = log->part;
+    log->gc->view = *view;
+    log->gc->view.committed = term->collected;
+    tiering->gc_jobs++;
+    tier_gc_start(log->gc);
 }
 
 /* ---- deleted logs ---------------------------------------------------------------------------- */
@@ -361,23 +364,23 @@ static void emptied_clear(struct broker_tiering *tiering)
 static void removal_collect(struct round *round)
 {
     struct broker_tiering *tiering = round->tiering;
-    struct tier_sweep *sweep = tiering->removal;
-    struct emptied *emptied = emptied_get(tiering, sweep->folder);
-    bool ok = sweep->listing.io.status == STI_OK;
+    struct tier_gc *gc = tiering->removal;
+    struct emptied *emptied = emptied_get(tiering, gc->folder);
+    bool ok = gc->listing.io.status == STI_OK;
     if (emptied != NULL) {
-        emptied->was_empty = ok && sweep->count == 0;
+        emptied->was_empty = ok && gc->count == 0;
         emptied->due_us = round->now_us + (emptied->was_empty ? round->delay_us * DELAYS_PER_HOUR
                                            : ok               ? 0
                                                 : MIN(round->delay_us, 10u * TIER_SECOND_US));
         list_remove(&emptied->node);
-        if (emptied->was_empty && sweep->forgets) {
+        if (emptied->was_empty && gc->forgets) {
             free(emptied);
         } else {
             list_push_back(&tiering->emptied, &emptied->node);
         }
     }
-    sweep_log(sweep);
-    free(sweep);
+    gc_log(gc);
+    free(gc);
     tiering->removal = NULL;
 }
 
@@ -400,20 +403,20 @@ static void removal_consider(struct round *round, const struct catalog_image *im
             tiering->removal->listing.io.tiering = tiering;
             tiering->removal->forgets = emptied->was_empty;
             memcpy(tiering->removal->folder, emptied->folder, sizeof emptied->folder);
-            tier_sweep_start(tiering->removal);
+            tier_gc_start(tiering->removal);
             return;
         }
     }
 }
 
-/* ---- the ticker ------------------------------------------------------------------------------ */
+/* ---- the periodic task ----------------------------------------------------------------------- */
 
 static void log_free(struct broker_tiering *tiering, struct tier_log *log)
 {
     list_remove(&log->node);
     broker_partition_unref(log->part);
     free(log->publish);
-    free(log->sweep);
+    free(log->gc);
     free(log->failure);
     free(log);
     atomic_fetch_sub(&tiering->log_count, 1);
@@ -427,7 +430,7 @@ static void trim_consider(const struct round *round, struct tier_log *log,
     uint64_t every_us = tight                ? TIGHT_TRIM_US
                         : view->local_ms < 0 ? UINT64_MAX
                                              : (uint64_t)MIN(view->local_ms / 4, INT32_MAX) * 1000u;
-    bool has_records = view->local_start < (tight ? view->high_watermark : view->row.end);
+    bool has_records = view->local_start < (tight ? view->high_watermark : view->committed.end);
     if (tight != log->tight ||
         (has_records && round->now_us - log->trim_us >= MAX(every_us, TIER_SECOND_US))) {
         log->trim_us = round->now_us;
@@ -442,10 +445,10 @@ static void log_visit(struct round *round, struct tier_log *log)
     if (log->publish != NULL && atomic_load(&log->publish->ended)) {
         publish_collect(round, log);
     }
-    if (log->sweep != NULL && atomic_load(&log->sweep->ended)) {
-        sweep_collect(round, log);
+    if (log->gc != NULL && atomic_load(&log->gc->ended)) {
+        gc_take_result(round, log);
     }
-    bool idle = log->publish == NULL && log->sweep == NULL;
+    bool idle = log->publish == NULL && log->gc == NULL;
     if (!broker_remote_view(log->part, idle, &view)) {
         if (idle) {
             tier_cache_drop(&round->tiering->cache, log->part);
@@ -462,7 +465,7 @@ static void log_visit(struct round *round, struct tier_log *log)
     bool leads = view.leads && view.online;
     if (leads) {
         waiting_update(round, log, &view);
-        round->bytes += view.row.bytes;
+        round->bytes += view.committed.bytes;
     }
     uint64_t lag_us = leads && log->term.waiting_us != 0 ? round->now_us - log->term.waiting_us : 0;
     round->lag_us = MAX(round->lag_us, lag_us);
@@ -479,8 +482,8 @@ static void log_visit(struct round *round, struct tier_log *log)
                     "%.60s-%d is late: the store is too slow, or a transaction is open",
                     log->part->topic, log->part->index);
     }
-    if (leads && log->sweep == NULL && view.row.version > 0 && !view.wants_base) {
-        sweep_consider(round, log, &view);
+    if (leads && log->gc == NULL && view.committed.version > 0 && !view.wants_snapshot) {
+        gc_consider(round, log, &view);
     }
 }
 
@@ -601,8 +604,9 @@ bool broker_tiering_init(struct broker *broker, const void *options)
     pthread_mutex_init(&tiering->mu, NULL);
     pthread_mutex_init(&tiering->store.mu, NULL);
     pthread_mutex_init(&tiering->cache.mu, NULL);
-    broker_ticker_init(&tiering->ticker, broker->host, tick, tiering);
-    broker_ticker_init(&tiering->cache.ticker, broker->host, tier_cache_tick, tiering);
+    broker_periodic_task_init(&tiering->periodic_task, broker->host, tick, tiering);
+    broker_periodic_task_init(&tiering->cache.periodic_task, broker->host, tier_cache_tick,
+                              tiering);
     broker_proposals_init(&tiering->commits, broker, &tier_commit_proposals);
     tiering->work = sti_work_new();
     return tiering->work != NULL;
@@ -621,8 +625,8 @@ void broker_tiering_fini(struct broker *broker)
     emptied_clear(tiering);
     free(tiering->removal);
     broker_proposals_fini(&tiering->commits);
-    broker_ticker_fini(&tiering->cache.ticker);
-    broker_ticker_fini(&tiering->ticker);
+    broker_periodic_task_fini(&tiering->cache.periodic_task);
+    broker_periodic_task_fini(&tiering->periodic_task);
     pthread_mutex_destroy(&tiering->cache.mu);
     pthread_mutex_destroy(&tiering->store.mu);
     pthread_mutex_destroy(&tiering->mu);
@@ -647,7 +651,7 @@ static void metrics_register(struct broker_tiering *tiering)
          "Bytes received from the object store."},
         {&m->served, "streamit_remote_read_bytes_total",
          "Bytes of remote records read for clients."},
-        {&m->damage, "streamit_remote_damage_total",
+        {&m->corruption, "streamit_remote_damage_total",
          "Times that an object was found missing or corrupted."},
         {&m->cache_bytes, "streamit_remote_cache_bytes", "Memory of the cache for remote reads."},
         {&m->bytes, "streamit_remote_bytes",
@@ -742,8 +746,8 @@ void broker_tiering_start(struct broker *broker)
 
 void broker_tiering_stop(struct broker *broker)
 {
-    broker_ticker_stop(&broker->tiering->ticker);
-    broker_ticker_stop(&broker->tiering->cache.ticker);
+    broker_periodic_task_stop(&broker->tiering->periodic_task);
+    broker_periodic_task_stop(&broker->tiering->cache.periodic_task);
     tier_commits_stop(broker->tiering);
     tier_store_stop(broker->tiering);
 }

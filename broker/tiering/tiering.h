@@ -12,8 +12,8 @@ struct broker_tiering_conf {
 
 /* What a read of the remote log has beside its struct sti_storage_read. */
 struct broker_remote_read {
-    uint64_t owner; /* the client, as client_key_of */
-    bool committed; /* fill `aborted` */
+    uint64_t client_key; /* the client, as client_key_of */
+    bool committed;      /* fill `aborted` */
     /* A search reads nothing ahead, and may skip batches that are older than `timestamp_ms`. */
     bool searches;
     int64_t timestamp_ms;

@@ -49,7 +49,7 @@ bool tier_segment_is_closed(struct broker_partition *part, int64_t offset, int64
 /* Move the new row over one batch, and note its epoch and its producer. */
 static int batch_note(struct tier_publish *publish, const struct sti_batch_header *header)
 {
-    struct catalog_remote *row = &publish->commit.value.row;
+    struct catalog_remote *row = &publish->commit.value.remote;
     if (header->leader_epoch > row->last_epoch) {
         buffer_put(&publish->epochs, &header->leader_epoch, sizeof header->leader_epoch);
         buffer_put(&publish->epoch_starts, &header->base_offset, sizeof header->base_offset);
@@ -71,7 +71,7 @@ static int skip_header(void *arg, const struct sti_batch_header *header)
     if (sti_batch_last_offset(header) < skip->offset) {
         return batch_note(skip->publish, header);
     }
-    struct catalog_remote *row = &skip->publish->commit.value.row;
+    struct catalog_remote *row = &skip->publish->commit.value.remote;
     row->end = MAX(row->end, header->base_offset); /* the caller uploads this batch */
     return STI_OK;
 }
@@ -90,7 +90,8 @@ int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err)
         return not_open(part, err);
     }
     const struct sti_storage *vt = log->vt;
-    int64_t from = MIN(MAX(publish->commit.value.row.end, publish->view.local_start), offset - 1);
+    int64_t from =
+        MIN(MAX(publish->commit.value.remote.end, publish->view.local_start), offset - 1);
     sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     int rc = vt->headers(log->store, from, offset, skip_header, &skip, err);
     if (rc == STI_E_DATA_LOSS) { /* a deletion is the way to get rid of corrupted records */
@@ -181,7 +182,7 @@ static int batch_add(struct tier_publish *publish, struct cursor *at)
 {
     struct tier_upload *upload = &publish->upload;
     struct tier_object *object = &upload->object;
-    const struct catalog_remote *row = &publish->commit.value.row;
+    const struct catalog_remote *row = &publish->commit.value.remote;
     struct sti_slice slices[STEP_SLICES];
     struct sti_batch_header header;
     uint8_t head[STI_BATCH_HEADER_LEN];
@@ -214,8 +215,8 @@ static int batch_add(struct tier_publish *publish, struct cursor *at)
 }
 
 /* Report the corruption at `offset`. @return STI_E_DATA_LOSS */
-static int damage_report(struct broker_partition *part, struct broker_log *log, int64_t offset,
-                         struct sti_err *err)
+static int corruption_report(struct broker_partition *part, struct broker_log *log, int64_t offset,
+                             struct sti_err *err)
 {
     broker_corruption_report(log, offset);
     return sti_err_set(
@@ -228,7 +229,7 @@ static int damage_report(struct broker_partition *part, struct broker_log *log, 
 static int batches_read(struct tier_publish *publish, struct broker_log *log, struct sti_err *err)
 {
     struct tier_upload *upload = &publish->upload;
-    const struct catalog_remote *row = &publish->commit.value.row;
+    const struct catalog_remote *row = &publish->commit.value.remote;
     uint64_t room = TIER_OBJECT_BYTES - MIN(upload->object.bytes, (uint64_t)TIER_OBJECT_BYTES);
     struct sti_slice slices[STEP_SLICES];
     struct sti_storage_read op = {.struct_size = sizeof op,
@@ -259,7 +260,7 @@ static int batches_read(struct tier_publish *publish, struct broker_log *log, st
     for (uint32_t i = 0; rc != STI_OK && i < op.slice_count; i++) {
         sti_slice_release(&slices[i]);
     }
-    return rc == STI_E_DATA_LOSS   ? damage_report(publish->part, log, row->end, err)
+    return rc == STI_E_DATA_LOSS   ? corruption_report(publish->part, log, row->end, err)
            : rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory")
                                    : rc;
 }
@@ -308,7 +309,7 @@ static void read_step(struct tier_io *io)
 
 void tier_upload(struct tier_publish *publish, int64_t limit, tier_step *done)
 {
-    const struct catalog_remote *row = &publish->commit.value.row;
+    const struct catalog_remote *row = &publish->commit.value.remote;
     const Streamit__Internal__Manifest *old = publish->manifest.message;
     int64_t end = segment_end(publish->part, row->end);
     STI_ASSERT(row->end < limit);

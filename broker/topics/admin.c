@@ -1,4 +1,4 @@
-/* admin.c -- the common path of creating, altering and deleting topics, from proposal to answer.
+/* admin.c -- the common path of creating, altering and deleting topics, from proposal to response.
  *
  *     check -> propose -> commit and apply -> open or close partitions -> write the note -> answer
  *
@@ -34,7 +34,7 @@ struct broker_change {
     struct broker_change *next; /* in topic->waiting */
     struct broker *broker;
     struct sti_topic_change *call;
-    struct broker_change *waiting; /* of a rollback: the calls to answer when it ends */
+    struct broker_change *waiting; /* of a rollback: the calls to respond when it ends */
     struct sti_err failure;
     struct sti_err cause; /* of a rollback: why the creation failed */
     uint8_t *command;
@@ -45,7 +45,7 @@ struct broker_change {
     int32_t reserved_topics, reserved_partitions;
     int32_t reserved_until; /* the topic's partition count after the change */
     bool committed, purged; /* a deletion is answered when both are true. @locks admin_mu */
-    uint64_t client, cost;  /* the key of a limited caller, and its bill; otherwise 0 */
+    uint64_t client, cost;  /* the key of a limited caller, and its quota charge; otherwise 0 */
     struct list_node turn;  /* in topics->flying or topics->queued. @locks admin_mu */
 };
 
@@ -65,7 +65,7 @@ static struct call_state *state_of(struct sti_topic_change *call)
     return (struct call_state *)(void *)call->state;
 }
 
-/* ---- answering ------------------------------------------------------------------------------ */
+/* ---- responding ----------------------------------------------------------------------------- */
 
 /* Take a change off its list, and release what it has reserved. May be called twice.
  * @locks admin_mu held */
@@ -139,7 +139,7 @@ static void on_validator_applied(void *ctx, bool confirmed)
     call->done(call);
 }
 
-void broker_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err)
+void broker_topic_call_respond(struct sti_topic_change *call, int status, const struct sti_err *err)
 {
     call->status = status;
     if (status != STI_OK && err != NULL) {
@@ -170,11 +170,11 @@ void broker_topic_call_answer(struct sti_topic_change *call, int status, const s
     broker_barrier(broker, on_validator_applied, call);
 }
 
-static void waiting_answer(struct broker_change *waiting, const struct sti_err *failure)
+static void respond_to_waiting(struct broker_change *waiting, const struct sti_err *failure)
 {
     while (waiting != NULL) {
         struct broker_change *next = waiting->next;
-        broker_topic_call_answer(waiting->call, failure->code, failure);
+        broker_topic_call_respond(waiting->call, failure->code, failure);
         change_free(waiting);
         waiting = next;
     }
@@ -184,7 +184,7 @@ void broker_applied_index_schedule(struct broker *broker)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     broker->topics->note_needed = true;
-    broker_ticker_schedule(&broker->topics->note_ticker, sti_now_us(broker->host));
+    broker_periodic_task_schedule(&broker->topics->note_task, sti_now_us(broker->host));
 }
 
 void broker_changes_take(struct broker_topic *topic, struct broker_change **list)
@@ -199,28 +199,28 @@ void broker_changes_take(struct broker_topic *topic, struct broker_change **list
     topic->waiting = NULL;
 }
 
-void broker_changes_answer(struct broker_change *list)
+void broker_changes_respond(struct broker_change *list)
 {
     struct sti_err none;
     sti_err_clear(&none);
-    waiting_answer(list, &none);
+    respond_to_waiting(list, &none);
 }
 
-/* Answer the caller of a finished deletion, or the creation that it has rolled back. */
-static void deletion_answer(struct broker_change *change, int status, const struct sti_err *err)
+/* Respond to the caller of a finished deletion, or the creation that it has rolled back. */
+static void deletion_respond(struct broker_change *change, int status, const struct sti_err *err)
 {
     if (change->call != NULL) {
-        broker_topic_call_answer(change->call, status, err);
+        broker_topic_call_respond(change->call, status, err);
     } else {
         change->cause.traits |= status == STI_OK ? 0 : STI_TRAIT_INDEFINITE;
-        waiting_answer(change->waiting, &change->cause);
+        respond_to_waiting(change->waiting, &change->cause);
     }
     change_free(change);
 }
 
 /* Record that the removal of a topic's files has ended, and answer its committed deletions. */
-static void deletions_answer(struct broker *broker, const uint8_t id[16],
-                             const struct sti_err *failure)
+static void deletions_respond(struct broker *broker, const uint8_t id[16],
+                              const struct sti_err *failure)
 {
     struct list ready = {0};
     pthread_mutex_lock(&broker->admin_mu);
@@ -236,7 +236,7 @@ static void deletions_answer(struct broker *broker, const uint8_t id[16],
     }
     pthread_mutex_unlock(&broker->admin_mu);
     LIST_FOR_EACH_SAFE (change, &ready, struct broker_change, node) {
-        deletion_answer(change, change->failure.code, &change->failure);
+        deletion_respond(change, change->failure.code, &change->failure);
     }
 }
 
@@ -257,15 +257,15 @@ static void deletion_done(struct sti_proposal *proposal, int status, const struc
     struct broker *broker = change->broker;
     pthread_mutex_lock(&broker->admin_mu);
     change->committed = true;
-    bool answer = status != STI_OK || change->purged;
-    if (answer) {
+    bool response = status != STI_OK || change->purged;
+    if (response) {
         list_remove(&change->node);
     }
     pthread_mutex_unlock(&broker->admin_mu);
     if (status != STI_OK) {
-        deletion_answer(change, status, err);
-    } else if (answer) {
-        deletion_answer(change, change->failure.code, &change->failure);
+        deletion_respond(change, status, err);
+    } else if (response) {
+        deletion_respond(change, change->failure.code, &change->failure);
     }
 }
 
@@ -279,7 +279,7 @@ static void changes_fail(struct broker_topic *topic, struct broker_change *waiti
     if (waiting != NULL && !roll_back(topic, waiting, failure)) {
         struct sti_err reported = *failure;
         reported.traits |= STI_TRAIT_INDEFINITE;
-        waiting_answer(waiting, &reported);
+        respond_to_waiting(waiting, &reported);
     }
 }
 
@@ -290,13 +290,13 @@ void broker_change_settled(struct broker_topic *topic, struct broker_change *wai
         changes_fail(topic, waiting, failure);
         return;
     }
-    waiting_answer(waiting, failure); /* a client may delete the topic from here on */
+    respond_to_waiting(waiting, failure); /* a client may delete the topic from here on */
     if (gone) {
-        deletions_answer(topic->broker, topic->id, failure);
+        deletions_respond(topic->broker, topic->id, failure);
     }
 }
 
-/* Answer a call whose proposal has failed. An alteration that was computed from outdated settings,
+/* Respond to a call whose proposal has failed. An alteration that was computed from outdated settings,
  * or paid for too few partitions, runs again instead. So does a creation with a chosen ID whose name
  * is taken, because its own earlier attempt may have taken it. */
 static void call_rejected(const struct broker_change *change, int status, const struct sti_err *err)
@@ -307,10 +307,10 @@ static void call_rejected(const struct broker_change *change, int status, const 
         status == STI_E_ALREADY_EXISTS && change->creation && !broker_id_is_zero(call->topic_id);
     struct sti_err cause;
     if (!alters && !creates) {
-        broker_topic_call_answer(call, status, err);
+        broker_topic_call_respond(call, status, err);
     } else if (broker_topic_call_run(change->broker, call, state_of(call)->kind, &cause) !=
                STI_OK) {
-        broker_topic_call_answer(call, cause.code, &cause);
+        broker_topic_call_respond(call, cause.code, &cause);
     }
 }
 
@@ -363,7 +363,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
     if (!waits && failure.code != STI_OK) {
         changes_fail(topic, change, &failure);
     } else if (!waits) {
-        waiting_answer(change, &failure);
+        respond_to_waiting(change, &failure);
     }
     broker_topic_unref(topic);
 }
@@ -555,7 +555,7 @@ static int change_send(struct broker_change *change, struct sti_err *err)
 
 int broker_change_propose(struct broker *broker, struct sti_topic_change *call,
                           const uint8_t id[16], uint8_t *command, size_t len,
-                          struct broker_bill bill, enum broker_change_kind kind,
+                          struct broker_quota_charge quota_charge, enum broker_change_kind kind,
                           struct broker_growth growth, struct sti_err *err)
 {
     struct broker_change *change = change_new(broker, id, command, len, kind);
@@ -566,8 +566,8 @@ int broker_change_propose(struct broker *broker, struct sti_topic_change *call,
 
     change->growth = growth;
     change->call = call;
-    change->client = client_key(bill.caller, strlen(bill.caller));
-    change->cost = broker_bill_cost(bill);
+    change->client = client_key(quota_charge.caller, strlen(quota_charge.caller));
+    change->cost = broker_quota_charge_cost(quota_charge);
     return change_send(change, err);
 }
 
@@ -737,7 +737,7 @@ int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
         rc = kind->run(broker, call, caller, &cause);
     }
     if (rc != STI_OK) {
-        broker_topic_call_answer(call, rc, &cause);
+        broker_topic_call_respond(call, rc, &cause);
     }
     return STI_OK;
 }

@@ -12,7 +12,7 @@ struct broker_change;
  * @locks admin_mu */
 struct broker_local_topic {
     struct broker_topic topic; /* must be first: the last reference frees it */
-    bool held;
+    bool waits_for_name;
     int32_t postponed;     /* the committed partitions beyond topic.partition_count */
     struct list_node node; /* in topics->postponed, while `postponed` is not 0 */
 };
@@ -39,8 +39,8 @@ struct broker_settings {
     uint32_t count, base_count;
     struct catalog_setting
         bases[TOPIC_SETTINGS_MAX]; /* the old values of lists that are extended or reduced */
-    struct catalog_setting rows[TOPIC_SETTINGS_MAX + 2]; /* a creation may add two */
-    char texts[][TOPIC_CONFIG_VALUE_MAX + 1];            /* the values of the rows */
+    struct catalog_setting entries[TOPIC_SETTINGS_MAX + 2]; /* a creation may add two */
+    char texts[][TOPIC_CONFIG_VALUE_MAX + 1];               /* the values of the rows */
 };
 
 /* Check that each setting of a call is known, valid and given only once. With `alter`, a NULL value
@@ -117,13 +117,13 @@ int broker_mutations_take(struct broker *broker, struct sti_topic_change *call, 
                           struct sti_err *err);
 
 /* The client that pays for a change, and the number of partitions that it pays for. */
-struct broker_bill {
+struct broker_quota_charge {
     const char *caller;
     int32_t partitions;
 };
 
 /* The cost of a change, in partitions. It is 0 if the caller is not limited. */
-uint64_t broker_bill_cost(struct broker_bill bill);
+uint64_t broker_quota_charge_cost(struct broker_quota_charge quota_charge);
 /* Check that a caller may use settings in their stored form.
  * @return STI_OK, STI_E_PERMISSION_DENIED */
 int broker_owner_settings_check(const struct broker *broker, const char *owner,
@@ -157,24 +157,25 @@ struct broker_topic_call_kind {
                struct sti_err *err);
 };
 
-/* Clear the results of a call, and store what broker_topic_call_answer needs in its state. */
+/* Clear the results of a call, and store what broker_topic_call_respond needs in its state. */
 void broker_topic_call_init(struct broker *broker, struct sti_topic_change *call,
                             const struct broker_topic_call_kind *kind);
 /* Set the result of a call, log it, and run call->done. `err` may be NULL with STI_OK. */
-void broker_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err);
+void broker_topic_call_respond(struct sti_topic_change *call, int status,
+                               const struct sti_err *err);
 /* Check deadline, quota, topic name and authorization, then call `run`. An error of these steps
- * becomes the answer of the call.
+ * becomes the response of the call.
  * @return STI_OK; STI_E_UNAVAILABLE if the node is not serving: call->done does not run */
 int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
                           const struct broker_topic_call_kind *kind, struct sti_err *err);
-/* Propose the command of a call with its bill, in the turn of the caller. After STI_OK, the call is
+/* Propose the command of a call with its quota charge, in the turn of the caller. After STI_OK, the call is
  * answered when the change is complete.
  * @param command  given; NULL means that the caller ran out of memory while encoding it
  * @param growth   its replicas are given
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, or an error of the metadata plugin */
 int broker_change_propose(struct broker *broker, struct sti_topic_change *call,
                           const uint8_t id[16], uint8_t *command, size_t len,
-                          struct broker_bill bill, enum broker_change_kind kind,
+                          struct broker_quota_charge quota_charge, enum broker_change_kind kind,
                           struct broker_growth growth, struct sti_err *err);
 /* Choose the nodes for new partitions, unless the call has replica lists. At least `min_insync` of
  * the chosen nodes of each partition are up.
@@ -187,7 +188,7 @@ int32_t *broker_topic_place(struct broker *broker, const struct sti_topic_change
  * @locks admin_mu held */
 void broker_change_applied(struct broker *broker, const struct catalog_topic *topic);
 
-/* Answer the calls in `waiting` after all partitions of a topic have opened or closed. They fail if
+/* Respond to the calls in `waiting` after all partitions of a topic have opened or closed. They fail if
  * `failure` has a code.
  * @param gone  the topic is deleted, and its partitions were closed
  * @locks none */
@@ -202,8 +203,8 @@ void broker_deletion_purged(struct broker *broker, const uint8_t id[16]);
 void broker_applied_index_schedule(struct broker *broker);
 /* Move the calls that wait for a topic to the front of `list`. @locks admin_mu held */
 void broker_changes_take(struct broker_topic *topic, struct broker_change **list);
-/* Answer the calls in a list with STI_OK, and free the list. @locks none */
-void broker_changes_answer(struct broker_change *list);
+/* Respond to the calls in a list with STI_OK, and free the list. @locks none */
+void broker_changes_respond(struct broker_change *list);
 
 /* ---- applied_index.c: the caller holds admin_mu, except for the functions _run and _stop ---- */
 
@@ -221,7 +222,7 @@ bool broker_was_applied(const struct broker *broker, uint64_t index, const uint8
 void broker_applied_index_track(struct broker_topic *topic);
 /* True if a deleted topic of this name still has files on this node. */
 bool broker_is_being_deleted(const struct broker *broker, const char *name);
-/* Ticker function: write the note if it is needed. */
+/* Periodic task function: write the note if it is needed. */
 uint64_t broker_applied_index_run(void *ctx);
 /* Write the note for the last time, and release the topics. Call this after closing all
  * partitions. */
@@ -229,12 +230,12 @@ void broker_applied_index_stop(struct broker *broker);
 
 /* ---- orphans.c, apply.c and metrics.c ------------------------------------------------------- */
 
-/* Ticker function: search for topics that have files but are not in the metadata (orphans.c). */
+/* Periodic task function: search for topics that have files but are not in the metadata (orphans.c). */
 uint64_t broker_orphans_run(void *ctx);
 /* Remove the files of deleted topics, if the node has missed more deletions than the metadata lists.
  * Call it after broker_watermarks_load, before any partition opens. It blocks. @locks none */
 void broker_orphans_remove_deleted(struct broker *broker);
-/* Ticker function: replace unusable replicas, and retry failed removals of files. A new failure
+/* Periodic task function: replace unusable replicas, and retry failed removals of files. A new failure
  * schedules the next run. */
 uint64_t broker_recheck_run(void *ctx);
 

@@ -100,13 +100,13 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
     struct catalog_topic draft = draft_of(catalog);
     struct topic_config values, before;
     struct catalog_setting *merged =
-        settings_merge(catalog, settings->rows, settings->count, &draft.setting_count);
+        settings_merge(catalog, settings->entries, settings->count, &draft.setting_count);
     if (merged == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     draft.settings = merged;
     topic_config_of(broker->defaults, &draft, &values);
-    int rc = topic_config_check_combination(settings->rows, settings->count,
+    int rc = topic_config_check_combination(settings->entries, settings->count,
                                             replicas_fewest(catalog), &values, err);
     if (rc == STI_OK) {
         rc = broker_topic_storage_check(broker->host, &values, err);
@@ -139,8 +139,8 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
     struct sti_err cause;
-    struct catalog_setting *merged =
-        settings_merge(image->defaults, settings->rows, settings->count, &defaults.setting_count);
+    struct catalog_setting *merged = settings_merge(image->defaults, settings->entries,
+                                                    settings->count, &defaults.setting_count);
     int rc = merged == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
              : call->partitions != -1
                  ? sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -263,19 +263,19 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call, c
                                   .partitions = call->partitions == -1 ? 0 : call->partitions,
                                   .replicas = replicas,
                                   .replica_count = (uint32_t)(more * replication),
-                                  .settings = settings->rows,
+                                  .settings = settings->entries,
                                   .setting_count = settings->count,
                                   .expected = settings->bases,
                                   .expected_count = settings->base_count,
                                   .paid_partitions = target->paid,
                                   .limits = target->limits};
     uint8_t *command = catalog_encode_alter(&alter, &len);
-    const struct broker_bill bill = {caller, target->partitions + more};
+    const struct broker_quota_charge quota_charge = {caller, target->partitions + more};
     const struct broker_growth growth = {.partitions = more,
                                          .replication = replication,
                                          .replicas = replicas,
-                                         .reserves = target->limits.partitions_share == 0};
-    return broker_change_propose(broker, call, id, command, len, bill,
+                                         .reserves = target->limits.partitions_per_client == 0};
+    return broker_change_propose(broker, call, id, command, len, quota_charge,
                                  more > 0 ? BROKER_CHANGE_ADD_PARTITIONS : BROKER_CHANGE_SETTINGS,
                                  growth, err);
 }
@@ -320,7 +320,7 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, const
         rc = broker_mutations_take(broker, call, target.more, err);
     }
     if (rc == STI_OK && dry_run) {
-        broker_topic_call_answer(call, STI_OK, NULL);
+        broker_topic_call_respond(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
         rc = alter_propose(broker, call, caller, settings, &target, err);
     }

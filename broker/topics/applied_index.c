@@ -126,7 +126,7 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
         most += (size_t)committed_count(t) + 1;
     }
     done.index = broker->topics->index;
-    done.undone = catalog_alloc_rows(most, sizeof **done.undone);
+    done.undone = catalog_alloc_repeated(most, sizeof **done.undone);
     for (struct broker_topic *t = broker->topics->undone; done.undone != NULL && t != NULL;
          t = t->undone_next) {
         for (int32_t i = -1; i < committed_count(t); i++) {
@@ -145,7 +145,7 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
 
 /* ---- the note ------------------------------------------------------------------------------- */
 
-/* Answer the calls that waited for the note, and release the topics that have nothing pending. */
+/* Respond to the calls that waited for the note, and release the topics that have nothing pending. */
 static void note_ended(struct broker *broker)
 {
     struct broker_change *waiting = NULL;
@@ -168,7 +168,7 @@ static void note_ended(struct broker *broker)
         }
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    broker_changes_answer(waiting);
+    broker_changes_respond(waiting);
 }
 
 /* Write the note if it is needed. Returns false if the write failed. */

@@ -6,14 +6,14 @@
  * the waiting calls are answered (admin.c). If files were created, the note is written first
  * (applied_index.c).
  *
- * Storage knows a partition by its topic's name. So a new topic is held while a deleted one of the
+ * Storage knows a partition by its topic's name. So a new topic waits while a deleted one of the
  * same name is still closing: its partitions exist and count as pending, but are not opened yet.
  *
  * A node that catches up applies commands much faster than it removes files. So the new partitions
  * of an owner are postponed while it has more than removals_max() that are being removed. They
  * take no memory, and those that are deleted meanwhile never exist on this node.
  *
- * The static functions that work on topics and partitions run under admin_mu. The ticker, the
+ * The static functions that work on topics and partitions run under admin_mu. The periodic task, the
  * callbacks of the state machine and the public functions take that lock themselves.
  */
 #include <stdio.h>
@@ -48,8 +48,8 @@ static struct broker_topic *topic_new(struct broker *broker, const struct catalo
     atomic_init(&topic->refs, 1);
     topic->broker = broker;
     memcpy(topic->id, from->id, sizeof topic->id);
-    topic->owner = from->owner[0] != '\0' ? client_key(from->owner, strlen(from->owner))
-                                          : client_key_of_topic(from->name);
+    topic->client_key = from->owner[0] != '\0' ? client_key(from->owner, strlen(from->owner))
+                                               : client_key_of_topic(from->name);
     topic->replication = from->replication;
     return topic;
 }
@@ -61,7 +61,7 @@ static bool may_create(const struct broker *broker, const struct catalog_topic *
 {
     const struct catalog_partition *p = &topic->partitions[i];
     int replica = catalog_replica_index(p, broker->host->node->node_id);
-    uint32_t relied = p->isr | p->eligible | p->doubtful;
+    uint32_t relied = p->isr | p->eligible | p->may_lack_records;
     return !broker_was_applied(broker, p->added, topic->id, i) ||
            (replica >= 0 && (relied >> replica & 1u) == 0);
 }
@@ -128,7 +128,7 @@ static bool has_backlog(const struct broker *broker, uint64_t owner)
 {
     int64_t count = 0;
     for (const struct broker_topic *t = broker->topics->undone; t != NULL; t = t->undone_next) {
-        count += t->deleted && t->pending > 0 && t->owner == owner ? t->partition_count : 0;
+        count += t->deleted && t->pending > 0 && t->client_key == owner ? t->partition_count : 0;
     }
     return count > removals_max(broker);
 }
@@ -174,15 +174,15 @@ static void topic_pending_add(struct broker_topic *topic)
 static void partition_open(struct broker_topic *topic, struct broker_partition *part, bool urgent)
 {
     topic_pending_add(topic);
-    if (!broker_local_of(topic)->held) {
+    if (!broker_local_of(topic)->waits_for_name) {
         broker_partition_open(part, urgent);
     }
 }
 
-/* Count a close as pending. In a held topic, it takes the place of the open that never began. */
+/* Count a close as pending. In a topic that waits for its name, it takes the place of the open that never began. */
 static void partition_prepare_close(struct broker_topic *topic, struct broker_partition *part)
 {
-    if (broker_local_of(topic)->held) {
+    if (broker_local_of(topic)->waits_for_name) {
         broker_partition_adopt(part);
     } else {
         topic_pending_add(topic);
@@ -200,13 +200,13 @@ static bool name_is_closing(const struct broker_topic *old, const char *name)
     return old != NULL;
 }
 
-/* Open the partitions of the topic of this name, if it is held and need not wait any longer. */
+/* Open the partitions of the topic of this name, if it has waited and need not wait any longer. */
 static void topic_release(struct broker *broker, const char *name)
 {
     struct broker_topic *topic = broker_topic_get(broker, name);
-    if (topic != NULL && broker_local_of(topic)->held &&
+    if (topic != NULL && broker_local_of(topic)->waits_for_name &&
         !name_is_closing(broker->topics->undone, name)) {
-        broker_local_of(topic)->held = false;
+        broker_local_of(topic)->waits_for_name = false;
         for (int32_t i = 0; i < topic->partition_count; i++) {
             if (topic->partitions[i] != NULL &&
                 !broker_partition_is_leaving(topic->partitions[i])) {
@@ -237,7 +237,7 @@ static void owner_resume(struct broker *broker, uint64_t owner)
     LIST_FOR_EACH_SAFE (local, &topics->postponed, struct broker_local_topic, node) {
         struct broker_topic *topic = &local->topic;
         int32_t old_count = topic->partition_count;
-        if (topic->owner == owner) {
+        if (topic->client_key == owner) {
             topic_extend(topic, catalog_find(broker->catalog->image, topic->name), false);
             topic_open(topic, old_count, true);
         }
@@ -254,7 +254,7 @@ static void topic_close(struct broker_topic *topic, bool remove)
             broker_partition_close(part, remove);
         }
     }
-    broker_local_of(topic)->held = false; /* nothing is left to open */
+    broker_local_of(topic)->waits_for_name = false; /* nothing is left to open */
 }
 
 static void count_metrics(struct broker *broker)
@@ -319,7 +319,7 @@ void broker_purge_moved_replica(struct broker *broker, const struct sti_partitio
     struct broker_topic *topic = broker_topic_get(broker, id->topic);
     const struct catalog_topic *catalog = catalog_find_id(broker->catalog->image, id->topic_id);
     bool moved = topic != NULL && catalog != NULL && broker->topics->booted &&
-                 !broker_local_of(topic)->held && i < topic->partition_count &&
+                 !broker_local_of(topic)->waits_for_name && i < topic->partition_count &&
                  topic->partitions[i] == NULL &&
                  !has_local_replica(broker, &catalog->partitions[i]);
     bool older = moved && broker_watermarks_find(broker, id->topic_id, i, &checkpoint) &&
@@ -348,7 +348,7 @@ void broker_purge_moved_replica(struct broker *broker, const struct sti_partitio
 static bool should_replace(struct broker_partition *part, const struct catalog_partition *current)
 {
     int replica = catalog_replica_index(current, part->broker->host->node->node_id);
-    uint32_t relied = current->isr | current->eligible | current->doubtful;
+    uint32_t relied = current->isr | current->eligible | current->may_lack_records;
     bool unusable = broker_partition_is_unusable(part);
     return unusable && current->leader >= 0 && (relied >> replica & 1u) == 0 &&
            (uint32_t)__builtin_popcount(current->isr) >= current->min_insync;
@@ -364,7 +364,7 @@ static void open_if_needed(struct broker_partition *part, const struct catalog_p
     int32_t at = catalog_replica_index(state, part->broker->host->node->node_id);
     bool is_missed = state->leader >= 0 && at >= 0 && (state->isr >> at & 1) == 0 &&
                      (uint32_t)__builtin_popcount(state->isr) < state->min_insync;
-    if (is_missed || catalog_is_journal(part->topic)) {
+    if (is_missed || catalog_is_state_topic(part->topic)) {
         broker_open_queue_promote(part);
     }
 }
@@ -407,8 +407,8 @@ static void topic_add_local(struct broker *broker, const struct catalog_topic *f
                             const struct broker_topic *undone, bool urgent)
 {
     struct broker_topic *topic = topic_new(broker, from);
-    broker_local_of(topic)->held = name_is_closing(undone, from->name);
-    topic_extend(topic, from, broker->topics->booted && has_backlog(broker, topic->owner));
+    broker_local_of(topic)->waits_for_name = name_is_closing(undone, from->name);
+    topic_extend(topic, from, broker->topics->booted && has_backlog(broker, topic->client_key));
     broker_topic_metrics_add(broker, topic, from->owner);
     validator_note(broker, from);
     topic_open(topic, 0, urgent);
@@ -445,7 +445,7 @@ static void topic_alter(struct broker *broker, const struct catalog_topic *befor
             }
         }
         if (after->partition_count > old_count) {
-            topic_extend(topic, after, has_backlog(broker, topic->owner));
+            topic_extend(topic, after, has_backlog(broker, topic->client_key));
             topic_open(topic, old_count, true);
         }
     }
@@ -698,7 +698,8 @@ void broker_topics_schedule_recheck(struct broker *broker)
 {
     uint64_t pause_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
     if (pause_us > 0) {
-        broker_ticker_schedule(&broker->topics->recheck, sti_now_us(broker->host) + pause_us);
+        broker_periodic_task_schedule(&broker->topics->recheck,
+                                      sti_now_us(broker->host) + pause_us);
     }
 }
 
@@ -740,20 +741,20 @@ void broker_topic_settled(struct broker_topic *topic, struct broker_partition *p
     if (last && gone) {
         topic_removed(topic);
         topic_release(broker, topic->name);
-        owner_resume(broker, topic->owner);
+        owner_resume(broker, topic->client_key);
     }
     bool note = last && topic->undone && failure.code == STI_OK;
     if (note) {
         broker_applied_index_schedule(broker);
     }
-    bool answer = last && ((closed && !left) || !note); /* else note_ended answers */
-    if (answer) {
+    bool response = last && ((closed && !left) || !note); /* else note_ended answers */
+    if (response) {
         waiting = topic->waiting;
         topic->waiting = NULL;
     }
     pthread_mutex_unlock(&broker->admin_mu);
     broker_offline_report(broker);
-    if (answer) {
+    if (response) {
         broker_change_settled(topic, waiting, gone, &failure);
     }
     if (closed) {
@@ -774,7 +775,7 @@ void broker_topics_open_all(struct broker *broker)
     pthread_mutex_lock(&broker->admin_mu);
     const struct catalog_image *image = broker->catalog->image;
     broker_open_queue_pause(broker);
-    purge_missed(broker, image->deleted); /* first, so that a new topic of the same name is held */
+    purge_missed(broker, image->deleted); /* first, so that a new topic of the same name waits */
     const struct broker_topic *purged =
         broker->topics->undone; /* the others go in front of these */
     while ((topic = catalog_next(image, &at)) != NULL) {
@@ -787,7 +788,7 @@ void broker_topics_open_all(struct broker *broker)
     broker_open_queue_resume(broker);
 }
 
-/* Answer the requests that wait for a partition to open. */
+/* Respond to the requests that wait for a partition to open. */
 static void drain_partitions(struct broker *broker)
 {
     struct broker_topic **topics = NULL;
@@ -805,11 +806,11 @@ static void drain_partitions(struct broker *broker)
 
 void broker_topics_drain(struct broker *broker)
 {
-    broker_ticker_stop(&broker->topics->orphans.ticker);
-    broker_ticker_stop(&broker->topics->declared_ticker);
-    broker_ticker_stop(&broker->topics->recheck);
-    broker_ticker_stop(&broker->topics->note_ticker);
-    broker_ticker_stop(&broker->topics->validators_ticker);
+    broker_periodic_task_stop(&broker->topics->orphans.periodic_task);
+    broker_periodic_task_stop(&broker->topics->declared_task);
+    broker_periodic_task_stop(&broker->topics->recheck);
+    broker_periodic_task_stop(&broker->topics->note_task);
+    broker_periodic_task_stop(&broker->topics->validators_task);
     drain_partitions(broker);
 }
 
@@ -835,13 +836,13 @@ static void log_unclosed(struct broker *broker, struct broker_topic **topics, in
     for (uint32_t d = 0; disks != NULL && d < disks->count; d++) {
         uint32_t unclosed = 0;
         for (int64_t i = 0; i < count; i++) {
-            unclosed += broker_topic_count_unclosed(topics[i], disks->rows[d]);
+            unclosed += broker_topic_count_unclosed(topics[i], disks->disks[d]);
         }
 
         if (unclosed > 0) {
             sti_log(broker->host, STI_LOG_WARN, "stop_waits_for_disk",
                     "partitions do not close: their disk may hang",
-                    STI_F_STR("storage", disks->rows[d]->storage.name),
+                    STI_F_STR("storage", disks->disks[d]->storage.name),
                     STI_F_UINT("partitions", unclosed));
         }
     }

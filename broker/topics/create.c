@@ -99,11 +99,11 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
 {
     const struct catalog_topic draft = {.replication = call->replication,
                                         .setting_count = settings->count,
-                                        .settings = settings->rows,
+                                        .settings = settings->entries,
                                         .defaults = defaults};
     struct topic_config values;
     topic_config_of(broker->defaults, &draft, &values);
-    int rc = topic_config_check_combination(settings->rows, settings->count, call->replication,
+    int rc = topic_config_check_combination(settings->entries, settings->count, call->replication,
                                             &values, err);
     if (rc == STI_OK) {
         rc = broker_topic_storage_check(broker->host, &values, err);
@@ -182,7 +182,7 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
         create.sources = from->sources;
     }
     uint8_t *command = catalog_encode_create(&create, &len);
-    const struct broker_bill bill = {owner, call->partitions};
+    const struct broker_quota_charge quota_charge = {owner, call->partitions};
     const struct broker_growth growth = {.partitions = more,
                                          .replication = call->replication,
                                          .replicas = replicas,
@@ -190,7 +190,7 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
     /* A repeated creation and a restore are never rolled back: their logs may have records. */
     enum broker_change_kind kind =
         more > 0 && create.remotes == NULL ? BROKER_CHANGE_CREATE : BROKER_CHANGE_ADD_PARTITIONS;
-    return broker_change_propose(broker, call, id, command, len, bill, kind, growth, err);
+    return broker_change_propose(broker, call, id, command, len, quota_charge, kind, growth, err);
 }
 
 /* Check that a creation may use its name. */
@@ -216,7 +216,7 @@ static void settings_show(struct broker *broker, const struct catalog_image *ima
     const struct catalog_topic draft = {.name = call->name,
                                         .replication = call->replication,
                                         .setting_count = settings->count,
-                                        .settings = settings->rows,
+                                        .settings = settings->entries,
                                         .defaults = image->defaults};
     if (call->visit_config != NULL &&
         broker_is_authorized(broker, call->request, STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_TOPIC,
@@ -248,15 +248,16 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
         rc = broker_mutations_take(broker, call, call->partitions, err);
     }
     if (rc == STI_OK) {
-        settings->count = settings_pin(broker, image->defaults, settings->rows, settings->count);
+        settings->count = settings_pin(broker, image->defaults, settings->entries, settings->count);
         settings_show(broker, image, call, settings);
     }
     if (rc == STI_OK && dry_run) {
         call->partition_count = call->partitions;
         call->replication_factor = call->replication;
-        broker_topic_call_answer(call, STI_OK, NULL);
+        broker_topic_call_respond(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
-        rc = create_propose(broker, call, owner, image, settings->rows, settings->count, more, err);
+        rc = create_propose(broker, call, owner, image, settings->entries, settings->count, more,
+                            err);
     }
     catalog_unref(image);
     free(settings);
@@ -281,7 +282,7 @@ void broker_topic_create_for(struct broker *broker, struct sti_topic_change *cal
         rc = create_run(broker, call, owner, &cause);
     }
     if (rc != STI_OK) {
-        broker_topic_call_answer(call, rc, &cause);
+        broker_topic_call_respond(call, rc, &cause);
     }
 }
 

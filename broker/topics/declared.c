@@ -24,7 +24,7 @@ enum { TEXT_MAX = 96, PURGE_POLL_MS = 5, PURGE_WAIT_MS = 10000, RETRY_MS = 1000 
 struct declared_call {
     struct sti_topic_change call;
     pthread_mutex_t mu;
-    pthread_cond_t answered;
+    pthread_cond_t responded;
     bool done; /* @locks mu */
     struct sti_config_entry *entries;
     struct catalog_setting *settings; /* the same settings as `entries` */
@@ -42,7 +42,7 @@ static void call_done(struct sti_topic_change *call)
     struct declared_call *d = call->user;
     pthread_mutex_lock(&d->mu);
     d->done = true;
-    pthread_cond_signal(&d->answered);
+    pthread_cond_signal(&d->responded);
     pthread_mutex_unlock(&d->mu);
 }
 
@@ -53,7 +53,7 @@ static void call_fini(struct declared_call *d)
     free((void *)d->rows);
     free(d->texts);
     pthread_mutex_destroy(&d->mu);
-    pthread_cond_destroy(&d->answered);
+    pthread_cond_destroy(&d->responded);
 }
 
 /* Parse a declaration. The caller must call call_fini even after an error.
@@ -70,7 +70,7 @@ static int call_init(struct declared_call *d, const struct broker_declared *row,
                                 .rows = calloc(count + 1, sizeof(*d->rows)),
                                 .texts = malloc(bytes)};
     pthread_mutex_init(&d->mu, NULL);
-    pthread_cond_init(&d->answered, NULL);
+    pthread_cond_init(&d->responded, NULL);
     if (d->entries == NULL || d->settings == NULL || d->rows == NULL || d->texts == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", row->where);
     }
@@ -252,7 +252,7 @@ static int create(struct broker *broker, const struct broker_declared *row, stru
     broker_topic_create(broker, &d->call);
     pthread_mutex_lock(&d->mu);
     while (!d->done) {
-        pthread_cond_wait(&d->answered, &d->mu);
+        pthread_cond_wait(&d->responded, &d->mu);
     }
     pthread_mutex_unlock(&d->mu);
     STI_CRASH_POINT("declared.after_create");
@@ -307,8 +307,9 @@ static void background_done(struct sti_topic_change *call)
     broker->topics->declared += retry ? 0 : 1;
     call_fini(&background->d);
     free(background);
-    broker_ticker_schedule(&broker->topics->declared_ticker,
-                           sti_now_us(broker->host) + (retry ? RETRY_MS * UINT64_C(1000) : 0));
+    broker_periodic_task_schedule(&broker->topics->declared_task,
+                                  sti_now_us(broker->host) +
+                                      (retry ? RETRY_MS * UINT64_C(1000) : 0));
 }
 
 uint64_t broker_declared_run(void *ctx)
@@ -348,5 +349,5 @@ uint64_t broker_declared_run(void *ctx)
 
 void broker_declared_start_background(struct broker *broker)
 {
-    broker_ticker_schedule(&broker->topics->declared_ticker, sti_now_us(broker->host));
+    broker_periodic_task_schedule(&broker->topics->declared_task, sti_now_us(broker->host));
 }

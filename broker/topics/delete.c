@@ -27,13 +27,13 @@ static int delete_run(struct broker *broker, struct sti_topic_change *call, cons
         rc = broker_mutations_take(broker, call, partitions, err);
     }
     if (rc == STI_OK && dry_run) {
-        broker_topic_call_answer(call, STI_OK, NULL);
+        broker_topic_call_respond(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
         size_t len = 0;
         uint8_t *command = catalog_encode_delete(id, &len);
-        const struct broker_bill bill = {caller, partitions};
-        rc = broker_change_propose(broker, call, id, command, len, bill, BROKER_CHANGE_DELETE,
-                                   (struct broker_growth){0}, err);
+        const struct broker_quota_charge quota_charge = {caller, partitions};
+        rc = broker_change_propose(broker, call, id, command, len, quota_charge,
+                                   BROKER_CHANGE_DELETE, (struct broker_growth){0}, err);
     }
     return rc;
 }

@@ -55,8 +55,8 @@ struct catalog_limits broker_topics_capacity(const struct sti_host *host,
     return (struct catalog_limits){
         .topics = topics,
         .partitions = partitions,
-        .topics_share = share_of(host, conf->topics_per_client_max, topics),
-        .partitions_share = share_of(host, conf->partitions_per_client_max, partitions)};
+        .topics_per_client = share_of(host, conf->topics_per_client_max, topics),
+        .partitions_per_client = share_of(host, conf->partitions_per_client_max, partitions)};
 }
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */
@@ -71,14 +71,14 @@ void broker_owners_init(struct broker *broker)
                                     .total_option = "broker.topics_max",
                                     .per_client_option = "broker.topics_per_client_max",
                                     .total = limits.topics,
-                                    .per_client = limits.topics_share});
+                                    .per_client = limits.topics_per_client});
     pool_init(&owners->partitions,
               &(struct pool_limits){.resource = "partitions",
                                     .what = "partitions",
                                     .total_option = "broker.partitions_max",
                                     .per_client_option = "broker.partitions_per_client_max",
                                     .total = limits.partitions,
-                                    .per_client = limits.partitions_share});
+                                    .per_client = limits.partitions_per_client});
     pool_publish(&owners->topics, broker->host);
     pool_publish(&owners->partitions, broker->host);
 }
@@ -186,9 +186,11 @@ int broker_owner_limits_check(struct broker *broker, const char *owner, int32_t 
 
 /* ---- the rate of changes -------------------------------------------------------------------- */
 
-uint64_t broker_bill_cost(struct broker_bill bill)
+uint64_t broker_quota_charge_cost(struct broker_quota_charge quota_charge)
 {
-    return bill.caller[0] == '\0' ? 0 : PARTITIONS_PER_CHANGE + (uint64_t)bill.partitions;
+    return quota_charge.caller[0] == '\0'
+               ? 0
+               : PARTITIONS_PER_CHANGE + (uint64_t)quota_charge.partitions;
 }
 
 int broker_mutations_take(struct broker *broker, struct sti_topic_change *call, int32_t partitions,

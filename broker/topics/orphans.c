@@ -176,7 +176,7 @@ uint64_t broker_orphans_run(void *ctx)
 
 void broker_orphans_start(struct broker *broker)
 {
-    broker_ticker_schedule(&broker->topics->orphans.ticker, sti_now_us(broker->host));
+    broker_periodic_task_schedule(&broker->topics->orphans.periodic_task, sti_now_us(broker->host));
 }
 
 /* ---- deletions that the metadata does not list any more ------------------------------------- */

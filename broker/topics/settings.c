@@ -228,7 +228,8 @@ static int settings_rewrite(const struct broker *broker, const struct catalog_im
         }
         entries[out->count] = entry;
         config[out->count] = &entries[out->count];
-        out->rows[out->count++] = (struct catalog_setting){.key = entry.key, .value = entry.value};
+        out->entries[out->count++] =
+            (struct catalog_setting){.key = entry.key, .value = entry.value};
     }
     const struct sti_topic_change rewritten = {
         .flags = call->flags, .config = config, .config_count = out->count};
@@ -301,11 +302,11 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
                      : broker_topic_settings_check(call, alter, err);
     /* Checked keys are known and differ, so they fit. */
     for (uint32_t i = 0; rc == STI_OK && !lenient && i < call->config_count; i++) {
-        settings->rows[settings->count++] =
+        settings->entries[settings->count++] =
             (struct catalog_setting){.key = call->config[i]->key, .value = call->config[i]->value};
     }
     for (uint32_t i = 0; rc == STI_OK && i < settings->count; i++) {
-        struct catalog_setting *row = &settings->rows[i];
+        struct catalog_setting *row = &settings->entries[i];
         const char *given = row->value;
         row->value = topic_config_stored(row->key, given, settings->texts[i]);
         rc = cluster_check(broker, image, row, given, err);
@@ -315,11 +316,11 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
         }
     }
     if (rc == STI_OK) {
-        rc = broker_owner_settings_check(broker, caller, settings->rows, settings->count, err);
+        rc = broker_owner_settings_check(broker, caller, settings->entries, settings->count, err);
     }
     if (rc == STI_OK) {
         rc = broker_validator_check_settings(broker, alter ? catalog_find(image, call->name) : NULL,
-                                             settings->rows, settings->count, err);
+                                             settings->entries, settings->count, err);
     }
     return broker_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
 }

@@ -8,22 +8,24 @@ bool broker_topics_init(struct broker *broker, const void *conf)
     topics->conf = conf;
     pthread_mutex_init(&topics->wanted_mu, NULL);
     broker_topic_metrics_init(&topics->series);
-    broker_ticker_init(&topics->orphans.ticker, broker->host, broker_orphans_run, broker);
-    broker_ticker_init(&topics->declared_ticker, broker->host, broker_declared_run, broker);
-    broker_ticker_init(&topics->recheck, broker->host, broker_recheck_run, broker);
-    broker_ticker_init(&topics->note_ticker, broker->host, broker_applied_index_run, broker);
-    broker_ticker_init(&topics->validators_ticker, broker->host, broker_validators_report, broker);
+    broker_periodic_task_init(&topics->orphans.periodic_task, broker->host, broker_orphans_run,
+                              broker);
+    broker_periodic_task_init(&topics->declared_task, broker->host, broker_declared_run, broker);
+    broker_periodic_task_init(&topics->recheck, broker->host, broker_recheck_run, broker);
+    broker_periodic_task_init(&topics->note_task, broker->host, broker_applied_index_run, broker);
+    broker_periodic_task_init(&topics->validators_task, broker->host, broker_validators_report,
+                              broker);
     broker_owners_init(broker);
     return true;
 }
 
 void broker_topics_fini(struct broker *broker)
 {
-    broker_ticker_fini(&broker->topics->orphans.ticker);
-    broker_ticker_fini(&broker->topics->declared_ticker);
-    broker_ticker_fini(&broker->topics->recheck);
-    broker_ticker_fini(&broker->topics->note_ticker);
-    broker_ticker_fini(&broker->topics->validators_ticker);
+    broker_periodic_task_fini(&broker->topics->orphans.periodic_task);
+    broker_periodic_task_fini(&broker->topics->declared_task);
+    broker_periodic_task_fini(&broker->topics->recheck);
+    broker_periodic_task_fini(&broker->topics->note_task);
+    broker_periodic_task_fini(&broker->topics->validators_task);
     broker_topic_metrics_fini(&broker->topics->series);
     broker_owners_fini(broker);
     pthread_mutex_destroy(&broker->topics->wanted_mu);

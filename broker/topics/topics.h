@@ -98,14 +98,16 @@ struct broker_topics {
     /* Topics with file changes that are pending or not recorded; referenced. */
     struct broker_topic *undone;
     bool note_needed;
-    struct broker_ticker note_ticker;
-    struct broker_ticker validators_ticker; /* reports missing validators: validators.c */
-    struct broker_ticker recheck; /* retries the removal of files, and replaces unusable replicas */
-    struct broker_ticker declared_ticker; /* creates declared topics in a cluster: declared.c */
-    size_t declared;                      /* the number of declarations that are finished */
+    struct broker_periodic_task note_task;
+    struct broker_periodic_task validators_task; /* reports missing validators: validators.c */
+    struct broker_periodic_task
+        recheck; /* retries the removal of files, and replaces unusable replicas */
+    struct broker_periodic_task
+        declared_task; /* creates declared topics in a cluster: declared.c */
+    size_t declared;   /* the number of declarations that are finished */
     struct {
-        struct broker_ticker ticker;
-        bool reported; /* orphans were logged; only the ticker writes this, under admin_mu */
+        struct broker_periodic_task periodic_task;
+        bool reported; /* orphans were logged; only the periodic task writes this, under admin_mu */
     } orphans;
 };
 
@@ -127,7 +129,7 @@ int broker_applied_index_load(struct broker *broker, struct sti_err *err);
 void broker_topics_open_all(struct broker *broker);
 /* Start the search for topics that have files but are not in the metadata (orphans.c). */
 void broker_orphans_start(struct broker *broker);
-/* Stop the tickers of this folder, and answer the requests that wait for a partition to open. */
+/* Stop the periodic tasks of this folder, and answer the requests that wait for a partition to open. */
 void broker_topics_drain(struct broker *broker);
 /* Register and unregister the collector of the per-topic metrics (metrics.c). */
 void broker_topic_metrics_start(struct broker *broker);
@@ -175,7 +177,7 @@ int broker_declared_start(struct broker *broker, struct sti_err *err);
 /* Create the missing declared topics on a clustered node, in the background. Temporary failures are
  * retried, and others are logged. */
 void broker_declared_start_background(struct broker *broker);
-/* Ticker function: handle the next declaration. Its completion schedules the next run. */
+/* Periodic task function: handle the next declaration. Its completion schedules the next run. */
 uint64_t broker_declared_run(void *ctx);
 
 /* Start creating an unknown topic in the background, if broker.auto_create_topics is set and

@@ -147,8 +147,8 @@ struct catalog_limits broker_topic_limits(const struct broker *broker,
 
     struct catalog_limits limits = broker_topics_capacity(broker->host, conf);
     if (!shares) {
-        limits.topics_share = 0;
-        limits.partitions_share = 0;
+        limits.topics_per_client = 0;
+        limits.partitions_per_client = 0;
     }
     return limits;
 }

@@ -125,8 +125,8 @@ int broker_validator_check_batch(struct broker_batch *batch, const struct sti_ba
     *wait_ms = 0;
     int rc = broker_partition_check_serving(part, -1, &role, err);
     if (rc != STI_OK) {
-        batch->row->leader_hint = role.leads ? -1 : role.leader;
-        batch->row->leader_epoch = role.leads ? -1 : role.leader_epoch;
+        batch->data->leader_hint = role.leads ? -1 : role.leader;
+        batch->data->leader_epoch = role.leads ? -1 : role.leader_epoch;
         return rc;
     }
     const struct catalog_image *image = catalog_get(part->broker->catalog);
@@ -168,8 +168,8 @@ static int reload_check(const struct broker *broker, const struct catalog_topic 
         return STI_OK;
     }
     for (size_t i = 0; i < planned.count; i++) {
-        if (strcmp(planned.rows[i].vtable->id, STI_VALIDATOR_ID) == 0) {
-            call_visit(&after, &planned.rows[i]);
+        if (strcmp(planned.bindings[i].vtable->id, STI_VALIDATOR_ID) == 0) {
+            call_visit(&after, &planned.bindings[i]);
         }
     }
     if (!after.found) {
@@ -201,8 +201,8 @@ int broker_validators_check_reload(struct broker *broker, struct reload_bindings
 
 void broker_validators_schedule_report(struct broker *broker)
 {
-    broker_ticker_schedule(&broker->topics->validators_ticker,
-                           sti_now_us(broker->host) + REPORT_DELAY_US);
+    broker_periodic_task_schedule(&broker->topics->validators_task,
+                                  sti_now_us(broker->host) + REPORT_DELAY_US);
 }
 
 uint64_t broker_validators_report(void *ctx)

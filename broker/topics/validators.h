@@ -23,7 +23,7 @@ int broker_validators_check_reload(struct broker *broker, struct reload_bindings
                                    struct sti_err *err);
 /* Update the health condition `validator_missing` soon. @locks any */
 void broker_validators_schedule_report(struct broker *broker);
-/* The function of the ticker that does so. */
+/* The function of the periodic task that does so. */
 uint64_t broker_validators_report(void *ctx);
 
 #endif /* STREAMIT_BROKER_TOPICS_VALIDATORS_H */

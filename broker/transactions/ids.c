@@ -50,16 +50,16 @@ static uint64_t partitions_cost(uint32_t count)
 }
 
 /* Find or add a client, and count one more id for it. Returns NULL if memory has run out. */
-static struct txn_owner *owner_open(struct txn_shard *shard, const char *name)
+static struct txn_client *owner_open(struct txn_shard *shard, const char *name)
 {
     struct list *list = &shard->owners[hash_of(shard, name) % TXN_INDEX_SIZE];
-    LIST_FOR_EACH (owner, list, struct txn_owner, node) {
+    LIST_FOR_EACH (owner, list, struct txn_client, node) {
         if (strcmp(owner->account->owner, name) == 0) {
             owner->count++;
             return owner;
         }
     }
-    struct txn_owner *owner = calloc(1, sizeof *owner);
+    struct txn_client *owner = calloc(1, sizeof *owner);
     if (owner == NULL ||
         (owner->account = pool_open(&shard->broker->transactions->state, name)) == NULL) {
         free(owner);
@@ -70,7 +70,7 @@ static struct txn_owner *owner_open(struct txn_shard *shard, const char *name)
     return owner;
 }
 
-static void owner_close(struct txn_owner *owner)
+static void owner_close(struct txn_client *owner)
 {
     if (owner != NULL && --owner->count == 0) {
         list_remove(&owner->node);
@@ -81,36 +81,36 @@ static void owner_close(struct txn_owner *owner)
 
 static void uncharge(struct txn *txn)
 {
-    if (txn->owner != NULL) {
+    if (txn->client != NULL) {
         pool_give(txn->account, txn->charged);
         pool_give(broker_retained_account(txn->account), id_cost(txn->id));
-        list_remove(&txn->by_owner);
-        owner_close(txn->owner);
+        list_remove(&txn->by_client);
+        owner_close(txn->client);
     }
-    txn->owner = NULL;
+    txn->client = NULL;
     txn->account = NULL;
 }
 
 /* Make `owner`, which is given, the owner of an id. It is charged even beyond its limits. */
-static void set_owner(struct txn *txn, struct txn_owner *owner)
+static void set_owner(struct txn *txn, struct txn_client *owner)
 {
     uncharge(txn);
-    txn->owner = owner;
+    txn->client = owner;
     txn->account = owner->account;
 
-    txn->charged = partitions_cost(txn->row_count);
+    txn->charged = partitions_cost(txn->partition_count);
     pool_force(txn->account, txn->charged);
     pool_force(broker_retained_account(txn->account), id_cost(txn->id));
 }
 
 void txn_free(struct txn *txn)
 {
-    STI_ASSERT(list_is_empty(&txn->blocked) && list_is_empty(&txn->answers));
+    STI_ASSERT(list_is_empty(&txn->blocked) && list_is_empty(&txn->awaiting_write));
     list_remove(&txn->node);
     list_remove(&txn->by_writer);
     list_remove(&txn->unstored);
     uncharge(txn);
-    free(txn->rows);
+    free(txn->partitions);
     free(txn);
 }
 
@@ -129,7 +129,7 @@ void txn_clear(struct txn_shard *shard)
 static void relink(struct txn_shard *shard, struct txn *txn)
 {
     list_remove(&txn->node);
-    list_remove(&txn->by_owner);
+    list_remove(&txn->by_client);
     list_remove(&txn->by_writer);
     if (txn->state == STI_TRANSACTION_IDLE) {
         list_push_back(&shard->idle, &txn->node);
@@ -156,7 +156,7 @@ int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct 
         txn_free(txn);
         return STI_OK;
     }
-    struct txn_owner *payer = owner_open(shard, owner);
+    struct txn_client *payer = owner_open(shard, owner);
     if (payer == NULL || !hash_table_add(&shard->ids, &txn->by_id, hash_of(shard, txn->id))) {
         owner_close(payer);
         txn_free(txn);
@@ -212,9 +212,9 @@ void txn_expire(struct txn_shard *shard)
 }
 
 /* Charge for partitions of an open transaction. */
-static int charge(const struct txn_owner *owner, uint64_t bytes, struct sti_err *err)
+static int charge(const struct txn_client *owner, uint64_t bytes, struct sti_err *err)
 {
-    enum pool_verdict verdict = broker_journal_charge(owner->account, bytes);
+    enum pool_verdict verdict = state_topic_charge(owner->account, bytes);
     if (verdict != POOL_OK) {
         return pool_refusal(owner->account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
@@ -223,19 +223,19 @@ static int charge(const struct txn_owner *owner, uint64_t bytes, struct sti_err 
 
 /* Check that a client has room to take over `txn`, or for a new id if that is NULL. No id is dropped
  * to make room: its producer may still repeat a commit, and must get the outcome. */
-static int check_room(const struct txn_owner *owner, const char *id, const struct txn *txn,
+static int check_room(const struct txn_client *owner, const char *id, const struct txn *txn,
                       struct sti_err *err)
 {
     struct pool_account *retained = broker_retained_account(owner->account);
     uint64_t bytes = id_cost(id);
-    enum pool_verdict verdict = txn != NULL ? broker_charge_in_use(retained, bytes)
-                                            : broker_journal_charge(retained, bytes);
+    enum pool_verdict verdict =
+        txn != NULL ? broker_charge_in_use(retained, bytes) : state_topic_charge(retained, bytes);
     if (verdict != POOL_OK) {
         return pool_refusal(retained, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
     pool_give(retained, bytes);
 
-    bytes = txn != NULL ? partitions_cost(txn->row_count) : 0;
+    bytes = txn != NULL ? partitions_cost(txn->partition_count) : 0;
     int rc = charge(owner, bytes, err);
     if (rc == STI_OK) {
         pool_give(owner->account, bytes);
@@ -254,7 +254,7 @@ int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request 
         return STI_OK;
     }
 
-    struct txn_owner *owner = owner_open(shard, name);
+    struct txn_client *owner = owner_open(shard, name);
     if (owner == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -283,9 +283,9 @@ int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
     uint64_t bytes = partitions_cost(count);
     if (count == 0) {
         pool_give(txn->account, txn->charged - bytes);
-        free(txn->rows);
-        txn->rows = NULL;
-        txn->row_count = 0;
+        free(txn->partitions);
+        txn->partitions = NULL;
+        txn->partition_count = 0;
         txn->charged = bytes;
         return STI_OK;
     }
@@ -293,10 +293,11 @@ int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "a transaction has at most %u partitions",
                            STI_TRANSACTION_PARTITIONS_MAX);
     }
-    int rc = charge(txn->owner, bytes - txn->charged, err);
-    struct txn_row *rows = rc == STI_OK ? realloc(txn->rows, count * sizeof *rows) : NULL;
+    int rc = charge(txn->client, bytes - txn->charged, err);
+    struct txn_participant *rows =
+        rc == STI_OK ? realloc(txn->partitions, count * sizeof *rows) : NULL;
     if (rows != NULL) {
-        txn->rows = rows;
+        txn->partitions = rows;
         txn->charged = bytes;
     } else if (rc == STI_OK) {
         pool_give(txn->account, bytes - txn->charged);

@@ -116,10 +116,10 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
 static void served_done(struct appends *appends)
 {
     struct sti_peer_incoming *incoming = appends->user;
-    Streamit__Internal__MarkersAnswer m = STREAMIT__INTERNAL__MARKERS_ANSWER__INIT;
+    Streamit__Internal__MarkersResponse m = STREAMIT__INTERNAL__MARKERS_RESPONSE__INIT;
     m.n_written = appends->count;
     m.written = appends->written;
-    broker_peer_reply(appends->broker, incoming, &m.base);
+    broker_peer_respond(appends->broker, incoming, &m.base);
 }
 
 void broker_transactions_serve_markers(struct broker *broker, struct sti_peer_incoming *incoming)
@@ -151,23 +151,23 @@ struct delivery {
     } rows[];
 };
 
-static void send_waiting(struct txn_shard *shard, struct txn_owner *owner);
+static void send_waiting(struct txn_shard *shard, struct txn_client *owner);
 
 /* End the transaction if all markers are written. Otherwise try again if one has failed. */
 static void advance(struct txn_shard *shard, struct txn *txn)
 {
     uint64_t now = sti_now_us(shard->broker->host);
     uint32_t written = 0, due = 0;
-    for (uint32_t i = 0; i < txn->row_count; i++) {
-        written += txn->rows[i].marker == TXN_MARKER_WRITTEN;
-        due += txn->rows[i].marker == TXN_MARKER_DUE;
+    for (uint32_t i = 0; i < txn->partition_count; i++) {
+        written += txn->partitions[i].marker == TXN_MARKER_WRITTEN;
+        due += txn->partitions[i].marker == TXN_MARKER_DUE;
     }
-    bool complete = written == txn->row_count;
+    bool complete = written == txn->partition_count;
     if (complete) {
         txn->failed_us = 0;
         txn->due_us = now + STORE_AFTER_US;
-    } else if (list_is_linked(&txn->by_owner)) {
-        txn->due_us = (txn->owner->round + 1) * TXN_ROUND_US;
+    } else if (list_is_linked(&txn->by_client)) {
+        txn->due_us = (txn->client->round + 1) * TXN_ROUND_US;
     } else if (due > 0) {
         txn->failed_us = txn->failed_us != 0 ? txn->failed_us : now;
         uint64_t pause_us = (now - txn->failed_us) / RETRY_PART;
@@ -179,7 +179,7 @@ static void advance(struct txn_shard *shard, struct txn *txn)
     if (complete) {
         txn->state = STI_TRANSACTION_IDLE;
         list_remove(&txn->by_writer);
-        list_remove(&txn->by_owner);
+        list_remove(&txn->by_client);
         (void)txn_resize(txn, 0, NULL);
         txn_resume(shard, &txn->blocked);
     }
@@ -191,10 +191,10 @@ static void delivery_done(struct coordinator_operation *operation)
     struct txn_shard *shard = txn_shard_of(operation->shard);
     if (delivery->generation == shard->base.generation) {
         for (uint32_t i = 0; i < delivery->count; i++) {
-            delivery->txn->rows[delivery->rows[i].index].marker =
+            delivery->txn->partitions[delivery->rows[i].index].marker =
                 delivery->rows[i].written ? TXN_MARKER_WRITTEN : TXN_MARKER_DUE;
         }
-        struct txn_owner *owner = delivery->txn->owner; /* it does not change before the end */
+        struct txn_client *owner = delivery->txn->client; /* it does not change before the end */
         owner->flying -= delivery->round == owner->round ? delivery->count : 0;
         send_waiting(shard, owner);
         advance(shard, delivery->txn);
@@ -218,14 +218,14 @@ static void delivered_here(struct appends *appends)
 
 static void delivered_there(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    Streamit__Internal__MarkersAnswer *m =
+    Streamit__Internal__MarkersResponse *m =
         status != STI_OK ? NULL
-                         : broker_peer_unpack(&streamit__internal__markers_answer__descriptor,
+                         : broker_peer_unpack(&streamit__internal__markers_response__descriptor,
                                               call->response, call->response_count);
     (void)err;
     delivered(STI_CONTAINER_OF(call, struct delivery, call), m == NULL ? NULL : m->written,
               m == NULL ? 0 : m->n_written);
-    streamit__internal__markers_answer__free_unpacked(m, NULL);
+    streamit__internal__markers_response__free_unpacked(m, NULL);
 }
 
 /* A marker that is about to be sent. */
@@ -241,7 +241,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     Streamit__Internal__MarkersRequest m = STREAMIT__INTERNAL__MARKERS_REQUEST__INIT;
     int32_t node = targets->leader;
     struct delivery *delivery = calloc(1, sizeof *delivery + count * sizeof *delivery->rows);
-    m.rows = catalog_alloc_rows(count, sizeof **m.rows);
+    m.rows = catalog_alloc_repeated(count, sizeof **m.rows);
     if (delivery == NULL || m.rows == NULL) {
         free(delivery);
         free((void *)m.rows);
@@ -251,7 +251,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     *delivery = (struct delivery){
         .call = {.timeout_ms = TIMEOUT_MS, .method = "markers", .done = delivered_there},
         .generation = shard->base.generation,
-        .round = txn->owner->round,
+        .round = txn->client->round,
         .txn = txn};
     m.producer_id = txn->writer.id;
     /* As in Kafka, the marker has the raised epoch. */
@@ -263,9 +263,9 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     for (struct target *target = targets; target < targets + count; target++) {
         if (target->leader == node) {
             uint32_t i = target->index;
-            struct broker_participant *row = &txn->rows[i].participant;
+            struct broker_participant *row = &txn->partitions[i].participant;
             target->leader = -1;
-            txn->rows[i].marker = TXN_MARKER_SENT;
+            txn->partitions[i].marker = TXN_MARKER_SENT;
             delivery->rows[m.n_rows].index = i;
             streamit__internal__replica_of__init(m.rows[m.n_rows]);
             m.rows[m.n_rows]->topic_id =
@@ -274,12 +274,12 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
         }
     }
     delivery->count = (uint32_t)m.n_rows;
-    txn->owner->flying += delivery->count;
+    txn->client->flying += delivery->count;
     coordinator_operation_begin(&shard->base, &delivery->operation, delivery_done);
     if (node == shard->broker->host->node->node_id
             ? !append_all(shard->broker, &m, delivered_here, delivery)
             : !coordinator_peer_send(&shard->broker->transactions->coordinator, node,
-                                     txn_owner_key(txn), &delivery->call, &m.base)) {
+                                     txn_client_key(txn), &delivery->call, &m.base)) {
         delivered(delivery, NULL, 0);
     }
     free((void *)m.rows);
@@ -291,8 +291,9 @@ static void send_some(struct txn_shard *shard, struct txn *txn)
     struct target targets[TXN_WINDOW];
     uint32_t count = 0;
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
-    for (; txn->next_row < txn->row_count && count < TXN_WINDOW; txn->next_row++) {
-        struct txn_row *row = &txn->rows[txn->next_row];
+    for (; txn->next_partition < txn->partition_count && count < TXN_WINDOW;
+         txn->next_partition++) {
+        struct txn_participant *row = &txn->partitions[txn->next_partition];
         if (row->marker != TXN_MARKER_DUE) {
             continue;
         }
@@ -301,7 +302,7 @@ static void send_some(struct txn_shard *shard, struct txn *txn)
         if (topic != NULL && row->participant.partition < topic->partition_count &&
             topic->partitions[row->participant.partition].added <= row->participant.added) {
             targets[count++] =
-                (struct target){.index = txn->next_row,
+                (struct target){.index = txn->next_partition,
                                 .leader = topic->partitions[row->participant.partition].leader};
         } else if (image->index >= row->participant.added) {
             row->marker = TXN_MARKER_WRITTEN; /* the partition was deleted, and is not too new */
@@ -317,7 +318,7 @@ static void send_some(struct txn_shard *shard, struct txn *txn)
 
 /* Let the transactions of a client take turns until its window is full. One that leaves the list
  * advances with its deliveries, or at the end of the round. */
-static void send_waiting(struct txn_shard *shard, struct txn_owner *owner)
+static void send_waiting(struct txn_shard *shard, struct txn_client *owner)
 {
     uint64_t round = sti_now_us(shard->broker->host) / TXN_ROUND_US;
     if (round != owner->round) {
@@ -325,11 +326,11 @@ static void send_waiting(struct txn_shard *shard, struct txn_owner *owner)
         owner->flying = 0;
     }
     while (!list_is_empty(&owner->ending) && owner->flying < TXN_WINDOW) {
-        struct txn *txn = STI_CONTAINER_OF(list_first(&owner->ending), struct txn, by_owner);
-        list_remove(&txn->by_owner);
+        struct txn *txn = STI_CONTAINER_OF(list_first(&owner->ending), struct txn, by_client);
+        list_remove(&txn->by_client);
         send_some(shard, txn);
-        if (txn->next_row < txn->row_count) {
-            list_push_back(&owner->ending, &txn->by_owner);
+        if (txn->next_partition < txn->partition_count) {
+            list_push_back(&owner->ending, &txn->by_client);
         }
     }
 }
@@ -339,10 +340,10 @@ void txn_send_markers(struct txn_shard *shard, struct txn *txn)
     if (!txn_is_ending(txn) || list_is_linked(&txn->unstored)) {
         return;
     }
-    if (!list_is_linked(&txn->by_owner)) {
-        txn->next_row = 0;
-        list_push_back(&txn->owner->ending, &txn->by_owner);
+    if (!list_is_linked(&txn->by_client)) {
+        txn->next_partition = 0;
+        list_push_back(&txn->client->ending, &txn->by_client);
     }
-    send_waiting(shard, txn->owner);
+    send_waiting(shard, txn->client);
     advance(shard, txn);
 }

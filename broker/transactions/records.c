@@ -52,12 +52,12 @@ static void put_value(struct buffer *out, const struct txn *txn)
     buffer_put64(out, (uint64_t)txn->started_ms);
     buffer_put64(out, (uint64_t)txn->used_ms);
     put_text(out, txn->account->owner);
-    buffer_put32(out, txn->row_count);
-    for (uint32_t i = 0; i < txn->row_count; i++) {
-        const struct broker_participant *row = &txn->rows[i].participant;
+    buffer_put32(out, txn->partition_count);
+    for (uint32_t i = 0; i < txn->partition_count; i++) {
+        const struct broker_participant *row = &txn->partitions[i].participant;
         buffer_put(out, row->topic_id, sizeof row->topic_id);
-        buffer_put32(out,
-                     (uint32_t)row->partition | (txn->rows[i].replicated ? REPLICATED_BIT : 0));
+        buffer_put32(out, (uint32_t)row->partition |
+                              (txn->partitions[i].replicated ? REPLICATED_BIT : 0));
         buffer_put32(out, (uint32_t)row->leader_epoch);
         buffer_put64(out, row->added);
         buffer_put8(out, row->is_volatile);
@@ -66,7 +66,8 @@ static void put_value(struct buffer *out, const struct txn *txn)
 
 size_t txn_record_len(const struct txn *txn)
 {
-    return FIXED_LEN + (txn == NULL ? 0 : strlen(txn->id) + (size_t)txn->row_count * TXN_ROW_LEN);
+    return FIXED_LEN +
+           (txn == NULL ? 0 : strlen(txn->id) + (size_t)txn->partition_count * TXN_PARTICIPANT_LEN);
 }
 
 int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn, int64_t now_ms,
@@ -106,19 +107,19 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[CLIENT_NAME_
     txn->used_ms = (int64_t)cursor_get64(in);
     get_text(in, (int16_t)cursor_get16(in), owner, CLIENT_NAME_SIZE);
     uint32_t count = cursor_get32(in);
-    if (in->failed || count > in->left / TXN_ROW_LEN || txn->state > STI_TRANSACTION_ABORTING ||
-        txn->started_ms < 0 || txn->used_ms < 0) {
+    if (in->failed || count > in->left / TXN_PARTICIPANT_LEN ||
+        txn->state > STI_TRANSACTION_ABORTING || txn->started_ms < 0 || txn->used_ms < 0) {
         return STI_E_CORRUPT_BATCH;
     }
-    if (count > 0 && (txn->rows = calloc(count, sizeof *txn->rows)) == NULL) {
+    if (count > 0 && (txn->partitions = calloc(count, sizeof *txn->partitions)) == NULL) {
         return STI_E_NO_MEMORY;
     }
-    for (; txn->row_count < count; txn->row_count++) {
-        struct broker_participant *row = &txn->rows[txn->row_count].participant;
+    for (; txn->partition_count < count; txn->partition_count++) {
+        struct broker_participant *row = &txn->partitions[txn->partition_count].participant;
         (void)cursor_copy(in, row->topic_id, sizeof row->topic_id);
         uint32_t partition = cursor_get32(in);
         row->partition = (int32_t)(partition & ~REPLICATED_BIT);
-        txn->rows[txn->row_count].replicated = (partition & REPLICATED_BIT) != 0;
+        txn->partitions[txn->partition_count].replicated = (partition & REPLICATED_BIT) != 0;
         row->leader_epoch = (int32_t)cursor_get32(in);
         row->added = cursor_get64(in);
         row->is_volatile = cursor_get8(in) != 0;

@@ -64,7 +64,7 @@ static int no_memory(struct sti_transaction_call *call)
 static struct txn_request *request_new(struct broker *broker, struct sti_transaction_call *call,
                                        uint32_t rows)
 {
-    struct txn_request *request = calloc(1, sizeof *request + rows * sizeof *request->rows);
+    struct txn_request *request = calloc(1, sizeof *request + rows * sizeof *request->partitions);
     if (request != NULL) {
         *request = (struct txn_request){.broker = broker, .call = call, .done = request_end};
     }
@@ -97,7 +97,7 @@ static void listing_next(struct sti_task *task)
         return;
     }
     if (request->err.code == STI_OK) {
-        request->leader = broker_journal_next_node(&broker->transactions->coordinator.topic);
+        request->leader = state_topic_next_node(&broker->transactions->coordinator.topic);
     }
     request_end(request);
 }
@@ -174,7 +174,7 @@ static void producers_run(struct sti_task *task)
         STI_CONTAINER_OF(task, struct detached_call, verification.task);
     struct broker_partition *part = detached->verification.part;
     (void)broker_producers_describe(part, detached->call, &detached->verification.err);
-    broker_log_release(part, BROKER_HOLD_DESCRIBE);
+    broker_log_resume_appends(part, BROKER_PAUSE_DESCRIBE);
     broker_partition_unref(part);
     detached_end(&detached->verification);
 }
@@ -208,7 +208,7 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
             (struct detached_call){.verification = {.part = part, .task.run = producers_run},
                                    .broker = broker,
                                    .call = call};
-        if ((rc = broker_producers_hold(part, &detached->verification.task, &call->err)) ==
+        if ((rc = broker_producers_pause_appends(part, &detached->verification.task, &call->err)) ==
             STI_OK) {
             return STARTED;
         }
@@ -241,18 +241,18 @@ static bool resolve_rows(struct broker *broker, const struct catalog_image *imag
                           ? STI_E_UNKNOWN_PARTITION
                           : STI_OK;
         if (row->status == STI_OK) {
-            request->rows[count++] = txn_partition_of(topic, row->partition);
+            request->partitions[count++] = txn_partition_of(topic, row->partition);
         }
     }
     for (uint32_t i = 0; count < call->row_count && i < call->row_count; i++) {
         call->rows[i]->status =
             call->rows[i]->status == STI_OK ? STI_E_CANCELLED : call->rows[i]->status;
     }
-    qsort(request->rows, count, sizeof *request->rows, txn_partition_compare);
+    qsort(request->partitions, count, sizeof *request->partitions, txn_partition_compare);
     for (uint32_t i = 0; i < count; i++) {
-        if (i == 0 ||
-            txn_partition_compare(&request->rows[request->row_count - 1], &request->rows[i]) != 0) {
-            request->rows[request->row_count++] = request->rows[i];
+        if (i == 0 || txn_partition_compare(&request->partitions[request->partition_count - 1],
+                                            &request->partitions[i]) != 0) {
+            request->partitions[request->partition_count++] = request->partitions[i];
         }
     }
     return count == call->row_count;
@@ -274,14 +274,13 @@ static int resolve_group(struct broker *broker, const struct catalog_image *imag
         call->refused = STI_TRANSACTION_PART_GROUP;
         return rc;
     }
-    (void)broker_journal_find(broker->transactions->offsets_topic, call->group, &index, &leader,
-                              NULL);
+    (void)state_topic_find(broker->transactions->offsets_topic, call->group, &index, &leader, NULL);
     if (topic == NULL) {
         call->leader_hint = broker->host->node->node_id;
         return sti_err_set(&call->err, STI_E_UNAVAILABLE,
                            "the topic " CATALOG_OFFSETS_TOPIC " is being created; try again");
     }
-    request->rows[request->row_count++] = txn_partition_of(topic, index);
+    request->partitions[request->partition_count++] = txn_partition_of(topic, index);
     return STI_OK;
 }
 
@@ -341,7 +340,7 @@ static int route(struct broker *broker, const struct catalog_image *image,
         return rc;
     }
     if (call->operation == STI_TRANSACTION_FIND) {
-        return broker_journal_find(&coordinator->topic, id, &index, &call->leader_hint, &call->err);
+        return state_topic_find(&coordinator->topic, id, &index, &call->leader_hint, &call->err);
     }
     rc = coordinator_route(coordinator, id, &index, &call->leader_hint, &call->err);
     if (rc != STI_OK) {
@@ -408,10 +407,10 @@ static void inquiry_enter(struct broker *broker, struct sti_transaction_call *ca
         respond(call);
         return;
     }
-    *inquiry =
-        (struct inquiry){.turn = {.task.run = inquiry_run, .owner = client_key_of(call->request)},
-                         .broker = broker,
-                         .call = call};
+    *inquiry = (struct inquiry){
+        .turn = {.task.run = inquiry_run, .client_key = client_key_of(call->request)},
+        .broker = broker,
+        .call = call};
     sti_work_begin(broker->transactions->coordinator.pending);
     fair_queue_enter(&broker->transactions->inquiring, &inquiry->turn);
 }

@@ -5,7 +5,7 @@
 
 #define COUNTER_MASK ((UINT64_C(1) << TXN_COUNTER_BITS) - 1)
 
-/* ---- answers --------------------------------------------------------------------------------- */
+/* ---- responses ------------------------------------------------------------------------------- */
 
 /* Check that this node is the coordinator, and with `writes` that it can store changes.
  * @param leader  out: the node to ask, or -1
@@ -25,7 +25,7 @@ static int check_serving(struct txn_shard *shard, bool writes, int32_t *leader, 
                              shard->base.index, snapshot.isr_count_min, snapshot.min_insync);
 }
 
-static void answer(struct txn_request *request)
+static void respond(struct txn_request *request)
 {
     list_remove(&request->node);
     list_remove(&request->by_id);
@@ -40,7 +40,7 @@ static uint64_t fail_old(struct txn_shard *shard, struct list *requests, uint64_
     LIST_FOR_EACH_SAFE (request, requests, struct txn_request, node) {
         if (request->arrived_us + wait_us <= sti_now_us(shard->broker->host)) {
             request->err = *err;
-            answer(request);
+            respond(request);
         } else {
             due = MIN(due, request->arrived_us + wait_us);
         }
@@ -48,21 +48,21 @@ static uint64_t fail_old(struct txn_shard *shard, struct list *requests, uint64_
     return due;
 }
 
-/* Answer a request when the state that it has seen is stored. With several replicas, every answer
+/* Respond to a request when the state that it has seen is stored. With several replicas, every response
  * follows a write that began after its request. That proves that this node was still the leader. */
-static void answer_when_stored(struct txn_shard *shard, struct txn_request *request,
-                               struct txn *txn)
+static void respond_when_stored(struct txn_shard *shard, struct txn_request *request,
+                                struct txn *txn)
 {
     bool replicated = broker_partition_snapshot(shard->base.part).replica_count > 1;
     if (txn != NULL && txn->dirty) {
         list_push_back(&shard->waiting, &request->node);
-        list_push_back(&txn->answers, &request->by_id);
+        list_push_back(&txn->awaiting_write, &request->by_id);
     } else if (replicated || (txn == NULL && !list_is_empty(&shard->dropped))) {
         list_push_back(&shard->unsent, &request->node);
     } else if (txn != NULL ? list_is_linked(&txn->unstored) : shard->base.writer.busy) {
         list_push_back(&shard->sent, &request->node);
     } else {
-        answer(request);
+        respond(request);
     }
 }
 
@@ -102,7 +102,7 @@ static void run(struct txn_shard *shard, struct txn_request *request)
     sti_err_clear(&request->err);
     if (check_serving(shard, !reads, &request->leader, &request->err) != STI_OK ||
         (!reads && check_quota(shard, request) != STI_OK)) {
-        answer(request);
+        respond(request);
         return;
     }
     uint64_t changes = shard->changes;
@@ -112,10 +112,10 @@ static void run(struct txn_shard *shard, struct txn_request *request)
     if (!reads) {
         charge_quota(shard, request, shard->changes != changes ? txn : NULL);
     }
-    if (reads || rc == STI_E_UNAVAILABLE) { /* these answers confirm nothing */
-        answer(request);
+    if (reads || rc == STI_E_UNAVAILABLE) { /* these responses confirm nothing */
+        respond(request);
     } else if (rc != TXN_BLOCKED) {
-        answer_when_stored(shard, request, txn);
+        respond_when_stored(shard, request, txn);
     }
 }
 
@@ -146,7 +146,7 @@ static void unload(struct coordinator_shard *base, int32_t leader, const struct 
         request->leader = leader;
         request->err = *err;
         request->err.traits |= STI_TRAIT_INDEFINITE;
-        answer(request);
+        respond(request);
     }
     txn_clear(shard);
     atomic_store(&shard->oldest_ms, 0);
@@ -190,12 +190,12 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
 /* Add the record of a dirty id to the batch, and move the id to a list. */
 static void add_record(struct txn_shard *shard, struct txn *txn, struct list *to)
 {
-    struct broker_journal_writer *writer = &shard->base.writer;
+    struct state_topic_writer *writer = &shard->base.writer;
     writer->status =
         txn_record_write(writer->builder, txn, sti_now_ms(shard->broker->host), &writer->err);
     txn->dirty = false;
     list_push_back(to, &txn->unstored);
-    for (struct list_node *node; (node = list_pop_front(&txn->answers)) != NULL;) {
+    for (struct list_node *node; (node = list_pop_front(&txn->awaiting_write)) != NULL;) {
         struct txn_request *request = STI_CONTAINER_OF(node, struct txn_request, by_id);
         list_remove(&request->node);
         list_push_back(&shard->sent, &request->node);
@@ -204,15 +204,15 @@ static void add_record(struct txn_shard *shard, struct txn *txn, struct list *to
 
 static bool has_room(const struct txn_shard *shard)
 {
-    return shard->base.writer.status == STI_OK && broker_journal_has_room(&shard->base.writer);
+    return shard->base.writer.status == STI_OK && state_topic_has_room(&shard->base.writer);
 }
 
-/* Move changes into the batch, with the answers that wait for no others. Tombstones go first,
+/* Move changes into the batch, with the responses that wait for no others. Tombstones go first,
  * because their ids may be in use again. @return false if there is nothing to write now */
 static bool fill_batch(struct coordinator_shard *base)
 {
     struct txn_shard *shard = txn_shard_of(base);
-    struct broker_journal_writer *writer = &base->writer;
+    struct state_topic_writer *writer = &base->writer;
     struct list gone = {0};
     struct list_node *node;
     broker_backlog_watch(&base->backlog, base->part);
@@ -227,7 +227,7 @@ static bool fill_batch(struct coordinator_shard *base)
         add_record(shard, txn, &shard->writing);
         broker_backlog_charge(&base->backlog, txn_record_len(txn));
     }
-    if (list_is_empty(&shard->dropped)) { /* an answer may be about the absence of an id */
+    if (list_is_empty(&shard->dropped)) { /* a response may be about the absence of an id */
         list_move_all(&shard->sent, &shard->unsent);
     }
     LIST_FOR_EACH_SAFE (txn, &gone, struct txn, unstored) {
@@ -255,7 +255,7 @@ static void written(struct coordinator_shard *base)
         return;
     }
     LIST_FOR_EACH_SAFE (request, &shard->sent, struct txn_request, node) {
-        answer(request);
+        respond(request);
     }
     for (struct list_node *node; (node = list_pop_front(&shard->writing)) != NULL;) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
@@ -318,9 +318,9 @@ static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
                 CATALOG_TRANSACTIONS_TOPIC "-%d has not stored the change yet; try again",
                 base->index);
     err.traits |= STI_TRAIT_INDEFINITE;
-    (void)fail_old(shard, &shard->sent, TXN_ANSWER_US, &err);
-    (void)fail_old(shard, &shard->unsent, TXN_ANSWER_US, &err);
-    (void)fail_old(shard, &shard->waiting, TXN_ANSWER_US, &err);
+    (void)fail_old(shard, &shard->sent, TXN_RESPONSE_US, &err);
+    (void)fail_old(shard, &shard->unsent, TXN_RESPONSE_US, &err);
+    (void)fail_old(shard, &shard->waiting, TXN_RESPONSE_US, &err);
     if (writes) {
         txn_expire(shard);
     }
@@ -334,7 +334,7 @@ static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
 static void request_run(struct sti_task *task)
 {
     struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, task);
-    broker_journal_measure(&request->shard->calls, txn_client(request));
+    state_topic_measure(&request->shard->calls, txn_client(request));
     run(txn_shard_of(request->shard), request);
 }
 
@@ -347,7 +347,7 @@ void txn_submit(struct txn_request *request, int32_t index)
     request->task.run = request_run;
     if (coordinator_submit(&broker->transactions->coordinator, index, txn_client(request),
                            &request->task, false, &request->shard, &request->err) != STI_OK) {
-        answer(request);
+        respond(request);
     }
 }
 

@@ -1,6 +1,6 @@
 /* shard.h -- a shard coordinates the transactional ids of one partition of __transaction_state.
  *
- * A request changes the state in memory at once. Its answer, and the markers of a decision, wait
+ * A request changes the state in memory at once. Its response, and the markers of a decision, wait
  * until that state is stored. If a write fails, the shard drops its state and loads the log again.
  *
  * Fields and functions belong to the strand of the shard, unless a comment says otherwise.
@@ -17,14 +17,14 @@ enum {
     TXN_EPOCH_SPENT = 32767, /* no producer has this epoch; the next init takes a new producer ID */
     TXN_TICK_US = 1000000,   /* the longest period of the timer */
     TXN_RETRY_US = 100000,   /* the delay after a failure */
-    TXN_BLOCKED_US = 1000000, /* how long a request waits for the previous transaction */
-    TXN_ANSWER_US = 3000000,  /* how long a request waits in all */
-    TXN_COUNTER_BITS = 40,    /* of the number of a transaction, below the leader epoch */
-    TXN_INDEX_SIZE = 1024,    /* lists in the indexes of a shard */
-    TXN_WINDOW = 1024,        /* markers that a client has in flight: see markers.c */
-    TXN_MARKERS_HELD = 16384, /* by the leaders of a node: see markers.c */
-    TXN_ROUND_US = 200000,    /* a marker counts for at most this long */
-    TXN_BLOCKED = 1           /* a result of txn_apply */
+    TXN_BLOCKED_US = 1000000,  /* how long a request waits for the previous transaction */
+    TXN_RESPONSE_US = 3000000, /* how long a request waits in all */
+    TXN_COUNTER_BITS = 40,     /* of the number of a transaction, below the leader epoch */
+    TXN_INDEX_SIZE = 1024,     /* lists in the indexes of a shard */
+    TXN_WINDOW = 1024,         /* markers that a client has in flight: see markers.c */
+    TXN_MARKERS_HELD = 16384,  /* by the leaders of a node: see markers.c */
+    TXN_ROUND_US = 200000,     /* a marker counts for at most this long */
+    TXN_BLOCKED = 1            /* a result of txn_apply */
 };
 
 struct txn_producer {
@@ -34,7 +34,7 @@ struct txn_producer {
 
 enum txn_marker { TXN_MARKER_DUE = 0, TXN_MARKER_SENT = 1, TXN_MARKER_WRITTEN = 2 };
 
-struct txn_row {
+struct txn_participant {
     struct broker_participant participant; /* must be first */
     enum txn_marker marker;
     bool
@@ -42,7 +42,7 @@ struct txn_row {
 };
 
 /* A client that has ids in a shard. */
-struct txn_owner {
+struct txn_client {
     struct list_node node;
     struct pool_account *account; /* holds a reference */
     uint32_t count;
@@ -54,7 +54,7 @@ struct txn_owner {
 
 /* A transactional id. */
 struct txn {
-    /* The fields from here to `rows` are stored: records.c. */
+    /* The fields from here to `partitions` are stored: records.c. */
     struct txn_producer current;
     /* The producer before the last new epoch, if it may continue. With an outcome, its own END has
      * raised the epoch. */
@@ -67,21 +67,21 @@ struct txn {
     uint32_t timeout_ms;
     int32_t loss_epoch; /* of the shard's partition, when the record was written */
     int64_t started_ms, used_ms;
-    struct pool_account *account; /* of the client that has called init; `owner` holds it */
-    uint32_t row_count;
-    struct txn_row *rows; /* sorted by txn_partition_compare */
+    struct pool_account *account; /* of the client that has called init; `client` holds it */
+    uint32_t partition_count;
+    struct txn_participant *partitions; /* sorted by txn_partition_compare */
 
-    uint64_t charged; /* for `rows`; the id itself is retained state */
+    uint64_t charged; /* for `partitions`; the id itself is retained state */
     /* The timeout, the next attempt of markers, or when to store their completion. */
     uint64_t due_us;
-    uint64_t failed_us; /* when a marker of this transaction first failed; 0: none has */
-    uint32_t next_row;  /* where its markers continue, while it is in owner->ending */
+    uint64_t failed_us;      /* when a marker of this transaction first failed; 0: none has */
+    uint32_t next_partition; /* where its markers continue, while it is in owner->ending */
     struct broker_caller caller;
     struct list blocked;        /* requests that wait for the markers */
-    struct list answers;        /* requests that wait for its next record */
+    struct list awaiting_write; /* requests that wait for its next record */
     struct list_node node;      /* in `active` or `idle` */
-    struct txn_owner *owner;    /* ids.c; NULL once it is dropped */
-    struct list_node by_owner;  /* in owner->ending; txn_changed takes it out */
+    struct txn_client *client;  /* ids.c; NULL once it is dropped */
+    struct list_node by_client; /* in owner->ending; txn_changed takes it out */
     struct list_node by_writer; /* in shard->writers, while it has a transaction */
     struct list_node unstored;  /* in `backlog`, `dropped` or `writing` */
     bool dirty;                 /* it is in one of the first two */
@@ -118,8 +118,8 @@ struct txn_request {
     int32_t leader;         /* result: the hint of a refusal, or -1 */
     struct sti_err err;     /* result */
     void (*done)(struct txn_request *request); /* any thread */
-    uint32_t row_count;
-    struct broker_participant rows[]; /* to add; sorted and distinct */
+    uint32_t partition_count;
+    struct broker_participant partitions[]; /* to add; sorted and distinct */
 };
 
 struct txn_shard {
@@ -141,7 +141,7 @@ struct txn_shard {
     bool id_requested;
     struct sti_init_producer id_call;
     struct list awaiting_id; /* requests that wait for a producer ID */
-    /* the journal */
+    /* the state topic */
     uint64_t changes;         /* counts the ids that have become dirty */
     struct list dropped;      /* ids whose tombstones go before the backlog */
     struct list writing;      /* ids in the current write */
@@ -170,14 +170,14 @@ static inline struct list *txn_writers(struct txn_shard *shard, int64_t producer
 }
 
 /* The client_key_of of the client that has called init. */
-static inline uint64_t txn_owner_key(const struct txn *txn)
+static inline uint64_t txn_client_key(const struct txn *txn)
 {
     return client_key_of(&(struct sti_request){.principal = txn->account->owner});
 }
 
 /* ---- records.c ---- */
 
-enum { TXN_ROW_LEN = 33 /* the bytes of a partition in a record */ };
+enum { TXN_PARTICIPANT_LEN = 33 /* the bytes of a partition in a record */ };
 
 /* About the bytes that txn_record_write adds to the log. */
 size_t txn_record_len(const struct txn *txn);
@@ -221,8 +221,8 @@ int txn_partition_compare(const void *a, const void *b);
 /* Describe a partition for a transaction, as the image has it. */
 struct broker_participant txn_partition_of(const struct catalog_topic *topic, int32_t partition);
 /* Apply a request to the state, and fill in its results.
- * @param subject  out: the id that the answer is about, or NULL
- * @return the status of the answer; TXN_BLOCKED: the request is in a list, and runs again later */
+ * @param subject  out: the id that the response is about, or NULL
+ * @return the status of the response; TXN_BLOCKED: the request is in a list, and runs again later */
 int txn_apply(struct txn_shard *shard, struct txn_request *request, struct txn **subject);
 /* True if a request is free of the quota: it ends a transaction, or no client has caused it. */
 bool txn_is_exempt(const struct txn_shard *shard, const struct txn_request *request);

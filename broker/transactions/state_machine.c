@@ -92,7 +92,7 @@ static void log_abort(struct txn_shard *shard, const struct txn *txn, const char
 {
     sti_log(shard->broker->host, STI_LOG_WARN, "transaction_aborted", reason,
             STI_F_STR("transactional_id", txn->id), STI_F_INT("producer_id", txn->writer.id),
-            STI_F_UINT("partitions", txn->row_count));
+            STI_F_UINT("partitions", txn->partition_count));
 }
 
 void txn_abort(struct txn_shard *shard, struct txn *txn, const char *reason)
@@ -170,11 +170,12 @@ struct broker_participant txn_partition_of(const struct catalog_topic *topic, in
     return participant;
 }
 
-static struct txn_row *row_find(const struct txn *txn, const struct broker_participant *participant)
+static struct txn_participant *row_find(const struct txn *txn,
+                                        const struct broker_participant *participant)
 {
-    return txn->row_count == 0 ? NULL
-                               : bsearch(participant, txn->rows, txn->row_count, sizeof *txn->rows,
-                                         txn_partition_compare);
+    return txn->partition_count == 0 ? NULL
+                                     : bsearch(participant, txn->partitions, txn->partition_count,
+                                               sizeof *txn->partitions, txn_partition_compare);
 }
 
 /* Return a partition as the image has it, or NULL. */
@@ -187,12 +188,12 @@ static const struct catalog_partition *partition_in(const struct catalog_image *
                : NULL;
 }
 
-static struct txn_row row_of(const struct catalog_image *image,
-                             const struct broker_participant *participant)
+static struct txn_participant row_of(const struct catalog_image *image,
+                                     const struct broker_participant *participant)
 {
     const struct catalog_partition *p = partition_in(image, participant);
-    return (struct txn_row){.participant = *participant,
-                            .replicated = p != NULL && p->replica_count > 1};
+    return (struct txn_participant){.participant = *participant,
+                                    .replicated = p != NULL && p->replica_count > 1};
 }
 
 /* Merge sorted and distinct partitions into the rows, which have room for the resulting `total`. */
@@ -200,12 +201,14 @@ static void merge_rows(struct txn_shard *shard, struct txn *txn,
                        const struct broker_participant *rows, uint32_t count, uint32_t total)
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
-    for (uint32_t old = txn->row_count, at = total; at > old;) {
-        int order = old == 0 ? -1 : txn_partition_compare(&txn->rows[old - 1], &rows[count - 1]);
-        txn->rows[--at] = order >= 0 ? txn->rows[--old] : row_of(image, &rows[count - 1]);
+    for (uint32_t old = txn->partition_count, at = total; at > old;) {
+        int order =
+            old == 0 ? -1 : txn_partition_compare(&txn->partitions[old - 1], &rows[count - 1]);
+        txn->partitions[--at] =
+            order >= 0 ? txn->partitions[--old] : row_of(image, &rows[count - 1]);
         count -= order <= 0;
     }
-    txn->row_count = total;
+    txn->partition_count = total;
     catalog_unref(image);
 }
 
@@ -214,14 +217,14 @@ static void merge_rows(struct txn_shard *shard, struct txn *txn,
 static int add(struct txn_shard *shard, struct txn_request *request, struct txn *txn,
                const struct broker_participant *rows, uint32_t count)
 {
-    uint32_t total = txn->row_count;
+    uint32_t total = txn->partition_count;
     if (txn_is_ending(txn)) {
         return block(&txn->blocked, request);
     }
     for (uint32_t i = 0; i < count; i++) {
         total += row_find(txn, &rows[i]) == NULL;
     }
-    if (total == txn->row_count) {
+    if (total == txn->partition_count) {
         return STI_OK;
     }
     if (txn->state == STI_TRANSACTION_IDLE &&
@@ -231,14 +234,15 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     }
     int rc = txn_resize(txn, total, &request->err);
     if (rc == STI_E_RESOURCE_EXHAUSTED &&
-        client_key_of(txn_client(request)) != txn_owner_key(txn)) { /* hide the owner's name */
+        client_key_of(txn_client(request)) != txn_client_key(txn)) { /* hide the owner's name */
         return sti_err_set(&request->err, rc,
                            "the owner of the transactional id has no room for more partitions");
     }
     if (rc != STI_OK) {
         return rc;
     }
-    request->marker_bytes += (size_t)(total - txn->row_count) * (STI_MARKER_LEN + TXN_ROW_LEN);
+    request->marker_bytes +=
+        (size_t)(total - txn->partition_count) * (STI_MARKER_LEN + TXN_PARTICIPANT_LEN);
     merge_rows(shard, txn, rows, count, total);
     if (txn->state == STI_TRANSACTION_IDLE) {
         txn->state = STI_TRANSACTION_OPEN;
@@ -273,8 +277,8 @@ static bool has_loss(struct txn_shard *shard, const struct txn *txn)
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     bool loss = false;
 
-    for (uint32_t i = 0; i < txn->row_count && !loss; i++) {
-        loss = participant_has_loss(image, &txn->rows[i].participant);
+    for (uint32_t i = 0; i < txn->partition_count && !loss; i++) {
+        loss = participant_has_loss(image, &txn->partitions[i].participant);
     }
 
     catalog_unref(image);
@@ -339,7 +343,7 @@ static int init(struct txn_shard *shard, struct txn_request *request, struct txn
     return txn_is_ending(txn) ? block(&txn->blocked, request) : STI_OK;
 }
 
-/* Answer an END for a transaction that is decided. */
+/* Respond to an END for a transaction that is decided. */
 static int ended(struct txn_request *request, const struct txn *txn, enum sti_outcome outcome)
 {
     if (request->call->commit == (outcome == STI_OUTCOME_COMMIT)) {
@@ -360,7 +364,7 @@ static bool keeps_epoch(const struct sti_transaction_call *call)
     return (call->transaction.flags & STI_TRANSACTION_EXPLICIT) != 0;
 }
 
-/* Answer the END of a producer that is not the current one. `txn` may be NULL. */
+/* Respond to the END of a producer that is not the current one. `txn` may be NULL. */
 static int end_of_old_epoch(struct txn_request *request, const struct txn *txn)
 {
     struct sti_transaction_call *call = request->call;
@@ -375,7 +379,7 @@ static int end_of_old_epoch(struct txn_request *request, const struct txn *txn)
     return refuse(txn, producer_of(call), &request->err);
 }
 
-/* Answer an END that finds no open transaction, and changes nothing. */
+/* Respond to an END that finds no open transaction, and changes nothing. */
 static int end_without_transaction(struct txn_request *request, const struct txn *txn)
 {
     if (is_same(txn->writer, txn->current)) { /* a retry */
@@ -461,7 +465,7 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
 {
     struct broker *broker = shard->broker;
     bool idle = txn->state == STI_TRANSACTION_IDLE;
-    struct sti_transaction_row **rows = catalog_alloc_rows(txn->row_count, sizeof **rows);
+    struct sti_transaction_row **rows = catalog_alloc_repeated(txn->partition_count, sizeof **rows);
     struct sti_transaction_info info = {
         .struct_size = sizeof info,
         .state = (int32_t)txn->state,
@@ -479,8 +483,8 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *topic = NULL;
     bool allowed = false;
-    for (uint32_t i = 0; i < txn->row_count; i++) {
-        const uint8_t *topic_id = txn->rows[i].participant.topic_id;
+    for (uint32_t i = 0; i < txn->partition_count; i++) {
+        const uint8_t *topic_id = txn->partitions[i].participant.topic_id;
         if (topic == NULL || memcmp(topic->id, topic_id, sizeof topic->id) != 0) {
             topic = catalog_find_id(image, topic_id);
             allowed = topic != NULL && broker_is_authorized(broker, call->request, STI_OP_DESCRIBE,
@@ -489,7 +493,7 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
         if (allowed) {
             *rows[info.row_count++] =
                 (struct sti_transaction_row){.struct_size = sizeof **rows,
-                                             .partition = txn->rows[i].participant.partition,
+                                             .partition = txn->partitions[i].participant.partition,
                                              .topic = topic->name};
         }
     }
@@ -537,7 +541,7 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
                 rc = broker_regex_match(listing->regex, txn->id, &shown, &request->err);
             }
             if (shown) {
-                steps += SHOW_STEPS + (uint64_t)txn->row_count * ROW_STEPS;
+                steps += SHOW_STEPS + (uint64_t)txn->partition_count * ROW_STEPS;
                 rc = show(shard, call, txn, &request->err);
             }
         }
@@ -567,7 +571,7 @@ static int apply_call(struct txn_shard *shard, struct txn_request *request, stru
             return refuse(txn, producer_of(call), &request->err);
         }
         broker_caller_set(&txn->caller, call->request);
-        return add(shard, request, txn, request->rows, request->row_count);
+        return add(shard, request, txn, request->partitions, request->partition_count);
     default:
         return txn == NULL
                    ? sti_err_set(&request->err, STI_E_NOT_FOUND,
@@ -587,7 +591,7 @@ static int verify_partition(struct txn_shard *shard, struct txn_request *request
     if (!is_current(txn, producer)) {
         return refuse(txn, producer, &request->err);
     }
-    struct txn_row *row =
+    struct txn_participant *row =
         txn->state == STI_TRANSACTION_OPEN ? row_find(txn, &v->participant) : NULL;
     if (row == NULL) {
         return v->must_be_added
@@ -605,7 +609,7 @@ static int verify_partition(struct txn_shard *shard, struct txn_request *request
 }
 
 /* Store that a partition loses its records at a restart. Only its leader knows its storage. */
-static void set_volatile(struct txn_shard *shard, struct txn *txn, struct txn_row *row,
+static void set_volatile(struct txn_shard *shard, struct txn *txn, struct txn_participant *row,
                          int32_t leader_epoch)
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
@@ -644,14 +648,15 @@ static int apply_verification(struct txn_shard *shard, struct txn_request *reque
              : v->kind == BROKER_ASK_ABORT || v->kind == BROKER_ASK_EVICT
                  ? abort_open(shard, txn, v->kind, &request->err)
                  : STI_OK;
-    struct txn_row *row = rc == STI_OK && txn != NULL ? row_find(txn, &v->participant) : NULL;
+    struct txn_participant *row =
+        rc == STI_OK && txn != NULL ? row_find(txn, &v->participant) : NULL;
     if (row != NULL) {
         if (txn->state == STI_TRANSACTION_OPEN && v->participant.is_volatile &&
             !row->participant.is_volatile) {
             set_volatile(shard, txn, row, v->participant.leader_epoch);
         }
         v->number = txn->number;
-        v->owner = txn_owner_key(txn);
+        v->client_key = txn_client_key(txn);
         v->outcome = txn_is_ending(txn) ? (int)txn->outcome : STI_OUTCOME_NONE;
         v->left_ms = txn->due_us > now ? (uint32_t)((txn->due_us - now) / 1000) : 0;
     }

@@ -24,8 +24,8 @@ bool broker_transactions_init(struct broker *broker, const void *options)
     limits.what = "bytes of partitions that wait to join transactions";
     pool_init(&all->verifications, &limits);
     fair_queue_init(&all->inquiring, broker->host, INQUIRIES_MAX, 1);
-    broker_journal_topic_init(&all->coordinator.topic, broker, CATALOG_TRANSACTIONS_TOPIC,
-                              PRODUCER_ID_COORDINATORS, "transactions_in_memory");
+    state_topic_init(&all->coordinator.topic, broker, CATALOG_TRANSACTIONS_TOPIC,
+                     PRODUCER_ID_COORDINATORS, "transactions_in_memory");
     return coordinator_init(&all->coordinator, broker, &txn_coordinator_ops);
 }
 
@@ -75,7 +75,7 @@ void broker_transactions_start(struct broker *broker)
     pool_publish(&all->verifications, host);
     all->collector.collect = collect;
     host->collector_add(host->ctx, &all->collector);
-    broker_journal_topic_start(&all->coordinator.topic);
+    state_topic_start(&all->coordinator.topic);
 }
 
 void broker_transactions_drain(struct broker *broker)

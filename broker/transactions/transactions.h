@@ -15,8 +15,8 @@ struct broker_transactions_conf {
 struct broker_transactions {
     const struct broker_transactions_conf *conf;
     struct coordinator coordinator;
-    struct broker_journal_topic *offsets_topic; /* that of the groups; plugin.c sets it */
-    struct resource_pool state;                 /* the bytes of all ids */
+    struct state_topic *offsets_topic;  /* that of the groups; plugin.c sets it */
+    struct resource_pool state;         /* the bytes of all ids */
     struct resource_pool verifications; /* the bytes of those that this node's leaders wait for */
     struct fair_queue inquiring;        /* listings and descriptions: requests.c */
     struct sti_collector collector;
@@ -38,7 +38,7 @@ void broker_transactions_on_role(struct broker_partition *part);
 
 /* The callback `ask` of broker/partition. */
 void broker_transactions_ask(struct broker *broker, struct broker_verification *verification);
-/* Answer the calls of other nodes. */
+/* Respond to the calls of other nodes. */
 void broker_transactions_serve_verification(struct broker *broker,
                                             struct sti_peer_incoming *incoming);
 void broker_transactions_serve_markers(struct broker *broker, struct sti_peer_incoming *incoming);

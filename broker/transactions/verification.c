@@ -1,4 +1,4 @@
-/* verification.c -- carries a leader's request to the coordinator of a producer, and the answer back. */
+/* verification.c -- carries a leader's request to the coordinator of a producer, and the response back. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -8,7 +8,7 @@
 #include "streamit/internal/control.pb-c.h"
 
 enum {
-    TIMEOUT_MS = TXN_ANSWER_US / 1000 + TXN_TICK_US / 1000,
+    TIMEOUT_MS = TXN_RESPONSE_US / 1000 + TXN_TICK_US / 1000,
     VERIFICATION_BYTES = 4096 /* with the leader's entry, and its request on either node */
 };
 
@@ -55,18 +55,18 @@ static void ask_here(struct broker *broker, struct broker_verification *v)
 static void answered_there(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct broker_verification *v = call->user;
-    Streamit__Internal__QuestionAnswer *m =
+    Streamit__Internal__QuestionResponse *m =
         status != STI_OK ? NULL
-                         : broker_peer_unpack(&streamit__internal__question_answer__descriptor,
+                         : broker_peer_unpack(&streamit__internal__question_response__descriptor,
                                               call->response, call->response_count);
     if (m != NULL) {
         v->number = m->number;
         v->outcome = m->outcome;
         v->left_ms = m->left_ms;
-        v->owner = m->owner;
+        v->client_key = m->owner;
     }
     complete(v, status == STI_OK && m == NULL ? STI_E_NO_MEMORY : status, err);
-    streamit__internal__question_answer__free_unpacked(m, NULL);
+    streamit__internal__question_response__free_unpacked(m, NULL);
     free(call);
 }
 
@@ -129,11 +129,11 @@ void broker_transactions_ask(struct broker *broker, struct broker_verification *
         return;
     }
     const struct catalog_image *image = catalog_get(broker->catalog);
-    const struct catalog_topic *journal = catalog_find(image, CATALOG_TRANSACTIONS_TOPIC);
+    const struct catalog_topic *state_topic = catalog_find(image, CATALOG_TRANSACTIONS_TOPIC);
     const struct catalog_topic *topic = catalog_find_id(image, v->participant.topic_id);
     int32_t index = (int32_t)(v->producer_id % PRODUCER_ID_COORDINATORS);
-    int32_t node = journal != NULL && index < journal->partition_count
-                       ? journal->partitions[index].leader
+    int32_t node = state_topic != NULL && index < state_topic->partition_count
+                       ? state_topic->partitions[index].leader
                        : -1;
     if (topic != NULL && v->participant.partition < topic->partition_count) {
         v->participant.added = topic->partitions[v->participant.partition].added;
@@ -160,13 +160,13 @@ struct incoming {
 static void served(struct broker_verification *v)
 {
     struct incoming *in = STI_CONTAINER_OF(v, struct incoming, verification);
-    Streamit__Internal__QuestionAnswer m = STREAMIT__INTERNAL__QUESTION_ANSWER__INIT;
+    Streamit__Internal__QuestionResponse m = STREAMIT__INTERNAL__QUESTION_RESPONSE__INIT;
     m.number = v->number;
     m.outcome = v->outcome;
     m.left_ms = v->left_ms;
-    m.owner = v->owner;
+    m.owner = v->client_key;
     if (v->status == STI_OK) {
-        broker_peer_reply(in->broker, in->call, &m.base);
+        broker_peer_respond(in->broker, in->call, &m.base);
     } else {
         sti_peer_of(&in->broker->cluster->peer)->respond(in->call, v->status, &v->err, NULL, 0);
     }

@@ -300,7 +300,7 @@ static uint64_t early_due_us(struct broker_logins *logins, struct sti_login *cal
     return is_first_step(call) ? 0 : resume_us == NULL ? BROKER_NEVER : *resume_us;
 }
 
-/* Only the ticker changes the known users, so it reads them without the lock.
+/* Only the periodic task changes the known users, so it reads them without the lock.
  * @return the status of the plugin, or STI_E_NOT_FOUND if the password is not the known one */
 static int check_early(struct broker *broker, struct sti_login *call)
 {
@@ -357,7 +357,7 @@ static void run_early(struct broker *broker, uint64_t now_us)
     }
 }
 
-/* ---- the ticker and its callers -------------------------------------------------------------- */
+/* ---- the periodic task and its callers ------------------------------------------------------- */
 
 /* End the logins whose clients no longer wait. */
 static void end_abandoned(struct broker *broker, uint64_t now_us)
@@ -450,7 +450,7 @@ int broker_login(void *self, struct sti_login *call, struct sti_err *err)
     int rc = broker_node_check_serving(broker, err);
     struct sti_login *refused = rc == STI_OK ? enqueue(broker, call) : NULL;
     pthread_mutex_unlock(&logins->mu);
-    broker_ticker_schedule(&logins->ticker, MAX(due_us, now_us));
+    broker_periodic_task_schedule(&logins->periodic_task, MAX(due_us, now_us));
     if (refused != NULL) {
         sti_metric_add(broker->metrics.logins_throttled, 1);
         complete(broker, refused,
@@ -466,13 +466,13 @@ void broker_logins_pause(struct broker *broker, uint64_t resume_us)
     pthread_mutex_lock(&logins->mu);
     logins->resume_us = resume_us;
     pthread_mutex_unlock(&logins->mu);
-    broker_ticker_schedule(&logins->ticker, resume_us);
+    broker_periodic_task_schedule(&logins->periodic_task, resume_us);
 }
 
 void broker_logins_stop(struct broker *broker)
 {
     struct broker_logins *logins = &broker->users->logins;
-    broker_ticker_stop(&logins->ticker);
+    broker_periodic_task_stop(&logins->periodic_task);
     pthread_mutex_lock(&logins->mu);
     struct sti_login *next = logins->waiting;
     logins->waiting = NULL;

@@ -185,7 +185,7 @@ static struct sti_access *queue_take(struct broker_users *users)
     return first;
 }
 
-/* Queue a call, and schedule the ticker. @return STI_OK, STI_E_UNAVAILABLE (the node is
+/* Queue a call, and schedule the periodic task. @return STI_OK, STI_E_UNAVAILABLE (the node is
  * stopping) */
 static int enqueue(struct broker *broker, struct sti_access *call, uint64_t delay_us,
                    struct sti_err *err)
@@ -198,7 +198,7 @@ static int enqueue(struct broker *broker, struct sti_access *call, uint64_t dela
         queue_append(users, call);
     }
     pthread_mutex_unlock(&users->mu);
-    broker_ticker_schedule(&users->ticker, sti_now_us(broker->host) + delay_us);
+    broker_periodic_task_schedule(&users->periodic_task, sti_now_us(broker->host) + delay_us);
     return stopped ? stopping(err) : STI_OK;
 }
 
@@ -213,7 +213,7 @@ static void current_end(struct broker *broker, bool retry)
     users->current = NULL;
     pthread_mutex_unlock(&users->mu);
     if (more) {
-        broker_ticker_schedule(&users->ticker, sti_now_us(broker->host));
+        broker_periodic_task_schedule(&users->periodic_task, sti_now_us(broker->host));
     }
     if (!retry || enqueue(broker, call, 0, &call->err) != STI_OK) {
         if (retry) {
@@ -467,7 +467,7 @@ void broker_users_stop(struct broker *broker)
 {
     struct broker_users *users = broker->users;
     broker_logins_stop(broker);
-    broker_ticker_stop(&users->ticker);
+    broker_periodic_task_stop(&users->periodic_task);
     pthread_mutex_lock(&users->mu);
     struct sti_access *next = users->head;
     users->head = NULL;
@@ -495,15 +495,16 @@ bool broker_users_init(struct broker *broker, const void *conf)
     pthread_mutex_init(&users->mu, NULL);
     pthread_mutex_init(&users->logins.mu, NULL);
     broker->host->random(broker->host->ctx, users->logins.secret, sizeof users->logins.secret);
-    broker_ticker_init(&users->ticker, broker->host, queue_run, broker);
-    broker_ticker_init(&users->logins.ticker, broker->host, broker_logins_run, broker);
+    broker_periodic_task_init(&users->periodic_task, broker->host, queue_run, broker);
+    broker_periodic_task_init(&users->logins.periodic_task, broker->host, broker_logins_run,
+                              broker);
     return true;
 }
 
 void broker_users_fini(struct broker *broker)
 {
-    broker_ticker_fini(&broker->users->logins.ticker);
-    broker_ticker_fini(&broker->users->ticker);
+    broker_periodic_task_fini(&broker->users->logins.periodic_task);
+    broker_periodic_task_fini(&broker->users->periodic_task);
     pthread_mutex_destroy(&broker->users->logins.mu);
     pthread_mutex_destroy(&broker->users->mu);
 }

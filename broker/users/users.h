@@ -22,14 +22,14 @@ struct broker_login_counter {
 
 /* A user that has logged in. */
 struct broker_login_user {
-    uint64_t digest[2]; /* of its last right password. @thread ticker */
+    uint64_t digest[2]; /* of its last right password. @thread periodic task */
     /* No early check runs before this time: for each known address, and last for all others. */
     uint64_t resume_us[TRUSTED_ADDRESSES + 1];
 };
 
 /* The queue of logins. */
 struct broker_logins {
-    struct broker_ticker ticker;
+    struct broker_periodic_task periodic_task;
     uint64_t secret[2];        /* random; the key of the digests */
     pthread_mutex_t mu;        /* a leaf; protects the fields below */
     struct sti_login *waiting; /* the queue, the newest login first */
@@ -58,7 +58,7 @@ struct broker_users {
     bool warned;         /* that users and rules are ignored. @thread state machine */
     uint32_t transports; /* transports that have not called `offer` yet. @thread main */
     uint32_t offers;     /* STI_OFFERS_* of the transports so far. @thread main */
-    struct broker_ticker ticker;
+    struct broker_periodic_task periodic_task;
     struct broker_proposal proposal;   /* the proposal of the current call */
     struct sti_access_command command; /* the command of the current call, with all fields */
     struct broker_found found;
@@ -126,11 +126,11 @@ int broker_quotas_run(const struct catalog_image *image, const struct sti_access
 
 /* ---- logins.c ---- */
 
-/* The ticker that checks logins. @return the time of its next run */
+/* The periodic task that checks logins. @return the time of its next run */
 uint64_t broker_logins_run(void *ctx);
 /* Check no login before `resume_us`. With BROKER_NEVER, logins wait until the next call. */
 void broker_logins_pause(struct broker *broker, uint64_t resume_us);
-/* Stop the ticker, and fail the queued logins. */
+/* Stop the periodic task, and fail the queued logins. */
 void broker_logins_stop(struct broker *broker);
 /* struct sti_broker documents `login` and its errors. */
 int broker_login(void *self, struct sti_login *call, struct sti_err *err);

@@ -91,7 +91,7 @@ static int num(const char *word)
     return word == NULL ? 0 : (int)strtol(word, NULL, 10);
 }
 
-static void answer(int rc, const struct sti_err *err)
+static void respond(int rc, const struct sti_err *err)
 {
     if (rc == STI_OK) {
         say("ok");
@@ -637,7 +637,7 @@ int main(void)
         if (strcmp(words[0], "cancel") != 0 && atomic_exchange(&d.cancelling, false)) {
             pthread_join(d.canceller, NULL);
         }
-        answer(rc, &err);
+        respond(rc, &err);
     }
     sti_producer_close(d.producer, 0);
     sti_consumer_close(d.consumer);

@@ -96,23 +96,23 @@ static void test_random_answers(void **state)
         expected[i] = -1;
     }
     for (int round = 0; round < 2000; round++) {
-        struct client_assignment_entry answer[PARTITIONS];
+        struct client_assignment_entry response[PARTITIONS];
         size_t count = 0;
         for (int i = 0; i < PARTITIONS; i++) {
             bool named = some(3) > 0;
             if (named) {
-                answer[count++] = entry(i % 2 == 0 ? "x" : "y", i, 1, round);
+                response[count++] = entry(i % 2 == 0 ? "x" : "y", i, 1, round);
             }
             expected[i] = expected[i] <= ENTRY_ASSIGNED ? (named ? ENTRY_ASSIGNED : -1)
                                                         : (named ? ENTRY_READING : ENTRY_REVOKED);
         }
         for (size_t i = count; i > 1; i--) { /* in any order */
             size_t other = some((unsigned)i);
-            struct client_assignment_entry moved = answer[other];
-            answer[other] = answer[i - 1];
-            answer[i - 1] = moved;
+            struct client_assignment_entry moved = response[other];
+            response[other] = response[i - 1];
+            response[i - 1] = moved;
         }
-        assert_true(client_assignment_update(&assignment, answer, count));
+        assert_true(client_assignment_update(&assignment, response, count));
         size_t there = 0;
         for (int i = 0; i < PARTITIONS; i++) {
             there += expected[i] >= 0;

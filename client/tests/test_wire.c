@@ -67,7 +67,7 @@ static void check_request(const struct client_produce_head *head, const char *to
     streamit__v1__produce_stream_request__pack(&request, packed);
     size_t head_len = client_encode_produce_head(text, head);
     assert_true(head_len <= CLIENT_PRODUCE_HEAD_MAX);
-    head_len += client_encode_produce_row(text + head_len, topic, partition, id, len);
+    head_len += client_encode_produce_partition(text + head_len, topic, partition, id, len);
     assert_int_equal(head_len + len, packed_len);
     assert_memory_equal(text, packed, head_len);
     free(packed);
@@ -159,7 +159,7 @@ struct seen {
     size_t bytes;
 };
 
-static void row_check(void *arg, struct client_fetch_row *row)
+static void row_check(void *arg, struct client_fetch_partition *row)
 {
     struct seen *seen = arg;
     char batches[8];
@@ -212,7 +212,7 @@ static void test_fetch_response_is_read(void **state)
     free(data);
 }
 
-static void row_touch(void *arg, struct client_fetch_row *row)
+static void row_touch(void *arg, struct client_fetch_partition *row)
 {
     struct seen *seen = arg;
     seen->rows++;
@@ -225,7 +225,7 @@ static void row_touch(void *arg, struct client_fetch_row *row)
 
 /* The decoder accepts or refuses every truncated or changed message, and never reads past its end.
  */
-static void test_fetch_response_survives_damage(void **state)
+static void test_fetch_response_survives_corruption(void **state)
 {
     grpc_slice slices[64];
     size_t len, refused = 0, whole = 0;
@@ -657,7 +657,7 @@ int main(void)
         cmocka_unit_test(test_murmur2_is_kafkas),
         cmocka_unit_test(test_produce_request_is_protobuf),
         cmocka_unit_test(test_fetch_response_is_read),
-        cmocka_unit_test(test_fetch_response_survives_damage),
+        cmocka_unit_test(test_fetch_response_survives_corruption),
         cmocka_unit_test(test_only_known_failures_are_repeated),
         cmocka_unit_test(test_statuses_become_codes),
         cmocka_unit_test(test_timers_fire_in_order),

@@ -105,7 +105,7 @@ static int broker_prepare(struct kernel_plan *plan, struct sti_err *err)
     for (size_t i = 0; reloads->broker != NULL && i < plan->count; i++) {
         conf = plan->changes[i].old == reloads->broker ? conf_of(&plan->changes[i]) : conf;
     }
-    const struct reload_bindings planned = {.rows = (const void *)rows->elts,
+    const struct reload_bindings planned = {.bindings = (const void *)rows->elts,
                                             .count = (size_t)rows->nelts};
     return reloads->broker == NULL
                ? STI_OK
@@ -317,8 +317,8 @@ static void call_end(struct kernel_node *node, struct sti_plugins_call *call, in
     node->reloads.provider->finish(node->reloads.broker->self, call);
 }
 
-static void answer(const struct kernel_plan *plan, struct sti_plugins_call *call, int status,
-                   const struct sti_err *err)
+static void respond(const struct kernel_plan *plan, struct sti_plugins_call *call, int status,
+                    const struct sti_err *err)
 {
     for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
         const struct kernel_change *change = &plan->changes[i];
@@ -404,7 +404,7 @@ static int reload(struct kernel_node *node, struct sti_plugins_call *call, const
         report_failure(node, err);
     }
     if (call != NULL) {
-        answer(&plan, call, status, err);
+        respond(&plan, call, status, err);
     }
     if (switched) {
         /* An old listener accepts connections, with its old options, until it drains. Whoever

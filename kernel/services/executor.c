@@ -16,23 +16,24 @@
 enum {
     STRAND_BURST = 64,  /* tasks of one strand before others get their turn */
     PROBE_EVERY = 32,   /* one in this number of tasks is measured                 */
-    LANES = 2048,       /* for owners */
+    SUBQUEUES = 2048,   /* for owners */
     RESERVE_DIVISOR = 8 /* this part of the threads is kept from owners that have one */
 };
 
 /* The queued work of one owner. */
-struct lane {
+struct subqueue {
     struct sti_task *head, *tail;
-    struct list_node node; /* in `waiting` while the lane has tasks, except for the node's lane */
-    uint32_t running;      /* threads that run its tasks */
+    struct list_node
+        node; /* in `waiting` while the subqueue has tasks, except for the node's subqueue */
+    uint32_t running; /* threads that run its tasks */
 };
 
 struct kernel_executor {
-    pthread_mutex_t mu;    /* protects the queue and the thread counts */
-    sem_t wakes;           /* posted once for each idle thread that must wake up */
-    struct lane node_lane; /* tasks and strands without an owner */
-    struct list waiting;   /* lanes of owners, in the order of their turns */
-    bool owners_next;      /* `waiting` goes before node_lane */
+    pthread_mutex_t mu;            /* protects the queue and the thread counts */
+    sem_t wakes;                   /* posted once for each idle thread that must wake up */
+    struct subqueue node_subqueue; /* tasks and strands without an owner */
+    struct list waiting;           /* subqueues of owners, in the order of their turns */
+    bool owners_next;              /* `waiting` goes before node_subqueue */
     uint64_t queued;
     uint32_t thread_count, idle, running, threads_max;
     bool waking; /* a woken or new thread has not checked the queue yet */
@@ -54,8 +55,8 @@ struct kernel_executor {
     struct kernel_executor
         *_Atomic next; /* the list of children; it starts at the parent, and only grows */
 
-    _Atomic uint64_t owners[LANES]; /* of the lanes: see client_key_slot */
-    struct lane lanes[LANES];       /* @locks mu */
+    _Atomic uint64_t owners[SUBQUEUES];   /* of the subqueues: see client_key_slot */
+    struct subqueue subqueues[SUBQUEUES]; /* @locks mu */
 };
 
 /* The layout of the words of a struct sti_strand. */
@@ -81,57 +82,58 @@ uint64_t kernel_clock_us(int clock_id)
     return (uint64_t)ts.tv_sec * 1000000u + (uint64_t)ts.tv_nsec / 1000u;
 }
 
-/* ---- lanes --------------------------------------------------------------------------------- */
+/* ---- subqueues ----------------------------------------------------------------------------- */
 
-/* Return the lane whose turn it is, or NULL if no task may start. @locks ex->mu held */
-static struct lane *lane_next(struct kernel_executor *ex)
+/* Return the subqueue whose turn it is, or NULL if no task may start. @locks ex->mu held */
+static struct subqueue *subqueue_next(struct kernel_executor *ex)
 {
     STI_ASSERT_LOCKED(&ex->mu);
-    struct lane *node_lane = ex->node_lane.head != NULL ? &ex->node_lane : NULL;
-    if (node_lane != NULL && !ex->owners_next) {
-        return node_lane;
+    struct subqueue *node_subqueue = ex->node_subqueue.head != NULL ? &ex->node_subqueue : NULL;
+    if (node_subqueue != NULL && !ex->owners_next) {
+        return node_subqueue;
     }
     bool plenty = ex->running < ex->threads_max - ex->threads_max / RESERVE_DIVISOR;
-    LIST_FOR_EACH (lane, &ex->waiting, struct lane, node) {
-        if (plenty || lane->running == 0) {
-            return lane;
+    LIST_FOR_EACH (subqueue, &ex->waiting, struct subqueue, node) {
+        if (plenty || subqueue->running == 0) {
+            return subqueue;
         }
     }
-    return node_lane;
+    return node_subqueue;
 }
 
-/* Take the first task of a lane, and end the lane's turn. @locks ex->mu held */
-static struct sti_task *lane_take(struct kernel_executor *ex, struct lane *lane)
+/* Take the first task of a subqueue, and end the subqueue's turn. @locks ex->mu held */
+static struct sti_task *subqueue_take(struct kernel_executor *ex, struct subqueue *subqueue)
 {
     STI_ASSERT_LOCKED(&ex->mu);
-    struct sti_task *task = lane->head;
-    lane->head = task->next;
+    struct sti_task *task = subqueue->head;
+    subqueue->head = task->next;
     ex->queued--;
-    ex->owners_next = lane == &ex->node_lane;
-    if (lane != &ex->node_lane) {
-        list_remove(&lane->node);
-        if (lane->head != NULL) {
-            list_push_back(&ex->waiting, &lane->node);
+    ex->owners_next = subqueue == &ex->node_subqueue;
+    if (subqueue != &ex->node_subqueue) {
+        list_remove(&subqueue->node);
+        if (subqueue->head != NULL) {
+            list_push_back(&ex->waiting, &subqueue->node);
         }
     }
     return task;
 }
 
 /* @locks ex->mu held */
-static void lane_add(struct kernel_executor *ex, uint64_t owner, struct sti_task *task)
+static void subqueue_add(struct kernel_executor *ex, uint64_t owner, struct sti_task *task)
 {
     STI_ASSERT_LOCKED(&ex->mu);
-    struct lane *lane =
-        owner == 0 ? &ex->node_lane : &ex->lanes[client_key_slot(ex->owners, LANES, owner)];
-    if (lane->head == NULL && owner != 0) {
-        list_push_back(&ex->waiting, &lane->node);
+    struct subqueue *subqueue = owner == 0
+                                    ? &ex->node_subqueue
+                                    : &ex->subqueues[client_key_slot(ex->owners, SUBQUEUES, owner)];
+    if (subqueue->head == NULL && owner != 0) {
+        list_push_back(&ex->waiting, &subqueue->node);
     }
     if (ex->queued == 0) {
         ex->owners_next = owner != 0; /* the first to come is served first */
     }
     task->next = NULL;
-    *(lane->head != NULL ? &lane->tail->next : &lane->head) = task;
-    lane->tail = task;
+    *(subqueue->head != NULL ? &subqueue->tail->next : &subqueue->head) = task;
+    subqueue->tail = task;
     ex->queued++;
 }
 
@@ -154,7 +156,7 @@ static void *worker_main(void *arg);
 static bool wake_thread(struct kernel_executor *ex)
 {
     STI_ASSERT_LOCKED(&ex->mu);
-    if (ex->waking || ex->stopping || lane_next(ex) == NULL) {
+    if (ex->waking || ex->stopping || subqueue_next(ex) == NULL) {
         return false;
     }
     if (ex->idle > 0) {
@@ -176,8 +178,8 @@ static void *worker_main(void *arg)
     pthread_mutex_lock(&ex->mu);
     ex->waking = false;
     for (;;) {
-        struct lane *lane;
-        while ((lane = lane_next(ex)) == NULL && !ex->stopping) {
+        struct subqueue *subqueue;
+        while ((subqueue = subqueue_next(ex)) == NULL && !ex->stopping) {
             ex->idle++;
             pthread_mutex_unlock(&ex->mu);
             while (sem_wait(&ex->wakes) != 0) {
@@ -185,11 +187,11 @@ static void *worker_main(void *arg)
             pthread_mutex_lock(&ex->mu);
             ex->waking = false;
         }
-        if (lane == NULL) {
-            break; /* if a lane still has tasks, one of its threads takes them */
+        if (subqueue == NULL) {
+            break; /* if a subqueue still has tasks, one of its threads takes them */
         }
-        struct sti_task *task = lane_take(ex, lane);
-        lane->running++;
+        struct sti_task *task = subqueue_take(ex, subqueue);
+        subqueue->running++;
         ex->running++;
         uint64_t posted_us = task == ex->probe ? ex->probe_us : 0;
         if (task == ex->probe) {
@@ -207,7 +209,7 @@ static void *worker_main(void *arg)
             run_measured(ex, task, posted_us);
         }
         pthread_mutex_lock(&ex->mu);
-        lane->running--;
+        subqueue->running--;
         ex->running--;
     }
     pthread_mutex_unlock(&ex->mu);
@@ -346,7 +348,7 @@ void kernel_executor_free(struct kernel_executor *ex)
 static void post_for(struct kernel_executor *ex, uint64_t owner, struct sti_task *task)
 {
     pthread_mutex_lock(&ex->mu);
-    lane_add(ex, owner, task);
+    subqueue_add(ex, owner, task);
     if (ex->wait_us != NULL && ex->posts++ % PROBE_EVERY == 0 && ex->probe == NULL) {
         ex->probe = task;
         ex->probe_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
@@ -375,7 +377,7 @@ static void strand_queue(struct strand *s)
 {
     struct sti_strand *strand = (struct sti_strand *)(void *)s;
     strand_set_queued(strand, true);
-    post_for(child_find(s->executor, strand_disk(strand)), strand_owner(strand), &s->task);
+    post_for(child_find(s->executor, strand_disk(strand)), strand_client_key(strand), &s->task);
 }
 
 /* Move the inbox to the ready list, oldest first. */

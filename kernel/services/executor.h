@@ -10,7 +10,7 @@
  * then queues the strand again, so a busy strand does not block others. A caller may also run one
  * task of an idle strand on its own thread.
  *
- * A strand may have an owner (lib/base/strand.h). Each owner has its own queue, a lane. Owners take
+ * A strand may have an owner (lib/base/strand.h). Each owner has its own subqueue. Owners take
  * turns, and together they alternate with the work that has no owner. An owner that has a thread
  * gets none of the last eighth of the threads. So nobody waits for the backlog of another owner,
  * even if its tasks block.

@@ -343,7 +343,7 @@ static void owned_post(struct kernel_executor *ex, struct owned *owned, uint64_t
 {
     owned->task.run = run;
     kernel_strand_init(ex, &owned->strand);
-    strand_set_owner(&owned->strand, owner);
+    strand_set_client_key(&owned->strand, owner);
     kernel_strand_post(&owned->strand, &owned->task);
 }
 
@@ -357,7 +357,7 @@ static void wait_for_disk(struct sti_task *task)
 
 static void note_owner(struct sti_task *task)
 {
-    uint64_t owner = strand_owner(&((struct owned *)(void *)task)->strand);
+    uint64_t owner = strand_client_key(&((struct owned *)(void *)task)->strand);
     order[strlen(order)] = (char)('0' + owner);
     gate_open();
 }

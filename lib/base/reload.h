@@ -24,7 +24,7 @@ struct reload_kernel {
 
 /* The interfaces of all instances that the node has after a reload, in the order of the file. */
 struct reload_bindings {
-    const struct sti_binding *rows; /* the instances are created, but some have not started */
+    const struct sti_binding *bindings; /* the instances are created, but some have not started */
     size_t count;
 };
 

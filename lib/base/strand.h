@@ -8,7 +8,7 @@
 
 #include "lib/base/assert.h"
 
-enum { STRAND_QUEUED_WORD = STRAND_THREAD_WORD - 1, STRAND_OWNER_WORD = STRAND_THREAD_WORD - 2 };
+enum { STRAND_QUEUED_WORD = STRAND_THREAD_WORD - 1, STRAND_CLIENT_WORD = STRAND_THREAD_WORD - 2 };
 enum { STRAND_DISK_WORD = STRAND_THREAD_WORD - 3 };
 
 /* Run the strand on the threads of a separate disk, from the next time that it is queued. Any thread.
@@ -27,14 +27,14 @@ static inline const char *strand_disk(const struct sti_strand *strand)
 
 /* Call this after host->strand_init, and before the first post.
  * @param owner  a hash of the owner's name; 0, the default, is the node itself */
-static inline void strand_set_owner(struct sti_strand *strand, uint64_t owner)
+static inline void strand_set_client_key(struct sti_strand *strand, uint64_t owner)
 {
-    strand->words[STRAND_OWNER_WORD] = owner;
+    strand->words[STRAND_CLIENT_WORD] = owner;
 }
 
-static inline uint64_t strand_owner(const struct sti_strand *strand)
+static inline uint64_t strand_client_key(const struct sti_strand *strand)
 {
-    return strand->words[STRAND_OWNER_WORD];
+    return strand->words[STRAND_CLIENT_WORD];
 }
 
 /* True if the strand has tasks and waits for a thread. Any thread may call this. */

@@ -241,7 +241,7 @@ static void console_access(struct console_query *q)
 
 static const struct {
     const char *what;
-    void (*answer)(struct console_query *q);
+    void (*respond)(struct console_query *q);
 } answers[] = {{"cluster", console_cluster}, {"topics", console_topics},
                {"topic", console_topic},     {"node", console_node},
                {"groups", console_groups},   {"group", console_group},
@@ -295,7 +295,7 @@ static void dispatch(struct console_query *q)
     } else if (q->node_id != host->node->node_id && !console_is_forwarded(q)) {
         console_forward(q);
     } else {
-        answers[i].answer(q);
+        answers[i].respond(q);
     }
 }
 

@@ -89,7 +89,7 @@ static struct console_peer *connect_to(struct console *console, int32_t node_id,
     return peer;
 }
 
-static void on_answer(struct sti_peer_call *call, int status, const struct sti_err *err)
+static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct console_query *q = call->user;
     size_t len = 0;
@@ -122,7 +122,7 @@ static int ask(struct console_query *q, struct console_peer *peer, struct sti_er
                                    .method = q->what,
                                    .request = &slice,
                                    .request_count = 1,
-                                   .done = on_answer,
+                                   .done = on_response,
                                    .user = q};
     int rc = peer_of(q->console)->call(peer->connection, call, err);
     free(text);
@@ -152,7 +152,7 @@ void console_forward(struct console_query *q)
     }
 }
 
-/* ---- answering ----------------------------------------------------------------------------- */
+/* ---- responding ---------------------------------------------------------------------------- */
 
 struct served {
     struct console_query query; /* first */

@@ -242,7 +242,7 @@ static void finish(struct records *work, int rc)
                                      (json_int_t)work->skipped, "records", work->out));
     json_decref(work->out);
     sti_batch_iter_fini(&work->iter);
-    fair_queue_leave(&q->console->readers, work->turn.owner);
+    fair_queue_leave(&q->console->readers, work->turn.client_key);
     free(work);
     console_continue(q, respond);
 }
@@ -471,7 +471,7 @@ void console_records(struct console_query *q)
     work->text_len = work->text == NULL ? 0 : strlen(work->text);
     work->last = console_number(q, "last", 0) != 0;
     range_set(work);
-    work->turn.owner = client_key_of(&q->request);
+    work->turn.client_key = client_key_of(&q->request);
     work->turn.task.run = begin;
     fair_queue_enter(&q->console->readers, &work->turn);
 }

@@ -155,7 +155,7 @@ static int take_lock(const char *data_dir, int dir_fd, struct datadir_identity *
 static int damaged(const char *data_dir, const char *what, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_DATA_LOSS,
-                       "data folder %s: the file identity is damaged (%s): restore it from a "
+                       "data folder %s: the file identity is corrupt (%s): restore it from a "
                        "backup, or choose another node.data_dir",
                        data_dir, what);
 }

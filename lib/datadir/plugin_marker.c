@@ -69,7 +69,7 @@ static int read_marker(const char *data_dir, const char *instance, int dir_fd,
     }
     return sti_err_set(err, STI_E_DATA_LOSS,
                        "%.100s/%s/" PLUGIN_MARKER_FILE
-                       " is damaged: restore it, or remove it if the "
+                       " is corrupt: restore it, or remove it if the "
                        "folder was written by the plugin that is configured",
                        data_dir, instance);
 }

@@ -295,7 +295,7 @@ void h2_call_throttle(struct h2_call *call, const struct sti_err *err)
 
 /* ---- events from the peer -------------------------------------------------------------------- */
 
-/* Answer a request with an error, without creating a call. */
+/* Respond to a request with an error, without creating a call. */
 static void reject_stream(struct conn *conn, int32_t stream, const char *http, int code,
                           const char *text)
 {

@@ -232,7 +232,7 @@ static uint64_t check_call(struct h2_call *call, uint64_t now_us)
 }
 
 /* Send a keepalive ping if one is due.
- * @return the time of the next check; 0 if the peer has not answered in time */
+ * @return the time of the next check; 0 if the peer has not responded in time */
 static uint64_t check_keepalive(struct conn *conn, uint64_t now_us)
 {
     uint64_t interval_us = (uint64_t)conn->h2->conf.keepalive_ms * 1000;
@@ -256,7 +256,7 @@ static uint64_t on_check(struct net_conn *base)
     struct conn *conn = h2_conn_of(base);
     uint64_t now_us = net_now_us(base), due_us = check_keepalive(conn, now_us);
     if (due_us == 0) {
-        net_conn_set_error(base, "no answer to a keepalive ping");
+        net_conn_set_error(base, "no response to a keepalive ping");
         net_conn_close(base);
         return UINT64_MAX;
     }

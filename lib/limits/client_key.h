@@ -16,7 +16,7 @@
 #include "lib/base/hash.h"
 #include "lib/base/siphash.h"
 
-enum { OWNER_PROBES = 16 };
+enum { CLIENT_PROBES = 16 };
 
 static inline uint64_t client_key_mix(uint64_t value)
 {
@@ -76,12 +76,12 @@ static inline bool client_key_is_address(uint64_t key)
 }
 
 /* Return the slot of a client, below `count`. It never changes. A client claims a free slot in
- * `keys`, which starts as all zero. Only if it finds none in OWNER_PROBES tries, it shares one.
+ * `keys`, which starts as all zero. Only if it finds none in CLIENT_PROBES tries, it shares one.
  * @thread any */
 static inline size_t client_key_slot(_Atomic uint64_t *keys, size_t count, uint64_t key)
 {
     size_t half = count / 2, first = client_key_is_address(key) ? half : 0;
-    for (size_t i = 0; i < OWNER_PROBES; i++) {
+    for (size_t i = 0; i < CLIENT_PROBES; i++) {
         size_t at = first + (size_t)((key + i) % half);
         uint64_t found = atomic_load_explicit(&keys[at], memory_order_relaxed);
         if ((found == 0 && atomic_compare_exchange_strong(&keys[at], &found, key)) ||

@@ -8,10 +8,10 @@
 #include "lib/limits/pool_sizes.h"
 
 void fair_queue_init(struct fair_queue *queue, const struct sti_host *host, uint32_t max,
-                     uint32_t per_owner_max)
+                     uint32_t per_client_max)
 {
-    STI_ASSERT(max >= 1 && max <= FAIR_SLOTS_MAX && per_owner_max >= 1);
-    *queue = (struct fair_queue){.host = host, .max = max, .per_owner_max = per_owner_max};
+    STI_ASSERT(max >= 1 && max <= FAIR_SLOTS_MAX && per_client_max >= 1);
+    *queue = (struct fair_queue){.host = host, .max = max, .per_client_max = per_client_max};
     pthread_mutex_init(&queue->mu, NULL);
 }
 
@@ -34,7 +34,7 @@ static bool may_start(const struct fair_queue *queue, const struct fair_task *tu
 {
     uint32_t own = 0;
     for (uint32_t i = 0; i < queue->running; i++) {
-        own += queue->owners[i] == turn->owner;
+        own += queue->owners[i] == turn->client_key;
     }
     return own < turn->owner_max && queue->running + (own > 0) < queue->max;
 }
@@ -44,7 +44,7 @@ static bool may_start(const struct fair_queue *queue, const struct fair_task *tu
 static struct fair_task **find_first(struct fair_queue *queue, uint64_t owner)
 {
     struct fair_task **link = &queue->buckets[owner % FAIR_BUCKETS];
-    while (*link != NULL && (*link)->owner != owner) {
+    while (*link != NULL && (*link)->client_key != owner) {
         link = &(*link)->in_bucket;
     }
     return link;
@@ -63,13 +63,13 @@ static struct fair_task *take_next(struct fair_queue *queue)
             struct fair_task *next =
                 LIST_OBJECT(list_pop_front(&turn->later), struct fair_task, node);
             list_remove(&turn->node);
-            *find_first(queue, turn->owner) = next != NULL ? next : turn->in_bucket;
+            *find_first(queue, turn->client_key) = next != NULL ? next : turn->in_bucket;
             if (next != NULL) {
                 next->in_bucket = turn->in_bucket;
                 list_move_all(&next->later, &turn->later);
                 list_push_back(&queue->waiting, &next->node);
             }
-            queue->owners[queue->running++] = turn->owner;
+            queue->owners[queue->running++] = turn->client_key;
             return turn;
         }
     }
@@ -93,18 +93,18 @@ static void start_and_unlock(struct fair_queue *queue)
 
 void fair_queue_enter(struct fair_queue *queue, struct fair_task *turn)
 {
-    fair_queue_enter_limited(queue, turn, queue->per_owner_max);
+    fair_queue_enter_limited(queue, turn, queue->per_client_max);
 }
 
 void fair_queue_enter_limited(struct fair_queue *queue, struct fair_task *turn, uint32_t owner_max)
 {
     STI_ASSERT(owner_max >= 1);
-    turn->owner_max = owner_max < queue->per_owner_max ? owner_max : queue->per_owner_max;
+    turn->owner_max = owner_max < queue->per_client_max ? owner_max : queue->per_client_max;
     turn->node = (struct list_node){0};
     turn->later = (struct list){0};
     turn->in_bucket = NULL;
     pthread_mutex_lock(&queue->mu);
-    struct fair_task **first = find_first(queue, turn->owner);
+    struct fair_task **first = find_first(queue, turn->client_key);
     if (*first == NULL) {
         *first = turn;
         list_push_back(&queue->waiting, &turn->node);

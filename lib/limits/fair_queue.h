@@ -22,8 +22,8 @@ enum { FAIR_SLOTS_MAX = 64, FAIR_SLICE_US = 1000, FAIR_BUCKETS = 251 };
 /* A piece of work, in the caller's memory. The queue does not use it once its task is posted. */
 struct fair_task {
     struct sti_task task;
-    uint64_t owner;     /* client_key_of */
-    uint32_t owner_max; /* it starts while its client has fewer running turns */
+    uint64_t client_key; /* client_key_of */
+    uint32_t owner_max;  /* it starts while its client has fewer running turns */
     struct list_node node;
     struct list later;           /* in a client's first waiting turn: its other ones */
     struct fair_task *in_bucket; /* there too: the first turn of the next client in its bucket */
@@ -31,7 +31,7 @@ struct fair_task {
 
 struct fair_queue {
     const struct sti_host *host;
-    uint32_t max, per_owner_max;
+    uint32_t max, per_client_max;
     pthread_mutex_t mu;  /* protects the fields below */
     struct list waiting; /* the first turn of each waiting client */
     uint32_t running;
@@ -54,7 +54,7 @@ struct large_batches {
 
 /* @param max  1 to FAIR_SLOTS_MAX */
 void fair_queue_init(struct fair_queue *queue, const struct sti_host *host, uint32_t max,
-                     uint32_t per_owner_max);
+                     uint32_t per_client_max);
 
 /* The same for work that keeps a core busy. One client can use all cores, if memory allows. */
 void fair_queue_init_cpu(struct fair_queue *queue, const struct sti_host *host);

@@ -4,7 +4,7 @@
  * protocol, so a callback can rely on its connection until it returns. The memory is released at
  * the end of the pass, because a later event of the same pass may point to it.
  *
- * A refused connection is open only so that the protocol can answer its first request with an
+ * A refused connection is open only so that the protocol can respond to its first request with an
  * error. After REFUSED_BYTES_MAX it is no longer read. It is not closed then, because the reset
  * could keep a client with a long request from reading the error. It is closed after REFUSED_US.
  */

@@ -20,7 +20,7 @@ enum { LOOKUP_SLOW_US = 100000 }; /* after this time, a lookup does not delay kn
 
 struct net_dial {
     bool looking_up;
-    bool plain;        /* the server has answered without TLS */
+    bool plain;        /* the server has responded without TLS */
     int connect_error; /* the first errno other than ECONNREFUSED; else ECONNREFUSED or 0 */
     uint64_t deadline_us;
     uint32_t timeout_ms;

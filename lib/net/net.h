@@ -336,7 +336,7 @@ int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms, bool
 
 /* Hand the connection and the caller's reference to its loop. `open` follows, or only `closed` with
  * conn->error set. The connection uses TLS if net_conf.tls is set, unless TLS is optional and the
- * server answers without it.
+ * server responds without it.
  * @return false if the loop has stopped; the caller then keeps its reference
  * @thread any */
 bool net_dial_start(struct net_conn *conn);

@@ -56,7 +56,7 @@ struct oidc_keys {
     uint64_t fetch; /* the number of the fetch that got it; 0: it was read at the start */
     size_t count;
     uint64_t fingerprints[OIDC_KEYS_MAX]; /* a hash of each public key */
-    struct oidc_key rows[OIDC_KEYS_MAX];
+    struct oidc_key keys[OIDC_KEYS_MAX];
 };
 
 /* What a valid token proves. */

@@ -110,7 +110,7 @@ static void key_add(struct oidc_keys *keys, const json_t *key)
         (void)snprintf(row.kid, sizeof row.kid, "%s",
                        json_is_string(kid) ? json_string_value(kid) : "");
         keys->fingerprints[keys->count] = siphash_slot(0, text, strlen(text));
-        keys->rows[keys->count++] = row;
+        keys->keys[keys->count++] = row;
     }
     ERR_clear_error();
     free(text);
@@ -121,7 +121,7 @@ static void keys_free(struct sti_shared *shared)
 {
     struct oidc_keys *keys = STI_CONTAINER_OF(shared, struct oidc_keys, shared);
     for (size_t i = 0; i < keys->count; i++) {
-        (void)cjose_jwk_release(keys->rows[i].jwk);
+        (void)cjose_jwk_release(keys->keys[i].jwk);
     }
     free(keys);
 }

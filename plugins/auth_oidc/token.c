@@ -191,8 +191,8 @@ static const struct oidc_key *key_of(const struct oidc_token *token, const struc
     const struct oidc_key *last = NULL;
     size_t fitting = 0;
     for (size_t i = 0; i < keys->count; i++) {
-        if ((keys->rows[i].algorithms & token->algorithm) != 0) {
-            last = &keys->rows[i];
+        if ((keys->keys[i].algorithms & token->algorithm) != 0) {
+            last = &keys->keys[i];
             fitting++;
             if (strcmp(last->kid, token->kid) == 0) {
                 return last;
@@ -217,6 +217,6 @@ int oidc_token_verify(struct oidc_token *token, const struct oidc_keys *keys, st
         return sti_err_set(err, token->kid[0] == '\0' ? STI_E_NOT_FOUND : STI_E_UNAUTHENTICATED,
                            "the signature of the token is wrong");
     }
-    token->grant.fingerprint = keys->fingerprints[key - keys->rows];
+    token->grant.fingerprint = keys->fingerprints[key - keys->keys];
     return STI_OK;
 }

@@ -24,7 +24,7 @@ enum engine_state {
 
 struct engine_metrics {
     struct sti_metric *commands, *syncs, *sync_failures, *refused, *snapshots, *snapshot_failures;
-    struct sti_metric *log_bytes, *index, *tail_bytes, *snapshots_damaged;
+    struct sti_metric *log_bytes, *index, *tail_bytes, *snapshots_corrupt;
     struct sti_histogram *commit_us;
 };
 
@@ -76,7 +76,7 @@ static void metrics_init(struct localmeta_engine *engine)
     m->snapshot_failures =
         host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_metadata_snapshot_failures_total",
                      NULL, "Snapshots of the cluster state that failed.");
-    m->snapshots_damaged =
+    m->snapshots_corrupt =
         host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_metadata_snapshots_damaged_total",
                      NULL, "Corrupted snapshots that were skipped at a start");
     m->log_bytes = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_metadata_log_bytes", NULL,
@@ -200,11 +200,11 @@ static void report_recovery(struct localmeta_engine *engine)
 {
     const struct sti_host *host = engine->host;
     const struct localmeta_recovery *recovery = &engine->store.recovery;
-    if (recovery->snapshots_damaged > 0) {
-        sti_metric_add(engine->metrics.snapshots_damaged, recovery->snapshots_damaged);
+    if (recovery->snapshots_corrupt > 0) {
+        sti_metric_add(engine->metrics.snapshots_corrupt, recovery->snapshots_corrupt);
         sti_log(host, STI_LOG_WARN, "metadata_snapshot_damaged",
                 "skipped a corrupted snapshot; an older one and its logs gave the same state",
-                STI_F_STR("cause", recovery->damage.msg));
+                STI_F_STR("cause", recovery->corruption.msg));
     }
     if (recovery->cut_bytes > 0) {
         sti_metric_add(engine->metrics.tail_bytes, recovery->cut_bytes);
@@ -244,7 +244,7 @@ int localmeta_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *
     engine->fsm_ctx = fsm_ctx;
     report_recovery(engine);
     host->strand_init(host->ctx, &engine->strand);
-    if (engine->store.recovery.snapshots_damaged > 0) {
+    if (engine->store.recovery.snapshots_corrupt > 0) {
         engine_snapshot(engine, true);
     }
     report_log(engine);

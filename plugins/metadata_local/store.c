@@ -21,8 +21,8 @@ static int store_restore(struct localmeta_store *store, const struct metalog_lis
         uint64_t len;
         int rc = metalog_snapshot_read(store->dir_fd, store->path, index, &file, &len, err);
         if (rc == STI_E_DATA_LOSS) {
-            if (recovery->snapshots_damaged++ == 0 && err != NULL) {
-                recovery->damage = *err;
+            if (recovery->snapshots_corrupt++ == 0 && err != NULL) {
+                recovery->corruption = *err;
             }
             continue;
         }
@@ -58,8 +58,8 @@ static int replay_apply(void *arg, uint64_t index, const void *command, size_t l
 /* Report that commands are missing. If a corrupted snapshot is the cause, report that instead. */
 static int store_gap_error(const struct localmeta_store *store, struct sti_err *err)
 {
-    if (store->recovery.snapshots_damaged > 0 && err != NULL) {
-        *err = store->recovery.damage;
+    if (store->recovery.snapshots_corrupt > 0 && err != NULL) {
+        *err = store->recovery.corruption;
         return STI_E_DATA_LOSS;
     }
     return sti_err_set(err, STI_E_DATA_LOSS,

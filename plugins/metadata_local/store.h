@@ -18,8 +18,8 @@ struct localmeta_recovery {
     uint64_t snapshot_index;    /* the restored snapshot; 0: none */
     uint64_t commands;          /* commands that were replayed after it */
     uint64_t cut_bytes;         /* length of the truncated tail */
-    uint32_t snapshots_damaged; /* corrupted snapshots that were skipped */
-    struct sti_err damage;      /* the error of the newest corrupted snapshot */
+    uint32_t snapshots_corrupt; /* corrupted snapshots that were skipped */
+    struct sti_err corruption;  /* the error of the newest corrupted snapshot */
 };
 
 struct localmeta_store {

@@ -2,12 +2,12 @@ if(metadata_raft IN_LIST STREAMIT_LEFT_OUT)
   return()
 endif()
 
-streamit_plugin(metadata_raft plugin.c engine.c bootstrap.c io.c journal.c links.c fsm.c members.c message.c proposals.c recover.c
+streamit_plugin(metadata_raft plugin.c engine.c bootstrap.c io.c raft_log.c links.c fsm.c members.c message.c proposals.c recover.c
   restored.c voters.c
   LINK lib_metadata_log PkgConfig::RAFT Threads::Threads)
 
 # Several instances in one process.
 streamit_unit_test(test_metadata_raft_cluster tests/test_cluster.c tests/cluster.c
   LINK metadata_raft_linked peer_sim_linked streamit_test_host streamit_virtual_host LABELS unit one_thread)
-streamit_unit_test(test_metadata_raft_journal tests/test_journal.c
+streamit_unit_test(test_metadata_raft_log tests/test_raft_log.c
   LINK metadata_raft_linked metadata_faults lib_metadata_log streamit_test_host)

@@ -41,10 +41,10 @@ uint64_t quorum_new_raft_id(const struct sti_host *host)
 }
 
 /* Write the first records of a member.
- * @param uncertain  out: as quorum_journal_write
+ * @param uncertain  out: as quorum_log_write
  * @thread the disk strand, or the caller of open */
-static int create_journal(struct quorum *quorum, const char *cluster_id, bool new_cluster,
-                          bool *uncertain, struct sti_err *err)
+static int create_raft_log(struct quorum *quorum, const char *cluster_id, bool new_cluster,
+                           bool *uncertain, struct sti_err *err)
 {
     const struct sti_host *host = quorum->host;
     struct quorum_records records = {.bytes = QUORUM_BUFFER};
@@ -53,8 +53,8 @@ static int create_journal(struct quorum *quorum, const char *cluster_id, bool ne
         quorum_record_vote(&records, 1, 0);
         quorum_record_only_voter(&records, 1, 1, raft_id);
     }
-    int rc = quorum_journal_begin(&quorum->journal, cluster_id, raft_id, false, &records,
-                                  &quorum->stored, uncertain, err);
+    int rc = quorum_log_begin(&quorum->raft_log, cluster_id, raft_id, false, &records,
+                              &quorum->stored, uncertain, err);
     if (rc == STI_OK) {
         rc = host->cluster_join(host->ctx, cluster_id, err);
     }
@@ -65,10 +65,10 @@ static int create_journal(struct quorum *quorum, const char *cluster_id, bool ne
 int quorum_bootstrap_single(struct quorum *quorum, const char *cluster_id, struct sti_err *err)
 {
     bool uncertain; /* any error fails the start */
-    return create_journal(quorum, cluster_id, true, &uncertain, err);
+    return create_raft_log(quorum, cluster_id, true, &uncertain, err);
 }
 
-static void on_journal_created(struct quorum *quorum, struct quorum_event *event)
+static void on_raft_log_created(struct quorum *quorum, struct quorum_event *event)
 {
     struct creation *creation = STI_CONTAINER_OF(event, struct creation, event);
     const struct sti_host *host = quorum->host;
@@ -92,19 +92,19 @@ static void on_journal_created(struct quorum *quorum, struct quorum_event *event
     free(creation);
 }
 
-static void create_journal_run(struct sti_task *task)
+static void create_raft_log_run(struct sti_task *task)
 {
     struct creation *creation = (struct creation *)(void *)task;
     struct quorum *quorum = creation->event.quorum;
     bool uncertain;
     STI_ASSERT_ON_STRAND(&quorum->disk);
     sti_err_clear(&creation->err);
-    creation->status = create_journal(quorum, creation->cluster_id, creation->new_cluster,
-                                      &uncertain, &creation->err);
+    creation->status = create_raft_log(quorum, creation->cluster_id, creation->new_cluster,
+                                       &uncertain, &creation->err);
     if (uncertain) {
         quorum_io_die(quorum->host, &creation->err); /* a retry would append to an unknown tail */
     }
-    quorum_post(quorum, &creation->event, on_journal_created);
+    quorum_post(quorum, &creation->event, on_raft_log_created);
     quorum_work_end(quorum);
 }
 
@@ -114,7 +114,7 @@ static void schedule_creation(struct quorum *quorum, const char *cluster_id, boo
     if (creation == NULL) {
         return;
     }
-    creation->task.run = create_journal_run;
+    creation->task.run = create_raft_log_run;
     creation->event.quorum = quorum;
     creation->new_cluster = new_cluster;
     (void)snprintf(creation->cluster_id, sizeof creation->cluster_id, "%s", cluster_id);
@@ -123,8 +123,8 @@ static void schedule_creation(struct quorum *quorum, const char *cluster_id, boo
     quorum->host->strand_post(quorum->host->ctx, &quorum->disk, &creation->task);
 }
 
-/* True if this node is listed, and all listed nodes have answered and have no smaller node id.
- * @param missing  out: the address of a node that has not answered, or NULL */
+/* True if this node is listed, and all listed nodes have responded and have no smaller node id.
+ * @param missing  out: the address of a node that has not responded, or NULL */
 static bool can_create_cluster(const struct quorum *quorum, const char **missing)
 {
     bool allowed = quorum->listed;

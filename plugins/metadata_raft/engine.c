@@ -294,7 +294,7 @@ int quorum_start_raft(struct quorum *quorum, struct sti_err *err)
     char address[24];
     quorum->self.raft_id = quorum->stored.raft_id;
     memcpy(quorum->self.cluster_id, quorum->stored.cluster_id, sizeof quorum->self.cluster_id);
-    quorum_io_init(&quorum->io, quorum->host, &quorum->journal, &quorum->disk, &quorum->stored);
+    quorum_io_init(&quorum->io, quorum->host, &quorum->raft_log, &quorum->disk, &quorum->stored);
     quorum->io.send = quorum_send;
     quorum->io.done = io_done;
     quorum->io.ctx = quorum;
@@ -391,7 +391,7 @@ static int quarantine_folder(const struct quorum *quorum, struct sti_err *err)
     if (rc == STI_OK) {
         sti_log(host, STI_LOG_ERROR, "metadata_set_aside",
                 "the cluster's metadata on this node is corrupted: the node gets it from other "
-                "nodes and keeps its partitions; the damaged folder can be removed",
+                "nodes and keeps its partitions; the corrupt folder can be removed",
                 STI_F_STR("cause", err->msg), STI_F_STR("folder", to));
     }
     free(from);
@@ -399,11 +399,11 @@ static int quarantine_folder(const struct quorum *quorum, struct sti_err *err)
     return rc;
 }
 
-int quorum_open_journal(struct quorum *quorum, struct sti_err *err)
+int quorum_open_raft_log(struct quorum *quorum, struct sti_err *err)
 {
     const struct sti_host *host = quorum->host;
-    return quorum_journal_open(&quorum->journal, host->node->data_dir, host->instance,
-                               (uint64_t)quorum->conf->log_reserve_bytes, &quorum->stored, err);
+    return quorum_log_open(&quorum->raft_log, host->node->data_dir, host->instance,
+                           (uint64_t)quorum->conf->log_reserve_bytes, &quorum->stored, err);
 }
 
 static int open_folder(struct quorum *quorum, struct sti_err *err)
@@ -418,9 +418,9 @@ static int open_folder(struct quorum *quorum, struct sti_err *err)
     quorum->listed = host->node->cluster_count == 0;
     (void)snprintf(quorum->self.disk_id, sizeof quorum->self.disk_id, "%s", host->node->disk_id);
     (void)snprintf(quorum->self.address, sizeof quorum->self.address, "%s", info.address);
-    rc = quorum_open_journal(quorum, err);
+    rc = quorum_open_raft_log(quorum, err);
     if (rc == STI_E_DATA_LOSS && (rc = quarantine_folder(quorum, err)) == STI_OK) {
-        rc = quorum_open_journal(quorum, err);
+        rc = quorum_open_raft_log(quorum, err);
     }
     if (rc == STI_OK) {
         rc = quorum_recover(quorum, err);
@@ -459,7 +459,7 @@ int quorum_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, s
     }
     if (rc != STI_OK) {
         quorum_stored_fini(&quorum->stored);
-        quorum_journal_close(&quorum->journal);
+        quorum_log_close(&quorum->raft_log);
         if (err != NULL) {
             *err = local;
         }
@@ -663,7 +663,7 @@ void quorum_close(void *self)
         raft_free(quorum->links);
         quorum->links = next;
     }
-    quorum_journal_close(&quorum->journal);
+    quorum_log_close(&quorum->raft_log);
 }
 
 /* ---- memory ---------------------------------------------------------------------------------- */
@@ -703,7 +703,7 @@ int quorum_new(struct quorum **out, const struct sti_host *host, const struct qu
     quorum->conf = conf;
     quorum->leader = -1;
     quorum->parts = QUORUM_BUFFER;
-    quorum->journal = (struct quorum_journal){.dir_fd = -1, .log = {.fd = -1}};
+    quorum->raft_log = (struct quorum_log){.dir_fd = -1, .log = {.fd = -1}};
     quorum->timer.task.run = on_timer;
     quorum->strand_end_task.run = strand_end_run;
     (void)pthread_mutex_init(&quorum->mu, NULL);

@@ -194,17 +194,17 @@ struct quorum {
     const struct sti_metadata_fsm *fsm;
     void *fsm_ctx;
     struct sti_strand disk;
-    struct quorum_journal journal; /* only the disk strand uses it between open and close */
+    struct quorum_log raft_log; /* only the disk strand uses it between open and close */
 
     /* Only the urgent strand uses these fields after open. */
     struct quorum_identity self;
     bool listed;                 /* this node is in node.cluster */
-    struct quorum_stored stored; /* the content of the journal, until C-Raft has started */
+    struct quorum_stored stored; /* the content of the Raft log, until C-Raft has started */
     struct raft raft;
     struct raft_fsm raft_fsm;
     struct quorum_io io;
     bool running;           /* C-Raft is running */
-    bool creating;          /* the disk strand is creating the journal */
+    bool creating;          /* the disk strand is creating the Raft log */
     struct sti_err failure; /* the error of a restore during open */
     bool closing;
     struct sti_timer timer;
@@ -266,9 +266,9 @@ void quorum_run_due_work(struct quorum *quorum);
 /* Start C-Raft from `quorum->stored`. During open, this runs on the calling thread.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_DATA_LOSS, STI_E_UNSUPPORTED, an error of fsm->restore */
 int quorum_start_raft(struct quorum *quorum, struct sti_err *err);
-/* Open the journal in the folder of the instance, and fill `quorum->found`.
- * @return as quorum_journal_open */
-int quorum_open_journal(struct quorum *quorum, struct sti_err *err);
+/* Open the Raft log in the folder of the instance, and fill `quorum->found`.
+ * @return as quorum_log_open */
+int quorum_open_raft_log(struct quorum *quorum, struct sti_err *err);
 /* True if C-Raft is in the leader state. */
 bool quorum_leads(struct quorum *quorum);
 /* Append an entry to the Raft log. Takes ownership of the bytes, also after a failure.
@@ -331,8 +331,8 @@ int quorum_serve(struct quorum *quorum, struct sti_err *err);
 /* ---- bootstrap.c ----------------------------------------------------------------------------- */
 /* Periodic work: create or join a cluster, and keep this node's member record up to date. */
 void quorum_bootstrap_step(struct quorum *quorum, uint64_t now_us);
-/* Create the journal of a new cluster that has only this node. Runs during open.
- * @return as quorum_journal_begin and host->cluster_join */
+/* Create the Raft log of a new cluster that has only this node. Runs during open.
+ * @return as quorum_log_begin and host->cluster_join */
 int quorum_bootstrap_single(struct quorum *quorum, const char *cluster_id, struct sti_err *err);
 
 /* Return a random Raft id from 1 to 2^63 - 1. */
@@ -341,7 +341,7 @@ uint64_t quorum_new_raft_id(const struct sti_host *host);
 /* ---- recover.c ------------------------------------------------------------------------------- */
 /* Complete what `streamit cluster init` or `recover` has prepared. Runs during open.
  * @return STI_E_PRECONDITION (the preparation is incomplete or pointless), or as
- * quorum_journal_open */
+ * quorum_log_open */
 int quorum_recover(struct quorum *quorum, struct sti_err *err);
 
 /* ---- restored.c ------------------------------------------------------------------------------ */

@@ -126,19 +126,18 @@ static void op_run(struct sti_task *task)
     STI_ASSERT_ON_STRAND(io->disk);
     sti_err_clear(&op->err);
     if (op->kind == OP_WRITE) {
-        op->status = quorum_journal_write(io->journal, &op->records, &uncertain, &op->err);
+        op->status = quorum_log_write(io->raft_log, &op->records, &uncertain, &op->err);
     } else if (op->kind == OP_PUT) {
         uint64_t keep = s->index > op->trailing ? s->index - op->trailing + 1 : 1;
-        op->status =
-            quorum_journal_snapshot(io->journal, s->index, op->trailing == 0 ? 0 : keep,
-                                    snapshot_fill, (void *)(uintptr_t)s, &uncertain, &op->err);
+        op->status = quorum_log_snapshot(io->raft_log, s->index, op->trailing == 0 ? 0 : keep,
+                                         snapshot_fill, (void *)(uintptr_t)s, &uncertain, &op->err);
     } else {
         op->status =
-            quorum_journal_read_snapshot(io->journal, &op->index, &op->file, &op->len, &op->err);
+            quorum_log_read_snapshot(io->raft_log, &op->index, &op->file, &op->len, &op->err);
     }
     bool full = op->status == STI_E_DISK_FULL && !uncertain;
-    io->disk_low = full || io->journal->log.space_low;
-    io->log_bytes = io->journal->log.pos;
+    io->disk_low = full || io->raft_log->log.space_low;
+    io->log_bytes = io->raft_log->log.pos;
     if (full && (op->kind == OP_WRITE || op->trailing == 0)) {
         io->host->timer_arm(io->host->ctx, &io->retry, sti_now_us(io->host) + RETRY_US);
         return;
@@ -390,7 +389,7 @@ static int io_start(struct raft_io *base, unsigned msecs, raft_io_tick_cb tick,
     return 0;
 }
 
-/* The library's bootstrap and recover are not used: journal.c prepares the folder. */
+/* The library's bootstrap and recover are not used: raft_log.c prepares the folder. */
 static int io_unsupported(struct raft_io *base, const struct raft_configuration *conf)
 {
     (void)base;
@@ -420,7 +419,7 @@ static int io_send(struct raft_io *base, struct raft_io_send *req,
 {
     struct quorum_io *io = io_of(base);
     queue_vote(io);
-    if (message->server_id != io->id) { /* drop the reply to quorum_io_tick's own request */
+    if (message->server_id != io->id) { /* drop the response to quorum_io_tick's own request */
         struct buffer out = QUORUM_BUFFER;
         quorum_message_put(io, message, &out);
         if (io->votes_durable >= io->votes_queued) {
@@ -499,12 +498,11 @@ static int io_random(struct raft_io *base, int min, int max)
     return min + (int)(number % (uint32_t)(max - min));
 }
 
-void quorum_io_init(struct quorum_io *io, const struct sti_host *host,
-                    struct quorum_journal *journal, struct sti_strand *disk,
-                    struct quorum_stored *stored)
+void quorum_io_init(struct quorum_io *io, const struct sti_host *host, struct quorum_log *raft_log,
+                    struct sti_strand *disk, struct quorum_stored *stored)
 {
     *io = (struct quorum_io){.host = host,
-                             .journal = journal,
+                             .raft_log = raft_log,
                              .disk = disk,
                              .stored = stored,
                              .held_end = &io->held,

@@ -19,7 +19,7 @@
 
 #include <raft.h>
 
-#include "journal.h"
+#include "raft_log.h"
 #include "streamit/engine.h"
 
 #if !defined(RAFT_VERSION_NUMBER) || RAFT_VERSION_NUMBER < 2201
@@ -47,7 +47,7 @@ enum quorum_trust { QUORUM_TRUSTED, QUORUM_ASKING, QUORUM_BEHIND };
 struct quorum_io {
     struct raft_io base; /* base.data is the struct raft */
     const struct sti_host *host;
-    struct quorum_journal *journal; /* only the disk strand uses it */
+    struct quorum_log *raft_log; /* only the disk strand uses it */
     struct sti_strand *disk;
     struct quorum_stored *stored; /* NULL after raft_start has returned */
     /* Sends a message to a member, or drops it. */
@@ -86,9 +86,8 @@ struct quorum_io {
 };
 
 /* Initialize `io`. The caller then sets `send`, `done` and `ctx`. */
-void quorum_io_init(struct quorum_io *io, const struct sti_host *host,
-                    struct quorum_journal *journal, struct sti_strand *disk,
-                    struct quorum_stored *stored);
+void quorum_io_init(struct quorum_io *io, const struct sti_host *host, struct quorum_log *raft_log,
+                    struct sti_strand *disk, struct quorum_stored *stored);
 /* Deliver a message from member `from` to C-Raft. A malformed message is dropped. */
 void quorum_io_receive(struct quorum_io *io, raft_id from, const uint8_t *data, size_t len);
 /* Let C-Raft check its timeouts. */

@@ -47,14 +47,14 @@ static int raft_note_put(void *self, const char *name, const void *data, size_t 
                          struct sti_err *err)
 {
     struct quorum *quorum = self;
-    return metalog_note_write(quorum->journal.dir_fd, quorum->journal.path, name, data, len, err);
+    return metalog_note_write(quorum->raft_log.dir_fd, quorum->raft_log.path, name, data, len, err);
 }
 
 static int raft_note_get(void *self, const char *name, void **data, size_t *len,
                          struct sti_err *err)
 {
     struct quorum *quorum = self;
-    return metalog_note_read(quorum->journal.dir_fd, quorum->journal.path, name, data, len, err);
+    return metalog_note_read(quorum->raft_log.dir_fd, quorum->raft_log.path, name, data, len, err);
 }
 
 static const struct sti_metadata raft_metadata = {

@@ -492,7 +492,7 @@ void quorum_proposals_restored(struct quorum *quorum, uint64_t term)
 }
 
 /* The latest deadline of a proposal. A stopping node does not wait long for a leader, because it
- * must answer its clients before it can end. */
+ * must respond to its clients before it can end. */
 static uint64_t latest_due_us(const struct quorum *quorum, uint64_t now_us)
 {
     const struct sti_host *host = quorum->host;

@@ -2,7 +2,7 @@
  *
  * `cluster recover` is for a majority of voters that is lost permanently. The file `recover` holds
  * the id of a new cluster. The node becomes its only voter, and keeps its whole log, including
- * uncommitted entries. One journal frame makes this change, so it is atomic.
+ * uncommitted entries. One Raft log frame makes this change, so it is atomic.
  *
  * `cluster init` makes a standalone node the first voter of a cluster. It moves the folder of
  * metadata_local to `standalone`. Startup imports the snapshot and the commands, and then renames
@@ -42,7 +42,7 @@ static int read_recover(const struct quorum *quorum, char id[STI_CLUSTER_ID_LEN 
 {
     char text[STI_CLUSTER_ID_LEN + 2];
     size_t got = 0;
-    int fd = openat(quorum->journal.dir_fd, recover_file, O_RDONLY | O_CLOEXEC);
+    int fd = openat(quorum->raft_log.dir_fd, recover_file, O_RDONLY | O_CLOEXEC);
     id[0] = '\0';
     if (fd < 0 && errno == ENOENT) {
         return STI_OK;
@@ -53,7 +53,7 @@ static int read_recover(const struct quorum *quorum, char id[STI_CLUSTER_ID_LEN 
     }
     if (error != 0 || got < STI_CLUSTER_ID_LEN) {
         return sti_err_set(err, STI_E_IO, "%s/%s cannot be read: %s",
-                           metalog_path_tail(quorum->journal.path), recover_file,
+                           metalog_path_tail(quorum->raft_log.path), recover_file,
                            error != 0 ? strerror(error) : "it is too short");
     }
     memcpy(id, text, STI_CLUSTER_ID_LEN);
@@ -77,8 +77,8 @@ static int become_only_voter(struct quorum *quorum, const char *cluster_id, stru
     quorum_record_vote(&records, term, 0);
     quorum_record_only_voter(&records, last + 1, term, raft_id);
     put_items(&records, last + 2, term, &item, 1);
-    int rc = quorum_journal_begin(&quorum->journal, cluster_id, raft_id, true, &records, stored,
-                                  &uncertain, err);
+    int rc = quorum_log_begin(&quorum->raft_log, cluster_id, raft_id, true, &records, stored,
+                              &uncertain, err);
     quorum_buffer_fini(&records.bytes);
     quorum_buffer_fini(&item);
     quorum_buffer_fini(&identity);
@@ -101,13 +101,13 @@ static int recover_majority(struct quorum *quorum, struct sti_err *err)
     if (quorum->stored.raft_id == 0) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "%s contains nothing to recover: remove the file %s",
-                           metalog_path_tail(quorum->journal.path), recover_file);
+                           metalog_path_tail(quorum->raft_log.path), recover_file);
     }
     if (strcmp(id, quorum->stored.cluster_id) != 0) { /* equal: done before a crash */
         rc = become_only_voter(quorum, id, err);
     }
     if (rc == STI_OK) {
-        (void)unlinkat(quorum->journal.dir_fd, recover_file, 0);
+        (void)unlinkat(quorum->raft_log.dir_fd, recover_file, 0);
         sti_log(quorum->host, STI_LOG_WARN, "cluster_recovered",
                 "this node is the only voter of a new cluster; let the other nodes join it with "
                 "`streamit cluster recover --join`",
@@ -151,7 +151,7 @@ static int fill_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct
 static int write_entries(struct import *im, struct sti_err *err)
 {
     bool uncertain;
-    int rc = quorum_journal_write(&im->quorum->journal, &im->records, &uncertain, err);
+    int rc = quorum_log_write(&im->quorum->raft_log, &im->records, &uncertain, err);
     quorum_buffer_fini(&im->records.bytes);
     im->records.written = 0;
     return rc;
@@ -199,7 +199,7 @@ static void move_notes(const struct quorum *quorum, int dir_fd)
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     for (const struct dirent *entry; dir != NULL && (entry = readdir(dir)) != NULL;) {
         if (strncmp(entry->d_name, "note-", 5) == 0) {
-            (void)renameat(dir_fd, entry->d_name, quorum->journal.dir_fd, entry->d_name);
+            (void)renameat(dir_fd, entry->d_name, quorum->raft_log.dir_fd, entry->d_name);
         }
     }
     if (dir != NULL) {
@@ -213,7 +213,7 @@ static int import(struct quorum *quorum, int dir_fd, const char *path, struct st
                         .raft_id = quorum_new_raft_id(quorum->host),
                         .next = 2,
                         .records = {.bytes = QUORUM_BUFFER}};
-    struct quorum_journal *journal = &quorum->journal;
+    struct quorum_log *raft_log = &quorum->raft_log;
     struct metalog_listing listing;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
     uint8_t *file = NULL;
@@ -228,15 +228,15 @@ static int import(struct quorum *quorum, int dir_fd, const char *path, struct st
     if (rc == STI_OK) {
         quorum_record_vote(&im.records, 1, 0);
         quorum_record_only_voter(&im.records, 1, 1, im.raft_id);
-        rc = quorum_journal_begin(journal, cluster_id, im.raft_id, false, &im.records,
-                                  &quorum->stored, &uncertain, err);
+        rc = quorum_log_begin(raft_log, cluster_id, im.raft_id, false, &im.records, &quorum->stored,
+                              &uncertain, err);
         quorum_buffer_fini(&im.records.bytes);
         im.records.written = 0;
     }
     if (rc == STI_OK && file != NULL) {
         im.snapshot = file + METALOG_SNAPSHOT_HEADER_LEN;
         im.snapshot_len = (size_t)len - METALOG_SNAPSHOT_HEADER_LEN;
-        rc = quorum_journal_snapshot(journal, 1, 1, fill_snapshot, &im, &uncertain, err);
+        rc = quorum_log_snapshot(raft_log, 1, 1, fill_snapshot, &im, &uncertain, err);
     }
     if (rc == STI_OK) {
         rc = import_logs(&im, dir_fd, path, &listing.logs, err);
@@ -251,14 +251,14 @@ static int delete_partial_import(struct quorum *quorum, struct sti_err *err)
 {
     struct metalog_listing listing;
     char name[32];
-    int rc = metalog_folder_list(quorum->journal.dir_fd, quorum->journal.path, &listing, err);
+    int rc = metalog_folder_list(quorum->raft_log.dir_fd, quorum->raft_log.path, &listing, err);
     for (size_t i = 0; rc == STI_OK && i < listing.logs.count; i++) {
         metalog_log_name(name, listing.logs.items[i]);
-        (void)unlinkat(quorum->journal.dir_fd, name, 0);
+        (void)unlinkat(quorum->raft_log.dir_fd, name, 0);
     }
     for (size_t i = 0; rc == STI_OK && i < listing.snapshots.count; i++) {
         metalog_snapshot_name(name, listing.snapshots.items[i]);
-        (void)unlinkat(quorum->journal.dir_fd, name, 0);
+        (void)unlinkat(quorum->raft_log.dir_fd, name, 0);
     }
     metalog_listing_fini(&listing);
     return rc;
@@ -267,18 +267,18 @@ static int delete_partial_import(struct quorum *quorum, struct sti_err *err)
 static int reopen(struct quorum *quorum, struct sti_err *err)
 {
     quorum_stored_fini(&quorum->stored);
-    quorum_journal_close(&quorum->journal);
-    return quorum_open_journal(quorum, err);
+    quorum_log_close(&quorum->raft_log);
+    return quorum_open_raft_log(quorum, err);
 }
 
 static int import_standalone(struct quorum *quorum, struct sti_err *err)
 {
-    int dir_fd =
-        openat(quorum->journal.dir_fd, standalone, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
+    int dir_fd = openat(quorum->raft_log.dir_fd, standalone,
+                        O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
     if (dir_fd < 0) {
         return STI_OK;
     }
-    char *path = metalog_path_join(quorum->journal.path, standalone);
+    char *path = metalog_path_join(quorum->raft_log.path, standalone);
     int rc = path == NULL ? STI_E_NO_MEMORY : delete_partial_import(quorum, err);
     if (rc == STI_OK) {
         rc = reopen(quorum, err);
@@ -288,9 +288,9 @@ static int import_standalone(struct quorum *quorum, struct sti_err *err)
     }
     if (rc == STI_OK) {
         move_notes(quorum, dir_fd);
-        if (renameat(quorum->journal.dir_fd, standalone, quorum->journal.dir_fd,
+        if (renameat(quorum->raft_log.dir_fd, standalone, quorum->raft_log.dir_fd,
                      "standalone.done") != 0 ||
-            fsync(quorum->journal.dir_fd) != 0) {
+            fsync(quorum->raft_log.dir_fd) != 0) {
             rc = sti_err_set(err, STI_E_IO, "%s: renaming it: %s", metalog_path_tail(path),
                              strerror(errno));
         }

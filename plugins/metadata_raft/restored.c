@@ -68,8 +68,8 @@ static bool note_read(struct quorum *quorum)
     void *data;
     size_t len;
     struct sti_err err;
-    int rc = metalog_note_read(quorum->journal.dir_fd, quorum->journal.path, note_name, &data, &len,
-                               &err);
+    int rc = metalog_note_read(quorum->raft_log.dir_fd, quorum->raft_log.path, note_name, &data,
+                               &len, &err);
     if (rc != STI_OK) {
         return rc != STI_E_NOT_FOUND;
     }
@@ -99,7 +99,7 @@ struct note_write {
 static int note_write(const struct quorum *quorum, struct buffer *bytes)
 {
     struct sti_err err;
-    int rc = metalog_note_write(quorum->journal.dir_fd, quorum->journal.path, note_name,
+    int rc = metalog_note_write(quorum->raft_log.dir_fd, quorum->raft_log.path, note_name,
                                 bytes->data, bytes->len, &err);
     quorum_buffer_fini(bytes);
     return rc;

@@ -140,7 +140,7 @@ const char *prom_query_principal(const struct prom_query *query)
                                                                                    : principal;
 }
 
-void prom_query_owner(const struct prom_query *query, char owner[CLIENT_NAME_SIZE])
+void prom_query_client(const struct prom_query *query, char owner[CLIENT_NAME_SIZE])
 {
     client_name_of(&query->console.request, owner);
 }

@@ -40,7 +40,7 @@ struct prom_renderer *prom_renderer_start(const struct sti_host *host, uint32_t 
 /* Suspend the connection. It resumes when `result` is set.
  * @return false if the renderer is stopped; the connection is then not suspended */
 bool prom_renderer_add(struct prom_renderer *renderer, struct prom_scrape *scrape);
-/* Answer the waiting requests, refuse further ones, and end the thread. NULL is ignored. */
+/* Respond to the waiting requests, refuse further ones, and end the thread. NULL is ignored. */
 void prom_renderer_stop(struct prom_renderer *renderer);
 /* Free a stopped renderer. NULL is ignored. */
 void prom_renderer_free(struct prom_renderer *renderer);

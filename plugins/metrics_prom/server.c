@@ -19,7 +19,7 @@
 #include "renderer.h"
 
 enum {
-    MEMORY_PER_CONNECTION = 16 * 1024, /* request line, headers and the head of the answer */
+    MEMORY_PER_CONNECTION = 16 * 1024, /* request line, headers and the head of the response */
     UNSENT_BYTES = 64 * 1024, /* in the kernel; they are charged to nobody, and outlast a cut */
     STACK_BYTES = 256 * 1024,
     CLOSING = 64,            /* connections that were cut and are not closed yet */
@@ -190,9 +190,9 @@ static enum MHD_Result send_page(struct prom_server *server, struct MHD_Connecti
     return send_response(server, connection, page->status, response);
 }
 
-/* Answer with a page that is small and quick to build. */
-static enum MHD_Result answer(struct prom_server *server, struct MHD_Connection *connection,
-                              const char *method, const char *url, unsigned flags)
+/* Respond with a page that is small and quick to build. */
+static enum MHD_Result respond(struct prom_server *server, struct MHD_Connection *connection,
+                               const char *method, const char *url, unsigned flags)
 {
     struct prom_page page;
     prom_page_make(&page, server->host, method, url, flags);
@@ -201,7 +201,7 @@ static enum MHD_Result answer(struct prom_server *server, struct MHD_Connection 
     return result;
 }
 
-/* Charge an answer to its client until it is sent. One that is larger than a share costs a share.
+/* Charge a response to its client until it is sent. One that is larger than a share costs a share.
  * @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
 static int charge(struct prom_server *server, struct MHD_Connection *connection,
                   struct request *request, size_t len, struct sti_err *err)
@@ -209,7 +209,7 @@ static int charge(struct prom_server *server, struct MHD_Connection *connection,
     const struct pool_limits *limits = &server->answers.limits;
     char owner[CLIENT_NAME_SIZE];
     if (request->query != NULL) {
-        prom_query_owner(request->query, owner);
+        prom_query_client(request->query, owner);
     } else {
         (void)snprintf(owner, sizeof owner, "%s", prom_connection_address(client_of(connection)));
     }
@@ -227,8 +227,8 @@ static int charge(struct prom_server *server, struct MHD_Connection *connection,
 }
 
 /* Queue a request for /metrics, and answer it when it is resumed. */
-static enum MHD_Result answer_metrics(struct prom_server *server, struct MHD_Connection *connection,
-                                      struct request *request)
+static enum MHD_Result serve_metrics(struct prom_server *server, struct MHD_Connection *connection,
+                                     struct request *request)
 {
     struct prom_scrape *scrape = &request->scrape;
     struct sti_err err = {0};
@@ -249,8 +249,8 @@ static enum MHD_Result answer_metrics(struct prom_server *server, struct MHD_Con
     return send_page(server, connection, &refusal, MHD_RESPMEM_MUST_COPY);
 }
 
-static enum MHD_Result answer_query(struct prom_server *server, struct MHD_Connection *connection,
-                                    struct request *request)
+static enum MHD_Result serve_query(struct prom_server *server, struct MHD_Connection *connection,
+                                   struct request *request)
 {
     struct sti_err err = {0};
     unsigned status;
@@ -382,7 +382,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     bool foreign = is_foreign(server, connection);
     unsigned flags = server->flags | (foreign ? PROM_FOREIGN : 0);
     if (request == NULL) {
-        return answer(server, connection, method, url, flags | PROM_HAS_BODY);
+        return respond(server, connection, method, url, flags | PROM_HAS_BODY);
     }
     if (request->query != NULL) {
         const char *principal = prom_query_principal(request->query);
@@ -390,7 +390,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
             prom_connection_authenticated(&server->all, client_of(connection), principal);
         }
         if (!prom_page_is_private(url) || !prom_query_succeeded(request->query)) {
-            return answer_query(server, connection, request);
+            return serve_query(server, connection, request);
         }
         flags = 0;
     } else if (needs_broker(server, method, url)) {
@@ -400,8 +400,8 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     }
     bool allowed = (flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) == 0;
     return allowed && is_read(method) && strcmp(url, "/metrics") == 0
-               ? answer_metrics(server, connection, request)
-               : answer(server, connection, method, url, flags);
+               ? serve_metrics(server, connection, request)
+               : respond(server, connection, method, url, flags);
 }
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,

@@ -6,7 +6,7 @@
  *                   GET  ROLES_PATH                                    the name of the role
  *                   GET  ROLES_PATH and that name                      JSON
  *
- * An answer is not trusted, and any part of it can be a secret. So no message contains its text.
+ * A response is not trusted, and any part of it can be a secret. So no message contains its text.
  */
 #include "provider.h"
 
@@ -183,7 +183,7 @@ static size_t on_write(char *data, size_t size, size_t count, void *arg)
 {
     struct s3_fetch *fetch = arg;
     size_t len = size * count;
-    if (len > S3_ANSWER_BYTES_MAX - fetch->body_len) {
+    if (len > S3_RESPONSE_BYTES_MAX - fetch->body_len) {
         return 0;
     }
     memcpy(fetch->body + fetch->body_len, data, len);
@@ -282,7 +282,7 @@ void s3_provider_end(struct s3_provider *provider, CURLM *multi)
     explicit_bzero(&provider->fetch, sizeof provider->fetch);
 }
 
-/* ---- answers -------------------------------------------------------------------------------- */
+/* ---- responses ------------------------------------------------------------------------------ */
 
 /* Parse a time of RFC 3339. @return what is wrong with it, or NULL */
 static const char *parse_expiration(const char *text, int64_t *out_ms)
@@ -331,7 +331,7 @@ static const char *parse_json(struct s3_fetch *fetch)
 }
 
 /* Check the body of the current step, and keep its values. @return what is wrong, or NULL */
-static const char *parse_answer(struct s3_provider *provider)
+static const char *parse_response(struct s3_provider *provider)
 {
     struct s3_fetch *fetch = &provider->fetch;
     if (fetch->step == S3_ASK_SESSION) {
@@ -375,8 +375,8 @@ static int check_transfer(const struct s3_fetch *fetch, CURLcode code, struct st
     long status = 0;
     (void)curl_easy_getinfo(fetch->curl, CURLINFO_RESPONSE_CODE, &status);
     if (code == CURLE_WRITE_ERROR) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "the answer is larger than %d bytes",
-                           S3_ANSWER_BYTES_MAX);
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the response is larger than %d bytes",
+                           S3_RESPONSE_BYTES_MAX);
     }
     if (code != CURLE_OK) {
         bool is_lost = code == CURLE_OPERATION_TIMEDOUT && fetch->step == S3_ASK_SESSION;
@@ -401,9 +401,9 @@ int s3_provider_next(struct s3_provider *provider, CURLM *multi, CURLcode code, 
     if (rc != STI_OK) {
         return rc;
     }
-    const char *flaw = parse_answer(provider);
+    const char *flaw = parse_response(provider);
     if (flaw != NULL) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "the answer is not valid: %s", flaw);
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the response is not valid: %s", flaw);
     }
     if (fetch->step == S3_ASK_CREDENTIALS) {
         fetch->is_complete = true;

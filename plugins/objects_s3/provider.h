@@ -8,7 +8,7 @@
 
 #include "request.h"
 
-enum { S3_URL_BYTES = 2048, S3_ANSWER_BYTES_MAX = 64 << 10 };
+enum { S3_URL_BYTES = 2048, S3_RESPONSE_BYTES_MAX = 64 << 10 };
 
 struct s3_provider {
     const struct s3_conf *conf;
@@ -22,7 +22,7 @@ struct s3_provider {
         struct curl_slist *headers;
         enum { S3_ASK_SESSION, S3_ASK_ROLE, S3_ASK_CREDENTIALS } step;
         char token[16384]; /* proves the node's identity to the endpoint; "": none */
-        char body[S3_ANSWER_BYTES_MAX + 1];
+        char body[S3_RESPONSE_BYTES_MAX + 1];
         size_t body_len;
         /* Results. */
         bool is_complete;
@@ -38,7 +38,7 @@ int s3_provider_init(struct s3_provider *provider, const struct s3_conf *conf, s
  * @return STI_OK; STI_E_CONFIG (the token file); STI_E_NO_MEMORY */
 int s3_provider_begin(struct s3_provider *provider, CURLM *multi, struct sti_err *err);
 /* The transfer of fetch.curl has ended with `code`. Add the next request, or set the results.
- * No message quotes the answer. @return STI_OK; STI_E_UNAVAILABLE; STI_E_NO_MEMORY */
+ * No message quotes the response. @return STI_OK; STI_E_UNAVAILABLE; STI_E_NO_MEMORY */
 int s3_provider_next(struct s3_provider *provider, CURLM *multi, CURLcode code,
                      struct sti_err *err);
 /* Free a fetch that is complete, has failed or still runs. Without a fetch it does nothing. */

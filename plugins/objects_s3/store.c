@@ -99,7 +99,7 @@ static void send_request(struct s3_store *store, struct transfer *transfer)
     }
     transfer->generation = store->generation;
     if (store->client.credentials.key[0] == '\0') {
-        move_to(&store->parked, transfer);
+        move_to(&store->delayed, transfer);
         return;
     }
     move_to(&store->running, transfer);
@@ -200,7 +200,7 @@ static void on_result(struct s3_store *store, struct transfer *transfer, int sta
     if (transfer->generation != store->generation) {
         send_request(store, transfer);
     } else if (store->client.conf->credentials != S3_STATIC) {
-        move_to(&store->parked, transfer);
+        move_to(&store->delayed, transfer);
     } else {
         advance(store, transfer, status);
     }
@@ -242,7 +242,7 @@ static void schedule_renewal(struct s3_store *store, int status)
     store->renewal_ms = left_ms > 0 ? MIN(left_ms / 2, RENEWAL_MS_MAX) : store->backoff_ms;
 }
 
-/* A fetch has made a step. If that was its last, send or fail the parked transfers. */
+/* A fetch has made a step. If that was its last, send or fail the delayed transfers. */
 static void on_fetch_step(struct s3_store *store, int status, struct sti_err *err)
 {
     struct s3_provider *provider = &store->provider;
@@ -254,7 +254,7 @@ static void on_fetch_step(struct s3_store *store, int status, struct sti_err *er
     take_credentials(store, status, &provider->fetch.credentials, err);
     schedule_renewal(store, status);
     s3_provider_end(provider, store->multi);
-    LIST_FOR_EACH_SAFE (transfer, &store->parked, struct transfer, node) {
+    LIST_FOR_EACH_SAFE (transfer, &store->delayed, struct transfer, node) {
         if (transfer->generation != store->generation) {
             send_request(store, transfer);
             continue;
@@ -269,7 +269,7 @@ static void on_fetch_step(struct s3_store *store, int status, struct sti_err *er
 /* The time until the next fetch must begin, at most IDLE_MS. */
 static int fetch_wait_ms(const struct s3_store *store)
 {
-    bool is_needed = !list_is_empty(&store->parked);
+    bool is_needed = !list_is_empty(&store->delayed);
     if (store->provider.fetch.curl != NULL) {
         return IDLE_MS;
     }
@@ -301,7 +301,7 @@ static bool take_jobs(struct s3_store *store)
 /* End the transfers whose jobs are aborted, or all transfers. */
 static void drop_transfers(struct s3_store *store, bool all)
 {
-    struct list *lists[] = {&store->waiting, &store->hashing, &store->parked, &store->running};
+    struct list *lists[] = {&store->waiting, &store->hashing, &store->delayed, &store->running};
     struct sti_err err;
     for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
         LIST_FOR_EACH_SAFE (transfer, lists[i], struct transfer, node) {

@@ -25,9 +25,9 @@ struct s3_store {
 
     /* Temporary credentials. Times are monotonic. */
     struct s3_provider provider;
-    struct list parked;  /* transfers that wait for the end of a fetch */
+    struct list delayed; /* transfers that wait for the end of a fetch */
     uint64_t fetched_us; /* the end of the last fetch; 0: there was none */
-    int64_t renewal_ms;  /* from then until the next one, unless a transfer is parked */
+    int64_t renewal_ms;  /* from then until the next one, unless a transfer is delayed */
     int64_t backoff_ms;  /* 0 unless the last fetch failed or gave expired credentials */
 };
 

@@ -1,4 +1,4 @@
-/* xml.c -- errors, listings and the answers of STS, on expat.
+/* xml.c -- errors, listings and the responses of STS, on expat.
  *
  * The server is not trusted. A DOCTYPE is refused, so there are no entities to expand. Depth and
  * the length of texts are limited. The caller limits the size of the body.
@@ -121,7 +121,7 @@ void s3_xml_error(const void *body, size_t len, struct s3_error *out)
     *out = parse(&own.parser, body, len) == NULL ? own.error : (struct s3_error){0};
 }
 
-/* ---- answers of STS ------------------------------------------------------------------------- */
+/* ---- responses of STS ----------------------------------------------------------------------- */
 
 struct field_parser {
     struct parser parser; /* first */

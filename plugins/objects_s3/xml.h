@@ -1,4 +1,4 @@
-/* xml.h -- parses the errors and listings of S3, and the answers of STS. */
+/* xml.h -- parses the errors and listings of S3, and the responses of STS. */
 #ifndef STREAMIT_OBJECTS_S3_XML_H
 #define STREAMIT_OBJECTS_S3_XML_H
 

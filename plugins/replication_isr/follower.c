@@ -2,7 +2,7 @@
  *
  * A fetcher has at most one fetch in flight. Partitions with a new position wait in `changed`. The
  * next fetch is sent as soon as the last response is processed, and carries their positions. While
- * a fetch is parked at the leader, positions are sent with a state call instead. A partition waits
+ * a fetch waits at the leader, positions are sent with a state call instead. A partition waits
  * in `retry` after its position was refused, or its append or truncation has failed.
  *
  *     changed --send--> requested --response--> busy (append or truncate) --> changed
@@ -22,7 +22,7 @@
 
 enum {
     STREAMING_BYTES = 16 << 10, /* a response of this size is likely to be followed by another */
-    /* A part of node->backlog_max. A live lane has more room than the catch-up lane, because its
+    /* A part of node->backlog_max. A live channel has more room than the catch-up channel, because its
      * wait delays acknowledgements. */
     CATCH_UP_PART = 2,
     HEARTBEAT_TICKS = 3, /* by default longer than fetch_wait_ms, so an idle link has none */
@@ -40,55 +40,56 @@ struct isr_job {
     struct isr_fetcher *fetcher;
     struct isr_partition *part; /* holds a reference */
     uint32_t generation;        /* the partition's generation at the start */
-    struct isr_row row;
+    struct isr_fetch_result row;
     uint8_t *joined; /* the batch, if it has arrived in pieces; the only slice borrows it */
     uint32_t slice_count;
     struct sti_slice slices[]; /* the records; each slice holds a reference */
 };
 
-/* ---- lanes ----------------------------------------------------------------------------------- */
+/* ---- channels -------------------------------------------------------------------------------- */
 
-static uint16_t lane_of(const struct isr_fetcher *fetcher)
+static uint16_t channel_of(const struct isr_fetcher *fetcher)
 {
     return (uint16_t)(fetcher - fetcher->node->fetcher);
 }
 
-/* Return a node's live lane by its zero-based index among the live lanes. */
-static struct isr_fetcher *live_lane_at(struct isr_node *node, uint32_t index)
+/* Return a node's live channel by its zero-based index among the live channels. */
+static struct isr_fetcher *live_channel_at(struct isr_node *node, uint32_t index)
 {
-    STI_ASSERT(index + 1 < node->lane_count);
+    STI_ASSERT(index + 1 < node->channel_count);
     return &node->fetcher[index == 0 ? ISR_LIVE : index + 1];
 }
 
-struct isr_fetcher *isr_live_lane(struct isr_partition *part, struct isr_node *leader, bool newer)
+struct isr_fetcher *isr_live_channel(struct isr_partition *part, struct isr_node *leader,
+                                     bool newer)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (leader == NULL) {
         return NULL;
     }
 
-    /* The lane stays for a leader epoch, because positions on two lanes could overtake each other. */
+    /* The channel stays for a leader epoch, because positions on two channels could overtake each other. */
     if (!newer && part->live != NULL && part->live->node == leader) {
         return part->live;
     }
 
     /* A node often leads every nth partition. Fibonacci hashing spreads those; a remainder may not. */
     uint32_t hash = (part->topic_id[0] + (uint32_t)part->index) * UINT32_C(0x9e3779b9);
-    uint64_t live_count = leader->lane_count - 1;
-    part->live = live_lane_at(leader, (uint32_t)((hash * live_count) >> 32));
+    uint64_t live_count = leader->channel_count - 1;
+    part->live = live_channel_at(leader, (uint32_t)((hash * live_count) >> 32));
     return part->live;
 }
 
-/* Move all partitions of a lane that the leader lacks to a lower one. The leader has accepted none of
+/* Move all partitions of a channel that the leader lacks to a lower one. The leader has accepted none of
  * their positions here, so none can be overtaken. @locks none */
-static void leave_lane(struct isr_fetcher *fetcher)
+static void leave_channel(struct isr_fetcher *fetcher)
 {
-    STI_ASSERT(lane_of(fetcher) > ISR_CATCH_UP);
+    STI_ASSERT(channel_of(fetcher) > ISR_CATCH_UP);
 
-    /* Without their highest bit, the indexes of the upper lanes spread over the lower ones. */
-    uint32_t index = lane_of(fetcher) - 1u;
+    /* Without their highest bit, the indexes of the upper channels spread over the lower ones. */
+    uint32_t index = channel_of(fetcher) - 1u;
     uint32_t highest_bit = 1u << (31 - __builtin_clz(index));
-    struct isr_fetcher *lower = live_lane_at(fetcher->node, index - highest_bit);
+    struct isr_fetcher *lower = live_channel_at(fetcher->node, index - highest_bit);
 
     pthread_mutex_lock(&fetcher->mu);
     struct list_node *first;
@@ -353,7 +354,7 @@ static void heartbeat_send(struct isr_fetcher *fetcher, uint64_t session)
     }
 
     const struct isr_head head = {.version = ISR_WIRE_VERSION,
-                                  .lane = lane_of(fetcher),
+                                  .channel = channel_of(fetcher),
                                   .session = session,
                                   .incarnation = isr->host->node->incarnation};
     struct sti_slice request = sti_slice_borrow(&head, sizeof head);
@@ -438,10 +439,10 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetcher *
 static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
 {
     call->head = (struct isr_head){.version = atomic_load(&fetcher->version),
-                                   .lane = lane_of(fetcher),
+                                   .channel = channel_of(fetcher),
                                    .session = call->session,
                                    .incarnation = fetcher->node->isr->host->node->incarnation};
-    while (call->head.count < ISR_ROWS_MAX) {
+    while (call->head.count < ISR_PARTITIONS_MAX) {
         pthread_mutex_lock(&fetcher->mu);
         struct isr_partition *part =
             LIST_OBJECT(list_pop_front(&fetcher->changed), struct isr_partition, link);
@@ -453,7 +454,7 @@ static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
             break;
         }
         pthread_mutex_lock(&part->mu);
-        if (position_fill(part, fetcher, call->session, &call->rows[call->head.count])) {
+        if (position_fill(part, fetcher, call->session, &call->positions[call->head.count])) {
             call->log_starts[call->head.count++] = part->log_start;
         }
         pthread_mutex_unlock(&part->mu);
@@ -469,7 +470,7 @@ static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool i
     struct isr *isr = fetcher->node->isr;
     size_t count = call->head.count;
     struct sti_slice request[2] = {
-        sti_slice_borrow(&call->head, sizeof call->head + count * sizeof *call->rows)};
+        sti_slice_borrow(&call->head, sizeof call->head + count * sizeof *call->positions)};
     uint32_t slices = 1;
     if (call->head.version >= ISR_WIRE_STARTS && count > 0) {
         request[slices++] = sti_slice_borrow(call->log_starts, count * sizeof *call->log_starts);
@@ -509,7 +510,7 @@ uint64_t isr_fetcher_throttle(struct isr_fetcher *fetcher, uint64_t bytes)
     const struct isr *isr = fetcher->node->isr;
     int64_t throttle = atomic_load(&isr->throttle);
     uint64_t rate = (uint64_t)(throttle > 0 ? throttle : isr->conf->catch_up_bytes_per_s);
-    if (rate > 0 && lane_of(fetcher) == ISR_CATCH_UP) {
+    if (rate > 0 && channel_of(fetcher) == ISR_CATCH_UP) {
         uint64_t now_us = sti_now_us(fetcher->node->isr->host);
         fetcher->due_us = MAX(fetcher->due_us, now_us) + bytes * 1000000u / rate;
     }
@@ -530,7 +531,7 @@ void isr_fetcher_unthrottle(struct isr_fetcher *fetcher)
 static bool has_backlog(const struct isr_fetcher *fetcher)
 {
     uint64_t limit = atomic_load(&fetcher->node->backlog_max);
-    if (lane_of(fetcher) == ISR_CATCH_UP) {
+    if (channel_of(fetcher) == ISR_CATCH_UP) {
         limit /= CATCH_UP_PART;
     }
     return atomic_load(&fetcher->backlog) >= limit;
@@ -559,7 +560,7 @@ void isr_fetcher_send(struct isr_fetcher *fetcher)
         fetcher->sending = true;
         call->in_flight = true;
         call->session = fetcher->session;
-        if (is_fetch && lane_of(fetcher) != ISR_CATCH_UP) {
+        if (is_fetch && channel_of(fetcher) != ISR_CATCH_UP) {
             fetcher->fetch_us = sti_now_us(fetcher->node->isr->host);
             heartbeat_arm(fetcher, fetcher->fetch_us);
         }
@@ -596,11 +597,11 @@ static void send_run(struct sti_task *task)
 
 /* Report the leader's high watermark and log start to the broker. */
 static void report_leader_offsets(struct isr_partition *part, uint32_t generation,
-                                  const struct isr_row *row)
+                                  const struct isr_fetch_result *result)
 {
     if (isr_ops_begin(part)) {
-        part->ops->set_high_watermark(part->ctx, generation, row->high_watermark, 1, 0);
-        part->ops->set_log_start(part->ctx, generation, row->log_start);
+        part->ops->set_high_watermark(part->ctx, generation, result->high_watermark, 1, 0);
+        part->ops->set_log_start(part->ctx, generation, result->log_start);
         isr_ops_end(part);
     }
 }
@@ -622,7 +623,7 @@ static void job_end(struct isr_job *job, bool failed)
     pthread_mutex_unlock(&part->mu);
     (void)atomic_fetch_sub(&fetcher->backlog, job->row.bytes);
     isr_fetcher_send(fetcher);
-    if (next != NULL && next != fetcher) { /* the leader or the lane has changed */
+    if (next != NULL && next != fetcher) { /* the leader or the channel has changed */
         isr_fetcher_send(next);
     }
     for (uint32_t i = 0; i < job->slice_count; i++) {
@@ -648,9 +649,9 @@ static void log_failure(const struct isr_job *job, const char *event, const char
             STI_F_STR("error", err != NULL ? err->msg : sti_status_text(status)));
 }
 
-/* Use the catch-up lane below the leader's high watermark, and the live lane otherwise.
+/* Use the catch-up channel below the leader's high watermark, and the live channel otherwise.
  * @locks part->mu held */
-static void choose_lane(struct isr_partition *part, const struct isr_job *job)
+static void choose_channel(struct isr_partition *part, const struct isr_job *job)
 {
     STI_ASSERT_LOCKED(&part->mu);
     bool behind = part->written_end < job->row.high_watermark;
@@ -673,7 +674,7 @@ static void append_done(struct sti_replica_append *op, int status, const struct 
     if (status == STI_OK && job->generation == part->generation) {
         part->written_end = op->end_offset;
         part->last_epoch = op->last_epoch;
-        choose_lane(part, job);
+        choose_channel(part, job);
     }
     pthread_mutex_unlock(&part->mu);
     /* A follower with a full disk gets space only by adopting the leader's log start. */
@@ -749,47 +750,49 @@ enum action { ROW_IGNORE, ROW_OFFSETS, ROW_REFUSED, ROW_CHANGE_LOG };
 
 /* Store a piece of a batch. @return false if it does not continue the others, or memory has run out
  * @param records  points to the piece @locks part->mu held */
-static bool piece_add(struct isr_partition *part, const struct isr_row *row, struct cursor records)
+static bool piece_add(struct isr_partition *part, const struct isr_fetch_result *result,
+                      struct cursor records)
 {
-    if (row->piece_position == 0) {
+    if (result->piece_position == 0) {
         pieces_drop(part);
     }
-    bool continues = row->request_id != 0 && row->piece_position == (int64_t)part->pieces.len &&
-                     part->pieces.len + row->bytes <= row->batch_bytes;
-    uint8_t *piece = continues ? buffer_extend(&part->pieces, row->bytes) : NULL;
-    return piece != NULL && cursor_copy(&records, piece, row->bytes);
+    bool continues = result->request_id != 0 &&
+                     result->piece_position == (int64_t)part->pieces.len &&
+                     part->pieces.len + result->bytes <= result->batch_bytes;
+    uint8_t *piece = continues ? buffer_extend(&part->pieces, result->bytes) : NULL;
+    return piece != NULL && cursor_copy(&records, piece, result->bytes);
 }
 
 /* Classify a row, and update the partition's state for it. @locks part->mu held */
 static enum action row_action(struct isr_partition *part, const struct isr_fetcher *fetcher,
-                              uint64_t session, const struct isr_row *row,
+                              uint64_t session, const struct isr_fetch_result *result,
                               const struct cursor *records)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (part->fetcher != fetcher || part->session != session ||
-        row->leader_epoch != part->leader_epoch ||
-        (row->request_id != 0 &&
-         (row->request_id != part->request_id || !part->requested || part->busy))) {
+        result->leader_epoch != part->leader_epoch ||
+        (result->request_id != 0 &&
+         (result->request_id != part->request_id || !part->requested || part->busy))) {
         return ROW_IGNORE; /* a stale row */
     }
-    if (row->request_id != 0) {
+    if (result->request_id != 0) {
         part->requested = false;
     }
-    if (row->status == STI_E_MESSAGE_TOO_LARGE && row->bytes > 0 &&
-        piece_add(part, row, *records)) {
+    if (result->status == STI_E_MESSAGE_TOO_LARGE && result->bytes > 0 &&
+        piece_add(part, result, *records)) {
         part->matched = true;
-        if (part->pieces.len < row->batch_bytes) {
+        if (part->pieces.len < result->batch_bytes) {
             queue_position(part, false);
             return ROW_IGNORE;
         }
         part->busy = true;
         return ROW_CHANGE_LOG;
     }
-    if (row->request_id != 0) {
+    if (result->request_id != 0) {
         pieces_drop(part);
     }
-    part->matched = row->status == STI_OK && row->diverging_offset < 0;
-    if (row->status != STI_OK) {
+    part->matched = result->status == STI_OK && result->diverging_offset < 0;
+    if (result->status != STI_OK) {
         part->validate = true;
         queue_position(part, true);
         return ROW_REFUSED;
@@ -797,23 +800,23 @@ static enum action row_action(struct isr_partition *part, const struct isr_fetch
     if (part->busy) {
         return ROW_OFFSETS; /* a row without a request id must not end the running job */
     }
-    part->busy = row->bytes > 0 || row->diverging_offset >= 0;
+    part->busy = result->bytes > 0 || result->diverging_offset >= 0;
     return part->busy ? ROW_CHANGE_LOG : ROW_OFFSETS;
 }
 
 /* Process one row. @param records  points to the row's records, and is advanced past them */
-static void process_row(struct isr_fetcher *fetcher, uint64_t session, const struct isr_row *row,
-                        struct cursor *records)
+static void process_row(struct isr_fetcher *fetcher, uint64_t session,
+                        const struct isr_fetch_result *result, struct cursor *records)
 {
-    struct isr_partition *part = isr_find(fetcher->node->isr, row->topic_id, row->partition);
-    uint32_t slices = (uint32_t)cursor_count_slices(records, row->bytes);
+    struct isr_partition *part = isr_find(fetcher->node->isr, result->topic_id, result->partition);
+    uint32_t slices = (uint32_t)cursor_count_slices(records, result->bytes);
     enum action action = ROW_IGNORE;
     struct isr_job *job = NULL;
     uint8_t *joined = NULL;
     uint32_t generation = 0;
     if (part != NULL) {
         pthread_mutex_lock(&part->mu);
-        action = row_action(part, fetcher, session, row, records);
+        action = row_action(part, fetcher, session, result, records);
         generation = part->generation;
         if (action == ROW_CHANGE_LOG) {
             job = malloc(sizeof *job + slices * sizeof(struct sti_slice));
@@ -821,7 +824,7 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session, const str
                 part->busy = false;
                 part->validate = true;
                 queue_position(part, true);
-            } else if (row->status != STI_OK) { /* the last piece */
+            } else if (result->status != STI_OK) { /* the last piece */
                 joined = part->pieces.data;
                 part->pieces = (struct buffer){.data = NULL};
             }
@@ -829,10 +832,10 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session, const str
         pthread_mutex_unlock(&part->mu);
     }
     if (job == NULL) {
-        (void)cursor_copy(records, NULL, row->bytes);
+        (void)cursor_copy(records, NULL, result->bytes);
         if (action == ROW_OFFSETS ||
-            (action == ROW_REFUSED && row->status == STI_E_OFFSET_OUT_OF_RANGE)) {
-            report_leader_offsets(part, generation, row);
+            (action == ROW_REFUSED && result->status == STI_E_OFFSET_OUT_OF_RANGE)) {
+            report_leader_offsets(part, generation, result);
         }
         if (part != NULL) {
             isr_unref(part);
@@ -842,16 +845,16 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session, const str
     job->fetcher = fetcher;
     job->part = part;
     job->generation = generation;
-    job->row = *row;
+    job->row = *result;
     job->joined = joined;
     if (joined != NULL) {
-        (void)cursor_copy(records, NULL, row->bytes);
-        job->row.bytes = row->batch_bytes;
-        job->slices[0] = sti_slice_borrow(joined, row->batch_bytes);
+        (void)cursor_copy(records, NULL, result->bytes);
+        job->row.bytes = result->batch_bytes;
+        job->slices[0] = sti_slice_borrow(joined, result->batch_bytes);
         job->slice_count = 1;
     } else {
         job->slice_count =
-            (uint32_t)cursor_get_slices(records, row->bytes, true, job->slices, slices);
+            (uint32_t)cursor_get_slices(records, result->bytes, true, job->slices, slices);
     }
     job_begin(job);
 }
@@ -862,21 +865,21 @@ static bool process_response(struct isr_fetcher *fetcher, uint64_t session,
 {
     struct cursor rows = cursor_of_slices(call->response, call->response_count);
     struct isr_head head;
-    struct isr_row row;
+    struct isr_fetch_result result;
     if (!cursor_copy(&rows, &head, sizeof head) || head.version != ISR_WIRE_VERSION ||
-        head.count > ISR_ROWS_MAX) {
+        head.count > ISR_PARTITIONS_MAX) {
         return false;
     }
     struct cursor records = rows;
-    if (!cursor_copy(&records, NULL, head.count * sizeof row)) {
+    if (!cursor_copy(&records, NULL, head.count * sizeof result)) {
         return false;
     }
     for (uint32_t i = 0; i < head.count; i++) {
-        (void)cursor_copy(&rows, &row, sizeof row);
-        if (row.bytes > records.left) {
+        (void)cursor_copy(&rows, &result, sizeof result);
+        if (result.bytes > records.left) {
             return false;
         }
-        process_row(fetcher, session, &row, &records);
+        process_row(fetcher, session, &result, &records);
     }
     return true;
 }
@@ -896,9 +899,9 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
     }
     bool ok = status == STI_OK && process_response(fetcher, call->session, op);
 
-    bool lacks_lane = status == STI_E_INVALID_ARGUMENT && lane_of(fetcher) > ISR_CATCH_UP;
-    if (lacks_lane) {
-        leave_lane(fetcher);
+    bool lacks_channel = status == STI_E_INVALID_ARGUMENT && channel_of(fetcher) > ISR_CATCH_UP;
+    if (lacks_channel) {
+        leave_channel(fetcher);
     }
 
     pthread_mutex_lock(&fetcher->mu);
@@ -910,10 +913,11 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
         fetcher->streaming = bytes >= STREAMING_BYTES;
         list_move_all(&fetcher->changed, &fetcher->after_fetch);
     }
-    if (status == STI_E_INVALID_ARGUMENT && !lacks_lane && call->head.version > ISR_WIRE_VERSION) {
+    if (status == STI_E_INVALID_ARGUMENT && !lacks_channel &&
+        call->head.version > ISR_WIRE_VERSION) {
         atomic_store(&fetcher->version, (uint16_t)(call->head.version - 1));
     }
-    if (!ok && !lacks_lane) {
+    if (!ok && !lacks_channel) {
         session_lost(fetcher, call->session, status);
     }
     pthread_mutex_unlock(&fetcher->mu);

@@ -1,6 +1,6 @@
 /* isr.h -- the state of replication_isr, and the functions that its files share.
  *
- * For each other node and lane, a fetcher replicates the partitions that the other node leads, and
+ * For each other node and channel, a fetcher replicates the partitions that the other node leads, and
  * a responder serves those that this node leads. A position is a follower's log end (wire.h).
  *
  * Lock order: partition->mu > fetcher->mu, responder->mu > isr->mu, shard->mu. No lock is held
@@ -27,7 +27,7 @@ enum {
     ISR_SLOW_LAG_US = 30000000,
     ISR_SHARDS = 32, /* parts of the table of partitions */
     /* The bytes of a response that are not available for records. */
-    ISR_HEADROOM = 4096 + ISR_ROWS_MAX * sizeof(struct isr_row)
+    ISR_HEADROOM = 4096 + ISR_PARTITIONS_MAX * sizeof(struct isr_fetch_result)
 };
 
 struct isr_conf {
@@ -124,7 +124,7 @@ struct isr_partition {
 
     /* The state of a follower. */
     struct isr_fetcher *fetcher; /* NULL: the partition follows no leader */
-    struct isr_fetcher *live;    /* its live lane in this leader epoch */
+    struct isr_fetcher *live;    /* its live channel in this leader epoch */
     int32_t last_epoch;
     uint32_t request_id;
     uint64_t session;            /* the session in which the position was last sent */
@@ -153,10 +153,10 @@ struct isr_deferred {
 
 /* ---- nodes ----------------------------------------------------------------------------------- */
 
-/* A lane is a separate connection and session. Partitions that catch up use their own lane, so that
- * old data does not delay the acknowledgements of the others. All other lanes are live lanes. One
+/* A channel is a separate connection and session. Partitions that catch up use their own channel, so that
+ * old data does not delay the acknowledgements of the others. All other channels are live channels. One
  * thread serves a connection, so there are further ones if the peer plugin has several threads. */
-enum isr_lane { ISR_LIVE = 0, ISR_CATCH_UP = 1 };
+enum isr_channel { ISR_LIVE = 0, ISR_CATCH_UP = 1 };
 
 /* A fetch or state call to a leader. */
 struct isr_call {
@@ -164,12 +164,12 @@ struct isr_call {
     struct isr_fetcher *fetcher;
     bool in_flight;
     uint64_t session;
-    struct isr_head head; /* the request; `rows` follows without padding */
-    struct isr_position rows[ISR_ROWS_MAX];
-    int64_t log_starts[ISR_ROWS_MAX];
+    struct isr_head head; /* the request; `positions` follows without padding */
+    struct isr_position positions[ISR_PARTITIONS_MAX];
+    int64_t log_starts[ISR_PARTITIONS_MAX];
 };
 
-/* This node as a follower of another node, on one lane. */
+/* This node as a follower of another node, on one channel. */
 struct isr_fetcher {
     struct isr_node *node;
     pthread_mutex_t mu;
@@ -193,11 +193,11 @@ struct isr_fetcher {
     struct sti_task send_task;
     struct sti_timer throttle_timer, retry_timer, heartbeat_timer;
     bool throttle_armed, retry_armed, heartbeat_armed;
-    uint64_t fetch_us; /* a live lane: when the last fetch was sent */
+    uint64_t fetch_us; /* a live channel: when the last fetch was sent */
     uint64_t retry_us, retried_us;
 };
 
-/* This node as a leader of another node, on one lane. */
+/* This node as a leader of another node, on one channel. */
 struct isr_responder {
     struct isr_node *node;
     pthread_mutex_t mu;
@@ -206,14 +206,14 @@ struct isr_responder {
     uint64_t incarnation;              /* the follower's process */
     struct list updates;               /* replicas whose updates cause a response */
     struct list watermarks;            /* replicas whose updates are not urgent */
-    struct sti_peer_incoming *waiting; /* the parked fetch, answered by deadline_us */
+    struct sti_peer_incoming *waiting; /* the delayed fetch, answered by deadline_us */
     uint64_t deadline_us;
     _Atomic uint64_t sent_us;    /* the time of the last response; 0: none yet */
     uint64_t round_trip_us;      /* the session's shortest time from a response to the next fetch */
     _Atomic uint64_t sent_bytes; /* of the records in the last response */
     uint64_t link_bytes, measured_us; /* the response size that fills the link: see measure_link */
     /* The oldest response that the follower has worked on since the last lag check, and between the
-     * two last ones. UINT64_MAX: none. ISR_LIVE has these for all live lanes. */
+     * two last ones. UINT64_MAX: none. ISR_LIVE has these for all live channels. */
     _Atomic uint64_t progress_us, checked_progress_us;
     bool responding, posted, armed;
     bool offloaded;                      /* `task` must continue the current response */
@@ -234,13 +234,13 @@ struct isr_node {
     atomic_bool up;
     _Atomic uint64_t response_bytes_max; /* for records in a response to it */
     _Atomic uint64_t fetch_bytes;        /* the option, or less if memory is short */
-    _Atomic uint64_t backlog_max;        /* the backlog at which the fetches of a live lane wait */
-    uint32_t lane_count;                 /* the length of both arrays; at least 2, and constant */
+    _Atomic uint64_t backlog_max; /* the backlog at which the fetches of a live channel wait */
+    uint32_t channel_count;       /* the length of both arrays; at least 2, and constant */
     struct isr_fetcher *fetcher;
     struct isr_responder *responder;
 };
 
-/* True unless the responder serves the catch-up lane. */
+/* True unless the responder serves the catch-up channel. */
 static inline bool isr_is_live(const struct isr_responder *responder)
 {
     return responder != &responder->node->responder[ISR_CATCH_UP];
@@ -355,7 +355,7 @@ bool isr_responder_init(struct isr_responder *responder, struct isr_node *node);
 void isr_responder_fini(struct isr_responder *responder);
 /* The handler of the peer service "replica". */
 void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming);
-/* Refuse the parked fetch, and cancel the timer. */
+/* Refuse the delayed fetch, and cancel the timer. */
 void isr_responder_stop(struct isr_responder *responder);
 enum isr_update { ISR_WATERMARK, ISR_RECORDS, ISR_FIRST };
 /* Include a replica in the next response. ISR_WATERMARK does not cause a response, ISR_RECORDS
@@ -364,7 +364,7 @@ enum isr_update { ISR_WATERMARK, ISR_RECORDS, ISR_FIRST };
  * @locks part->mu held */
 void isr_queue_update(struct isr_replica *replica, enum isr_update what,
                       struct isr_deferred *deferred);
-/* Answer the parked fetch, on the calling thread if possible. Only isr_run_deferred calls this. */
+/* Respond to the delayed fetch, on the calling thread if possible. Only isr_run_deferred calls this. */
 void isr_responder_flush(struct isr_responder *responder);
 /* Return the time between two lag checks. */
 static inline uint64_t isr_tick_us(const struct isr *isr)
@@ -382,10 +382,11 @@ void isr_fetcher_fini(struct isr_fetcher *fetcher);
  * @param newer  the leader epoch has changed
  * @locks part->mu held */
 void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool newer);
-/* Return the live lane of a partition to `leader`, or NULL without a leader.
+/* Return the live channel of a partition to `leader`, or NULL without a leader.
  * @param newer  the leader epoch has changed
  * @locks part->mu held */
-struct isr_fetcher *isr_live_lane(struct isr_partition *part, struct isr_node *leader, bool newer);
+struct isr_fetcher *isr_live_channel(struct isr_partition *part, struct isr_node *leader,
+                                     bool newer);
 /* Send the position of a follower partition again, for validation. @locks part->mu held */
 void isr_revalidate(struct isr_partition *part);
 /* Queue the position of a follower partition for sending. @locks part->mu held */

@@ -135,16 +135,16 @@ int64_t isr_lead_confirm_start(struct isr_partition *part)
 
 /* ---- progress ------------------------------------------------------------------------------- */
 
-/* Return the responder that records the progress of a lane. The live lanes share a link and a disk,
+/* Return the responder that records the progress of a channel. The live channels share a link and a disk,
  * so the records of one can wait behind those of another. */
-static struct isr_responder *progress_lane(struct isr_responder *responder)
+static struct isr_responder *progress_channel(struct isr_responder *responder)
 {
     return isr_is_live(responder) ? &responder->node->responder[ISR_LIVE] : responder;
 }
 
 void isr_note_progress(struct isr_responder *responder, uint64_t served_us)
 {
-    responder = progress_lane(responder);
+    responder = progress_channel(responder);
 
     uint64_t oldest_us = atomic_load(&responder->progress_us);
     while (served_us < oldest_us &&
@@ -168,7 +168,7 @@ static void on_progress(struct isr_replica *r)
 /* True if the follower has just worked on records that are ahead of those of this replica. */
 static bool waits_behind_others(const struct isr_replica *r)
 {
-    uint64_t progress_us = atomic_load(&progress_lane(r->responder)->checked_progress_us);
+    uint64_t progress_us = atomic_load(&progress_channel(r->responder)->checked_progress_us);
     bool waits_for_response = r->served_us == 0 && r->wants_records;
 
     return waits_for_response ? progress_us != UINT64_MAX : progress_us <= r->served_us;
@@ -435,8 +435,8 @@ void isr_tick(struct sti_task *task)
     uint64_t lag = 0;
 
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
-        for (int lane = ISR_LIVE; lane <= ISR_CATCH_UP; lane++) {
-            struct isr_responder *responder = &node->responder[lane];
+        for (int channel = ISR_LIVE; channel <= ISR_CATCH_UP; channel++) {
+            struct isr_responder *responder = &node->responder[channel];
             uint64_t progress_us = atomic_exchange(&responder->progress_us, UINT64_MAX);
             atomic_store(&responder->checked_progress_us, progress_us);
         }
@@ -653,8 +653,8 @@ void isr_lead_matched(struct isr_replica *r, struct isr_deferred *deferred)
     on_position_changed(r, deferred);
 }
 
-/* True if a position on the catch-up lane was overtaken by a later one on the live lane. A follower
- * returns to the live lane whenever its log is truncated or reset. But it leaves the live lane
+/* True if a position on the catch-up channel was overtaken by a later one on the live channel. A follower
+ * returns to the live channel whenever its log is truncated or reset. But it leaves the live channel
  * only after its request there was answered. */
 static bool is_overtaken(const struct isr_replica *r, const struct isr_responder *responder)
 {
@@ -718,7 +718,7 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
     }
     if (validate) {
         /* A replica that has just caught up must not wait until it is behind again. On the other
-         * lane, validations must not starve the reads. */
+         * channel, validations must not starve the reads. */
         isr_queue_update(r, isr_is_live(responder) ? ISR_FIRST : ISR_RECORDS, deferred);
         reevaluate(part, deferred); /* the replica lags until it is validated */
         return STI_OK;

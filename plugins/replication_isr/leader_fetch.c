@@ -1,6 +1,6 @@
 /* leader_fetch.c -- receives the positions of followers, and answers their fetches.
  *
- * A fetch is parked until there are records for the follower, at most for fetch_wait_ms. Replicas
+ * A fetch is delayed until there are records for the follower, at most for fetch_wait_ms. Replicas
  * with pending updates are queued, so an idle partition costs nothing. An entry in `updates` causes
  * a response; an entry in `watermarks` is only added to the next one.
  *
@@ -45,7 +45,7 @@ struct isr_response {
     uint64_t partition_bytes;        /* the soft limit for one read */
     struct sti_slice slices[STI_PEER_SLICE_MAX];
     struct isr_head head; /* `rows` follows without padding */
-    struct isr_row rows[ISR_ROWS_MAX];
+    struct isr_fetch_result rows[ISR_PARTITIONS_MAX];
 };
 
 enum read_state {
@@ -104,7 +104,7 @@ void isr_cancel_update(struct isr_replica *r)
     pthread_mutex_unlock(&responder->mu);
 }
 
-/* Post a task if a parked fetch can be answered. @locks responder->mu held */
+/* Post a task if a delayed fetch can be answered. @locks responder->mu held */
 static void schedule_response(struct isr_responder *responder)
 {
     STI_ASSERT_LOCKED(&responder->mu);
@@ -179,29 +179,29 @@ static void response_set_limits(struct isr_response *resp)
 
 /* ---- building a response --------------------------------------------------------------------- */
 
-static void row_init(struct isr_row *row, const uint8_t topic_id[16], int32_t partition,
+static void row_init(struct isr_fetch_result *result, const uint8_t topic_id[16], int32_t partition,
                      int32_t leader_epoch, uint32_t request_id, int status)
 {
-    *row = (struct isr_row){.partition = partition,
-                            .leader_epoch = leader_epoch,
-                            .request_id = request_id,
-                            .status = status,
-                            .diverging_offset = -1,
-                            .diverging_epoch = -1};
-    memcpy(row->topic_id, topic_id, sizeof row->topic_id);
+    *result = (struct isr_fetch_result){.partition = partition,
+                                        .leader_epoch = leader_epoch,
+                                        .request_id = request_id,
+                                        .status = status,
+                                        .diverging_offset = -1,
+                                        .diverging_epoch = -1};
+    memcpy(result->topic_id, topic_id, sizeof result->topic_id);
 }
 
 /* Add a row with the partition's high watermark and log start. @locks part->mu held */
-static struct isr_row *row_add(struct isr_response *resp, const struct isr_partition *part,
-                               uint32_t request_id, int status)
+static struct isr_fetch_result *row_add(struct isr_response *resp, const struct isr_partition *part,
+                                        uint32_t request_id, int status)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    STI_ASSERT(resp->head.count < ISR_ROWS_MAX);
-    struct isr_row *row = &resp->rows[resp->head.count++];
-    row_init(row, part->topic_id, part->index, part->leader_epoch, request_id, status);
-    row->high_watermark = part->high_watermark;
-    row->log_start = part->log_start;
-    return row;
+    STI_ASSERT(resp->head.count < ISR_PARTITIONS_MAX);
+    struct isr_fetch_result *result = &resp->rows[resp->head.count++];
+    row_init(result, part->topic_id, part->index, part->leader_epoch, request_id, status);
+    result->high_watermark = part->high_watermark;
+    result->log_start = part->log_start;
+    return result;
 }
 
 /* True for a validation before the first high watermark of a leader epoch. A failover waits for it. */
@@ -242,7 +242,7 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
     uint64_t left = resp->fetch_bytes - resp->bytes;
     uint64_t limit = resp->partition_bytes;
     if (r->validate && isr_is_live(resp->responder) && r->written_end < r->part->high_watermark) {
-        limit = 1; /* one batch, because the follower is about to move to the catch-up lane */
+        limit = 1; /* one batch, because the follower is about to move to the catch-up channel */
     }
     resp->request_id = r->request_id;
     resp->records = (struct sti_storage_read){
@@ -268,7 +268,7 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
 static bool response_next_read(struct isr_response *resp)
 {
     struct isr_responder *responder = resp->responder;
-    while (resp->head.count < ISR_ROWS_MAX) {
+    while (resp->head.count < ISR_PARTITIONS_MAX) {
         struct isr_replica *r = pop_update(responder);
         if (r == NULL) {
             return false;
@@ -321,8 +321,9 @@ static void read_narrow(struct sti_storage_read *read, uint64_t position, uint64
     read->slice_count = kept;
 }
 
-/* Make `row` the next piece of the batch that was read. @return its length @locks part->mu held */
-static uint64_t piece_fill(struct isr_response *resp, struct isr_replica *r, struct isr_row *row)
+/* Make `result` the next piece of the batch that was read. @return its length @locks part->mu held */
+static uint64_t piece_fill(struct isr_response *resp, struct isr_replica *r,
+                           struct isr_fetch_result *result)
 {
     STI_ASSERT_LOCKED(&r->part->mu);
     uint64_t batch_bytes = resp->records.bytes;
@@ -330,9 +331,9 @@ static uint64_t piece_fill(struct isr_response *resp, struct isr_replica *r, str
     uint64_t len = MIN(batch_bytes - position, resp->bytes_max);
     read_narrow(&resp->records, position, len);
     r->piece_position = position + len;
-    row->status = STI_E_MESSAGE_TOO_LARGE;
-    row->piece_position = (int64_t)position;
-    row->batch_bytes = (uint32_t)batch_bytes;
+    result->status = STI_E_MESSAGE_TOO_LARGE;
+    result->piece_position = (int64_t)position;
+    result->batch_bytes = (uint32_t)batch_bytes;
     return len;
 }
 
@@ -356,15 +357,16 @@ static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
         r->served_us = resp->begun_us;
     }
 
-    struct isr_row *row = row_add(resp, r->part, completes ? resp->request_id : 0, resp->status);
+    struct isr_fetch_result *result =
+        row_add(resp, r->part, completes ? resp->request_id : 0, resp->status);
     if (diverges) {
-        row->diverging_offset = resp->read.diverging_offset;
-        row->diverging_epoch = resp->read.diverging_epoch;
+        result->diverging_offset = resp->read.diverging_offset;
+        result->diverging_epoch = resp->read.diverging_epoch;
     } else if (bytes > resp->bytes_max) { /* a read exceeds its limit only for a single batch */
-        bytes = piece_fill(resp, r, row);
+        bytes = piece_fill(resp, r, result);
     }
-    row->log_start = MAX(row->log_start, resp->read.log_start);
-    row->bytes = (uint32_t)bytes;
+    result->log_start = MAX(result->log_start, resp->read.log_start);
+    result->bytes = (uint32_t)bytes;
     if (bytes > 0) {
         resp->slice_count += read->slice_count;
     }
@@ -404,8 +406,8 @@ static void response_send(struct isr_response *resp)
 {
     struct isr_responder *responder = resp->responder;
     struct isr *isr = responder->node->isr;
-    resp->slices[0] = sti_slice_borrow(&resp->head, sizeof resp->head +
-                                                        resp->head.count * sizeof(struct isr_row));
+    resp->slices[0] = sti_slice_borrow(
+        &resp->head, sizeof resp->head + resp->head.count * sizeof(struct isr_fetch_result));
     atomic_store(&responder->sent_bytes, resp->bytes);
     atomic_store(&responder->sent_us, sti_now_us(isr->host));
     isr->peer->respond(resp->incoming, STI_OK, NULL, resp->slices, resp->slice_count + 1);
@@ -483,7 +485,7 @@ static void response_continue(struct isr_response *resp)
     response_send(resp);
 }
 
-/* Start the response to the parked fetch, if there are updates.
+/* Start the response to the delayed fetch, if there are updates.
  * @param due  the fetch has waited long enough, so respond even without updates */
 static void response_begin(struct isr_responder *responder, bool due, bool is_inline)
 {
@@ -547,7 +549,7 @@ static void timer_run(struct sti_task *task)
     pthread_mutex_lock(&responder->mu);
     bool due = responder->waiting != NULL && responder->deadline_us <= sti_now_us(isr->host);
     responder->armed = responder->waiting != NULL && !due;
-    if (responder->armed) { /* a later fetch is parked now */
+    if (responder->armed) { /* a later fetch is delayed now */
         isr_arm(isr, &responder->timer, responder->deadline_us);
     }
     pthread_mutex_unlock(&responder->mu);
@@ -587,7 +589,7 @@ static void response_abandon(struct isr_responder *responder)
 }
 
 /* Find or start the session of a request.
- * @param left  out: the parked fetch of a replaced session, which the caller refuses
+ * @param left  out: the delayed fetch of a replaced session, which the caller refuses
  * @return STI_OK, STI_E_UNAVAILABLE (unknown incarnation), STI_E_CANCELLED (old session) */
 static int session_find(struct isr_responder *responder, const struct isr_head *head,
                         uint64_t *session, struct sti_peer_incoming **left)
@@ -634,9 +636,9 @@ static int process_position(struct isr_responder *responder, uint64_t session,
     return rc;
 }
 
-/* Park a fetch, or answer it at once if there are updates. */
-static void fetch_park(struct isr_responder *responder, uint64_t session,
-                       struct sti_peer_incoming *incoming)
+/* Delay a fetch, or answer it at once if there are updates. */
+static void fetch_delay(struct isr_responder *responder, uint64_t session,
+                        struct sti_peer_incoming *incoming)
 {
     struct isr *isr = responder->node->isr;
     bool updates = false;
@@ -682,7 +684,7 @@ static void on_heartbeat(struct isr_responder *responder)
  * @param starts  out: the log starts after the positions; empty if the request has none */
 static bool request_parse(struct cursor *cursor, struct isr_head *head, struct cursor *starts)
 {
-    if (!cursor_copy(cursor, head, sizeof *head) || head->count > ISR_ROWS_MAX ||
+    if (!cursor_copy(cursor, head, sizeof *head) || head->count > ISR_PARTITIONS_MAX ||
         head->version < ISR_WIRE_VERSION || head->version > ISR_WIRE_HOLD) {
         return false;
     }
@@ -712,7 +714,7 @@ static int64_t next_start(struct cursor *starts)
 /* A response that lists the refused positions. */
 struct refusals {
     struct isr_head head;
-    struct isr_row rows[];
+    struct isr_fetch_result rows[];
 };
 
 void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
@@ -732,11 +734,11 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
     int rc = node == NULL ? STI_E_NO_MEMORY : STI_OK;
     struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count), starts;
     bool parsed = request_parse(&cursor, &head, &starts);
-    if (!parsed || (node != NULL && head.lane >= node->lane_count)) {
+    if (!parsed || (node != NULL && head.channel >= node->channel_count)) {
         rc = STI_E_INVALID_ARGUMENT;
     }
-    if (rc != STI_OK || (rc = session_find(responder = &node->responder[head.lane], &head, &session,
-                                           &left)) != STI_OK) {
+    if (rc != STI_OK || (rc = session_find(responder = &node->responder[head.channel], &head,
+                                           &session, &left)) != STI_OK) {
         refuse(isr, incoming, rc);
         return;
     }
@@ -751,7 +753,7 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
         (void)cursor_copy(&cursor, &position, sizeof position);
         int status = process_position(responder, session, &position, next_start(&starts));
         if (status != STI_OK && refused == NULL) {
-            refused = malloc(sizeof *refused + (head.count - i) * sizeof(struct isr_row));
+            refused = malloc(sizeof *refused + (head.count - i) * sizeof(struct isr_fetch_result));
             rc = refused == NULL ? STI_E_NO_MEMORY : STI_OK;
             if (refused != NULL) {
                 refused->head =
@@ -764,14 +766,14 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
         }
     }
     if (rc == STI_OK && refused == NULL && strcmp(incoming->method, ISR_FETCH) == 0) {
-        fetch_park(responder, session, incoming);
+        fetch_delay(responder, session, incoming);
         return;
     }
     struct isr_head none = {.version = ISR_WIRE_VERSION, .session = head.session};
     struct sti_slice response = sti_slice_borrow(&none, sizeof none);
     if (refused != NULL) {
-        response = sti_slice_borrow(refused,
-                                    sizeof *refused + refused->head.count * sizeof(struct isr_row));
+        response = sti_slice_borrow(refused, sizeof *refused + refused->head.count *
+                                                                   sizeof(struct isr_fetch_result));
     }
     isr->peer->respond(incoming, rc, NULL, &response, rc == STI_OK ? 1 : 0);
     free(refused);

@@ -9,9 +9,11 @@
 #include "isr.h"
 
 enum {
-    LANES_PER_THREAD = 2, /* live lanes to all nodes together, so that the load is about even */
-    LANE_MEMORY_BYTES = 64 << 20, /* the node's memory that justifies a live lane to each node */
-    MEMORY_PART = 8, /* the backlogs of all lanes share this part of the node's memory */
+    CHANNELS_PER_THREAD =
+        2, /* live channels to all nodes together, so that the load is about even */
+    CHANNEL_MEMORY_BYTES =
+        64 << 20,    /* the node's memory that justifies a live channel to each node */
+    MEMORY_PART = 8, /* the backlogs of all channels share this part of the node's memory */
     FETCH_BYTES_MIN = 1 << 20,
     BACKLOG_BYTES = 32 << 20, /* enough to keep a disk busy */
     /* A backlog in full responses. */
@@ -42,22 +44,22 @@ static uint64_t count_others(const struct isr *isr)
     return count;
 }
 
-/* Return the live lanes for a new node. In a large cluster, one to each node uses all threads. */
-static uint32_t count_live_lanes(const struct isr *isr)
+/* Return the live channels for a new node. In a large cluster, one to each node uses all threads. */
+static uint32_t count_live_channels(const struct isr *isr)
 {
     uint64_t others = count_others(isr);
-    uint64_t lanes = (LANES_PER_THREAD * isr->peer_threads + others - 1) / others;
+    uint64_t channels = (CHANNELS_PER_THREAD * isr->peer_threads + others - 1) / others;
 
-    lanes = MIN(lanes, isr->peer_threads);
-    lanes = MIN(lanes, memory_bytes(isr) / LANE_MEMORY_BYTES);
-    return (uint32_t)MAX(lanes, 1);
+    channels = MIN(channels, isr->peer_threads);
+    channels = MIN(channels, memory_bytes(isr) / CHANNEL_MEMORY_BYTES);
+    return (uint32_t)MAX(channels, 1);
 }
 
-/* Fit the responses and the backlogs of a node's lanes into their share of the memory. */
-static void size_lanes(struct isr_node *node)
+/* Fit the responses and the backlogs of a node's channels into their share of the memory. */
+static void size_channels(struct isr_node *node)
 {
     const struct isr *isr = node->isr;
-    uint64_t share = memory_bytes(isr) / MEMORY_PART / count_others(isr) / node->lane_count;
+    uint64_t share = memory_bytes(isr) / MEMORY_PART / count_others(isr) / node->channel_count;
 
     uint64_t fetch_bytes = MAX(share / BACKLOG_RESPONSES_MIN, FETCH_BYTES_MIN);
     fetch_bytes = MIN(fetch_bytes, (uint64_t)isr->conf->fetch_bytes);
@@ -77,7 +79,7 @@ static void node_free(struct isr_node *node)
         return;
     }
 
-    for (uint32_t i = 0; i < node->lane_count; i++) {
+    for (uint32_t i = 0; i < node->channel_count; i++) {
         isr_responder_fini(&node->responder[i]);
         isr_fetcher_fini(&node->fetcher[i]);
     }
@@ -94,14 +96,14 @@ static struct isr_node *node_new(struct isr *isr, int32_t id)
         return NULL;
     }
 
-    uint32_t lanes = count_live_lanes(isr) + 1;
-    node->fetcher = calloc(lanes, sizeof *node->fetcher);
-    node->responder = calloc(lanes, sizeof *node->responder);
+    uint32_t channels = count_live_channels(isr) + 1;
+    node->fetcher = calloc(channels, sizeof *node->fetcher);
+    node->responder = calloc(channels, sizeof *node->responder);
     bool ok = node->fetcher != NULL && node->responder != NULL;
-    for (uint32_t i = 0; i < lanes && ok; i++) {
+    for (uint32_t i = 0; i < channels && ok; i++) {
         isr_fetcher_init(&node->fetcher[i], node);
         ok = isr_responder_init(&node->responder[i], node);
-        node->lane_count++;
+        node->channel_count++;
     }
     if (!ok) {
         node_free(node);
@@ -111,7 +113,7 @@ static struct isr_node *node_new(struct isr *isr, int32_t id)
     node->isr = isr;
     node->id = id;
     atomic_init(&node->response_bytes_max, isr->response_bytes_max);
-    size_lanes(node);
+    size_channels(node);
     return node;
 }
 
@@ -165,7 +167,7 @@ void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint
         char *address = row == NULL ? NULL : strdup(row->address);
         atomic_store(&node->incarnation, row == NULL ? 0 : row->incarnation);
         atomic_store(&node->up, row != NULL && row->up);
-        size_lanes(node);
+        size_channels(node);
         if (row == NULL) {
             atomic_store(&node->response_bytes_max, isr->response_bytes_max);
         }
@@ -266,7 +268,7 @@ static void connect_run(struct sti_task *task)
     bool again = true;
     while (again) {
         for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
-            for (uint32_t i = 0; i < node->lane_count; i++) {
+            for (uint32_t i = 0; i < node->channel_count; i++) {
                 connect_one(&node->fetcher[i]);
             }
         }

@@ -203,7 +203,7 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
         part->partition_epoch = role->partition_epoch;
         part->log_start = role->log_start;
         if (moved) {
-            isr_follow(part, isr_live_lane(part, leader, newer), newer);
+            isr_follow(part, isr_live_channel(part, leader, newer), newer);
         } else if (out) {
             isr_revalidate(part);
         } else if (start_moved) {

@@ -163,7 +163,7 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     }
     (void)isr->peer->withdraw(isr->peer_self, ISR_SERVICE, NULL);
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
-        for (uint32_t i = 0; i < node->lane_count; i++) {
+        for (uint32_t i = 0; i < node->channel_count; i++) {
             isr_responder_stop(&node->responder[i]);
             isr_fetcher_stop(&node->fetcher[i]);
         }
@@ -181,7 +181,7 @@ static bool is_connected(struct isr *isr)
 {
     bool connected = false;
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
-        for (uint32_t i = 0; i < node->lane_count; i++) {
+        for (uint32_t i = 0; i < node->channel_count; i++) {
             pthread_mutex_lock(&node->fetcher[i].mu);
             connected = connected || node->fetcher[i].connection != NULL;
             pthread_mutex_unlock(&node->fetcher[i].mu);

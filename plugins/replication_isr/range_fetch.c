@@ -2,7 +2,7 @@
  *
  * A request names a range of offsets, and the response has its records or their checksum. These
  * records are committed and never change, so sessions and positions do not apply. Calls use the
- * catch-up lane and share its rate limit, which delays the completion of each call.
+ * catch-up channel and share its rate limit, which delays the completion of each call.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -151,7 +151,7 @@ int isr_fetch_range(struct sti_replication_partition *opaque, int32_t leader, in
 
 /* ---- the leader ------------------------------------------------------------------------------ */
 
-struct range_reply {
+struct range_response {
     struct sti_task task;
     struct isr *isr;
     struct sti_peer_incoming *incoming;
@@ -163,45 +163,45 @@ struct range_reply {
     struct sti_slice slices[1 + SLICES_MAX]; /* the head, then the records */
 };
 
-static void reply_send(struct range_reply *reply, int status)
+static void response_send(struct range_response *response, int status)
 {
-    struct isr *isr = reply->isr;
-    uint32_t count = reply->records.slice_count;
-    uint64_t bytes = sti_slices_len(reply->slices + 1, count);
+    struct isr *isr = response->isr;
+    uint32_t count = response->records.slice_count;
+    uint64_t bytes = sti_slices_len(response->slices + 1, count);
     if (status == STI_OK && bytes > isr->response_bytes_max) {
         status = STI_E_MESSAGE_TOO_LARGE;
     }
-    reply->head.status = status;
-    reply->slices[0] = sti_slice_borrow(&reply->head, sizeof reply->head);
-    isr->peer->respond(reply->incoming, STI_OK, NULL, reply->slices,
+    response->head.status = status;
+    response->slices[0] = sti_slice_borrow(&response->head, sizeof response->head);
+    isr->peer->respond(response->incoming, STI_OK, NULL, response->slices,
                        1 + (status == STI_OK ? count : 0));
     for (uint32_t i = 1; i <= count; i++) {
-        sti_slice_release(&reply->slices[i]);
+        sti_slice_release(&response->slices[i]);
     }
     sti_metric_add(isr->metrics.served_bytes, status == STI_OK ? bytes : 0);
-    isr_unref(reply->part);
-    free(reply);
+    isr_unref(response->part);
+    free(response);
     isr_task_ended(isr);
 }
 
 static void read_done(struct sti_replica_read *op, int status, const struct sti_err *err)
 {
-    struct range_reply *reply = op->user;
+    struct range_response *response = op->user;
     (void)err;
-    reply->head.log_start = op->log_start;
+    response->head.log_start = op->log_start;
     /* Serve only committed records. A new leader's high watermark may still be too low. */
-    bool safe = reply->request.end_offset <= op->high_watermark;
-    reply_send(reply, status == STI_OK && !safe ? STI_E_OFFSET_OUT_OF_RANGE : status);
+    bool safe = response->request.end_offset <= op->high_watermark;
+    response_send(response, status == STI_OK && !safe ? STI_E_OFFSET_OUT_OF_RANGE : status);
 }
 
-static void reply_run(struct sti_task *task)
+static void respond_run(struct sti_task *task)
 {
-    struct range_reply *reply = STI_CONTAINER_OF(task, struct range_reply, task);
-    const struct isr_range_request *request = &reply->request;
-    struct isr_partition *part = reply->part;
+    struct range_response *response = STI_CONTAINER_OF(task, struct range_response, task);
+    const struct isr_range_request *request = &response->request;
+    struct isr_partition *part = response->part;
     bool digest = (request->flags & STI_PART_DIGEST) != 0;
     int rc = STI_E_UNAVAILABLE;
-    (void)atomic_fetch_add(&part->refs, 1); /* `read` may complete and free the reply */
+    (void)atomic_fetch_add(&part->refs, 1); /* `read` may complete and free the response */
     if (isr_ops_begin(part)) {
         if (digest) {
             struct sti_replica_part op = {.struct_size = sizeof op,
@@ -209,54 +209,54 @@ static void reply_run(struct sti_task *task)
                                           .offset = request->offset,
                                           .end_offset = request->end_offset};
             rc = part->ops->digest(part->ctx, request->leader_epoch, &op);
-            reply->head.log_start = op.log_start;
-            reply->head.digest = op.digest;
+            response->head.log_start = op.log_start;
+            response->head.digest = op.digest;
         } else {
-            reply->records = (struct sti_storage_read){.struct_size = sizeof reply->records,
-                                                       .flags = STI_READ_MEMORY,
-                                                       .offset = request->offset,
-                                                       .end_offset = request->end_offset,
-                                                       .max_bytes = request->max_bytes,
-                                                       .slices = reply->slices + 1,
-                                                       .slice_max = SLICES_MAX};
-            reply->read = (struct sti_replica_read){.struct_size = sizeof reply->read,
-                                                    .leader_epoch = request->leader_epoch,
-                                                    .last_epoch = -1,
-                                                    .done = read_done,
-                                                    .user = reply,
-                                                    .read = &reply->records};
-            rc = part->ops->read(part->ctx, &reply->read);
+            response->records = (struct sti_storage_read){.struct_size = sizeof response->records,
+                                                          .flags = STI_READ_MEMORY,
+                                                          .offset = request->offset,
+                                                          .end_offset = request->end_offset,
+                                                          .max_bytes = request->max_bytes,
+                                                          .slices = response->slices + 1,
+                                                          .slice_max = SLICES_MAX};
+            response->read = (struct sti_replica_read){.struct_size = sizeof response->read,
+                                                       .leader_epoch = request->leader_epoch,
+                                                       .last_epoch = -1,
+                                                       .done = read_done,
+                                                       .user = response,
+                                                       .read = &response->records};
+            rc = part->ops->read(part->ctx, &response->read);
         }
         isr_ops_end(part);
     }
     if (digest || rc != STI_OK) {
-        reply_send(reply, rc);
+        response_send(response, rc);
     }
     isr_unref(part);
 }
 
 void isr_range_handle(struct isr *isr, struct sti_peer_incoming *incoming)
 {
-    struct range_reply *reply = calloc(1, sizeof *reply);
-    int rc = reply == NULL ? STI_E_NO_MEMORY : STI_OK;
+    struct range_response *response = calloc(1, sizeof *response);
+    int rc = response == NULL ? STI_E_NO_MEMORY : STI_OK;
     struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count);
     if (rc == STI_OK &&
-        (!cursor_copy(&cursor, &reply->request, sizeof reply->request) || cursor.left != 0 ||
-         reply->request.version != ISR_WIRE_VERSION || reply->request.offset < 0 ||
-         reply->request.end_offset <= reply->request.offset)) {
+        (!cursor_copy(&cursor, &response->request, sizeof response->request) || cursor.left != 0 ||
+         response->request.version != ISR_WIRE_VERSION || response->request.offset < 0 ||
+         response->request.end_offset <= response->request.offset)) {
         rc = STI_E_INVALID_ARGUMENT;
     }
     if (rc == STI_OK) {
-        reply->part = isr_find(isr, reply->request.topic_id, reply->request.partition);
-        rc = reply->part == NULL ? STI_E_NOT_LEADER : STI_OK;
+        response->part = isr_find(isr, response->request.topic_id, response->request.partition);
+        rc = response->part == NULL ? STI_E_NOT_LEADER : STI_OK;
     }
     if (rc != STI_OK) {
-        free(reply);
+        free(response);
         isr->peer->respond(incoming, rc, NULL, NULL, 0);
         return;
     }
-    reply->isr = isr;
-    reply->incoming = incoming;
-    reply->task.run = reply_run;
-    isr_post(isr, &reply->task);
+    response->isr = isr;
+    response->incoming = incoming;
+    response->task.run = respond_run;
+    isr_post(isr, &response->task);
 }

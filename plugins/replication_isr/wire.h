@@ -16,8 +16,8 @@
  * A position with a request_id requests the records from its offset on. The row that answers it
  * repeats the id. A row with id 0 only reports the high watermark and the log start.
  *
- * Every leader has the lanes 0 and 1. It refuses a higher one that it lacks with
- * STI_E_INVALID_ARGUMENT, and the follower moves those partitions to a lower lane.
+ * Every leader has the channels 0 and 1. It refuses a higher one that it lacks with
+ * STI_E_INVALID_ARGUMENT, and the follower moves those partitions to a lower channel.
  *
  * A state request without positions is a heartbeat: the response to a fetch is still arriving.
  *
@@ -45,14 +45,14 @@
 #define ISR_RANGE   "part"
 
 enum { ISR_WIRE_VERSION = 1, ISR_WIRE_STARTS = 2, ISR_WIRE_HOLD = 3 };
-enum { ISR_ROWS_MAX = 1024 }; /* in one message */
+enum { ISR_PARTITIONS_MAX = 1024 }; /* in one message */
 
 #define ISR_VALIDATE      0x1u
 #define ISR_CAN_SERVE     0x2u /* the follower's plugin has the slot `serve_until` */
 #define ISR_HAS_CONSUMERS 0x4u /* a new high watermark must not wait for the next records */
 
 struct isr_head {
-    uint16_t version, lane; /* lane: see enum isr_lane */
+    uint16_t version, channel; /* channel: see enum isr_channel */
     uint32_t count;
     uint64_t session;
     uint64_t incarnation; /* the follower's process; 0 in a response */
@@ -69,7 +69,7 @@ struct isr_position {
     int32_t partition_epoch; /* the partition epoch of the follower's role */
 };
 
-struct isr_row {
+struct isr_fetch_result {
     uint8_t topic_id[16];
     int32_t partition;
     int32_t leader_epoch;
@@ -104,7 +104,7 @@ struct isr_range_response {
 
 _Static_assert(sizeof(struct isr_head) == 24, "the format");
 _Static_assert(sizeof(struct isr_position) == 56, "the format");
-_Static_assert(sizeof(struct isr_row) == 64, "the format");
+_Static_assert(sizeof(struct isr_fetch_result) == 64, "the format");
 _Static_assert(sizeof(struct isr_range_request) == 48, "the format");
 _Static_assert(sizeof(struct isr_range_response) == 16, "the format");
 

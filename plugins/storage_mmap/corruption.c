@@ -23,69 +23,69 @@ enum { CHECK_BUF = 64 * 1024 };
 /* Insert a range, sorted by offset.
  * @return false if it is known already, or memory has run out
  * @locks part->mu held */
-static bool add_range(struct sti_storage_partition *part, const struct seglog_damage *range)
+static bool add_range(struct sti_storage_partition *part, const struct seglog_corruption *range)
 {
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t at = 0;
-    for (uint32_t i = 0; i < part->damage_count; i++) {
-        const struct seglog_damage *d = &part->damage[i];
+    for (uint32_t i = 0; i < part->corruption_count; i++) {
+        const struct seglog_corruption *d = &part->corruption[i];
         if (d->base_offset == range->base_offset && d->from_pos == range->from_pos) {
             return false;
         }
         at += d->from_offset <= range->from_offset ? 1 : 0;
     }
-    struct seglog_damage *grown =
-        realloc(part->damage, (part->damage_count + 1) * sizeof(*part->damage));
+    struct seglog_corruption *grown =
+        realloc(part->corruption, (part->corruption_count + 1) * sizeof(*part->corruption));
     if (grown == NULL) {
         return false;
     }
-    memmove(grown + at + 1, grown + at, (part->damage_count - at) * sizeof *grown);
+    memmove(grown + at + 1, grown + at, (part->corruption_count - at) * sizeof *grown);
     grown[at] = *range;
-    part->damage = grown;
-    part->damage_count++;
-    part->damaged = true;
+    part->corruption = grown;
+    part->corruption_count++;
+    part->corrupt = true;
     return true;
 }
 
-void seglog_damage_drop(struct sti_storage_partition *part, int64_t from, int64_t to)
+void seglog_corruption_drop(struct sti_storage_partition *part, int64_t from, int64_t to)
 {
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t kept = 0;
-    for (uint32_t i = 0; i < part->damage_count; i++) {
-        if (part->damage[i].from_offset < from || part->damage[i].from_offset >= to) {
-            part->damage[kept++] = part->damage[i];
+    for (uint32_t i = 0; i < part->corruption_count; i++) {
+        if (part->corruption[i].from_offset < from || part->corruption[i].from_offset >= to) {
+            part->corruption[kept++] = part->corruption[i];
         }
     }
-    part->damage_count = kept;
+    part->corruption_count = kept;
     if (kept == 0) {
-        free(part->damage);
-        part->damage = NULL;
-        part->damaged = false;
+        free(part->corruption);
+        part->corruption = NULL;
+        part->corrupt = false;
     }
 }
 
-int seglog_damage(struct sti_storage_partition *part, int64_t *from, int64_t *to)
+int seglog_corruption(struct sti_storage_partition *part, int64_t *from, int64_t *to)
 {
     pthread_mutex_lock(&part->mu);
-    bool found = part->damage_count > 0;
+    bool found = part->corruption_count > 0;
     if (found) {
-        *from = part->damage[0].from_offset;
-        *to = part->damage[0].to_offset;
+        *from = part->corruption[0].from_offset;
+        *to = part->corruption[0].to_offset;
     }
     pthread_mutex_unlock(&part->mu);
     return found ? STI_OK : STI_E_NOT_FOUND;
 }
 
-bool seglog_damage_skip(struct sti_storage_partition *part, int64_t base_offset, uint32_t *pos,
-                        int64_t *next_offset)
+bool seglog_corruption_skip(struct sti_storage_partition *part, int64_t base_offset, uint32_t *pos,
+                            int64_t *next_offset)
 {
     bool skipped = false;
-    if (!part->damaged) {
+    if (!part->corrupt) {
         return false;
     }
     pthread_mutex_lock(&part->mu);
-    for (uint32_t i = 0; i < part->damage_count; i++) {
-        const struct seglog_damage *d = &part->damage[i];
+    for (uint32_t i = 0; i < part->corruption_count; i++) {
+        const struct seglog_corruption *d = &part->corruption[i];
         if (d->base_offset == base_offset && d->from_pos == *pos && d->to_pos > *pos) {
             *pos = d->to_pos;
             *next_offset = d->to_offset;
@@ -98,17 +98,17 @@ bool seglog_damage_skip(struct sti_storage_partition *part, int64_t base_offset,
 
 /* ---- the file ------------------------------------------------------------------------------ */
 
-void seglog_damage_save(struct sti_storage_partition *part)
+void seglog_corruption_save(struct sti_storage_partition *part)
 {
     char *text = malloc(STI_DAMAGE_FILE_MAX);
     size_t len = 0;
     int rc = text == NULL ? ENOMEM : 0;
     pthread_mutex_lock(&part->side_mu);
     pthread_mutex_lock(&part->mu);
-    uint32_t count = MIN(part->damage_count, STI_DAMAGE_RANGES_MAX);
+    uint32_t count = MIN(part->corruption_count, STI_DAMAGE_RANGES_MAX);
     if (rc == 0 && count > 0) {
         for (uint32_t i = 0; i < count; i++) {
-            const struct seglog_damage *d = &part->damage[i];
+            const struct seglog_corruption *d = &part->corruption[i];
             const struct sti_damage_range line = {.base_offset = d->base_offset,
                                                   .from_offset = d->from_offset,
                                                   .to_offset = d->to_offset,
@@ -140,7 +140,7 @@ void seglog_damage_save(struct sti_storage_partition *part)
 }
 
 /* The CRC of the bytes of a range; 0 if they cannot be read. */
-static uint32_t fingerprint(const struct seglog_damage *range, int fd, uint8_t *buf)
+static uint32_t fingerprint(const struct seglog_corruption *range, int fd, uint8_t *buf)
 {
     uint32_t crc = 0;
     for (uint32_t pos = range->from_pos; pos < range->to_pos;) {
@@ -156,7 +156,7 @@ static uint32_t fingerprint(const struct seglog_damage *range, int fd, uint8_t *
 
 /* True if the bytes of the range have changed, and are now valid batches for all its offsets. */
 static bool is_repaired(struct sti_storage_partition *part, const struct seglog_segment *seg,
-                        const struct seglog_damage *range)
+                        const struct seglog_corruption *range)
 {
     struct seglog_file *file;
     struct sti_log_walk walk;
@@ -183,7 +183,7 @@ static bool is_repaired(struct sti_storage_partition *part, const struct seglog_
 
 /* Check a stored range again, and record it if it is still corrupted.
  * @return false if it has been deleted or restored */
-static bool restore_range(struct sti_storage_partition *part, struct seglog_damage range)
+static bool restore_range(struct sti_storage_partition *part, struct seglog_corruption range)
 {
     uint32_t i = seglog_segment_find(part, range.from_offset);
     const struct seglog_segment *seg = part->segs[i];
@@ -207,12 +207,12 @@ static bool restore_range(struct sti_storage_partition *part, struct seglog_dama
     bool added = add_range(part, &range);
     pthread_mutex_unlock(&part->mu);
     if (added) {
-        seglog_damage_log(part, &range);
+        seglog_corruption_log(part, &range);
     }
     return true;
 }
 
-void seglog_damage_load(struct sti_storage_partition *part, int dir_fd)
+void seglog_corruption_load(struct sti_storage_partition *part, int dir_fd)
 {
     char *text;
     size_t len;
@@ -224,24 +224,24 @@ void seglog_damage_load(struct sti_storage_partition *part, int dir_fd)
     size_t at = 0;
     int rc;
     while ((rc = sti_damage_next(text, len, &at, &line, NULL)) == STI_OK) {
-        struct seglog_damage range = {.base_offset = line.base_offset,
-                                      .from_offset = line.from_offset,
-                                      .to_offset = line.to_offset,
-                                      .from_pos = line.from_pos,
-                                      .to_pos = line.to_pos,
-                                      .crc = line.crc};
+        struct seglog_corruption range = {.base_offset = line.base_offset,
+                                          .from_offset = line.from_offset,
+                                          .to_offset = line.to_offset,
+                                          .from_pos = line.from_pos,
+                                          .to_pos = line.to_pos,
+                                          .crc = line.crc};
         stale = !restore_range(part, range) || stale;
     }
     free(text);
     if (rc != STI_E_END || stale) {
-        seglog_damage_save(part);
+        seglog_corruption_save(part);
     }
 }
 
 /* ---- reporting ------------------------------------------------------------------------------ */
 
-void seglog_damage_text(const struct sti_storage_partition *part, const struct seglog_damage *range,
-                        struct sti_err *err)
+void seglog_corruption_text(const struct sti_storage_partition *part,
+                            const struct seglog_corruption *range, struct sti_err *err)
 {
     int64_t last = range->to_offset - 1;
     if (range->from_pos < range->to_pos) {
@@ -265,7 +265,8 @@ void seglog_damage_text(const struct sti_storage_partition *part, const struct s
     }
 }
 
-void seglog_damage_log(struct sti_storage_partition *part, const struct seglog_damage *range)
+void seglog_corruption_log(struct sti_storage_partition *part,
+                           const struct seglog_corruption *range)
 {
     sti_metric_add(part->store->metrics.damaged, 1);
     sti_log(part->store->host, STI_LOG_ERROR, "log_damaged",
@@ -275,11 +276,11 @@ void seglog_damage_log(struct sti_storage_partition *part, const struct seglog_d
             STI_F_INT("to_offset", range->to_offset));
 }
 
-bool seglog_damage_found(struct sti_storage_partition *part, uint64_t serial, int fd,
-                         const struct seglog_damage *range)
+bool seglog_corruption_found(struct sti_storage_partition *part, uint64_t serial, int fd,
+                             const struct seglog_corruption *range)
 {
     struct sti_err err;
-    struct seglog_damage stored = *range;
+    struct seglog_corruption stored = *range;
     uint8_t *buf = malloc(CHECK_BUF);
     stored.crc = buf == NULL || fd < 0 ? 0 : fingerprint(range, fd, buf);
     free(buf);
@@ -291,9 +292,9 @@ bool seglog_damage_found(struct sti_storage_partition *part, uint64_t serial, in
     if (!added) {
         return false; /* known already, deleted meanwhile, or poisoned */
     }
-    seglog_damage_save(part);
-    seglog_damage_log(part, range);
-    seglog_damage_text(part, range, &err);
+    seglog_corruption_save(part);
+    seglog_corruption_log(part, range);
+    seglog_corruption_text(part, range, &err);
     if (part->events != NULL && STI_HAS(part->events, damaged)) {
         part->events->damaged(part->events_ctx, &err);
     }

@@ -93,7 +93,7 @@ static void read_run(struct sti_task *task)
     STI_ASSERT(rc == STI_OK); /* errors go to `done` */
     (void)rc;
 
-    fair_queue_leave(&store->reads, queued->entry.owner);
+    fair_queue_leave(&store->reads, queued->entry.client_key);
     free(queued);
     sti_work_end(store->work);
 }
@@ -111,7 +111,7 @@ int seglog_disk_read(struct sti_storage_partition *part, struct sti_storage_read
     }
 
     *queued = (struct queued_read){.entry.task.run = read_run, .part = part, .op = op};
-    queued->entry.owner = siphash_slot(0, part->topic_id, sizeof part->topic_id);
+    queued->entry.client_key = siphash_slot(0, part->topic_id, sizeof part->topic_id);
     sti_work_begin(store->work);
     fair_queue_enter(&store->reads, &queued->entry);
     return STI_OK;

@@ -22,7 +22,7 @@ void seglog_epochs_read(int dir_fd, struct seglog_epochs *out)
     }
     int rc;
     while ((rc = sti_epochs_next(text, len, &at, &entry, NULL)) == STI_OK) {
-        const struct sti_epoch_entry *last = out->count > 0 ? &out->rows[out->count - 1] : NULL;
+        const struct sti_epoch_entry *last = out->count > 0 ? &out->entries[out->count - 1] : NULL;
         if (last != NULL &&
             (entry.epoch <= last->epoch || entry.start_offset < last->start_offset)) {
             rc = STI_E_DATA_LOSS;
@@ -30,13 +30,13 @@ void seglog_epochs_read(int dir_fd, struct seglog_epochs *out)
         }
         if (out->count == capacity) {
             capacity = capacity == 0 ? 4 : capacity * 2;
-            grown = realloc(out->rows, capacity * sizeof *grown);
+            grown = realloc(out->entries, capacity * sizeof *grown);
             if (grown == NULL) {
                 break;
             }
-            out->rows = grown;
+            out->entries = grown;
         }
-        out->rows[out->count++] = entry;
+        out->entries[out->count++] = entry;
     }
     free(text);
     if (rc != STI_E_END) {
@@ -46,7 +46,7 @@ void seglog_epochs_read(int dir_fd, struct seglog_epochs *out)
 
 void seglog_epochs_free(struct seglog_epochs *epochs)
 {
-    free(epochs->rows);
+    free(epochs->entries);
     *epochs = (struct seglog_epochs){0};
 }
 
@@ -55,22 +55,22 @@ const struct sti_epoch_entry *seglog_epochs_at(const struct seglog_epochs *epoch
     uint32_t low = 0, high = epochs->count; /* the entries before low start at or below `offset` */
     while (low < high) {
         uint32_t mid = low + (high - low) / 2;
-        if (epochs->rows[mid].start_offset <= offset) {
+        if (epochs->entries[mid].start_offset <= offset) {
             low = mid + 1;
         } else {
             high = mid;
         }
     }
-    return low == 0 ? NULL : &epochs->rows[low - 1];
+    return low == 0 ? NULL : &epochs->entries[low - 1];
 }
 
 bool seglog_epochs_may_begin(const struct seglog_epochs *epochs, int32_t epoch, int64_t offset,
                              int32_t epoch_end)
 {
-    bool found =
-        epochs->count == 0 || (epoch > epochs->rows[epochs->count - 1].epoch && epoch < epoch_end);
+    bool found = epochs->count == 0 ||
+                 (epoch > epochs->entries[epochs->count - 1].epoch && epoch < epoch_end);
     for (uint32_t i = 0; i < epochs->count && !found; i++) {
-        found = epochs->rows[i].epoch == epoch || epochs->rows[i].start_offset == offset;
+        found = epochs->entries[i].epoch == epoch || epochs->entries[i].start_offset == offset;
     }
     return found;
 }

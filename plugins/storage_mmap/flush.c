@@ -59,7 +59,7 @@ static struct fair_queue *sync_queue(const struct sti_storage_partition *part)
 {
     bool commits =
         part->settings.flush_policy == STI_FLUSH_COMMIT && part->synced_end < part->written_end;
-    return commits || part->waiters != NULL ? &part->store->awaited : &part->store->turns;
+    return commits || part->waiters != NULL ? &part->store->awaited : &part->store->fair_queue;
 }
 
 /* If its sync is now awaited, replace a job that waits in the background with an idle one.
@@ -69,7 +69,7 @@ static void leave_background(struct sti_storage_partition *part)
     struct seglog_job *old = part->sync_job;
     int expected = SEGLOG_JOB_POSTED;
     if (old == NULL || sync_queue(part) != &part->store->awaited ||
-        atomic_load(&old->state) != SEGLOG_JOB_POSTED || old->queue != &part->store->turns) {
+        atomic_load(&old->state) != SEGLOG_JOB_POSTED || old->queue != &part->store->fair_queue) {
         return;
     }
     struct seglog_job *job = seglog_job_new(part->store, part, seglog_flush_run);
@@ -171,7 +171,7 @@ void seglog_flush_soon(struct sti_storage_partition *part)
 void seglog_flush_opened(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    if (!part->damaged && part->synced_end < part->written_end) {
+    if (!part->corrupt && part->synced_end < part->written_end) {
         request_locked(part, seglog_segment_active(part)->base_offset);
         if (part->settings.flush_policy != STI_FLUSH_ONROLL) {
             (void)seglog_flush_appended(part, false);
@@ -413,7 +413,7 @@ static void advance_recovery_point(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     int64_t point = part->segs[seglog_segment_find(part, part->synced_end)]->base_offset;
-    bool due = point > part->recovery_point && !part->damaged && !part->poisoned;
+    bool due = point > part->recovery_point && !part->corrupt && !part->poisoned;
     pthread_mutex_unlock(&part->mu);
     if (due) {
         pthread_mutex_lock(&part->side_mu);

@@ -87,7 +87,7 @@ void seglog_journal_post(struct seglog_job *job)
     atomic_store(&job->state, SEGLOG_JOB_POSTED);
     job->queue = NULL;
     pthread_mutex_lock(&journal->mu);
-    list_push_back(&journal->jobs, &job->turn.node);
+    list_push_back(&journal->jobs, &job->fair_task.node);
     wake_and_unlock(journal);
 }
 
@@ -473,7 +473,7 @@ static struct sti_storage_partition *next_job(struct seglog_journal *journal)
         int expected = SEGLOG_JOB_POSTED;
         pthread_mutex_lock(&journal->mu);
         struct seglog_job *job =
-            LIST_OBJECT(list_pop_front(&journal->jobs), struct seglog_job, turn.node);
+            LIST_OBJECT(list_pop_front(&journal->jobs), struct seglog_job, fair_task.node);
         pthread_mutex_unlock(&journal->mu);
         if (job == NULL) {
             return NULL;

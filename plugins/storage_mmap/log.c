@@ -266,7 +266,7 @@ int seglog_roll_expired(struct sti_storage_partition *part, struct sti_err *err)
 {
     int rc = STI_OK;
     pthread_mutex_lock(&part->write_mu);
-    if (!part->poisoned && !part->damaged && is_due_to_roll(part, seglog_segment_active(part))) {
+    if (!part->poisoned && !part->corrupt && is_due_to_roll(part, seglog_segment_active(part))) {
         record_boot(part);
         rc = seglog_roll(part, part->written_end, err);
         if (rc == STI_OK) {
@@ -637,9 +637,9 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
     STI_ASSERT_LOCKED(&part->write_mu);
     struct run first = {0};
     struct list more = {0};
-    if (part->poisoned || part->damaged) {
+    if (part->poisoned || part->corrupt) {
         return sti_err_set(err, STI_E_POISONED, "%s: %s", part->name,
-                           part->damaged ? "the log is corrupted"
+                           part->corrupt ? "the log is corrupted"
                                          : "an earlier write or sync failed");
     }
     int rc = check_op(part, op, err);

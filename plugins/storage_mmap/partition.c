@@ -142,7 +142,7 @@ void seglog_state(struct sti_storage_partition *part, struct sti_storage_state *
     state.bytes = part->bytes;
     state.segment_count = part->seg_count;
     state.flags = (part->poisoned ? STI_STORAGE_STATE_POISONED : 0u) |
-                  (part->damaged ? STI_STORAGE_STATE_DAMAGED : 0u) |
+                  (part->corrupt ? STI_STORAGE_STATE_DAMAGED : 0u) |
                   (part->journal_lost ? STORAGE_STATE_MAYBE_SHORT : 0u);
     state.recovered_bytes = part->recovered_bytes;
     state.truncated_bytes = part->truncated_bytes;
@@ -164,7 +164,7 @@ static void part_free(struct sti_storage_partition *part)
         free(part->segs[i]);
     }
     free(part->segs);
-    free(part->damage);
+    free(part->corruption);
     free(part->sync_job);
     free(part->tick_job);
     seglog_index_fini(&part->index);
@@ -480,8 +480,8 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
         sti_err_set(&failure, STI_E_CANCELLED, "%s: the partition is being deleted", part->name);
     } else if (part->poisoned) {
         rc = sti_err_set(&failure, STI_E_IO, "%s: an earlier write or sync failed", part->name);
-    } else if (!untouched) { /* a damaged log gets no clean checkpoint */
-        rc = part->damaged ? seglog_flush_now(part, INT64_MAX, &failure)
+    } else if (!untouched) { /* a corrupt log gets no clean checkpoint */
+        rc = part->corrupt ? seglog_flush_now(part, INT64_MAX, &failure)
                            : write_clean_state(part, &failure);
         if (rc != STI_OK) {
             seglog_mark_sync_failed(part->store, part->name);

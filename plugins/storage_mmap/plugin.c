@@ -106,7 +106,7 @@ static void make_metrics(struct seglog_store *store)
          "Bytes of stored data that the scrub read."},
         {&m->scrub_passes, STI_METRIC_COUNTER, "streamit_storage_scrub_passes_total",
          "Complete scrubs of all partitions."},
-        {&m->scrub_damaged, STI_METRIC_COUNTER, "streamit_storage_scrub_damaged_total",
+        {&m->scrub_corrupt, STI_METRIC_COUNTER, "streamit_storage_scrub_damaged_total",
          "Corrupted ranges found by the scrub."},
         {&m->scrub_indexes, STI_METRIC_COUNTER, "streamit_storage_scrub_indexes_total",
          "Corrupted indexes that the scrub found and had rebuilt."},
@@ -146,7 +146,7 @@ static void destroy(void *self)
     seglog_journal_free(store->journal);
     seglog_folder_release(store);
     sti_work_free(store->work);
-    fair_queue_fini(&store->turns);
+    fair_queue_fini(&store->fair_queue);
     fair_queue_fini(&store->reads);
     fair_queue_fini(&store->awaited);
     pthread_mutex_destroy(&store->files_mu);
@@ -170,7 +170,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     atomic_init(&store->free_bytes, UINT64_MAX);
     pthread_mutex_init(&store->table_mu, NULL);
     pthread_mutex_init(&store->files_mu, NULL);
-    fair_queue_init(&store->turns, host, turns_max(), FAIR_SLOTS_MAX);
+    fair_queue_init(&store->fair_queue, host, turns_max(), FAIR_SLOTS_MAX);
     fair_queue_init(&store->awaited, host, turns_max() / 2, FAIR_SLOTS_MAX);
     fair_queue_init(&store->reads, host, turns_max(), FAIR_SLOTS_MAX);
     int rc = seglog_folder_claim(store, err);
@@ -239,7 +239,7 @@ static const struct sti_storage storage = {
     .reset = seglog_reset,
     .stage = seglog_stage,
     .replace = seglog_replace,
-    .damage = seglog_damage,
+    .damage = seglog_corruption,
     .roll = seglog_roll_expired,
     .inspect = seglog_inspect,
 };

@@ -133,7 +133,7 @@ static int view_extent(struct sti_storage_partition *part, struct seglog_view *v
 {
     uint32_t clip;
     struct seglog_iter s;
-    (void)seglog_view_skip_damage(part, view, extent->from, &clip);
+    (void)seglog_view_skip_corruption(part, view, extent->from, &clip);
     uint64_t available = clip - extent->from;
     bool all = available <= max_bytes && end_offset >= view->end_offset && clip == view->size;
     uint32_t limit = available < max_bytes ? clip : extent->from + (uint32_t)max_bytes;

@@ -159,24 +159,24 @@ static int scan_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got
     return rc;
 }
 
-/* ---- damage -------------------------------------------------------------------------------- */
+/* ---- corruption ---------------------------------------------------------------------------- */
 
-static int record_damage(struct scan *s, int64_t base_offset, uint64_t from_pos, uint64_t to_pos,
-                         int64_t to_offset, struct sti_err *err)
+static int record_corruption(struct scan *s, int64_t base_offset, uint64_t from_pos,
+                             uint64_t to_pos, int64_t to_offset, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
-    struct seglog_damage *damage =
-        realloc(part->damage, (part->damage_count + 1) * sizeof(*part->damage));
+    struct seglog_corruption *damage =
+        realloc(part->corruption, (part->corruption_count + 1) * sizeof(*part->corruption));
     if (damage == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
     }
-    part->damage = damage;
-    damage[part->damage_count++] = (struct seglog_damage){.base_offset = base_offset,
-                                                          .from_offset = s->expected,
-                                                          .to_offset = to_offset,
-                                                          .from_pos = (uint32_t)from_pos,
-                                                          .to_pos = (uint32_t)to_pos};
-    part->damaged = true;
+    part->corruption = damage;
+    damage[part->corruption_count++] = (struct seglog_corruption){.base_offset = base_offset,
+                                                                  .from_offset = s->expected,
+                                                                  .to_offset = to_offset,
+                                                                  .from_pos = (uint32_t)from_pos,
+                                                                  .to_pos = (uint32_t)to_pos};
+    part->corrupt = true;
     sti_metric_add(part->store->metrics.damaged, 1);
     sti_log(part->store->host, STI_LOG_ERROR, "log_damaged",
             "a batch is corrupted although intact ones follow, or synced data is missing: appends "
@@ -381,11 +381,11 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
     *ended = false;
     if (*pos == 0 && is_misplaced_segment(s)) {
         bool last = i + 1 == part->seg_count;
-        /* The whole segment counts as damaged, up to the next segment. If it is the last one, its
+        /* The whole segment counts as corrupt, up to the next segment. If it is the last one, its
          * true end is unknown: use the durable end, and cover at least one offset. */
         int64_t least = s->expected + (s->expected < INT64_MAX);
         int64_t to = !last ? part->segs[i + 1]->base_offset : MAX(s->durable_end, least);
-        int recorded = record_damage(s, seg->base_offset, 0, seg->size, to, err);
+        int recorded = record_corruption(s, seg->base_offset, 0, seg->size, to, err);
         s->expected = to;
         *pos = seg->size;
         return recorded;
@@ -398,7 +398,7 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
     if (rc == STI_OK) {
         rc = find_next_valid(s, *pos, &next, &header);
         if (rc == STI_OK) {
-            rc = record_damage(s, seg->base_offset, *pos, next, header.base_offset, err);
+            rc = record_corruption(s, seg->base_offset, *pos, next, header.base_offset, err);
             s->expected = header.base_offset;
             *pos = next;
             return rc;
@@ -410,14 +410,14 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
         return rc;
     }
     if (reach > 0) {
-        rc = record_damage(s, seg->base_offset, *pos, seg->size, part->segs[i + 1]->base_offset,
-                           err);
+        rc = record_corruption(s, seg->base_offset, *pos, seg->size, part->segs[i + 1]->base_offset,
+                               err);
         *pos = seg->size;
         return rc;
     }
     *ended = true;
     drop_segments(part, i + 1); /* their files stay on disk, unused */
-    rc = record_damage(s, seg->base_offset, *pos, seg->size, s->durable_end, err);
+    rc = record_corruption(s, seg->base_offset, *pos, seg->size, s->durable_end, err);
     s->expected = s->durable_end;
     return rc;
 }
@@ -550,7 +550,7 @@ static int handle_gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *e
     bool cut = false;
     int rc = STI_OK;
     if (i == 0) {
-        rc = record_damage(s, s->expected, 0, 0, next, err);
+        rc = record_corruption(s, s->expected, 0, 0, next, err);
         s->expected = next;
         return rc;
     }
@@ -563,7 +563,7 @@ static int handle_gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *e
         *ended = true;
         rc = cut_tail(s, i - 1, before->size, err);
     } else if (rc == STI_OK) {
-        rc = record_damage(s, before->base_offset, before->size, before->size, next, err);
+        rc = record_corruption(s, before->base_offset, before->size, before->size, next, err);
         s->expected = next;
     }
     close_segment(s);
@@ -628,7 +628,7 @@ static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment
     }
     close_segment(s);
     if (rc == STI_OK && *foreign) {
-        rc = record_damage(s, seg->base_offset, 0, seg->size, row->end_offset, err);
+        rc = record_corruption(s, seg->base_offset, 0, seg->size, row->end_offset, err);
         seg->max_timestamp = row->max_timestamp;
         seg->last_epoch = s->epoch = part->last_epoch = row->last_epoch;
         s->expected = row->end_offset;
@@ -653,7 +653,8 @@ static int check_missing_end(struct scan *s, struct sti_err *err)
 {
     const struct seglog_segment *last = seglog_segment_active(s->part);
     if (s->expected < s->durable_end) { /* synced data is missing */
-        int rc = record_damage(s, last->base_offset, last->size, last->size, s->durable_end, err);
+        int rc =
+            record_corruption(s, last->base_offset, last->size, last->size, s->durable_end, err);
         s->expected = s->durable_end;
         return rc;
     }
@@ -662,7 +663,7 @@ static int check_missing_end(struct scan *s, struct sti_err *err)
         !s->rebooted && s->expected < INT64_MAX) {
         /* A segment is listed only after the next one was created, so that file is missing. Its
          * contents are unknown; one offset is marked as lost. */
-        int rc = record_damage(s, s->expected, 0, 0, s->expected + 1, err);
+        int rc = record_corruption(s, s->expected, 0, 0, s->expected + 1, err);
         s->expected++;
         return rc;
     }
@@ -890,8 +891,8 @@ int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
     }
     if (rc == STI_OK) {
         part->first_ms = seglog_segment_active(part)->size > 0 ? -1 : 0;
-        seglog_damage_load(part, s.dir_fd);
-        /* Sync even a damaged log: with this policy, consumers read only synced data. */
+        seglog_corruption_load(part, s.dir_fd);
+        /* Sync even a corrupt log: with this policy, consumers read only synced data. */
         if (part->settings.flush_policy == STI_FLUSH_COMMIT &&
             part->synced_end < part->written_end) {
             rc = seglog_flush_now(part, INT64_MAX, err);
@@ -902,8 +903,8 @@ int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
     }
     (void)close(s.dir_fd);
     STI_CRASH_POINT("recover.end");
-    if (rc == STI_OK && part->damaged) {
-        seglog_damage_text(part, &part->damage[0], err);
+    if (rc == STI_OK && part->corrupt) {
+        seglog_corruption_text(part, &part->corruption[0], err);
         rc = STI_E_DATA_LOSS;
     }
     return rc;

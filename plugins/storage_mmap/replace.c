@@ -260,11 +260,11 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
                 return STI_E_IO;
             }
             pthread_mutex_lock(&part->mu);
-            bool damaged = part->damaged;
-            seglog_damage_drop(part, from, to);
+            bool damaged = part->corrupt;
+            seglog_corruption_drop(part, from, to);
             pthread_mutex_unlock(&part->mu);
             if (damaged) {
-                seglog_damage_save(part);
+                seglog_corruption_save(part);
             }
             return STI_OK;
         }

@@ -110,7 +110,7 @@ struct seglog_scrub {
     int32_t epoch_max;                      /* epoch of the log's last batch */
     uint32_t first_crc, last_crc, last_pos; /* the expected values for the segment */
     bool first_differs;                     /* the first batch does not have first_crc */
-    struct seglog_damage before;            /* the range of the previous batch */
+    struct seglog_corruption before;        /* the range of the previous batch */
     int32_t before_epoch;                   /* epoch of the batch before the previous one */
     uint64_t by_page_until;                 /* after a read error: read single pages up to here */
 
@@ -260,7 +260,7 @@ static void repair_indexes(struct seglog_scrub *s)
     seglog_file_unref(file);
 }
 
-/* ---- damage -------------------------------------------------------------------------------- */
+/* ---- corruption ---------------------------------------------------------------------------- */
 
 /* Continue with the batch at `pos`, which must have the base offset `expected`. */
 static void resume_at(struct seglog_scrub *s, uint32_t pos, int64_t expected)
@@ -292,17 +292,17 @@ static bool find_next_valid(struct seglog_scrub *s, struct sti_log_walk *walk, u
     return rc == STI_OK;
 }
 
-static void report_damage(struct seglog_scrub *s, uint32_t to_pos, int64_t to_offset)
+static void report_corruption(struct seglog_scrub *s, uint32_t to_pos, int64_t to_offset)
 {
-    struct seglog_damage range = {.base_offset = s->base,
-                                  .from_offset = s->expected,
-                                  .to_offset = to_offset,
-                                  .from_pos = s->pos,
-                                  .to_pos = to_pos};
+    struct seglog_corruption range = {.base_offset = s->base,
+                                      .from_offset = s->expected,
+                                      .to_offset = to_offset,
+                                      .from_pos = s->pos,
+                                      .to_pos = to_pos};
     if (range.to_offset > range.from_offset &&
-        seglog_damage_found(s->part, s->serial, s->fd, &range)) {
+        seglog_corruption_found(s->part, s->serial, s->fd, &range)) {
         s->damaged++;
-        sti_metric_add(s->store->metrics.scrub_damaged, 1);
+        sti_metric_add(s->store->metrics.scrub_corrupt, 1);
     }
     resume_at(s, to_pos, to_offset);
 }
@@ -316,13 +316,13 @@ static bool report_previous(struct seglog_scrub *s, const struct sti_batch_heade
         s->before.base_offset != s->base) {
         return false;
     }
-    struct seglog_damage range = s->before;
+    struct seglog_corruption range = s->before;
     uint32_t pos = s->pos;
     int64_t expected = s->expected;
     s->epoch = s->before_epoch;
     s->pos = range.from_pos;
     s->expected = range.from_offset;
-    report_damage(s, range.to_pos, range.to_offset);
+    report_corruption(s, range.to_pos, range.to_offset);
     resume_at(s, pos, expected);
     return true;
 }
@@ -359,9 +359,9 @@ static void recheck_batch(struct seglog_scrub *s)
     } else if (valid && report_previous(s, &header)) {
         /* The previous batch was reported. This one is checked again. */
     } else if (find_next_valid(s, &walk, (uint64_t)s->pos + 1, &found, &header)) {
-        report_damage(s, (uint32_t)found, header.base_offset);
+        report_corruption(s, (uint32_t)found, header.base_offset);
     } else {
-        report_damage(s, s->limit, next_base);
+        report_corruption(s, s->limit, next_base);
     }
     seglog_direct_end(&direct);
     free(buf);
@@ -444,7 +444,7 @@ static bool open_segment(struct seglog_scrub *s)
     } else if (dir_fd >= 0 && saved == ENOENT) {
         int64_t next_base;
         if (segment_exists(s, &next_base)) {
-            report_damage(s, s->size, next_base); /* the file is missing */
+            report_corruption(s, s->size, next_base); /* the file is missing */
         }
     } else {
         sti_log(s->store->host, STI_LOG_WARN, "scrub_skipped",
@@ -479,7 +479,7 @@ static void check_ends(struct seglog_scrub *s)
     if (s->first_differs && s->pos == s->last_pos && s->header.crc != s->last_crc &&
         seglog_segment_verify(s->part, s->base, s->serial, s->fd, NULL) == STI_E_DATA_LOSS) {
         s->damaged++;
-        sti_metric_add(s->store->metrics.scrub_damaged, 1);
+        sti_metric_add(s->store->metrics.scrub_corrupt, 1);
     }
 }
 
@@ -490,11 +490,11 @@ static void accept_batch(struct seglog_scrub *s)
     if (s->check_indexes) {
         check_entries(s);
     }
-    s->before = (struct seglog_damage){.base_offset = s->base,
-                                       .from_offset = s->expected,
-                                       .to_offset = sti_batch_last_offset(&s->header) + 1,
-                                       .from_pos = s->pos,
-                                       .to_pos = s->pos + s->got};
+    s->before = (struct seglog_corruption){.base_offset = s->base,
+                                           .from_offset = s->expected,
+                                           .to_offset = sti_batch_last_offset(&s->header) + 1,
+                                           .from_pos = s->pos,
+                                           .to_pos = s->pos + s->got};
     s->before_epoch = s->epoch;
     s->epoch = s->header.leader_epoch;
     s->expected = s->before.to_offset;
@@ -527,7 +527,7 @@ static bool feed(struct seglog_scrub *s, const uint8_t *data, size_t len)
                 return false;
             }
             accept_batch(s);
-            if (seglog_damage_skip(s->part, s->base, &s->pos, &s->expected)) {
+            if (seglog_corruption_skip(s->part, s->base, &s->pos, &s->expected)) {
                 resume_at(s, s->pos, s->expected);
                 return true; /* the next read starts after the corrupted range */
             }
@@ -540,7 +540,7 @@ static bool feed(struct seglog_scrub *s, const uint8_t *data, size_t len)
 static void end_segment(struct seglog_scrub *s, bool present, int64_t next_base)
 {
     if (present && s->whole && s->pos == s->size && s->expected != next_base) {
-        report_damage(s, s->limit, next_base); /* offsets are missing at its end */
+        report_corruption(s, s->limit, next_base); /* offsets are missing at its end */
     } else if (present && s->check_indexes && s->pos == s->size) {
         repair_indexes(s);
     }
@@ -552,7 +552,7 @@ static size_t read_some(struct seglog_scrub *s)
 {
     size_t got = 0;
     int64_t next_base;
-    if (s->read_pos == 0 && seglog_damage_skip(s->part, s->base, &s->pos, &s->expected)) {
+    if (s->read_pos == 0 && seglog_corruption_skip(s->part, s->base, &s->pos, &s->expected)) {
         resume_at(s, s->pos, s->expected);
     }
     bool present = segment_exists(s, &next_base);

@@ -140,12 +140,12 @@ int seglog_segment_verify(struct sti_storage_partition *part, int64_t base_offse
         seglog_direct_end(&direct);
     }
     if (rc == STI_E_DATA_LOSS) {
-        const struct seglog_damage range = {.base_offset = base_offset,
-                                            .from_offset = base_offset,
-                                            .to_offset = end,
-                                            .to_pos = seg.size};
-        (void)seglog_damage_found(part, serial, fd, &range);
-        seglog_damage_text(part, &range, err);
+        const struct seglog_corruption range = {.base_offset = base_offset,
+                                                .from_offset = base_offset,
+                                                .to_offset = end,
+                                                .to_pos = seg.size};
+        (void)seglog_corruption_found(part, serial, fd, &range);
+        seglog_corruption_text(part, &range, err);
         return STI_E_DATA_LOSS;
     }
     if (rc != STI_OK) {

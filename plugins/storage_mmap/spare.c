@@ -173,7 +173,7 @@ static void mark_fast(struct sti_storage_partition *part, uint32_t step, uint64_
         spare->until_us = now_us + MIN((uint64_t)FILL_US, idle_us);
         if (atomic_load(&spare->job->state) == SEGLOG_JOB_IDLE ||
             (atomic_load(&spare->bytes) == 0 && seglog_job_cancel(spare->job))) {
-            seglog_job_post(spare->job, &part->store->turns);
+            seglog_job_post(spare->job, &part->store->fair_queue);
         }
     }
     pthread_mutex_unlock(&part->mu);

@@ -75,7 +75,7 @@ struct seglog_conf {
 struct seglog_metrics {
     struct sti_metric *appended_bytes, *appends, *rolls, *syncs, *sync_errors, *open_files, *maps,
         *recovered_bytes, *truncated_bytes, *index_rebuilds, *poisoned, *damaged, *disk_full,
-        *held_files, *read_bytes, *slice_bytes, *scrub_bytes, *scrub_passes, *scrub_damaged,
+        *held_files, *read_bytes, *slice_bytes, *scrub_bytes, *scrub_passes, *scrub_corrupt,
         *scrub_indexes, *scrub_differs, *scrub_progress, *log_bytes, *memory_bytes, *segments;
     struct sti_metric *tail_bytes; /* of all instances */
     struct sti_histogram *sync_us;
@@ -92,9 +92,9 @@ enum seglog_job_state {
     SEGLOG_JOB_ABANDONED
 };
 struct seglog_job {
-    struct sti_timer timer;   /* runs an armed job */
-    struct fair_task turn;    /* runs a posted job */
-    struct fair_queue *queue; /* of `turn`; NULL: it is posted to the journal */
+    struct sti_timer timer;     /* runs an armed job */
+    struct fair_task fair_task; /* runs a posted job */
+    struct fair_queue *queue;   /* of `fair_task`; NULL: it is posted to the journal */
     _Atomic int state;
     struct seglog_store *store;
     struct sti_storage_partition *part;
@@ -147,10 +147,10 @@ struct seglog_store {
     struct seglog_job *sweep;   /* the timer that closes idle and excess files */
     bool stopping;
 
-    struct fair_queue turns;   /* of background jobs, by topic, and of removals */
-    struct fair_queue awaited; /* of the syncs that acknowledgements wait for, by topic */
-    struct fair_queue reads;   /* of reads that may wait for a separate disk, by topic */
-    struct sti_work *work;     /* counts posted tasks and open files */
+    struct fair_queue fair_queue; /* of background jobs, by topic, and of removals */
+    struct fair_queue awaited;    /* of the syncs that acknowledgements wait for, by topic */
+    struct fair_queue reads;      /* of reads that may wait for a separate disk, by topic */
+    struct sti_work *work;        /* counts posted tasks and open files */
 };
 
 /* The last `len` published bytes of an active segment (tail_cache.c). */
@@ -241,7 +241,7 @@ struct seglog_cursor {
 };
 
 /* A corrupted or missing range of the log. The ends are exclusive. */
-struct seglog_damage {
+struct seglog_corruption {
     int64_t base_offset; /* identifies the segment */
     int64_t from_offset, to_offset;
     uint32_t from_pos, to_pos;
@@ -281,11 +281,11 @@ struct sti_storage_partition {
     int64_t log_start, written_end, synced_end;
     int32_t last_epoch;
     int32_t epoch_end; /* from open: all batches have a lower epoch; 0: unknown */
-    uint32_t damage_count;
-    struct seglog_damage *damage;
+    uint32_t corruption_count;
+    struct seglog_corruption *corruption;
     struct seglog_cursor cursors[SEGLOG_CURSORS];
     uint32_t cursor_next;
-    _Atomic bool poisoned, damaged;
+    _Atomic bool poisoned, corrupt;
     _Atomic bool no_readers; /* the last append had STI_APPEND_NO_READERS */
     _Atomic bool opened;     /* seglog_open has finished: other threads may use the segments */
     bool dir_dirty;
@@ -368,7 +368,7 @@ int seglog_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
 int seglog_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
                    struct sti_err *err);
 void seglog_inspect(struct sti_storage_partition *part, int64_t offset);
-int seglog_damage(struct sti_storage_partition *part, int64_t *from, int64_t *to);
+int seglog_corruption(struct sti_storage_partition *part, int64_t *from, int64_t *to);
 int seglog_blob_put(struct sti_storage_partition *part, const char *name, const void *data,
                     size_t len, struct sti_err *err);
 int seglog_blob_get(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
@@ -749,7 +749,7 @@ int seglog_flush_group(struct sti_storage_partition *part, const struct sti_stor
 /* ---- epochs.c */
 /* The contents of the broker's leader epoch file. */
 struct seglog_epochs {
-    struct sti_epoch_entry *rows; /* epochs and offsets ascend */
+    struct sti_epoch_entry *entries; /* epochs and offsets ascend */
     uint32_t count;
 };
 /* Read the leader epoch file. If it is missing or invalid, the result is empty. */
@@ -766,7 +766,7 @@ bool seglog_epochs_may_begin(const struct seglog_epochs *epochs, int32_t epoch, 
 
 /* ---- recovery.c */
 /* Load and recover the log of a partition that is being opened.
- * @return STI_OK; STI_E_DATA_LOSS (the partition is usable for reads if part->damaged is set);
+ * @return STI_OK; STI_E_DATA_LOSS (the partition is usable for reads if part->corrupt is set);
  * STI_E_NOT_FOUND (another partition's files); STI_E_UNSUPPORTED; STI_E_CANCELLED; STI_E_IO;
  * STI_E_DISK_FULL; STI_E_RESOURCE_EXHAUSTED; STI_E_NO_MEMORY */
 int seglog_recover(struct sti_storage_partition *part, struct sti_err *err);
@@ -830,25 +830,26 @@ void seglog_spare_unlink(int dir_fd);
  * @return true if the range is new
  * @thread any that may do I/O
  * @locks none, except write_mu */
-bool seglog_damage_found(struct sti_storage_partition *part, uint64_t serial, int fd,
-                         const struct seglog_damage *range);
+bool seglog_corruption_found(struct sti_storage_partition *part, uint64_t serial, int fd,
+                             const struct seglog_corruption *range);
 /* If a known corrupted range begins at *pos of a segment, move *pos and *next_offset to its end.
  * @return true if they were moved */
-bool seglog_damage_skip(struct sti_storage_partition *part, int64_t base_offset, uint32_t *pos,
-                        int64_t *next_offset);
+bool seglog_corruption_skip(struct sti_storage_partition *part, int64_t base_offset, uint32_t *pos,
+                            int64_t *next_offset);
 /* Forget the ranges whose first offset is in [from, to). @locks part->mu held */
-void seglog_damage_drop(struct sti_storage_partition *part, int64_t from, int64_t to);
+void seglog_corruption_drop(struct sti_storage_partition *part, int64_t from, int64_t to);
 /* Write the known ranges to the file `damage`, or delete the file if there are none. A failure is
  * only logged.
  * @locks part->side_mu and part->mu not held */
-void seglog_damage_save(struct sti_storage_partition *part);
+void seglog_corruption_save(struct sti_storage_partition *part);
 /* At open, read the file `damage`, and keep the ranges that are still corrupted. */
-void seglog_damage_load(struct sti_storage_partition *part, int dir_fd);
+void seglog_corruption_load(struct sti_storage_partition *part, int dir_fd);
 /* Log a corrupted range, and count it in the metrics. */
-void seglog_damage_log(struct sti_storage_partition *part, const struct seglog_damage *range);
+void seglog_corruption_log(struct sti_storage_partition *part,
+                           const struct seglog_corruption *range);
 /* Set `err` to STI_E_DATA_LOSS, with a message that names the offsets and the file to restore. */
-void seglog_damage_text(const struct sti_storage_partition *part, const struct seglog_damage *range,
-                        struct sti_err *err);
+void seglog_corruption_text(const struct sti_storage_partition *part,
+                            const struct seglog_corruption *range, struct sti_err *err);
 
 /* ---- scrub.c */
 /* Arm the timer of the scrub, unless it is disabled. @return STI_OK, STI_E_NO_MEMORY */

@@ -45,10 +45,10 @@ static void job_on_timer(struct sti_task *task)
 
 static void job_on_turn(struct sti_task *task)
 {
-    struct seglog_job *job = STI_CONTAINER_OF(task, struct seglog_job, turn.task);
+    struct seglog_job *job = STI_CONTAINER_OF(task, struct seglog_job, fair_task.task);
     struct seglog_store *store = job->store;
     struct fair_queue *queue = job->queue;
-    uint64_t owner = job->turn.owner;
+    uint64_t owner = job->fair_task.client_key;
     job_run(job);
     fair_queue_leave(queue, owner);
     sti_work_end(store->work);
@@ -60,7 +60,7 @@ struct seglog_job *seglog_job_new(struct seglog_store *store, struct sti_storage
     struct seglog_job *job = calloc(1, sizeof *job);
     if (job != NULL) {
         job->timer.task.run = job_on_timer;
-        job->turn.task.run = job_on_turn;
+        job->fair_task.task.run = job_on_turn;
         job->store = store;
         job->part = part;
         job->fn = fn;
@@ -74,9 +74,9 @@ void seglog_job_post(struct seglog_job *job, struct fair_queue *queue)
     STI_ASSERT(job->state == SEGLOG_JOB_IDLE || job->state == SEGLOG_JOB_RUNNING);
     sti_work_begin(job->store->work);
     atomic_store(&job->state, SEGLOG_JOB_POSTED);
-    job->turn.owner = siphash_slot(0, job->part->topic_id, sizeof job->part->topic_id);
+    job->fair_task.client_key = siphash_slot(0, job->part->topic_id, sizeof job->part->topic_id);
     job->queue = queue;
-    fair_queue_enter(queue, &job->turn);
+    fair_queue_enter(queue, &job->fair_task);
 }
 
 void seglog_job_arm(struct seglog_job *job, uint64_t due_us)
@@ -136,7 +136,7 @@ static void removal_run(struct sti_task *task)
     struct seglog_store *store = job->store;
     remove_folder(store, job->name);
     free(job);
-    fair_queue_leave(&store->turns, REMOVALS_OWNER);
+    fair_queue_leave(&store->fair_queue, REMOVALS_OWNER);
     sti_work_end(store->work);
 }
 
@@ -186,11 +186,11 @@ void seglog_store_post_removal(struct seglog_store *store, const char *name)
     if (job == NULL) {
         return; /* the next startup removes the folder */
     }
-    job->turn = (struct fair_task){.task.run = removal_run, .owner = REMOVALS_OWNER};
+    job->turn = (struct fair_task){.task.run = removal_run, .client_key = REMOVALS_OWNER};
     job->store = store;
     (void)snprintf(job->name, sizeof job->name, "%s", name);
     sti_work_begin(store->work);
-    fair_queue_enter(&store->turns, &job->turn);
+    fair_queue_enter(&store->fair_queue, &job->turn);
 }
 
 /* ---- the table of open partitions ---------------------------------------------------------- */

@@ -128,7 +128,7 @@ bool seglog_tail_read(struct sti_storage_partition *part, struct sti_storage_rea
     STI_ASSERT_LOCKED(&part->mu);
     const struct seglog_segment *seg = seglog_segment_active(part);
     int64_t end = MIN(op->end_offset, part->written_end);
-    if (seg->file == NULL || part->damaged || op->offset < part->log_start || op->offset >= end ||
+    if (seg->file == NULL || part->corrupt || op->offset < part->log_start || op->offset >= end ||
         op->offset < offset_at(part, &seg->file->tail, 0)) {
         return false;
     }

@@ -140,7 +140,7 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
         }
     }
     if (new_start == part->written_end && seglog_segment_active(part)->size > 0 &&
-        !part->poisoned && !part->damaged) {
+        !part->poisoned && !part->corrupt) {
         (void)seglog_roll(part, part->written_end, NULL);
     }
     struct seglog_segment **gone;
@@ -325,7 +325,7 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
                        : first > 0         ? part->segs[first - 1]->last_epoch
                                            : -1;
     memset(part->cursors, 0, sizeof part->cursors);
-    seglog_damage_drop(part, offset, INT64_MAX);
+    seglog_corruption_drop(part, offset, INT64_MAX);
     seglog_index_fini(&part->index);
     part->first_ms = pos > 0 ? -1 : 0;
     return count;
@@ -396,7 +396,7 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
     int rc = gone == NULL ? ENOMEM : dir_fd < 0 ? errno : 0;
     uint32_t count = 0;
     pthread_mutex_lock(&part->mu);
-    bool damaged = part->damaged, alone = file == NULL || seglog_file_is_unshared(seg, file);
+    bool damaged = part->corrupt, alone = file == NULL || seglog_file_is_unshared(seg, file);
     if (rc == 0 && alone) {
         count = cut_list(part, first, offset, pos, last, gone);
     }
@@ -415,7 +415,7 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
         rc = sti_err_set(err, STI_E_IO, "%s: truncate: %s", part->name, strerror(rc));
         seglog_poison(part, err);
     } else if (damaged) {
-        seglog_damage_save(part);
+        seglog_corruption_save(part);
     }
     seglog_fd_close(swap_fd);
     seglog_fd_close(dir_fd);
@@ -432,7 +432,7 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
     if (part->poisoned) {
         return sti_err_set(err, STI_E_IO, "%s: poisoned", part->name);
     }
-    if (offset >= part->written_end && !part->damaged) {
+    if (offset >= part->written_end && !part->corrupt) {
         return STI_OK;
     }
     uint32_t first = seglog_segment_find(part, offset);
@@ -516,7 +516,7 @@ static uint32_t restart_log(struct sti_storage_partition *part, struct seglog_se
     part->last_epoch = -1;
     part->first_ms = 0;
     memset(part->cursors, 0, sizeof part->cursors);
-    seglog_damage_drop(part, 0, INT64_MAX);
+    seglog_corruption_drop(part, 0, INT64_MAX);
     seglog_index_fini(&part->index);
     return count;
 }
@@ -545,7 +545,7 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
         return sti_err_set(err, sti_errno_status(rc), "%s: reset: %s", part->name, strerror(rc));
     }
     pthread_mutex_lock(&part->mu);
-    bool damaged = part->damaged;
+    bool damaged = part->corrupt;
     uint32_t count = restart_log(part, seg, gone);
     pthread_mutex_unlock(&part->mu);
     for (uint32_t i = count; i > 0; i--) {
@@ -568,7 +568,7 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
         return err->code;
     }
     if (damaged) {
-        seglog_damage_save(part);
+        seglog_corruption_save(part);
     }
     return STI_OK;
 }

@@ -103,7 +103,7 @@ static int walk_to_target(struct place *p, int fd)
     struct sti_batch_header header;
     seglog_walk_init(&walk, fd, p->size, false);
     for (;;) {
-        if (seglog_damage_skip(p->part, p->base_offset, &p->pos, &p->expected)) {
+        if (seglog_corruption_skip(p->part, p->base_offset, &p->pos, &p->expected)) {
             p->prev = p->pos;
             continue;
         }
@@ -128,7 +128,8 @@ static int walk_to_target(struct place *p, int fd)
 /* Find the corrupted range: it starts with the previous batch, with the batch at p->pos, or with
  * offsets that are missing at the end of the segment.
  * @return true if corruption is confirmed */
-static bool is_corrupted(struct place *p, struct sti_log_walk *walk, struct seglog_damage *range)
+static bool is_corrupted(struct place *p, struct sti_log_walk *walk,
+                         struct seglog_corruption *range)
 {
     struct sti_batch_header header;
     uint64_t found;
@@ -143,11 +144,11 @@ static bool is_corrupted(struct place *p, struct sti_log_walk *walk, struct segl
             return false;
         }
     }
-    *range = (struct seglog_damage){.base_offset = p->base_offset,
-                                    .from_offset = p->expected,
-                                    .to_offset = p->next_base,
-                                    .from_pos = p->pos,
-                                    .to_pos = p->size};
+    *range = (struct seglog_corruption){.base_offset = p->base_offset,
+                                        .from_offset = p->expected,
+                                        .to_offset = p->next_base,
+                                        .from_pos = p->pos,
+                                        .to_pos = p->size};
     if (p->pos >= p->size) {
         return p->expected < p->next_base;
     }
@@ -170,7 +171,7 @@ static void verify_place(struct place *p)
     struct sti_log_walk walk;
     struct seglog_direct direct;
     struct seglog_file *file;
-    struct seglog_damage range;
+    struct seglog_corruption range;
     uint8_t *buf = malloc(SEGLOG_DIRECT_BYTES);
     if (buf == NULL ||
         seglog_file_acquire(p->part, p->base_offset, p->serial, &file, NULL) != STI_OK) {
@@ -181,7 +182,7 @@ static void verify_place(struct place *p)
         seglog_direct_begin(&direct, p->part, p->base_offset, file->log_fd);
         sti_log_walk_init(&walk, seglog_direct_read, &direct, buf, SEGLOG_DIRECT_BYTES, p->size);
         if (is_corrupted(p, &walk, &range)) {
-            (void)seglog_damage_found(p->part, p->serial, file->log_fd, &range);
+            (void)seglog_corruption_found(p->part, p->serial, file->log_fd, &range);
         }
         seglog_direct_end(&direct);
     }
@@ -220,7 +221,7 @@ void seglog_verify_schedule(struct sti_storage_partition *part, int64_t base_off
         part->verify_serial = serial;
         part->verify_pos = pos;
         part->verify_us = now;
-        seglog_job_post(part->verify_job, &part->store->turns);
+        seglog_job_post(part->verify_job, &part->store->fair_queue);
     }
     pthread_mutex_unlock(&part->mu);
 }

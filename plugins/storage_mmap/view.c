@@ -7,7 +7,7 @@
  * read the log. So the search checks that each batch begins where the previous one ends. If not, it
  * finds the next batch that has a valid CRC and a matching successor. Reads of the offsets in
  * between fail with STI_E_DATA_LOSS; later offsets stay readable. verify.c then checks the position
- * again, and marks the partition as damaged.
+ * again, and marks the partition as corrupt.
  */
 #include <fcntl.h>
 #include <inttypes.h>
@@ -51,10 +51,10 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     if (rc != STI_OK) {
         return rc;
     }
-    for (uint32_t i = 0; i < part->damage_count; i++) {
-        const struct seglog_damage *d = &part->damage[i];
+    for (uint32_t i = 0; i < part->corruption_count; i++) {
+        const struct seglog_corruption *d = &part->corruption[i];
         if (offset >= d->from_offset && offset < d->to_offset) {
-            seglog_damage_text(part, d, err);
+            seglog_corruption_text(part, d, err);
             return STI_E_DATA_LOSS;
         }
     }
@@ -71,8 +71,8 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     view->unverified = seg->unverified;
     view->index_count = view->active ? part->index.flushed : seg->index_count;
     view->end_offset = MIN(seglog_segment_end(part, i), part->written_end);
-    for (uint32_t d = 0; d < part->damage_count; d++) { /* stop before a lost tail */
-        const struct seglog_damage *lost = &part->damage[d];
+    for (uint32_t d = 0; d < part->corruption_count; d++) { /* stop before a lost tail */
+        const struct seglog_corruption *lost = &part->corruption[d];
         bool behind = lost->base_offset > seg->base_offset || /* a missing segment */
                       (lost->base_offset == seg->base_offset && lost->to_pos >= seg->size);
         if (behind && lost->from_offset < view->end_offset) {
@@ -134,22 +134,22 @@ int seglog_view_open(struct sti_storage_partition *part, int64_t offset, bool no
     }
 }
 
-uint32_t seglog_view_skip_damage(struct sti_storage_partition *part, const struct seglog_view *view,
-                                 uint32_t pos, uint32_t *clip)
+uint32_t seglog_view_skip_corruption(struct sti_storage_partition *part,
+                                     const struct seglog_view *view, uint32_t pos, uint32_t *clip)
 {
     *clip = view->size;
-    if (!part->damaged) {
+    if (!part->corrupt) {
         return pos;
     }
     pthread_mutex_lock(&part->mu);
-    for (uint32_t i = 0; i < part->damage_count; i++) {
-        const struct seglog_damage *d = &part->damage[i];
+    for (uint32_t i = 0; i < part->corruption_count; i++) {
+        const struct seglog_corruption *d = &part->corruption[i];
         if (d->base_offset == view->base_offset && pos >= d->from_pos && pos < d->to_pos) {
             pos = d->to_pos;
         }
     }
-    for (uint32_t i = 0; i < part->damage_count; i++) {
-        const struct seglog_damage *d = &part->damage[i];
+    for (uint32_t i = 0; i < part->corruption_count; i++) {
+        const struct seglog_corruption *d = &part->corruption[i];
         if (d->base_offset == view->base_offset && d->from_pos >= pos && d->from_pos < *clip) {
             *clip = d->from_pos;
         }
@@ -354,7 +354,7 @@ int seglog_iter_next(struct sti_storage_partition *part, struct seglog_view *vie
                      struct seglog_iter *s, int64_t offset, struct sti_batch_header *header,
                      struct sti_err *err)
 {
-    uint32_t clip, at = seglog_view_skip_damage(part, view, s->pos, &clip);
+    uint32_t clip, at = seglog_view_skip_corruption(part, view, s->pos, &clip);
     if (at != s->pos) { /* a known corrupted range was skipped */
         s->pos = s->prev = at;
         s->expected = -1;

@@ -82,8 +82,8 @@ int seglog_view_open(struct sti_storage_partition *part, int64_t offset, bool no
                      struct seglog_view *view, struct sti_err *err);
 /* Return `pos`, or the end of the known corrupted range that contains it.
  * @param clip  out: the start of the next corrupted range, or the size of the segment */
-uint32_t seglog_view_skip_damage(struct sti_storage_partition *part, const struct seglog_view *view,
-                                 uint32_t pos, uint32_t *clip);
+uint32_t seglog_view_skip_corruption(struct sti_storage_partition *part,
+                                     const struct seglog_view *view, uint32_t pos, uint32_t *clip);
 /* Like seglog_index_floor, for both the pending entries and the file. *pos is 0 if nothing is found.
  * @return STI_OK, STI_E_WOULD_BLOCK */
 int seglog_view_floor(struct sti_storage_partition *part, struct seglog_view *view, uint32_t key,

@@ -141,23 +141,23 @@ enum kafka_error_code {
     KAFKA_SHARE_SESSION_LIMIT_REACHED = 133
 };
 
-/* What a status is the result of. Clients react to a code by the request that it answers, so one
+/* What a status is the result of. Clients react to a code by the request that it responds, so one
  * status has several codes. */
 enum kafka_context {
-    KAFKA_IN_PRODUCE,         /* a partition of Produce */
-    KAFKA_IN_FETCH,           /* a partition of Fetch, or of another request for its leader */
-    KAFKA_IN_LIST_OFFSETS,    /* a partition of ListOffsets */
-    KAFKA_IN_METADATA,        /* a topic or a partition of Metadata */
-    KAFKA_IN_TOPIC,           /* a change of a topic, or its settings */
-    KAFKA_IN_CLUSTER,         /* a request about the cluster, users, rules or quotas */
-    KAFKA_IN_GROUP,           /* a request about a group, as a whole */
-    KAFKA_IN_GROUP_ROW,       /* a partition of a request about a group */
-    KAFKA_IN_PRODUCER_ID,     /* InitProducerId without a transactional id */
-    KAFKA_IN_TRANSACTION,     /* a request about a transactional id, as a whole */
-    KAFKA_IN_TRANSACTION_ROW, /* a partition of AddPartitionsToTxn */
-    KAFKA_IN_MARKER,          /* a marker of WriteTxnMarkers */
-    KAFKA_IN_DELIVERY,        /* the records of a partition in ShareFetch */
-    KAFKA_IN_ACKNOWLEDGEMENT, /* those that a worker acknowledges in a partition */
+    KAFKA_IN_PRODUCE,               /* a partition of Produce */
+    KAFKA_IN_FETCH,                 /* a partition of Fetch, or of another request for its leader */
+    KAFKA_IN_LIST_OFFSETS,          /* a partition of ListOffsets */
+    KAFKA_IN_METADATA,              /* a topic or a partition of Metadata */
+    KAFKA_IN_TOPIC,                 /* a change of a topic, or its settings */
+    KAFKA_IN_CLUSTER,               /* a request about the cluster, users, rules or quotas */
+    KAFKA_IN_GROUP,                 /* a request about a group, as a whole */
+    KAFKA_IN_GROUP_PARTITION,       /* a partition of a request about a group */
+    KAFKA_IN_PRODUCER_ID,           /* InitProducerId without a transactional id */
+    KAFKA_IN_TRANSACTION,           /* a request about a transactional id, as a whole */
+    KAFKA_IN_TRANSACTION_PARTITION, /* a partition of AddPartitionsToTxn */
+    KAFKA_IN_MARKER,                /* a marker of WriteTxnMarkers */
+    KAFKA_IN_DELIVERY,              /* the records of a partition in ShareFetch */
+    KAFKA_IN_ACKNOWLEDGEMENT,       /* those that a worker acknowledges in a partition */
     KAFKA_CONTEXTS
 };
 

@@ -74,11 +74,11 @@ struct kafka_listener {
     struct tls *tls;
     struct net *net;
     uint32_t loops;
-    uint8_t *read_areas;     /* KAFKA_READ_BYTES for each loop */
-    struct sti_work *work;   /* the connections that are open or have requests left */
-    struct fair_queue turns; /* for kafka_offload */
-    _Atomic uint64_t orphan_owners[KAFKA_ORPHAN_SLOTS]; /* see client_key_slot */
-    atomic_uint orphans[KAFKA_ORPHAN_SLOTS];            /* requests of closed connections */
+    uint8_t *read_areas;          /* KAFKA_READ_BYTES for each loop */
+    struct sti_work *work;        /* the connections that are open or have requests left */
+    struct fair_queue fair_queue; /* for kafka_offload */
+    _Atomic uint64_t orphan_clients[KAFKA_ORPHAN_SLOTS]; /* see client_key_slot */
+    atomic_uint orphans[KAFKA_ORPHAN_SLOTS];             /* requests of closed connections */
     struct net_named_pool unread;
     struct net_memory memory;
     struct resource_pool fetch_sessions;

@@ -17,7 +17,7 @@ static void destroy(void *self)
     net_memory_fini(&listener->memory);
     pool_fini(&listener->fetch_sessions);
     pool_fini(&listener->unread.pool);
-    fair_queue_fini(&listener->turns);
+    fair_queue_fini(&listener->fair_queue);
     sti_work_free(listener->work);
     free(listener->read_areas);
     free(listener);
@@ -62,7 +62,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     }
     listener->host = host;
     listener->conf = conf;
-    fair_queue_init_cpu(&listener->turns, host);
+    fair_queue_init_cpu(&listener->fair_queue, host);
     net_unread_init(&listener->unread, host, (uint64_t)conf->unread_bytes_per_client_max);
     net_memory_init(&listener->memory, host, conf->memory_bytes_max);
     fetch_sessions_init(listener);

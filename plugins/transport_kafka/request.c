@@ -76,7 +76,7 @@ static atomic_uint *orphans_of(const struct kafka_request *request)
 {
     struct kafka_listener *listener = request->listener;
     uint64_t owner = client_key_of(&request->context);
-    return &listener->orphans[client_key_slot(listener->orphan_owners, KAFKA_ORPHAN_SLOTS, owner)];
+    return &listener->orphans[client_key_slot(listener->orphan_clients, KAFKA_ORPHAN_SLOTS, owner)];
 }
 
 static void release_frame(struct kafka_request *request)
@@ -259,13 +259,13 @@ static uint32_t charge_time(struct kafka_request *request, uint64_t time_us)
 
 static void on_turn(struct sti_task *task)
 {
-    struct kafka_request *request = STI_CONTAINER_OF(task, struct kafka_request, turn.task);
+    struct kafka_request *request = STI_CONTAINER_OF(task, struct kafka_request, fair_task.task);
     uint64_t began_us = is_timed(request) ? sti_now_us(request->listener->host) : 0;
     request->step(request);
     if (began_us != 0) {
         charge_time(request, sti_now_us(request->listener->host) - began_us);
     }
-    fair_queue_leave(&request->listener->turns, request->turn.owner);
+    fair_queue_leave(&request->listener->fair_queue, request->fair_task.client_key);
     if (offload_leave(request)) {
         post(request);
     }
@@ -278,9 +278,9 @@ static bool defer(struct kafka_request *request)
     if (request->offloads) {
         request->offloads = false;
         atomic_store(&request->offload_refs, 2);
-        request->turn =
-            (struct fair_task){.task.run = on_turn, .owner = client_key_of(&request->context)};
-        fair_queue_enter(&request->listener->turns, &request->turn);
+        request->fair_task =
+            (struct fair_task){.task.run = on_turn, .client_key = client_key_of(&request->context)};
+        fair_queue_enter(&request->listener->fair_queue, &request->fair_task);
         return true;
     }
     if (request->delay_ms == 0) {

@@ -68,7 +68,7 @@ struct kafka_request {
     bool offloads;
     struct net_task task;
     struct sti_timer timer;
-    struct fair_task turn;
+    struct fair_task fair_task;
     atomic_uint offload_refs; /* see offload_leave */
     uint64_t starved_us;      /* when it first waited for a share; 0: never */
     uint64_t decode_bytes;    /* the memory that the next attempt to decode it may use */

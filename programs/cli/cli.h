@@ -327,7 +327,7 @@ json_t *cli_lag_causes(const struct sti_admin_group_description *group,
 /* Connect to each address that a node advertises to Kafka clients. Returns a new array of objects
  * with "node", "listener", "address", and "named", which is false if clients are told the host that
  * they have dialed. A failure adds "error", and "certain" unless a firewall or an unpublished port
- * may be the cause. The array is empty if the node does not answer.
+ * may be the cause. The array is empty if the node does not respond.
  * @param client  its first server is `node` */
 json_t *cli_probe_kafka(struct sti_client *client, const struct sti_admin_node *node);
 

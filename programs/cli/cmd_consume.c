@@ -76,7 +76,7 @@ struct reader {
     bool *finished;
     uint64_t committed_us; /* in a group: time of the last commit */
     uint64_t warned_us;
-    bool connected; /* a server has answered, so its address is right */
+    bool connected; /* a server has responded, so its address is right */
     bool ending;    /* there will be no retry */
 };
 

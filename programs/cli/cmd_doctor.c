@@ -169,11 +169,11 @@ static void check_clocks(struct doctor *d, const struct clock *clocks, size_t co
 
 /* ---- nodes ---- */
 
-static void add_conditions(struct doctor *d, const struct sti_admin_cluster *answer)
+static void add_conditions(struct doctor *d, const struct sti_admin_cluster *response)
 {
     static const char holder[] = "largest_holder:", missing[] = "topic_missing:";
-    for (size_t i = 0; i < answer->condition_count; i++) {
-        const struct sti_admin_condition *c = &answer->conditions[i];
+    for (size_t i = 0; i < response->condition_count; i++) {
+        const struct sti_admin_condition *c = &response->conditions[i];
         if (strncmp(c->name, missing, strlen(missing)) == 0) {
             note_missing(d, c->name + strlen(missing));
         } else if (c->level != 0) {
@@ -245,7 +245,7 @@ static bool query_node(struct doctor *d, const struct sti_admin_node *node, stru
 {
     struct cli cli = *d->cli;
     char address[CLI_ADDRESS_SIZE];
-    struct sti_admin_cluster *answer = NULL;
+    struct sti_admin_cluster *response = NULL;
     struct sti_err err;
     int rc = STI_OK;
     cli_node_address(node, address);
@@ -256,26 +256,27 @@ static bool query_node(struct doctor *d, const struct sti_admin_node *node, stru
     }
     *out = (struct clock){.node = node->node_id, .within_ms = HUGE_VAL};
     for (int i = 0; rc == STI_OK && i < CLOCK_CALLS; i++) {
-        sti_admin_cluster_free(answer);
+        sti_admin_cluster_free(response);
         uint64_t real = cli_real_us(), since = cli_now_us();
-        rc = sti_admin_describe_cluster(cli.client, &answer, &err);
+        rc = sti_admin_describe_cluster(cli.client, &response, &err);
         double half_ms = (double)(cli_now_us() - since) / 2e3;
         if (rc == STI_OK && half_ms < out->within_ms) {
             out->within_ms = half_ms;
-            out->ahead_ms = (double)(answer->time_us - (int64_t)real) / 1e3 - half_ms;
+            out->ahead_ms = (double)(response->time_us - (int64_t)real) / 1e3 - half_ms;
         }
     }
     if (rc != STI_OK) {
         (void)add(d, "node_unreachable", "%s does not answer: %s", address, err.msg);
-    } else if (answer->time_us != 0 && answer->node_id != node->node_id) {
-        (void)add(d, "wrong_address", "its address %s leads to node %d", address, answer->node_id);
+    } else if (response->time_us != 0 && response->node_id != node->node_id) {
+        (void)add(d, "wrong_address", "its address %s leads to node %d", address,
+                  response->node_id);
     }
-    bool valid = rc == STI_OK && answer->time_us != 0 && answer->node_id == node->node_id;
+    bool valid = rc == STI_OK && response->time_us != 0 && response->node_id == node->node_id;
     if (valid) {
-        add_conditions(d, answer);
+        add_conditions(d, response);
         check_kafka(d, cli_probe_kafka(cli.client, node));
     }
-    sti_admin_cluster_free(answer);
+    sti_admin_cluster_free(response);
     sti_client_free(cli.client);
     return valid;
 }
@@ -285,18 +286,18 @@ static void check_fenced(struct doctor *d, const struct sti_admin_node *node)
 {
     struct cli cli = *d->cli;
     char address[CLI_ADDRESS_SIZE];
-    struct sti_admin_cluster *answer = NULL;
+    struct sti_admin_cluster *response = NULL;
     struct sti_err err = {0};
     int rc = STI_OK;
     cli_node_address(node, address);
     cli.server = address;
     cli.timeout_ms = MIN(cli.timeout_ms, FENCED_WAIT_MS);
     if (node->port > 0 && cli_client_new(&cli, &cli.client) == CLI_OK) {
-        rc = sti_admin_describe_cluster(cli.client, &answer, &err);
-        if (rc == STI_OK && answer->node_id == node->node_id) {
-            add_conditions(d, answer);
+        rc = sti_admin_describe_cluster(cli.client, &response, &err);
+        if (rc == STI_OK && response->node_id == node->node_id) {
+            add_conditions(d, response);
         }
-        sti_admin_cluster_free(answer);
+        sti_admin_cluster_free(response);
         sti_client_free(cli.client);
     }
     (void)add(d, "node_down", "the node is fenced: %s",
@@ -730,7 +731,7 @@ static int check_cluster(struct doctor *d)
     /* Skip the topics if nodes are unreachable: each topic would wait for its leaders. */
     bool answers = cluster->controller >= 0 && d->found[row_of("node_unreachable")] == NULL;
     if (!answers) {
-        fprintf(stderr, "warning: topics are not checked while nodes do not answer\n");
+        fprintf(stderr, "warning: topics are not checked while nodes do not respond\n");
     }
     int status = answers ? check_topics(d, &losses) : CLI_OK;
     if (answers && status == CLI_OK) {

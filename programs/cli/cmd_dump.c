@@ -256,7 +256,7 @@ static const struct cli_option dump_options[] = {
     {"PATH...", NULL, CLI_ARGUMENT,
      "a .log, .index, .timeindex or small file; the folder of a partition; or one that holds such "
      "folders, up to a node's whole data folder"},
-    {"verify", NULL, OPT_VERIFY, "check the files; exit status 1 if anything is damaged"},
+    {"verify", NULL, OPT_VERIFY, "check the files; exit status 1 if anything is corrupt"},
     {"records", NULL, OPT_RECORDS, "also print the records of each batch, decompressed"},
     {"quiet", NULL, OPT_QUIET, "print only problems and the totals"},
     {0},

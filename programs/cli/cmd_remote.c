@@ -230,9 +230,9 @@ static void print_partitions(const struct cli *cli, const struct sti_admin_remot
     }
 }
 
-/* Print a line for each damaged partition. Returns true if there is one.
+/* Print a line for each corrupt partition. Returns true if there is one.
  * @param level  "error" or "warning" */
-static bool print_damage(const struct sti_admin_remote *remote, const char *level)
+static bool print_corruption(const struct sti_admin_remote *remote, const char *level)
 {
     bool damaged = false;
     fflush(stdout);
@@ -261,7 +261,7 @@ static int run_verify(struct cli *cli, int argc, char **argv)
         return cli_error(rc, &err);
     }
     print_partitions(cli, remote, json_pack("{s:s}", "topic", cli->topic));
-    status = print_damage(remote, "error") ? CLI_FAILED : CLI_OK;
+    status = print_corruption(remote, "error") ? CLI_FAILED : CLI_OK;
     sti_admin_remote_free(remote);
     return status;
 }
@@ -348,7 +348,7 @@ static int run_restore(struct cli *cli, int argc, char **argv)
     }
     print_restored(cli, &args.restore, remote);
     bool dry_run = (args.restore.flags & STI_RESTORE_DRY_RUN) != 0;
-    bool damaged = print_damage(remote, dry_run ? "error" : "warning");
+    bool damaged = print_corruption(remote, dry_run ? "error" : "warning");
     sti_admin_remote_free(remote);
     return damaged && dry_run ? CLI_FAILED : CLI_OK;
 }
@@ -391,7 +391,7 @@ static const struct cli_option verify_remote_options[] = {
 const struct cli_command cli_verify_remote = {
     "verify-remote", "check that the object store has all objects of a topic",
     "If objects are missing or corrupted, the command fails with DATA_LOSS, and names\n"
-    "the first damaged range of offsets in each partition. Records that are not\n"
+    "the first corrupt range of offsets in each partition. Records that are not\n"
     "uploaded yet are not checked: `streamit upload` uploads them.\n" WAIT_HELP "Example:\n"
     "  streamit verify-remote orders --records\n",
     run_verify, verify_remote_options};

@@ -60,9 +60,9 @@ static char *prompt(const char *question, const char *user)
     (void)tcsetattr(STDIN_FILENO, TCSANOW, &terminal);
     sigaction(SIGINT, &on_int, NULL);
     sigaction(SIGTERM, &on_term, NULL);
-    char *answer = len > 1 && line[len - 1] == '\n' ? strndup(line, (size_t)len - 1) : NULL;
+    char *response = len > 1 && line[len - 1] == '\n' ? strndup(line, (size_t)len - 1) : NULL;
     explicit_bzero(line, sizeof line);
-    return answer;
+    return response;
 }
 
 /* Read a secret from a file. An error names the option or variable, but not its value, which may be

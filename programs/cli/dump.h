@@ -7,7 +7,7 @@
  *
  * A node may be writing meanwhile. So the recovery point is read before the files that it
  * describes, and the size of an index before that of its log. A file that has disappeared or shrunk
- * does not count as damaged.
+ * does not count as corrupt.
  */
 #ifndef STREAMIT_CLI_DUMP_H
 #define STREAMIT_CLI_DUMP_H
@@ -20,13 +20,13 @@
 struct dump {
     const struct cli *cli;
     bool verify, records, quiet;
-    uint64_t partitions, files, batches, record_count, damaged, warnings, failures;
+    uint64_t partitions, files, batches, record_count, corrupt, warnings, failures;
 };
 
-/* A file that is being inspected. Only its first damage is reported. */
+/* A file that is being inspected. Only its first corruption is reported. */
 struct dump_file {
     char path[PATH_MAX];
-    bool damaged;
+    bool corrupt;
 };
 
 enum { DUMP_OPEN_MAX = 1024 };
@@ -67,7 +67,7 @@ void dump_line(const struct dump *dump, const struct dump_file *file, const char
                json_t *members);
 /* Report damage at `pos`, unless the file already has some. */
 STI_PRINTF(4, 5)
-void dump_damage(struct dump *dump, struct dump_file *file, uint64_t pos, const char *fmt, ...);
+void dump_corruption(struct dump *dump, struct dump_file *file, uint64_t pos, const char *fmt, ...);
 /* Print a warning about position `pos` of a file. */
 STI_PRINTF(4, 5)
 void dump_warning(struct dump *dump, const struct dump_file *file, uint64_t pos, const char *fmt,
@@ -123,7 +123,7 @@ void dump_cursor_open(struct dump_cursor *cursor, const struct dump_partition *p
 /* Check the entries up to the valid batch at `pos`. */
 void dump_cursor_batch(struct dump *dump, struct dump_cursor *cursor, uint64_t pos,
                        const struct sti_batch_header *header);
-/* Skip the entries that point into a damaged range, which ends at `pos` and `offset`. */
+/* Skip the entries that point into a corrupt range, which ends at `pos` and `offset`. */
 void dump_cursor_skip(struct dump *dump, struct dump_cursor *cursor, uint64_t pos, int64_t offset);
 /* Check the rest of the index at the end of the log, and close it.
  * @param lenient  entries past the end are only a warning, because recovery rebuilds the index

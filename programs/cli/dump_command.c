@@ -106,19 +106,19 @@ static void walk_frames(struct dump *dump, struct dump_file *file, int fd, uint6
         struct sti_command_frame frame;
         int state = frame_at(dump, file, fd, pos, buf, &frame);
         if (state == STI_FRAME_SOUND && frame.first != index + 1) {
-            dump_damage(dump, file, pos, "the frame's index is %" PRIu64 ", expected %" PRIu64,
-                        frame.first, index + 1);
+            dump_corruption(dump, file, pos, "the frame's index is %" PRIu64 ", expected %" PRIu64,
+                            frame.first, index + 1);
         } else if (state == STI_FRAME_SOUND && !print_frame(dump, file, pos, buf, &frame)) {
-            dump_damage(dump, file, pos, "its commands do not fill the frame");
+            dump_corruption(dump, file, pos, "its commands do not fill the frame");
         } else if (state > STI_FRAME_SOUND &&
                    valid_frame_follows(dump, file, fd, pos, size, index, buf)) {
-            dump_damage(dump, file, pos, "a damaged frame with sound ones behind it");
+            dump_corruption(dump, file, pos, "a corrupt frame with sound ones behind it");
         } else if (state == STI_FRAME_BAD) {
-            dump_damage(dump, file, pos, "the frame's checksum is wrong");
+            dump_corruption(dump, file, pos, "the frame's checksum is wrong");
         } else if (state == STI_FRAME_TAIL) {
             dump_warning(dump, file, pos, "an unfinished frame: the next start cuts it off");
         }
-        if (state != STI_FRAME_SOUND || file->damaged) {
+        if (state != STI_FRAME_SOUND || file->corrupt) {
             return;
         }
         index += frame.count;
@@ -146,10 +146,10 @@ static void command_log(struct dump *dump, int dir_fd, const char *dir, const ch
         if (rc == STI_E_UNSUPPORTED) {
             dump_warning(dump, &file, pos, "%s", err.msg);
         } else if (rc != STI_OK) {
-            dump_damage(dump, &file, pos, "%s", err.msg);
+            dump_corruption(dump, &file, pos, "%s", err.msg);
         } else if (base != index) {
-            dump_damage(dump, &file, 16, "the header says index %" PRIu64 ", its name %" PRIu64,
-                        base, index);
+            dump_corruption(dump, &file, 16, "the header says index %" PRIu64 ", its name %" PRIu64,
+                            base, index);
         } else {
             walk_frames(dump, &file, fd, base, size, buf);
         }
@@ -206,14 +206,15 @@ static void snapshot(struct dump *dump, int dir_fd, const char *dir, const char 
     } else if (rc == STI_E_UNSUPPORTED) {
         dump_warning(dump, &file, pos, "%s", err.msg);
     } else if (rc != STI_OK) {
-        dump_damage(dump, &file, pos, "%s", err.msg);
+        dump_corruption(dump, &file, pos, "%s", err.msg);
     } else if (head.index != index) {
-        dump_damage(dump, &file, 16, "the header says index %" PRIu64 ", its name %" PRIu64,
-                    head.index, index);
+        dump_corruption(dump, &file, 16, "the header says index %" PRIu64 ", its name %" PRIu64,
+                        head.index, index);
     } else if (!whole) {
-        dump_damage(dump, &file, size, "the file has another length than its header says");
+        dump_corruption(dump, &file, size, "the file has another length than its header says");
     } else if (crc != head.payload_crc && !cli_interrupted) {
-        dump_damage(dump, &file, STI_COMMAND_SNAPSHOT_HEAD_LEN, "the payload's checksum is wrong");
+        dump_corruption(dump, &file, STI_COMMAND_SNAPSHOT_HEAD_LEN,
+                        "the payload's checksum is wrong");
     } else if (!dump->quiet) {
         dump_line(dump, &file, "snapshot",
                   json_pack("{s:I,s:I,s:b}", "index", (json_int_t)head.index, "payload_length",
@@ -239,12 +240,12 @@ static void checksummed_text(struct dump *dump, int dir_fd, const char *dir, con
     char *sum = strstr(text, key);
     unsigned long stored = sum == NULL ? 0 : strtoul(sum + sizeof key - 1, &end, 16);
     if (sum == NULL || end != sum + sizeof key - 1 + 8 || *end != '\n' || end + 1 != text + len) {
-        dump_damage(dump, &file, sum == NULL ? len : (uint64_t)(sum - text),
-                    "there is no checksum at its end");
+        dump_corruption(dump, &file, sum == NULL ? len : (uint64_t)(sum - text),
+                        "there is no checksum at its end");
     } else if (datadir_identity_sum(text, (size_t)(sum - text)) != stored) {
-        dump_damage(dump, &file, (uint64_t)(sum - text),
-                    "checksum %08lx, its content has %08" PRIx32, stored,
-                    datadir_identity_sum(text, (size_t)(sum - text)));
+        dump_corruption(dump, &file, (uint64_t)(sum - text),
+                        "checksum %08lx, its content has %08" PRIx32, stored,
+                        datadir_identity_sum(text, (size_t)(sum - text)));
     } else if (!dump->quiet) {
         json_t *members = json_object();
         for (char *save = NULL, *line = strtok_r(text, "\n", &save); line != NULL;

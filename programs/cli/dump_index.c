@@ -88,7 +88,8 @@ static void next(struct dump *dump, struct dump_cursor *cursor)
                               cursor->time.rel_offset <= cursor->time_before.rel_offset
                         : cursor->index.pos <= cursor->index_before.pos ||
                               cursor->index.rel_offset <= cursor->index_before.rel_offset) {
-        dump_damage(dump, &cursor->file, cursor->at, "the entry is not above the one before it");
+        dump_corruption(dump, &cursor->file, cursor->at,
+                        "the entry is not above the one before it");
     }
 }
 
@@ -102,14 +103,14 @@ static void offset_entry(struct dump *dump, struct dump_cursor *cursor, uint64_t
                          int64_t last_offset)
 {
     if (cursor->index.pos < pos) {
-        dump_damage(dump, &cursor->file, cursor->at,
-                    "the entry says position %" PRIu32 ", where no batch begins",
-                    cursor->index.pos);
+        dump_corruption(dump, &cursor->file, cursor->at,
+                        "the entry says position %" PRIu32 ", where no batch begins",
+                        cursor->index.pos);
     } else if (entry_offset(cursor) != last_offset) {
-        dump_damage(dump, &cursor->file, cursor->at,
-                    "the entry says that the batch at position %" PRIu32
-                    " ends with offset %" PRId64 ", it ends with %" PRId64,
-                    cursor->index.pos, entry_offset(cursor), last_offset);
+        dump_corruption(dump, &cursor->file, cursor->at,
+                        "the entry says that the batch at position %" PRIu32
+                        " ends with offset %" PRId64 ", it ends with %" PRId64,
+                        cursor->index.pos, entry_offset(cursor), last_offset);
     }
 }
 
@@ -117,17 +118,18 @@ static void time_entry(struct dump *dump, struct dump_cursor *cursor,
                        const struct sti_batch_header *header)
 {
     if (entry_offset(cursor) < sti_batch_last_offset(header)) {
-        dump_damage(dump, &cursor->file, cursor->at,
-                    "the entry says offset %" PRId64 ", with which no batch ends",
-                    entry_offset(cursor));
+        dump_corruption(dump, &cursor->file, cursor->at,
+                        "the entry says offset %" PRId64 ", with which no batch ends",
+                        entry_offset(cursor));
     } else if (cursor->time.timestamp != header->max_timestamp) {
-        dump_damage(dump, &cursor->file, cursor->at,
-                    "the entry says timestamp %" PRId64 " for offset %" PRId64 ", it is %" PRId64,
-                    cursor->time.timestamp, entry_offset(cursor), header->max_timestamp);
+        dump_corruption(dump, &cursor->file, cursor->at,
+                        "the entry says timestamp %" PRId64 " for offset %" PRId64
+                        ", it is %" PRId64,
+                        cursor->time.timestamp, entry_offset(cursor), header->max_timestamp);
     } else if (cursor->time.timestamp < cursor->max_timestamp) {
-        dump_damage(dump, &cursor->file, cursor->at,
-                    "the entry says timestamp %" PRId64 ", a batch before it has %" PRId64,
-                    cursor->time.timestamp, cursor->max_timestamp);
+        dump_corruption(dump, &cursor->file, cursor->at,
+                        "the entry says timestamp %" PRId64 ", a batch before it has %" PRId64,
+                        cursor->time.timestamp, cursor->max_timestamp);
     }
 }
 
@@ -168,11 +170,12 @@ void dump_cursor_end(struct dump *dump, struct dump_cursor *cursor, bool lenient
         dump_warning(dump, &cursor->file, cursor->at,
                      "entries point behind the log's end: the node rebuilds the index");
     } else if (cursor->more) {
-        dump_damage(dump, &cursor->file, cursor->at, "the entry points behind the log's end");
-    } else if (cursor->at != cursor->size && !cursor->file.damaged) {
-        dump_damage(dump, &cursor->file, cursor->at, "%" PRIu64 " bytes of an entry of %" PRIu64,
-                    cursor->size - cursor->at, entry_len(cursor));
-    } else if (closed && cursor->by_time && !cursor->file.damaged &&
+        dump_corruption(dump, &cursor->file, cursor->at, "the entry points behind the log's end");
+    } else if (cursor->at != cursor->size && !cursor->file.corrupt) {
+        dump_corruption(dump, &cursor->file, cursor->at,
+                        "%" PRIu64 " bytes of an entry of %" PRIu64, cursor->size - cursor->at,
+                        entry_len(cursor));
+    } else if (closed && cursor->by_time && !cursor->file.corrupt &&
                cursor->time_before.timestamp != cursor->max_timestamp &&
                cursor->max_timestamp >= 0) {
         dump_warning(dump, &cursor->file, cursor->size,

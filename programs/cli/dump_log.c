@@ -4,7 +4,7 @@
  * checksum: the offset must follow the previous batch, and the epoch must not decrease and must
  * match the leader-epoch-checkpoint.
  *
- * Every violation is damage, except for an unfinished tail, which recovery truncates. That is a
+ * Every violation is corruption, except for an unfinished tail, which recovery truncates. That is a
  * truncated batch or a run of zeros at the end of the last segment, past the synced offset.
  * Batches in its records do not count. Padding at the end of the last segment is skipped.
  */
@@ -149,7 +149,7 @@ static void print_record(const struct pass *p, const struct sti_record *record)
     }
 }
 
-/* Print the records of a valid batch. Records that cannot be decoded count as damage. */
+/* Print the records of a valid batch. Records that cannot be decoded count as corruption. */
 static void dump_records(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
 {
     struct sti_record record;
@@ -183,8 +183,8 @@ static void dump_records(struct pass *p, uint64_t pos, const struct sti_batch_he
         }
     }
     if (rc != STI_OK && rc != STI_E_END) {
-        dump_damage(p->dump, &p->file, pos, "the records of the batch cannot be read: %s: %s",
-                    sti_status_name(rc), err.msg);
+        dump_corruption(p->dump, &p->file, pos, "the records of the batch cannot be read: %s: %s",
+                        sti_status_name(rc), err.msg);
     }
 }
 
@@ -196,16 +196,16 @@ static void check_epoch(struct pass *p, uint64_t pos, const struct sti_batch_hea
 {
     int32_t expected = -1;
     if (header->leader_epoch < p->seg->epoch) {
-        dump_damage(p->dump, &p->file, pos,
-                    "the batch has epoch %" PRId32 ", one before it had %" PRId32,
-                    header->leader_epoch, p->seg->epoch);
+        dump_corruption(p->dump, &p->file, pos,
+                        "the batch has epoch %" PRId32 ", one before it had %" PRId32,
+                        header->leader_epoch, p->seg->epoch);
     }
     p->seg->epoch = header->leader_epoch;
     if (!dump_epoch_matches(p->part, header->base_offset, header->leader_epoch, &expected)) {
-        dump_damage(p->dump, &p->file, pos,
-                    "the batch has epoch %" PRId32 ", offset %" PRId64 " belongs to epoch %" PRId32
-                    " in " STI_FILE_EPOCHS,
-                    header->leader_epoch, header->base_offset, expected);
+        dump_corruption(p->dump, &p->file, pos,
+                        "the batch has epoch %" PRId32 ", offset %" PRId64
+                        " belongs to epoch %" PRId32 " in " STI_FILE_EPOCHS,
+                        header->leader_epoch, header->base_offset, expected);
         p->seg->epoch = expected;
     }
 }
@@ -227,11 +227,11 @@ static void check_listed(struct pass *p, uint64_t pos, const struct sti_batch_he
     const struct sti_log_segment *listed = p->listed;
     if (listed != NULL && ((pos == 0 && header->crc != listed->first_crc) ||
                            (pos == listed->last_pos && header->crc != listed->last_crc))) {
-        dump_damage(p->dump, &p->file, pos,
-                    "the batch has CRC %08" PRIx32 ", but %s lists %08" PRIx32
-                    " there: this is not the segment that the node has written",
-                    header->crc, STI_FILE_RECOVERY,
-                    pos == 0 ? listed->first_crc : listed->last_crc);
+        dump_corruption(p->dump, &p->file, pos,
+                        "the batch has CRC %08" PRIx32 ", but %s lists %08" PRIx32
+                        " there: this is not the segment that the node has written",
+                        header->crc, STI_FILE_RECOVERY,
+                        pos == 0 ? listed->first_crc : listed->last_crc);
     }
 }
 
@@ -247,11 +247,11 @@ static void valid_batch(struct pass *p, uint64_t pos, const struct sti_batch_hea
     }
     check_listed(p, pos, header);
     if (seg->expected >= 0 && header->base_offset != seg->expected) {
-        dump_damage(p->dump, &p->file, pos,
-                    "the batch begins with offset %" PRId64 ", expected %" PRId64 "%s",
-                    header->base_offset, seg->expected,
-                    pos == 0 && seg->expected == seg->base_offset ? ", as the file's name says"
-                                                                  : "");
+        dump_corruption(p->dump, &p->file, pos,
+                        "the batch begins with offset %" PRId64 ", expected %" PRId64 "%s",
+                        header->base_offset, seg->expected,
+                        pos == 0 && seg->expected == seg->base_offset ? ", as the file's name says"
+                                                                      : "");
         seg->expected = -1; /* accept any offset next */
         p->resync = true;
     } else {
@@ -296,7 +296,7 @@ static bool unfinished(struct pass *p, uint64_t pos)
     return true;
 }
 
-/* Report the rest of a log without valid batches, as an unfinished tail or as damage. */
+/* Report the rest of a log without valid batches, as an unfinished tail or as corruption. */
 static void check_rest(struct pass *p, uint64_t pos, const struct sti_err *why)
 {
     struct dump_segment *seg = p->seg;
@@ -306,23 +306,24 @@ static void check_rest(struct pass *p, uint64_t pos, const struct sti_err *why)
         return; /* the rest was not read completely */
     }
     if (seg->expected >= 0 && seg->expected < p->part->synced_end) {
-        dump_damage(p->dump, &p->file, pos,
-                    "%s; everything below offset %" PRId64 " was synced, so recovery cuts nothing "
-                    "here and refuses appends",
-                    why->msg, p->part->synced_end);
+        dump_corruption(p->dump, &p->file, pos,
+                        "%s; everything below offset %" PRId64
+                        " was synced, so recovery cuts nothing "
+                        "here and refuses appends",
+                        why->msg, p->part->synced_end);
     } else if (!seg->last) {
-        dump_damage(p->dump, &p->file, pos, "%s; other segments follow", why->msg);
+        dump_corruption(p->dump, &p->file, pos, "%s; other segments follow", why->msg);
     } else if (tail) {
         dump_warning(p->dump, &p->file, pos,
                      "an unfinished tail of %" PRIu64 " bytes: recovery cuts it off, and the log "
                      "ends at offset %" PRId64,
                      left, seg->expected < 0 ? 0 : seg->expected);
     } else {
-        dump_damage(p->dump, &p->file, pos,
-                    "%s; nothing sound follows: recovery cuts %" PRIu64 " bytes off here", why->msg,
-                    left);
+        dump_corruption(p->dump, &p->file, pos,
+                        "%s; nothing sound follows: recovery cuts %" PRIu64 " bytes off here",
+                        why->msg, left);
     }
-    if (p->file.damaged) { /* do not also report a gap before the next segment */
+    if (p->file.corrupt) { /* do not also report a gap before the next segment */
         seg->expected = -1;
     }
 }
@@ -351,9 +352,9 @@ static bool bad_batch(struct pass *p, uint64_t *pos, const struct sti_err *why)
         check_rest(p, *pos, why);
         return false;
     }
-    dump_damage(p->dump, &p->file, *pos,
-                "%s; the next sound batch begins at position %" PRIu64 " with offset %" PRId64,
-                why->msg, found, header.base_offset);
+    dump_corruption(p->dump, &p->file, *pos,
+                    "%s; the next sound batch begins at position %" PRIu64 " with offset %" PRId64,
+                    why->msg, found, header.base_offset);
     if (p->index != NULL) {
         dump_cursor_skip(p->dump, p->index, found, header.base_offset);
     }
@@ -470,20 +471,20 @@ void dump_log(struct dump *dump, struct dump_partition *part, const char *name,
         dump_failure(dump, &p.file, rc);
     } else {
         (void)walk_log(&p);
-        if (!cli_interrupted && seg->last && seg->expected >= 0 && !p.file.damaged &&
+        if (!cli_interrupted && seg->last && seg->expected >= 0 && !p.file.corrupt &&
             seg->expected < part->synced_end) {
-            dump_damage(dump, &p.file, p.walk.limit,
-                        "the log ends with offset %" PRId64 ", but everything below offset %" PRId64
-                        " was synced",
-                        seg->expected - 1, part->synced_end);
+            dump_corruption(dump, &p.file, p.walk.limit,
+                            "the log ends with offset %" PRId64
+                            ", but everything below offset %" PRId64 " was synced",
+                            seg->expected - 1, part->synced_end);
         }
     }
-    /* Index entries past the end are expected if the log is damaged, unclean or only partly read.
+    /* Index entries past the end are expected if the log is corrupt, unclean or only partly read.
      */
-    bool lenient = p.file.damaged || (seg->last && !part->clean) || rc != 0 || cli_interrupted;
+    bool lenient = p.file.corrupt || (seg->last && !part->clean) || rc != 0 || cli_interrupted;
     if (p.index != NULL && size + index.size + time.size > 0) {
         dump_cursor_end(dump, &index, lenient, false);
-        dump_cursor_end(dump, &time, lenient, !seg->last && !p.file.damaged);
+        dump_cursor_end(dump, &time, lenient, !seg->last && !p.file.corrupt);
     }
     for (int i = 0; i < 2; i++) {
         struct dump_cursor *cursor = i == 0 ? &index : &time;

@@ -63,7 +63,7 @@ void dump_file_begin(struct dump *dump, struct dump_file *file, const char *dir,
         sizeof file->path) {
         file->path[sizeof file->path - 1] = '\0';
     }
-    file->damaged = false;
+    file->corrupt = false;
     if (kind == NULL) {
         return;
     }
@@ -82,15 +82,15 @@ void dump_file_begin(struct dump *dump, struct dump_file *file, const char *dir,
     }
 }
 
-void dump_damage(struct dump *dump, struct dump_file *file, uint64_t pos, const char *fmt, ...)
+void dump_corruption(struct dump *dump, struct dump_file *file, uint64_t pos, const char *fmt, ...)
 {
     char text[512];
     va_list args;
-    if (file->damaged) {
+    if (file->corrupt) {
         return;
     }
-    file->damaged = true;
-    dump->damaged++;
+    file->corrupt = true;
+    dump->corrupt++;
     va_start(args, fmt);
     (void)vsnprintf(text, sizeof text, fmt, args);
     va_end(args);
@@ -143,20 +143,20 @@ int dump_end(struct dump *dump)
         cli_print_json(
             json_pack(keys, "type", "summary", "partitions", (json_int_t)dump->partitions, "files",
                       (json_int_t)dump->files, "batches", (json_int_t)dump->batches, "records",
-                      (json_int_t)dump->record_count, "damaged_files", (json_int_t)dump->damaged,
+                      (json_int_t)dump->record_count, "damaged_files", (json_int_t)dump->corrupt,
                       "warnings", (json_int_t)dump->warnings));
     } else {
         fflush(stdout);
         fprintf(stderr,
                 "%" PRIu64 " partitions, %" PRIu64 " files, %" PRIu64 " batches, %" PRIu64
                 " records; %" PRIu64 " damaged files, %" PRIu64 " warnings\n",
-                dump->partitions, dump->files, dump->batches, dump->record_count, dump->damaged,
+                dump->partitions, dump->files, dump->batches, dump->record_count, dump->corrupt,
                 dump->warnings);
     }
     if (cli_interrupted) {
         return CLI_INTERRUPTED;
     }
-    return dump->failures > 0 || (dump->verify && dump->damaged > 0) ? CLI_FAILED : CLI_OK;
+    return dump->failures > 0 || (dump->verify && dump->corrupt > 0) ? CLI_FAILED : CLI_OK;
 }
 
 int dump_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)

@@ -101,7 +101,7 @@ static bool small_text(struct dump *dump, const struct dump_partition *part, con
     }
     dump_file_begin(dump, file, part->dir, name, show ? "text" : NULL, (int64_t)*len);
     if (rc == EFBIG && show) {
-        dump_damage(dump, file, max, "it is larger than such a file can be");
+        dump_corruption(dump, file, max, "it is larger than such a file can be");
     } else if (rc != 0 && show) {
         dump_failure(dump, file, rc);
     }
@@ -120,7 +120,7 @@ static bool report_parse_result(struct dump *dump, struct dump_file *file, bool 
     if (rc == STI_E_UNSUPPORTED && show) {
         dump_warning(dump, file, pos, "%s", err->msg);
     } else if (rc != STI_OK && show) {
-        dump_damage(dump, file, pos, "%s", err->msg);
+        dump_corruption(dump, file, pos, "%s", err->msg);
     }
     return rc == STI_OK;
 }
@@ -209,9 +209,9 @@ static void load_offset(struct dump *dump, const struct dump_partition *part, co
     free(text);
 }
 
-/* Print the damaged ranges that the node has recorded. The check of the log reports current damage.
+/* Print the corrupt ranges that the node has recorded. The check of the log reports current damage.
  */
-static void show_damage(struct dump *dump, const struct dump_partition *part)
+static void show_corruption(struct dump *dump, const struct dump_partition *part)
 {
     struct dump_file file;
     struct sti_damage_range range;
@@ -241,7 +241,7 @@ static void show_damage(struct dump *dump, const struct dump_partition *part)
     if (found == STI_E_UNSUPPORTED) {
         dump_warning(dump, &file, at, "%s", err.msg);
     } else if (found != STI_E_END) {
-        dump_damage(dump, &file, at, "%s", err.msg);
+        dump_corruption(dump, &file, at, "%s", err.msg);
     } else {
         dump_warning(dump, &file, 0, "the node has found damage before, and has written it down");
     }
@@ -269,7 +269,7 @@ static void show_epochs(struct dump *dump, struct dump_partition *part, bool sho
     } else if (rc == STI_E_UNSUPPORTED) {
         dump_warning(dump, &file, pos, "%s", err.msg);
     } else if (rc != STI_OK) {
-        dump_damage(dump, &file, pos, "%s", err.msg);
+        dump_corruption(dump, &file, pos, "%s", err.msg);
     }
 }
 
@@ -281,7 +281,7 @@ void dump_partition_load(struct dump *dump, struct dump_partition *part, int dir
     load_recovery(dump, part, show);
     load_offset(dump, part, STI_FILE_LOG_START, show, &part->log_start);
     if (show) {
-        show_damage(dump, part);
+        show_corruption(dump, part);
     }
     show_epochs(dump, part, show);
 }
@@ -316,11 +316,12 @@ static void check_gap(struct dump *dump, const struct dump_partition *part, cons
     struct dump_file file;
     dump_file_begin(dump, &file, part->dir, name, NULL, -1);
     if (end_before >= 0 && end_before != seg->base_offset) {
-        dump_damage(dump, &file, 0,
-                    "the segment begins with offset %" PRId64
-                    ", the one before it ends with offset %" PRId64 ": %s",
-                    seg->base_offset, end_before - 1,
-                    end_before < seg->base_offset ? "what lay between is missing" : "they overlap");
+        dump_corruption(dump, &file, 0,
+                        "the segment begins with offset %" PRId64
+                        ", the one before it ends with offset %" PRId64 ": %s",
+                        seg->base_offset, end_before - 1,
+                        end_before < seg->base_offset ? "what lay between is missing"
+                                                      : "they overlap");
     }
 }
 
@@ -341,7 +342,8 @@ static void check_missing(struct dump *dump, struct dump_partition *part)
         load_recovery(dump, &now, false);
         if (dump_listed(&now, base) != NULL) {
             dump_file_begin(dump, &file, part->dir, name, NULL, -1);
-            dump_damage(dump, &file, 0, "the segment is missing: %s names it", STI_FILE_RECOVERY);
+            dump_corruption(dump, &file, 0, "the segment is missing: %s names it",
+                            STI_FILE_RECOVERY);
         }
         free(now.listed);
     }
@@ -375,15 +377,15 @@ static void segments(struct dump *dump, struct dump_partition *part, char *const
     check_missing(dump, part);
     dump_file_begin(dump, &file, part->dir, STI_FILE_LOG_START, NULL, -1);
     if (end >= 0 && part->log_start > end) {
-        dump_damage(dump, &file, 2,
-                    "the log starts at offset %" PRId64 ", behind its end at %" PRId64,
-                    part->log_start, end);
+        dump_corruption(dump, &file, 2,
+                        "the log starts at offset %" PRId64 ", behind its end at %" PRId64,
+                        part->log_start, end);
     }
     if (first < 0 && part->synced_end > 0 && part->log_start < part->synced_end && !part->clean) {
         dump_file_begin(dump, &file, part->dir, STI_FILE_RECOVERY, NULL, -1);
-        dump_damage(dump, &file, 0,
-                    "everything below offset %" PRId64 " was synced, and there is no segment",
-                    part->synced_end);
+        dump_corruption(dump, &file, 0,
+                        "everything below offset %" PRId64 " was synced, and there is no segment",
+                        part->synced_end);
     }
 }
 
@@ -474,7 +476,7 @@ bool dump_partition_file(struct dump *dump, int dir_fd, const char *dir, const c
     } else if (kind == STI_LOG_FILE_EPOCHS) {
         show_epochs(dump, &part, true);
     } else if (kind == STI_LOG_FILE_DAMAGE) {
-        show_damage(dump, &part);
+        show_corruption(dump, &part);
     } else {
         load_offset(dump, &part, name, true, &base);
     }

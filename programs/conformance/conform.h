@@ -39,7 +39,7 @@ struct conform {
     struct sti_binding subject;  /* the plugin under test; valid while a node runs */
     uint64_t random;
     uint64_t caps;              /* the plugin's capability bits */
-    uint32_t answer_s;          /* timeout of a call, in seconds */
+    uint32_t response_s;        /* timeout of a call, in seconds */
     uint32_t rounds;            /* factor for the length of a run: 1, or more with --full */
     const char *const *outages; /* the values of --outage, NULL-terminated; or NULL */
     const uint8_t *request;     /* the content of the file of --request; or NULL */
@@ -127,7 +127,7 @@ void conform_step(const char *fmt, ...) STI_PRINTF(1, 2);
 /* Record the result of a call. If the case fails before the next one, the report shows it.
  * @return `status`
  * @thread any */
-int conform_answered(const char *call, int status, const struct sti_err *err);
+int conform_responded(const char *call, int status, const struct sti_err *err);
 /* Fail or skip the case. Any thread may call these, also in a forked process. */
 _Noreturn void conform_fail(const char *file, int line, const char *fmt, ...) STI_PRINTF(3, 4);
 _Noreturn void conform_skip(const char *fmt, ...) STI_PRINTF(1, 2);

@@ -291,7 +291,7 @@ void conform_start(struct conform *conform)
 
 int conform_try_start(struct conform *conform)
 {
-    return conform_answered("start", start(conform, &conform->start_err), &conform->start_err);
+    return conform_responded("start", start(conform, &conform->start_err), &conform->start_err);
 }
 
 static void note_flags(void *flags, const char *file, const struct sti_plugin *desc)

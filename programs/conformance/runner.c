@@ -30,7 +30,7 @@
 
 enum { EXIT_PASSED = 0, EXIT_FAILED = 1, EXIT_REFUSED = 2, EXIT_INTERRUPTED = 130 };
 enum { LOG_LINES = 5 };
-enum { ANSWER_S = 30, TIMEOUT_S = 60, TIMEOUT_FULL = 10, ROUNDS_FULL = 20, POLL_MS = 100 };
+enum { RESPONSE_S = 30, TIMEOUT_S = 60, TIMEOUT_FULL = 10, ROUNDS_FULL = 20, POLL_MS = 100 };
 enum outcome { RUNNING, FAILING, FAILED, PASSED, SKIPPED };
 
 struct page {
@@ -102,7 +102,7 @@ void conform_step(const char *fmt, ...)
     va_end(args);
 }
 
-int conform_answered(const char *call, int status, const struct sti_err *err)
+int conform_responded(const char *call, int status, const struct sti_err *err)
 {
     pthread_mutex_lock(&step_mu);
     if (atomic_load(&page->outcome) == RUNNING) {
@@ -251,7 +251,7 @@ static void run_case(const struct conform_args *args, const struct conform_suite
                                .instance_dir = instance_dir,
                                .random = seed_of(args->seed, c->name),
                                .caps = caps,
-                               .answer_s = args->timeout_s,
+                               .response_s = args->timeout_s,
                                .outages = args->outages,
                                .validator_config =
                                    args->validator_config != NULL ? args->validator_config : "",
@@ -486,7 +486,7 @@ static bool one_case(const struct conform_args *args, const struct conform_suite
                      struct remains *remains)
 {
     time_t timeout_s = c->timeout_s == 0 ? TIMEOUT_S : c->timeout_s;
-    timeout_s = timeout_s * args->timeout_s / ANSWER_S * (args->full ? TIMEOUT_FULL : 1);
+    timeout_s = timeout_s * args->timeout_s / RESPONSE_S * (args->full ? TIMEOUT_FULL : 1);
     page->reason[0] = '\0';
     if (skip_by_caps(suite, c, caps)) {
         return true;

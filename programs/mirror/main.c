@@ -19,7 +19,7 @@ enum {
 };
 
 struct rounds {
-    bool connected;     /* both clusters have answered */
+    bool connected;     /* both clusters have responded */
     int64_t reasons_ms; /* when to say next what the program waits for */
 };
 
@@ -44,7 +44,7 @@ static int target_open(struct mirror *m, struct sti_err *err)
     return rc == STI_OK ? sti_batch_builder_new(&m->builder, m->options.codec, 0, err) : rc;
 }
 
-/* Check the target and --topics, after the source has answered for the first time. */
+/* Check the target and --topics, after the source has responded for the first time. */
 static int first_contact(struct mirror *m, struct sti_err *err)
 {
     struct sti_admin_topics *topics = NULL;

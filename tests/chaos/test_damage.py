@@ -660,7 +660,7 @@ class NodeFiles(Case):
         self.assertEqual(named, set(TOPICS[1:]))
 
     def test_snapshots(self):
-        """The newest snapshot is damaged: the older one and its logs give the same; both: refused, and nothing is deleted."""
+        """The newest snapshot is corrupt: the older one and its logs give the same; both: refused, and nothing is deleted."""
         node = self.node("snap", sets=["plugins.metadata_local.snapshot_log_commands=10"])
         node.start()
         with grpc_client.Client(node) as client:
@@ -707,14 +707,14 @@ class NodeFiles(Case):
         for at in self.sample(range(len(good)), 6):
             with self.subTest(byte=at):
                 self.flip(path, at, 0x02)
-                self.refused(node, "the file identity is damaged", failure="the identity was damaged")
+                self.refused(node, "the file identity is corrupt", failure="the identity was damaged")
                 with open(path, "wb") as file:
                     file.write(good)
         for cut in self.sample(range(len(good)), 3):
             with self.subTest(cut=cut):
                 with open(path, "wb") as file:
                     file.write(good[:cut])
-                self.refused(node, "the file identity is damaged")
+                self.refused(node, "the file identity is corrupt")
         os.unlink(path)  # then the folder gets a new one, and serves what it holds
         node.start()
         self.assertTrue(node.wait_log("identity_created"))

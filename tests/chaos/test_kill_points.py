@@ -45,7 +45,7 @@ UNIT_ONLY += ("tiering.",)
 UNIT_ONLY += ("move.",)
 # It needs a journal that the last kill has left: test_crash.c.
 UNIT_ONLY += ("journal.replay",)
-# Of metadata_raft: test_metadata_raft_journal.
+# Of metadata_raft: test_metadata_raft_log.
 UNIT_ONLY += ("metadata.roll.",)
 # Points that a sound disk does not lead to: what has to fail before, and how the failure is called.
 FAILS_BEFORE = {

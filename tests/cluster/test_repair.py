@@ -51,11 +51,11 @@ class Repair(LoadCase):
         sizes = [os.path.getsize(path) for path in paths]
         for path in paths:
             spoil(path)
-        harness.until("the damaged segments are repaired", lambda: len(node.events("segments_repaired")) >= 3)
+        harness.until("the corrupt segments are repaired", lambda: len(node.events("segments_repaired")) >= 3)
         self.visible(node, "a replica was damaged, and others are in sync")
         self.settle(cluster, load)
         repaired = sorted((line["partition"], line["bytes"]) for line in node.events("segments_repaired"))
-        self.assertEqual(repaired, list(enumerate(sizes)), "no more than the damaged segments was fetched")
+        self.assertEqual(repaired, list(enumerate(sizes)), "no more than the corrupt segments was fetched")
         for other in cluster.nodes.values():
             for event in ("log_cut_at_damage", "replica_replaced", "replica_stopped", "replica_differs"):
                 self.assertEqual(other.events(event), [])
@@ -105,7 +105,7 @@ class Repair(LoadCase):
 
 class Metadata(LoadCase):
     def damage(self, prefix):
-        """The largest log or snapshot of a node's metadata is damaged. The node finds its way back alone, with what it has of the partitions."""
+        """The largest log or snapshot of a node's metadata is corrupt. The node finds its way back alone, with what it has of the partitions."""
         cluster, load = self.loaded(sets=("plugins.metadata_raft.snapshot_log_entries=16",))
         for i in range(20):
             self.assertIsNotNone(cluster.ask("create-topic", "--name", f"other{i}", "--replication", 3))

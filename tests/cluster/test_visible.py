@@ -32,7 +32,7 @@ class Visible(ClusterCase):
         node = next(node for node in cluster.running if node.id != controller)
         cluster.cut(node.id)
         fencer = harness.until("the node is fenced", lambda: [other for other in cluster.running if other.events("node_fenced", node_id=node.id)])[0]
-        self.visible(fencer, "a node does not answer")
+        self.visible(fencer, "a node does not respond")
         self.visible(node, "this node is cut off from the others")
         cluster.heal()
         self.back(cluster, node)

@@ -8,8 +8,8 @@
 #include "fuzz.h"
 #include "internal.h"
 
-static const uint8_t *answer;
-static size_t answer_len;
+static const uint8_t *response;
+static size_t response_len;
 
 int __wrap_client_request_run(struct sti_client *client, struct client_request *req,
                               struct sti_err *err);
@@ -28,7 +28,7 @@ int __wrap_client_request_run(struct sti_client *client, struct client_request *
                               struct sti_err *err)
 {
     (void)client;
-    int rc = client_response_parse(req, answer, answer_len);
+    int rc = client_response_parse(req, response, response_len);
     if (rc != STI_OK) {
         *err = req->failure.err;
     }
@@ -37,7 +37,7 @@ int __wrap_client_request_run(struct sti_client *client, struct client_request *
 
 static void read_text(const char *text)
 {
-    FUZZ_EXPECT(text != NULL && strlen(text) <= answer_len);
+    FUZZ_EXPECT(text != NULL && strlen(text) <= response_len);
 }
 
 static void created(struct sti_client *client)
@@ -108,14 +108,14 @@ static void found(struct sti_client *client, bool leader)
     FUZZ_EXPECT(rc == STI_OK || err.msg[0] != '\0');
 }
 
-static void fetched_row(void *arg, struct client_fetch_row *row)
+static void fetched_row(void *arg, struct client_fetch_partition *row)
 {
     uint8_t byte;
     size_t left = row->batches.left;
     (void)arg;
     read_text(row->topic);
     FUZZ_EXPECT(!row->has_error || memchr(row->failure.err.msg, 0, sizeof row->failure.err.msg));
-    FUZZ_EXPECT(left <= answer_len);
+    FUZZ_EXPECT(left <= response_len);
     for (; left > 0; left--) {
         FUZZ_EXPECT(client_cursor_copy(&row->batches, &byte, 1));
     }
@@ -126,10 +126,11 @@ static void fetched(void)
 {
     enum { PIECES_MAX = 64 };
     grpc_slice slices[PIECES_MAX];
-    size_t piece = (size_t)fuzz_byte(&answer, &answer_len) + 1, count = 0, pos = 0;
-    while (pos < answer_len && count < PIECES_MAX) {
-        size_t n = answer_len - pos < piece || count == PIECES_MAX - 1 ? answer_len - pos : piece;
-        slices[count++] = grpc_slice_from_static_buffer(answer + pos, n);
+    size_t piece = (size_t)fuzz_byte(&response, &response_len) + 1, count = 0, pos = 0;
+    while (pos < response_len && count < PIECES_MAX) {
+        size_t n =
+            response_len - pos < piece || count == PIECES_MAX - 1 ? response_len - pos : piece;
+        slices[count++] = grpc_slice_from_static_buffer(response + pos, n);
         pos += n;
     }
     (void)client_decode_fetch(client_cursor_make(slices, count), fetched_row, NULL);
@@ -139,9 +140,9 @@ static void fetched(void)
 static void failed(void)
 {
     struct client_failure failure;
-    uint8_t status = fuzz_byte(&answer, &answer_len) % 18;
+    uint8_t status = fuzz_byte(&response, &response_len) % 18;
     client_failure_from_status(&failure, "127.0.0.1:1", (grpc_status_code)status,
-                               (const char *)answer, answer_len, answer, answer_len);
+                               (const char *)response, response_len, response, response_len);
     FUZZ_EXPECT(failure.err.code != STI_OK && strlen(failure.err.msg) < sizeof failure.err.msg);
 }
 
@@ -149,8 +150,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     struct sti_client client = {.config = {.timeout_ms = 1000}};
     uint8_t which = fuzz_byte(&data, &len) % 7;
-    answer = data;
-    answer_len = len;
+    response = data;
+    response_len = len;
     switch (which) {
     case 0:
         fetched();

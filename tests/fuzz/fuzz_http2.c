@@ -107,7 +107,7 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
     h2_call_read(call);
 }
 
-static void answer(struct h2_call *call, const struct user *user, struct sti_slice *message)
+static void respond(struct h2_call *call, const struct user *user, struct sti_slice *message)
 {
     struct sti_slice slices[3] = {
         sti_slice_borrow("abc", 3), *message, {.len = FILE_BYTES, .owner = &owner, .fd = file()}};
@@ -142,7 +142,7 @@ static void on_received(struct h2_call *call, struct sti_slice *message)
         FUZZ_EXPECT(h2_call_finish(call, NULL, 0, &ok) == STI_OK);
         return;
     }
-    answer(call, user, message);
+    respond(call, user, message);
     if (user->path != 'h') {
         h2_call_read(call);
     }

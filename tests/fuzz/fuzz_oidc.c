@@ -59,8 +59,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     json_decref(set);
     for (size_t i = 0; keys != NULL && i < keys->count; i++) {
         FUZZ_EXPECT(
-            cjose_jwk_get_kty(keys->rows[i].jwk, NULL) ==
-            (keys->rows[i].algorithms == OIDC_ES256 ? CJOSE_JWK_KTY_EC : CJOSE_JWK_KTY_RSA));
+            cjose_jwk_get_kty(keys->keys[i].jwk, NULL) ==
+            (keys->keys[i].algorithms == OIDC_ES256 ? CJOSE_JWK_KTY_EC : CJOSE_JWK_KTY_RSA));
     }
     if (len == 0) {
         token_check(second, keys);

@@ -48,27 +48,27 @@ static struct {
     pthread_cond_t changed;
     bool done;
     int status;
-} answer = {.mu = PTHREAD_MUTEX_INITIALIZER, .changed = PTHREAD_COND_INITIALIZER};
+} response = {.mu = PTHREAD_MUTEX_INITIALIZER, .changed = PTHREAD_COND_INITIALIZER};
 
 static void answered(int status)
 {
-    pthread_mutex_lock(&answer.mu);
-    answer.done = true;
-    answer.status = status;
-    pthread_cond_signal(&answer.changed);
-    pthread_mutex_unlock(&answer.mu);
+    pthread_mutex_lock(&response.mu);
+    response.done = true;
+    response.status = status;
+    pthread_cond_signal(&response.changed);
+    pthread_mutex_unlock(&response.mu);
 }
 
 /* Wait for an asynchronous call that has returned `rc`. @return its final status */
 static int await(int rc)
 {
-    pthread_mutex_lock(&answer.mu);
-    while (rc == STI_OK && !answer.done) {
-        pthread_cond_wait(&answer.changed, &answer.mu);
+    pthread_mutex_lock(&response.mu);
+    while (rc == STI_OK && !response.done) {
+        pthread_cond_wait(&response.changed, &response.mu);
     }
-    answer.done = false;
-    int status = rc == STI_OK ? answer.status : rc;
-    pthread_mutex_unlock(&answer.mu);
+    response.done = false;
+    int status = rc == STI_OK ? response.status : rc;
+    pthread_mutex_unlock(&response.mu);
     return status;
 }
 
@@ -173,7 +173,7 @@ static bool slice_batches(const struct sti_slice *slice, int64_t *next)
     return true;
 }
 
-/* Read the whole log, skipping damaged ranges. */
+/* Read the whole log, skipping corrupt ranges. */
 static void read_all(struct sti_storage_partition *part, const struct sti_storage_state *state)
 {
     bool damaged = (state->flags & STI_STORAGE_STATE_DAMAGED) != 0;
@@ -273,7 +273,7 @@ static void use(struct sti_storage_partition *part, struct sti_storage_state *st
     }
     if ((state->flags & STI_STORAGE_STATE_DAMAGED) == 0 && state->written_end < INT64_MAX - 1) {
         int rc = append_one(part, state->written_end);
-        if (rc != STI_OK) { /* the engine has by now examined the damage that the reads found */
+        if (rc != STI_OK) { /* the engine has by now examined the corruption that the reads found */
             FUZZ_EXPECT(rc == STI_E_POISONED);
             api->state(part, state);
             FUZZ_EXPECT((state->flags & STI_STORAGE_STATE_DAMAGED) != 0);
@@ -344,7 +344,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         fuzz_turn();
         rc = open_part(how, &part, &again);
         FUZZ_EXPECT(rc == STI_OK || rc == STI_E_DATA_LOSS);
-        /* The engine may confirm the damage that a read found as late as during the close. */
+        /* The engine may confirm the corruption that a read found as late as during the close. */
         sound = sound && (again.flags & STI_STORAGE_STATE_DAMAGED) == 0;
         FUZZ_EXPECT(!sound || again.written_end == state.written_end);
         FUZZ_EXPECT(!sound || again.log_start == state.log_start);

@@ -81,7 +81,7 @@ static void objects_check(const struct tier_manifest *manifest)
 static void head_check(const struct tier_manifest *manifest)
 {
     const Streamit__Internal__Manifest *m = manifest->message;
-    const struct catalog_remote *row = &manifest->row;
+    const struct catalog_remote *row = &manifest->remote;
     int64_t age_ms;
     FUZZ_EXPECT(0 <= row->start && row->start <= row->end && row->end < INT64_MAX - INT32_MAX);
     FUZZ_EXPECT(row->version < INT64_MAX && row->epoch < INT32_MAX - 2 * CATALOG_RECOVERED_EPOCHS);
@@ -109,14 +109,14 @@ static void manifest_check(enum tier_kind kind, const uint8_t *data, size_t len)
         head_check(&manifest);
         tier_manifest_drop_producers(&manifest);
     }
-    uint8_t *encoded = tier_manifest_encode(manifest.message, &manifest.row, manifest.objects,
+    uint8_t *encoded = tier_manifest_encode(manifest.message, &manifest.remote, manifest.objects,
                                             manifest.count, &len);
     FUZZ_EXPECT(encoded != NULL);
     /* An input with padding may get more memory for its decoding than its shortest form. */
     void *fits = broker_frame_unpack(&streamit__internal__manifest__descriptor, encoded, len);
     if (fits != NULL) {
         FUZZ_EXPECT(tier_manifest_decode(kind, &name, encoded, len, &again));
-        FUZZ_EXPECT(again.count == manifest.count && again.row.end == manifest.row.end);
+        FUZZ_EXPECT(again.count == manifest.count && again.remote.end == manifest.remote.end);
         FUZZ_EXPECT(again.count == 0 || tier_manifest_expand(&manifest, 0, &again));
         tier_manifest_clear(&again);
     }

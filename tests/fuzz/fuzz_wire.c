@@ -98,12 +98,12 @@ static void same_rows(const struct rpc_produce *a, const struct rpc_produce *b)
                 a->call.timeout_ms == b->call.timeout_ms && a->id == b->id &&
                 a->answered == b->answered && a->record_bytes == b->record_bytes);
     for (uint32_t i = 0; i < a->call.row_count; i++) {
-        const struct rpc_produce_row *x = &a->rows[i], *y = &b->rows[i];
-        FUZZ_EXPECT(strcmp(x->topic, y->topic) == 0 && x->row.partition == y->row.partition &&
+        const struct rpc_produce_partition *x = &a->partitions[i], *y = &b->partitions[i];
+        FUZZ_EXPECT(strcmp(x->topic, y->topic) == 0 && x->data.partition == y->data.partition &&
                     x->record_count == y->record_count && x->codec == y->codec);
-        FUZZ_EXPECT(memcmp(x->row.topic_id, y->row.topic_id, sizeof x->row.topic_id) == 0);
-        FUZZ_EXPECT(sti_slices_len(x->row.slices, x->row.slice_count) ==
-                    sti_slices_len(y->row.slices, y->row.slice_count));
+        FUZZ_EXPECT(memcmp(x->data.topic_id, y->data.topic_id, sizeof x->data.topic_id) == 0);
+        FUZZ_EXPECT(sti_slices_len(x->data.slices, x->data.slice_count) ==
+                    sti_slices_len(y->data.slices, y->data.slice_count));
     }
 }
 
@@ -126,12 +126,12 @@ static void as_protobuf(enum rpc_produce_kind kind, const struct rpc_produce *pr
         FUZZ_EXPECT(rows == produce->call.row_count);
         FUZZ_EXPECT(kind == RPC_PRODUCE_UNARY || streamed->id == produce->id);
         for (size_t i = 0; i < rows; i++) {
-            const struct rpc_produce_row *row = &produce->rows[i];
-            FUZZ_EXPECT(strcmp(partitions[i]->topic, row->topic) == 0);
-            FUZZ_EXPECT(partitions[i]->partition == row->row.partition);
+            const struct rpc_produce_partition *partition = &produce->partitions[i];
+            FUZZ_EXPECT(strcmp(partitions[i]->topic, partition->topic) == 0);
+            FUZZ_EXPECT(partitions[i]->partition == partition->data.partition);
             FUZZ_EXPECT(partitions[i]->batch.len ==
-                        sti_slices_len(row->row.slices, row->row.slice_count));
-            FUZZ_EXPECT(partitions[i]->n_records == row->record_count);
+                        sti_slices_len(partition->data.slices, partition->data.slice_count));
+            FUZZ_EXPECT(partitions[i]->n_records == partition->record_count);
         }
     }
     net_arena_fini(&arena);
@@ -148,14 +148,14 @@ static void records(struct net_arena *arena, struct rpc_produce *produce)
     FUZZ_EXPECT(rc == STI_OK || rc == STI_E_INVALID_ARGUMENT || rc == STI_E_MESSAGE_TOO_LARGE);
     FUZZ_EXPECT(rc == STI_OK || err.msg[0] != '\0');
     for (uint32_t i = 0; rc == STI_OK && i < produce->call.row_count; i++) {
-        const struct rpc_produce_row *row = &produce->rows[i];
+        const struct rpc_produce_partition *partition = &produce->partitions[i];
         struct sti_batch_header header;
-        if (row->record_count > 0) {
-            FUZZ_EXPECT(row->row.slice_count == 1);
-            FUZZ_EXPECT(sti_batch_header_decode(row->row.slices[0].data,
-                                                (size_t)row->row.slices[0].len, &header,
+        if (partition->record_count > 0) {
+            FUZZ_EXPECT(partition->data.slice_count == 1);
+            FUZZ_EXPECT(sti_batch_header_decode(partition->data.slices[0].data,
+                                                (size_t)partition->data.slices[0].len, &header,
                                                 NULL) == STI_OK);
-            FUZZ_EXPECT((uint32_t)header.record_count == row->record_count);
+            FUZZ_EXPECT((uint32_t)header.record_count == partition->record_count);
         }
     }
     rpc_batches_free(&batches);

@@ -138,7 +138,7 @@ class WithoutServer(harness.TestCase):
                 self.assertNotIn("STREAMIT_SERVER", out.err, "that hint is for the default server")
             probe.listen()
             err = self.cli(address, "list-topics", options=["--timeout-ms", str(harness.EXPIRY_MS)], status=1).err.splitlines()
-            self.assertEqual(err[0], f"warning: {address}: connected, but the server does not answer; trying for {harness.EXPIRY_MS / 1000} s in all")
+            self.assertEqual(err[0], f"warning: {address}: connected, but the server does not respond; trying for {harness.EXPIRY_MS / 1000} s in all")
             self.assertTrue(err[1].startswith("error: UNAVAILABLE: "), err)
 
     def test_missing_file_is_named(self):

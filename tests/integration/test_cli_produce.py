@@ -164,7 +164,7 @@ class Mistakes(Produce):
 
 class Time(Produce):
     def test_a_server_that_hangs_or_dies_is_the_reason(self):
-        for harm, expected in ((self.host.pause, "does not answer"), (self.host.kill, "connection refused")):
+        for harm, expected in ((self.host.pause, "does not respond"), (self.host.kill, "connection refused")):
             process = harness.spawn([harness.CLI, "--server", self.host.server, "--timeout-ms", harness.EXPIRY_MS, "produce", "--topic", "t"],
                                     stdin=subprocess.PIPE, stderr=subprocess.PIPE)
             process.stdin.write(f"{expected}\n".encode())

@@ -134,7 +134,7 @@ class Nobody(Case):
     def test_a_server_that_is_busy_is_waited_for(self):
         with socket.create_server(("127.0.0.1", 0)) as mute:
             answer, took = self.said(f"127.0.0.1:{mute.getsockname()[1]}", timeout_ms=harness.EXPIRY_MS)
-            self.assertIn("does not answer", answer)
+            self.assertIn("does not respond", answer)
             self.assertGreater(took, 1)
 
     def test_a_server_that_was_there_is_waited_for(self):

@@ -136,7 +136,7 @@ class Compaction(harness.TestCase):
         self.assertEqual(self.write(client, [(None, b"v")]), 0)
 
     def test_damage_stops_only_its_own_partition(self):
-        """A record is damaged on disk where nothing reads it but compaction."""
+        """A record is corrupt on disk where nothing reads it but compaction."""
         node, client = self.begin("broker.compaction_interval_ms=600000")
         client.create("sound", config=COMPACT)
         for i in range(200):

@@ -71,7 +71,7 @@ class Durability(unittest.TestCase):
         cells = 0
         for row in rows:
             parts = [part.strip() for part in row.strip("|").split(" | ")]
-            if parts[0] in ("event", "damaged"):
+            if parts[0] in ("event", "corrupt"):
                 width = len(parts)
                 continue
             self.assertEqual(len(parts), width, row)

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """streamit dump: what a node wrote, told again and judged; what was damaged, named with file and position.
 
-The real folder comes from a node, in every codec, over several segments and a kill -9. The damaged ones are made by
+The real folder comes from a node, in every codec, over several segments and a kill -9. The corrupt ones are made by
 hand, so that every file is exactly as bad as its test says.
 """
 
@@ -59,7 +59,7 @@ class Dumping(harness.TestCase):
         return self.cli(None, "dump", *args, status=status, options=["--json"]).json_lines
 
     def damaged(self, path, *more):
-        """Verify, and return {file: (position, sentence)} of what is damaged; empty: exit status 0."""
+        """Verify, and return {file: (position, sentence)} of what is corrupt; empty: exit status 0."""
         result = self.dump("--verify", path, *more, status=None)
         found = {}
         for line in result.err.splitlines():

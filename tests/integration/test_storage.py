@@ -294,7 +294,7 @@ class Engine(harness.TestCase):
         with open(path, "wb") as file:
             file.write(good[:-3])
         sentence = self.refused(self.MMAP + self.METADATA, status=1)
-        self.assertIn("storage_mmap/engine is damaged", sentence)
+        self.assertIn("storage_mmap/engine is corrupt", sentence)
         self.assertIn('"code":"DATA_LOSS"', sentence)
         os.unlink(path)  # the remedy that it names
         self.serves()

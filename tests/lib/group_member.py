@@ -40,7 +40,7 @@ class Caller:
         self.client = grpc_client.Client(self.servers[0], grpc_client.OWN_CONNECTION)
 
     def _connect(self, failed, server):
-        """Two threads may find at the same time that a node does not answer."""
+        """Two threads may find at the same time that a node does not respond."""
         with self.lock:
             if self.client is failed and not self.closed:
                 self.client = grpc_client.Client(server, grpc_client.OWN_CONNECTION)

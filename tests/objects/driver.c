@@ -81,7 +81,7 @@ int guard_lookup(const char *name, const char *service, const struct addrinfo *h
     return EAI_NONAME;
 }
 
-static void answer(const struct call *call, int status, const struct sti_err *err)
+static void respond(const struct call *call, int status, const struct sti_err *err)
 {
     printf("%td %s %" PRIu64 " %s\n", call - calls, sti_status_name(status), call->call.object_len,
            status == STI_OK ? "" : err->msg);
@@ -101,7 +101,7 @@ static void on_done(struct sti_objects_call *given, int status, const struct sti
     }
     (void)fclose(call->out);
     free(call->bytes);
-    answer(call, status, err);
+    respond(call, status, err);
 }
 
 static void begin(const struct sti_binding *store, struct call *call, const char *verb,
@@ -153,7 +153,7 @@ static void serve(struct kernel_node *node, const struct sti_binding *store)
         if (strcmp(words[1], "cancel") == 0) {
             sti_objects_of(store)->cancel(store->self, &call->call);
         } else if (strcmp(words[1], "reload") == 0) {
-            answer(call, kernel_node_reload(node, &err), &err);
+            respond(call, kernel_node_reload(node, &err), &err);
         } else {
             (void)snprintf(call->key, sizeof call->key, "%s", words[2]);
             call->call.timeout_ms = (uint32_t)strtoul(words[3], NULL, 10);
@@ -231,7 +231,7 @@ int main(int argc, char **argv)
     rc = rc != STI_OK
              ? rc
              : host->bind(host->ctx, STI_OBJECTS_ID, NULL, STI_OBJECTS_MAJOR, 0, &store, &err);
-    answer(&calls[0], rc, &err); /* the start is call 0 */
+    respond(&calls[0], rc, &err); /* the start is call 0 */
     if (rc == STI_OK) {
         serve(node, &store);
         rc = kernel_node_stop(node, &err);

@@ -14,7 +14,7 @@ function(sim_program name)
   target_sources(${name} PRIVATE backups.c handles.c machine.c mirrors.c mixed.c moves.c space.c store.c tiers.c
     transactions/between.c transactions/calls.c transactions/clients.c transactions/outcomes.c transactions/replicas.c)
   target_link_options(${name} PRIVATE LINKER:--wrap=fstatvfs64,--wrap=getrusage,--wrap=mincore,--wrap=preadv64v2
-    LINKER:--wrap=broker_transactions_ask,--wrap=broker_query_call,--wrap=broker_remote_update,--wrap=tier_report_damage)
+    LINKER:--wrap=broker_transactions_ask,--wrap=broker_query_call,--wrap=broker_remote_update,--wrap=tier_report_corruption)
   target_link_libraries(${name} PRIVATE streamit_flags ${plugins} streamit_broker streamit_kernel streamit_batch streamit_engine
     streamit_proto_internal validator_schema_id_cache streamit_test_host streamit_virtual_host)
   target_compile_definitions(${name} PRIVATE SIM_CLUSTER=${SIM_CLUSTER})

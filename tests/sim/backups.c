@@ -21,7 +21,7 @@ enum {
     LOGS_MAX = 2 * ROUNDS + 1,
     TIMEOUT_MS = 1500,
     STEP_US = 10000,
-    SWEPT_US = 2500000, /* the store is swept this long after a commit */
+    SWEPT_US = 2500000, /* the store is garbage-collected this long after a commit */
     ATTEMPTS_MAX = 300
 };
 

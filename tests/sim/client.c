@@ -45,7 +45,7 @@ struct client {
     struct sim *sim;
     struct call *call; /* the call in flight */
     void (*step)(struct client *client);
-    void (*answered)(struct client *client, struct call *call);
+    void (*responded)(struct client *client, struct call *call);
     unsigned target; /* array index of the presumed leader */
     int32_t partition;
     bool done;
@@ -158,7 +158,7 @@ static void on_back(struct sti_task *task)
     if (client != NULL) {
         client->call = NULL;
         (void)client->sim->host->timer_cancel(client->sim->host->ctx, &client->timer);
-        client->answered(client, call);
+        client->responded(client, call);
     }
     free(call->records);
     free(call);
@@ -228,12 +228,12 @@ static void client_again(struct client *client, const struct call *call)
 }
 
 static void client_init(struct sim *sim, struct client *client, void (*step)(struct client *client),
-                        void (*answered)(struct client *client, struct call *call))
+                        void (*responded)(struct client *client, struct call *call))
 {
     client->sim = sim;
     client->timer.task.run = client_timer;
     client->step = step;
-    client->answered = answered;
+    client->responded = responded;
     client->target = (unsigned)sim_random(sim, (uint64_t)sim->node_count);
     client->producer_id = client->last_epoch = client->leader_epoch = -1;
 }
@@ -481,7 +481,7 @@ static void producer_step(struct client *client)
     client_send(client, call);
 }
 
-/* Check the answer to a conditional append. @return true if it was a conflict, which is handled */
+/* Check the response to a conditional append. @return true if it was a conflict, which is handled */
 static bool conflict_handle(struct client *client, const struct call *call)
 {
     const struct sti_produce_row *row = &call->of.produce.row;

@@ -403,7 +403,7 @@ static int on_blob_put(struct sti_storage_partition *part, const char *name, con
     return rc == STI_OK ? MEMORY->blob_put(part, name, data, len, err) : rc;
 }
 
-/* ---- damage -------------------------------------------------------------------------------- */
+/* ---- corruption ---------------------------------------------------------------------------- */
 
 static int on_read(struct sti_storage_partition *part, struct sti_storage_read *op)
 {
@@ -440,7 +440,7 @@ static int on_headers(struct sti_storage_partition *part, int64_t offset, int64_
     return rc == STI_OK && bad ? sti_err_set(err, STI_E_DATA_LOSS, "damaged") : rc;
 }
 
-static int on_damage(struct sti_storage_partition *part, int64_t *from, int64_t *to)
+static int on_corruption(struct sti_storage_partition *part, int64_t *from, int64_t *to)
 {
     const struct log *log = log_of(part);
     *from = log->bad_from;
@@ -483,7 +483,7 @@ struct scrub {
 };
 
 /* Report the corruption to the broker, as a scrub would. */
-static void tell_damage(struct sti_task *task)
+static void tell_corruption(struct sti_task *task)
 {
     struct scrub *scrub = (struct scrub *)(void *)task;
     const struct opened *o = scrub->log->opened;
@@ -503,7 +503,7 @@ static int note_batch(void *arg, const struct sti_batch_header *header)
     return 1;
 }
 
-void sim_disk_damage(struct sim_disk *disk, int32_t partition)
+void sim_disk_corrupt(struct sim_disk *disk, int32_t partition)
 {
     struct sti_err err;
     const char *topic = disk->sim->transactions && partition == 0 ? SIM_LATEST : SIM_TOPIC;
@@ -526,15 +526,15 @@ void sim_disk_damage(struct sim_disk *disk, int32_t partition)
     if (rc != 1) {
         abort();
     }
-    sim_note(disk->sim, "%s-%d is damaged from offset %lld to %lld of %lld", log->topic,
+    sim_note(disk->sim, "%s-%d is corrupt from offset %lld to %lld of %lld", log->topic,
              (int)partition, (long long)log->bad_from, (long long)log->bad,
              (long long)written_end(log));
     struct scrub *scrub = sim_alloc(sizeof *scrub);
-    *scrub = (struct scrub){.task.run = tell_damage, .opened = log->opened, .log = log};
+    *scrub = (struct scrub){.task.run = tell_corruption, .opened = log->opened, .log = log};
     disk->host->post(disk->host->ctx, &scrub->task);
 }
 
-bool sim_disk_damaged(const struct sim_disk *disk)
+bool sim_disk_is_corrupt(const struct sim_disk *disk)
 {
     bool damaged = false;
     for (; disk != NULL; disk = disk_next(disk)) {
@@ -646,7 +646,7 @@ static void vtable_init(void)
     vtable.space = on_space;
     vtable.read = on_read;
     vtable.headers = on_headers;
-    vtable.damage = on_damage;
+    vtable.damage = on_corruption;
     vtable.stage = on_stage;
     vtable.replace = on_replace;
     vtable.blob_put = on_blob_put;

@@ -150,7 +150,7 @@ static bool may_lose(struct sim *sim, const struct sim_node *node)
     }
     for (int32_t i = 0; i < sim->node_count; i++) {
         const struct sim_node *other = &sim->nodes[i];
-        all = all && sim_node_all_in_sync(other) && !sim_disk_damaged(other->disk);
+        all = all && sim_node_all_in_sync(other) && !sim_disk_is_corrupt(other->disk);
         may = may && sim_node_covered(other, running);
     }
     faults->lost = faults->lost && !all;
@@ -164,7 +164,7 @@ static void strike_disk(struct sim *sim, const struct sim_node *node)
 {
     if (node->broker != NULL && may_lose(sim, node)) {
         sim->faults->lost = true;
-        sim_disk_damage(node->disk, (int32_t)sim_random(sim, (uint64_t)sim->partition_count));
+        sim_disk_corrupt(node->disk, (int32_t)sim_random(sim, (uint64_t)sim->partition_count));
     }
 }
 

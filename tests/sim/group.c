@@ -98,7 +98,7 @@ struct lane {
     struct member *member;
     struct errand *errand; /* the call in flight */
     void (*step)(struct lane *lane);
-    void (*answered)(struct lane *lane, struct errand *errand);
+    void (*responded)(struct lane *lane, struct errand *errand);
     unsigned target; /* array index of the presumed coordinator */
 };
 
@@ -118,7 +118,7 @@ struct member {
     bool assigned[SIM_PARTITIONS_MAX];
     /* Only with heartbeats. A power failure resets the two kinds of epochs to 0. */
     const struct virtual_node *connected; /* the process that got its last heartbeat */
-    bool answered;         /* that heartbeat has succeeded, so the next may leave out fields */
+    bool responded;        /* that heartbeat has succeeded, so the next may leave out fields */
     bool must_acknowledge; /* it has not reported that it follows its last assignment */
     int32_t assigned_epochs[SIM_PARTITIONS_MAX]; /* in which it got each partition */
     int32_t replaced_epoch; /* in which another member got a partition that this one was reading */
@@ -173,7 +173,7 @@ static void on_back(struct sti_task *task)
     if (lane != NULL) {
         lane->errand = NULL;
         (void)e->sim->host->timer_cancel(e->sim->host->ctx, &lane->timer);
-        lane->answered(lane, e);
+        lane->responded(lane, e);
     }
     free(e);
 }
@@ -630,9 +630,9 @@ static void heartbeat_fill(struct member *member, struct errand *e)
     struct sim *sim = member->sim;
     bool is_static = member->number == 0;
     bool all_fields =
-        member->epoch == 0 || !member->answered || member->connected != e->node->process;
+        member->epoch == 0 || !member->responded || member->connected != e->node->process;
     member->connected = e->node->process;
-    member->answered = false;
+    member->responded = false;
     e->topics[0] = SIM_TOPIC;
     e->heartbeat.struct_size = sizeof e->heartbeat;
     e->of.poll = (struct sti_group_poll){.struct_size = sizeof e->of.poll,
@@ -669,8 +669,8 @@ static void heartbeat_step(struct lane *lane)
         e->of.commit.member_id = e->member_id;
         e->of.commit.member_epoch = member->epoch;
     } else {
-        /* A join without an answer may still arrive, and would release partitions. So the member
-         * keeps its ID only after an answer. */
+        /* A join without a response may still arrive, and would release partitions. So the member
+         * keeps its ID only after a response. */
         if (member->id[0] == '\0') {
             (void)snprintf(e->member_id, sizeof e->member_id, "member-%u-%u", member->number,
                            (unsigned)sim_random(member->sim, UINT32_MAX));
@@ -710,7 +710,7 @@ static void heartbeat_accept(struct member *member, const struct errand *e)
     }
     sim->reached[SIM_JOINS] += member->epoch == 0;
     member->epoch = e->epoch;
-    member->answered = true;
+    member->responded = true;
     member->must_acknowledge = member->must_acknowledge || !e->unchanged;
     for (int32_t p = 0; p < sim->partition_count; p++) {
         if (e->reads[p] && !member->assigned[p]) {
@@ -721,7 +721,7 @@ static void heartbeat_accept(struct member *member, const struct errand *e)
     }
 }
 
-/* Start reading the new partitions, at the offsets of this answer. */
+/* Start reading the new partitions, at the offsets of this response. */
 static void heartbeat_begin(struct member *member, struct errand *e)
 {
     memcpy(e->id, member->id, sizeof e->id);
@@ -781,14 +781,14 @@ void sim_group_start(struct sim *sim)
         struct member *member = &sim->group->members[i];
         member->sim = sim;
         member->number = i;
-        member->polls = (struct lane){.step = poll_step, .answered = poll_answered};
+        member->polls = (struct lane){.step = poll_step, .responded = poll_answered};
         if (sim->classic) {
-            member->polls = (struct lane){.step = classic_step, .answered = classic_answered};
+            member->polls = (struct lane){.step = classic_step, .responded = classic_answered};
         } else if (sim->heartbeats) {
-            member->polls = (struct lane){.step = heartbeat_step, .answered = heartbeat_answered};
+            member->polls = (struct lane){.step = heartbeat_step, .responded = heartbeat_answered};
         }
         member->next = STI_CLASSIC_JOIN;
-        member->commits = (struct lane){.step = commit_step, .answered = commit_answered};
+        member->commits = (struct lane){.step = commit_step, .responded = commit_answered};
         struct lane *const lanes[] = {&member->polls, &member->commits};
         for (int k = 0; k < 2; k++) {
             lanes[k]->member = member;

@@ -38,7 +38,7 @@ static struct {
 
 /* ---- the operator ---------------------------------------------------------------------------- */
 
-/* A request. Nothing waits for its answer: the checks read the outcome from the metadata. */
+/* A request. Nothing waits for its response: the checks read the outcome from the metadata. */
 struct alteration {
     struct sti_task task;
     const struct sim_node *node;

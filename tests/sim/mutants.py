@@ -29,7 +29,7 @@ RESTART = "broker/cluster/restart_election.c"
 SEQUENCES = "broker/partition/producers/idempotence.c"
 ASSIGN = "broker/groups/state/assign.c"
 GROUPS = "broker/groups/lag/offset_reset.c"
-JOURNAL = "broker/coordinator/writer.c"
+STATE_TOPIC = "broker/coordinator/writer.c"
 LOAD = "broker/coordinator/replay.c"
 QUEUE_STORE = "broker/groups/queue_store.c"
 QUEUE_STATE = "broker/queues/state.c"
@@ -57,7 +57,7 @@ EPOCHS = "broker/partition/log/epochs.c"
 COMMITS = "broker/catalog/remote_logs.c"
 PUBLISH = "broker/tiering/publish.c"
 UPLOAD = "broker/tiering/upload.c"
-SWEEP = "broker/tiering/sweep.c"
+SWEEP = "broker/tiering/gc.c"
 TIERING = "broker/tiering/tiering.c"
 MOVE = "broker/storage_moves/move.c"
 HEARTBEAT = "broker/groups/consumer_heartbeat.c"
@@ -107,7 +107,7 @@ MUTANTS = [
     (16, ASSIGN, "return partition->assignee == member && epoch >= partition->assign_epoch;",
      "return MUTANT(16) || (partition->assignee == member && epoch >= partition->assign_epoch);"),
     # A commit is acknowledged when all in-sync replicas have it.
-    (17, JOURNAL, ".acks = STI_ACKS_QUORUM,", ".acks = MUTANT(17) ? STI_ACKS_LEADER : STI_ACKS_QUORUM,"),
+    (17, STATE_TOPIC, ".acks = STI_ACKS_QUORUM,", ".acks = MUTANT(17) ? STI_ACKS_LEADER : STI_ACKS_QUORUM,"),
     # The next coordinator of a group reads the log to its end.
     (18, LOAD, "replay->end = snapshot.high_watermark;", "replay->end = snapshot.high_watermark - (MUTANT(18) && snapshot.high_watermark > 0);"),
     # And it waits until it knows what is safe of that log.
@@ -145,10 +145,10 @@ MUTANTS = [
     # A log that diverges below the leader's start begins again there.
     (36, ROLES, "bool restarts = keeps_nothing(", "bool restarts = !MUTANT(36) && keeps_nothing("),
     # A refused connection does not prove that a node leads nothing. This bug and the next seven need --gray.
-    (37, CONTROLLER, "return not_ahead ? member->answered_us : 0;",
-     "return MUTANT(37) && member->refused ? sti_now_us(member->broker->host) : not_ahead ? member->answered_us : 0;"),
+    (37, CONTROLLER, "return not_ahead ? member->responded_us : 0;",
+     "return MUTANT(37) && member->refused ? sti_now_us(member->broker->host) : not_ahead ? member->responded_us : 0;"),
     # A node whose disk hangs is fenced.
-    (38, CONTROLLER, "member->stalled = answer->stalled;", "member->stalled = answer->stalled && !MUTANT(38);"),
+    (38, CONTROLLER, "member->stalled = response->stalled;", "member->stalled = response->stalled && !MUTANT(38);"),
     # A leader without followers gives its partition to eligible replicas only.
     (39, HANDOVER, ".successors = up & p->eligible & ~p->restarted}", ".successors = MUTANT(39) ? up : up & p->eligible & ~p->restarted}"),
     # And it does not keep the partition.
@@ -175,7 +175,7 @@ MUTANTS = [
     # With several replicas, each answer follows a write to the journal.
     (74, SHARD, "if (replicated ||", "if ((replicated && !MUTANT(74)) ||"),
     # A marker cancels the question of its producer.
-    (75, VERIFICATION, "if (has_parked(part, entry)) {", "if (has_parked(part, entry) && MUTANT(75)) { return STI_OK; } if (has_parked(part, entry)) {"),
+    (75, VERIFICATION, "if (has_delayed(part, entry)) {", "if (has_delayed(part, entry) && MUTANT(75)) { return STI_OK; } if (has_delayed(part, entry)) {"),
     # A leader asks about the open transactions of its log.
     (76, VERIFICATION, "if (entry->pending == NULL && entry->due_us <= now &&", "if (MUTANT(76)) { return; } if (entry->pending == NULL && entry->due_us <= now &&"),
     # While the ISR has one member, batches are synced. So are markers.
@@ -194,7 +194,7 @@ MUTANTS = [
     # An aborted transaction is listed before its marker can be read. Here it is listed with the next batch.
     (84, STABLE, "int64_t end = collect(&part->transactions.index.aborted, MAX(from, since), to, out);",
      "struct txnindex_spans listed = part->transactions.index.aborted;"
-     "listed.count -= MUTANT(84) && listed.count > 0 && listed.rows[listed.count - 1].last + 1 == part->append.next_offset;"
+     "listed.count -= MUTANT(84) && listed.count > 0 && listed.spans[listed.count - 1].last + 1 == part->append.next_offset;"
      "int64_t end = collect(&listed, MAX(from, since), to, out);"),
     # Compaction learns no key from an aborted batch.
     (85, FILTER, "if (!is_visible(filter, header)) {", "if (MUTANT(85) ? is_marker(header) : !is_visible(filter, header)) {"),
@@ -205,7 +205,7 @@ MUTANTS = [
     # A transaction that is open across a loss of records does not get the outcome of a later one.
     (88, VERIFICATION, "*lost = first.leader_epoch <", "*lost = !MUTANT(88) && first.leader_epoch <"),
     # The following need --tiered. No key is written twice.
-    (90, PUBLISH, "commit->row.nonce = (uint64_t)publish->attempt", "commit->row.nonce = MUTANT(90) ? commit->row.version : (uint64_t)publish->attempt"),
+    (90, PUBLISH, "commit->remote.nonce = (uint64_t)publish->attempt", "commit->remote.nonce = MUTANT(90) ? commit->remote.version : (uint64_t)publish->attempt"),
     # An upload ends at or below the high watermark.
     (91, TIERING, "int64_t stable = broker_uploadable_end(log->part);",
      "int64_t stable = MUTANT(91) ? atomic_load(&log->part->offsets.written_end) : broker_uploadable_end(log->part);"),
@@ -215,11 +215,11 @@ MUTANTS = [
     # A replica trims only below the remote end.
     (93, RETENTION, "return tiered_start(part, log, state, limit.offset);", "return tiered_start(part, log, state, MUTANT(93) && broker_has_remote(part) ? INT64_MAX : limit.offset);"),
     # The epochs of a replica begin with those of its base. Only the unclean elections of --transactions show this.
-    (94, EPOCHS, "if (base == NULL) {", "if (base == NULL || MUTANT(94)) {"),
+    (94, EPOCHS, "if (snapshot == NULL) {", "if (snapshot == NULL || MUTANT(94)) {"),
     # So do its producers.
     (95, BASE, "if (full != NULL && full->producers.len > 0) {", "if (full != NULL && full->producers.len > 0 && !MUTANT(95)) {"),
-    # A sweep leaves the objects of later versions.
-    (96, SWEEP, "? object->version <= sweep->view.row.version", "? MUTANT(96) || object->version <= sweep->view.row.version"),
+    # A garbage collection leaves the objects of later versions.
+    (96, SWEEP, "? object->version <= gc->view.committed.version", "? MUTANT(96) || object->version <= gc->view.committed.version"),
     # The following also need --transactions. A leader whose log ends below the remote end starts a new one there.
     (97, REMOTE, "return match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS ?", "return !MUTANT(97) && (match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS) ?"),
     # A log with another epoch before the remote end does not continue the remote log.
@@ -230,8 +230,8 @@ MUTANTS = [
     (100, PUBLISH, "bool is_ahead = publish->newest.version > row->version;", "bool is_ahead = publish->newest.version > row->version + MUTANT(100);"),
     # A manifest that was never committed may be in use by a restored topic, even if the log has its records.
     (101, PUBLISH, "if (adopts && !keeps_all) {",
-     "if (MUTANT(101) && adopts && publish->newest.version == view->row.version + 1) { manifest_download(io); return; } if (adopts && !keeps_all) {"),
-    # A sweep leaves the versions that are kept.
+     "if (MUTANT(101) && adopts && publish->newest.version == view->committed.version + 1) { manifest_download(io); return; } if (adopts && !keeps_all) {"),
+    # A garbage collection leaves the versions that are kept.
     (102, SWEEP, "if (version > m->kept[i]->after &&", "if (!MUTANT(102) && version > m->kept[i]->after &&"),
     # Each history that is set aside gets a folder of its own.
     (103, PUBLISH, "publish->aside_is_used = true;", "publish->aside_is_used = !MUTANT(103);"),
@@ -259,7 +259,7 @@ MUTANTS = [
      "if (MUTANT(111) && old->refs > 1) { (void)old->vt->close(old->store, NULL); move->copy = NULL; }"
      "if (move->copy == NULL || broker_log_retire(old, &move->unused)) {"),
     # Appends that a move holds do not count as a hung disk.
-    (112, HUNG_DISK, "!now->held_by_move", "(MUTANT(112) || !now->held_by_move)"),
+    (112, HUNG_DISK, "!now->paused_by_move", "(MUTANT(112) || !now->paused_by_move)"),
     # The following need --consumer-protocol. A member keeps a revoked partition while it lists it as owned.
     (115, HEARTBEAT, "mark_owned(beat, true);", "mark_owned(beat, !MUTANT(115));"),
     # A heartbeat without that list releases nothing.

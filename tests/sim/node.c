@@ -204,7 +204,7 @@ void sim_node_boot(struct sim_node *node)
                                    "storage",
                                    {node->id % 2 == 1 ? "journal_min_partitions=0" : NULL}};
 
-    /* With a third of the seeds, replication has several live lanes, and node 3 refuses some. */
+    /* With a third of the seeds, replication has several live channels, and node 3 refuses some. */
     const char *threads = "threads=1";
     if (sim->seed % 3 == 1) {
         threads = node->id == 3 ? "threads=2" : "threads=4";
@@ -443,7 +443,7 @@ const char *sim_nodes_problem(const struct sim *sim)
         if (!sim_node_all_in_sync(node)) {
             return "a replica is not in sync";
         }
-        if (sim_disk_damaged(node->disk)) {
+        if (sim_disk_is_corrupt(node->disk)) {
             return "a log is not repaired";
         }
         /* Only the leader's count is current. */

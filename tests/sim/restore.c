@@ -38,7 +38,7 @@ static void wait_whole(struct sim *sim)
         virtual_host_run(sim->vh, STEP_US);
         for (int32_t i = 0; i < sim->node_count; i++) {
             const struct sim_node *node = &sim->nodes[i];
-            whole = whole && sim_node_all_in_sync(node) && !sim_disk_damaged(node->disk);
+            whole = whole && sim_node_all_in_sync(node) && !sim_disk_is_corrupt(node->disk);
             all_vote = all_vote || sim_node_voters(node) == (uint32_t)sim->node_count;
         }
         whole_steps = whole && all_vote ? whole_steps + 1 : 0;

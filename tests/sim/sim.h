@@ -207,8 +207,8 @@ void sim_disk_hang(struct sim_disk *disk, uint64_t until_us);
 /* Return a new disk with the records that this one has now, as a snapshot would. */
 struct sim_disk *sim_disk_copy(const struct sim_disk *disk);
 /* Corrupt a batch of an open log, and report it as a scrub would. */
-void sim_disk_damage(struct sim_disk *disk, int32_t partition);
-bool sim_disk_damaged(const struct sim_disk *disk);
+void sim_disk_corrupt(struct sim_disk *disk, int32_t partition);
+bool sim_disk_is_corrupt(const struct sim_disk *disk);
 /* The log of a partition, or NULL. It can be read through sim_disk_storage at any time. */
 struct sti_storage_partition *sim_disk_find(struct sim_disk *disk, int32_t partition);
 /* The same for another topic than SIM_TOPIC. */
@@ -300,7 +300,7 @@ void sim_tiers_trim(struct sim *sim, const char *topic, int32_t partition,
 void sim_tiers_recover(struct sim *sim);
 /* Accept the loss of rows that only this machine has applied, before it starts from a copy. */
 void sim_tiers_restore(const struct sim_node *node);
-/* Say what is not uploaded or swept; with `tell`, log details. @return NULL if everything is */
+/* Say what is not uploaded or garbage-collected; with `tell`, log details. @return NULL if everything is */
 const char *sim_tiers_problem(const struct sim *sim, bool tell);
 /* Compare the replicas with the store. Some seeds then delete the remote log, which must vanish. */
 void sim_tiers_check(struct sim *sim);
@@ -373,7 +373,7 @@ bool sim_clients_done(const struct sim *sim);
 void sim_clients_check(struct sim *sim);
 /* Create the topic, and wait until it exists. */
 void sim_create_topic(struct sim *sim);
-/* Delete the topic or turn its tiering off, and wait for the answer. */
+/* Delete the topic or turn its tiering off, and wait for the response. */
 void sim_drop_remote_log(struct sim *sim);
 
 /* ---- group.c: members of a consumer group */

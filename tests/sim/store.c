@@ -1,11 +1,11 @@
 /* store.c -- the object store that all machines share.
  *
- * A request travels to the store, takes effect there, and its answer travels back. The first two
+ * A request travels to the store, takes effect there, and its response travels back. The first two
  * steps run outside the machines, so a request survives the process that has sent it.
  *
  * While there are faults, requests are slow, fail, or meet an outage. A put or remove that has failed
  * may take effect much later. A get may return a flipped bit, but only once for each object, so a
- * correct broker never reports damage.
+ * correct broker never reports corruption.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -43,11 +43,11 @@ struct instance {
 };
 
 struct request {
-    struct sti_timer arrival; /* runs on sim->outside */
-    struct sti_timer answer;  /* runs in the process */
+    struct sti_timer arrival;  /* runs on sim->outside */
+    struct sti_timer response; /* runs in the process */
     struct list_node node;
     const struct instance *instance;
-    struct sti_objects_call *call; /* NULL after its answer */
+    struct sti_objects_call *call; /* NULL after its response */
     enum operation operation;
     int status;
     bool arrived, answering;
@@ -99,12 +99,12 @@ static uint64_t way_us(const struct sim_store *store)
     return sim_random(store->sim, has_fault(store) ? SLOW_US_MAX : store->way_us);
 }
 
-static void answer_send(struct request *request, int status, uint64_t us)
+static void response_send(struct request *request, int status, uint64_t us)
 {
     if (!request->answering) {
         request->answering = true;
         request->status = status;
-        arm(request->instance->host, &request->answer, us);
+        arm(request->instance->host, &request->response, us);
     }
 }
 
@@ -134,8 +134,8 @@ static void on_arrival(struct sti_task *task)
         object->exists = false;
     }
     request->arrived = true;
-    answer_send(request, request->operation == GET && !exists ? STI_E_NOT_FOUND : STI_OK,
-                way_us(store));
+    response_send(request, request->operation == GET && !exists ? STI_E_NOT_FOUND : STI_OK,
+                  way_us(store));
     request_free_if_done(request);
 }
 
@@ -156,9 +156,9 @@ static int bytes_get(const struct sim_store *store, struct sim_object *object,
     return STI_OK;
 }
 
-static void on_answer(struct sti_task *task)
+static void on_response(struct sti_task *task)
 {
-    struct request *request = STI_CONTAINER_OF(task, struct request, answer.task);
+    struct request *request = STI_CONTAINER_OF(task, struct request, response.task);
     struct sti_objects_call *call = request->call;
     int status = request->status;
     struct sti_err err;
@@ -186,7 +186,7 @@ static int request_start(const struct instance *instance, enum operation operati
     }
     struct request *request = sim_alloc(sizeof *request);
     *request = (struct request){.arrival.task.run = on_arrival,
-                                .answer.task.run = on_answer,
+                                .response.task.run = on_response,
                                 .instance = instance,
                                 .call = call,
                                 .operation = operation};
@@ -201,7 +201,7 @@ static int request_start(const struct instance *instance, enum operation operati
         arm(sim->host, &request->arrival, way_us(store));
         return STI_OK;
     }
-    answer_send(request, sim_chance(sim, 2) ? STI_E_UNAVAILABLE : STI_E_TIMED_OUT, way_us(store));
+    response_send(request, sim_chance(sim, 2) ? STI_E_UNAVAILABLE : STI_E_TIMED_OUT, way_us(store));
     request->arrived = operation == GET || operation == LIST || sim_chance(sim, 3);
     if (!request->arrived) {
         arm(sim->host, &request->arrival,
@@ -254,10 +254,10 @@ static void on_cancel(void *self, const struct sti_objects_call *call)
     const struct instance *instance = self;
     LIST_FOR_EACH (request, &instance->store->requests, struct request, node) {
         if (request->instance == instance && request->call == call) {
-            if (instance->host->timer_cancel(instance->host->ctx, &request->answer)) {
+            if (instance->host->timer_cancel(instance->host->ctx, &request->response)) {
                 request->answering = false;
             }
-            answer_send(request, STI_E_CANCELLED, 0);
+            response_send(request, STI_E_CANCELLED, 0);
         }
     }
 }

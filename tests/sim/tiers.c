@@ -182,9 +182,9 @@ static void manifest_check(struct sim *sim, struct remote *remote, const char *f
             end = entry.end;
         }
     }
-    if (end != remote->row.end || manifest.row.start != remote->row.start) {
+    if (end != remote->row.end || manifest.remote.start != remote->row.start) {
         sim_fail(sim, "the manifest of %s-%d has the offsets %lld to %lld, which is not its row",
-                 remote->topic, (int)remote->partition, (long long)manifest.row.start,
+                 remote->topic, (int)remote->partition, (long long)manifest.remote.start,
                  (long long)end);
     }
     tier_manifest_clear(&manifest);
@@ -237,7 +237,7 @@ static void commit_check(const struct broker_partition *part, const struct catal
         sim_fail(sim, "%s-%d: the old leader of epoch %d commits", topic->name, (int)part->index,
                  (int)row->epoch);
     }
-    bool adopts = row->version > part->remote->row.version + 1;
+    bool adopts = row->version > part->remote->committed.version + 1;
     if (!adopts && part->role->leader_epoch == row->epoch && part->leads &&
         atomic_load(&part->offsets.high_known) &&
         row->end > atomic_load(&part->offsets.high_watermark)) {
@@ -265,11 +265,11 @@ SIM_WRAP(void, broker_remote_update, struct broker_partition *part,
 }
 
 /* The delay of deletions is so short here that a node with an outdated row may miss objects. */
-SIM_WRAP(void, tier_report_damage, struct tier_io *io, const char *topic, int32_t partition,
+SIM_WRAP(void, tier_report_corruption, struct tier_io *io, const char *topic, int32_t partition,
          int64_t from, int64_t to)
 {
     int32_t node_id = io->tiering->broker->host->node->node_id;
-    __real_tier_report_damage(io, topic, partition, from, to);
+    __real_tier_report_corruption(io, topic, partition, from, to);
     if (!sim_is_tiered(current, topic)) { /* backups.c checks its own topics */
         return;
     }

@@ -27,7 +27,7 @@ enum {
 struct validator {
     struct virtual_node *process;
     const struct sti_host *host;
-    struct sti_timer added, answered;
+    struct sti_timer added, responded;
     struct schema_entry *entry; /* of the lookup in flight, or NULL */
     enum schema_result result;
     uint64_t began_us;
@@ -72,13 +72,13 @@ static void lookup_next(struct validator *v)
                     : is_registered(v->entry->id) ? SCHEMA_ACCEPTED
                                                   : SCHEMA_UNKNOWN;
         uint64_t us = sim_random(sim, sim_chance(sim, 100) ? 50 * LOOKUP_US_MAX : LOOKUP_US_MAX);
-        v->host->timer_arm(v->host->ctx, &v->answered, v->began_us + us);
+        v->host->timer_arm(v->host->ctx, &v->responded, v->began_us + us);
     }
 }
 
 static void on_answered(struct sti_task *task)
 {
-    struct validator *v = STI_CONTAINER_OF(task, struct validator, answered.task);
+    struct validator *v = STI_CONTAINER_OF(task, struct validator, responded.task);
     schema_lookup_end(&v->cache, v->entry, v->began_us, v->result);
     v->entry = NULL;
     lookup_next(v);
@@ -235,7 +235,7 @@ void sim_validator_attach(struct sim_node *node)
     v->process = node->process;
     v->host = virtual_node_host(node->process, "main");
     v->added.task.run = on_added;
-    v->answered.task.run = on_answered;
+    v->responded.task.run = on_answered;
     schema_cache_init(&v->cache, (struct schema_limits){
                                      .entries_max = 16, .refresh_ms = 100, .unknown_per_s = 100});
     uint64_t missing_us = sim_chance(sim, 3) ? sim_random(sim, MISSING_US_MAX) : 0;

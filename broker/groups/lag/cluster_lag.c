@@ -1,8 +1,8 @@
 /* cluster_lag.c -- exports the lag of all groups of the cluster on a node without partitions.
  *
  * Such a node coordinates no group, but operators read its metrics to see the whole cluster. It
- * regularly makes the peer call "lags" to each broker, and keeps the last answer of each for a short
- * time. An answer has the rows that the broker itself exports, so lag.c limits and shares them:
+ * regularly makes the peer call "lags" to each broker, and keeps the last response of each for a short
+ * time. A response has the rows that the broker itself exports, so lag.c limits and shares them:
  *
  *     row: group, topic (each with a 16-bit length), records (64 bits), milliseconds (64 bits)
  *
@@ -18,12 +18,12 @@
 enum {
     POLL_US = 2000000,
     TIMEOUT_MS = 1900,
-    KEEP_US = 5000000 /* so one lost answer leaves no gap */
+    KEEP_US = 5000000 /* so one lost response leaves no gap */
 };
 
 /* ---- on a broker --------------------------------------------------------------------------- */
 
-struct reply {
+struct response {
     struct sti_task task;
     struct broker *broker;
     struct sti_peer_incoming *incoming;
@@ -37,39 +37,39 @@ static void row_put(void *arg, const char *group, const char *topic, const struc
     buffer_put64(arg, (uint64_t)lag->ms);
 }
 
-static void reply_run(struct sti_task *task)
+static void respond_run(struct sti_task *task)
 {
-    struct reply *reply = STI_CONTAINER_OF(task, struct reply, task);
-    struct broker *broker = reply->broker;
+    struct response *response = STI_CONTAINER_OF(task, struct response, task);
+    struct broker *broker = response->broker;
     struct buffer rows = {0};
     pthread_mutex_lock(&broker->groups->lags_mu);
     group_lags_visit(broker->groups, row_put, &rows);
     pthread_mutex_unlock(&broker->groups->lags_mu);
     const struct sti_slice slice = sti_slice_borrow(rows.data, rows.len); /* copied by respond */
     sti_peer_of(&broker->cluster->peer)
-        ->respond(reply->incoming, rows.failed ? STI_E_NO_MEMORY : STI_OK, NULL, &slice,
+        ->respond(response->incoming, rows.failed ? STI_E_NO_MEMORY : STI_OK, NULL, &slice,
                   !rows.failed && rows.len > 0);
     free(rows.data);
-    free(reply);
+    free(response);
     sti_work_end(broker->groups->coordinator.pending);
 }
 
 void broker_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming)
 {
-    struct reply *reply = malloc(sizeof *reply);
-    if (reply == NULL) {
+    struct response *response = malloc(sizeof *response);
+    if (response == NULL) {
         sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_NO_MEMORY, NULL, NULL, 0);
         return;
     }
     /* The peer's thread must not wait for lags_mu while the metrics are read. */
-    *reply = (struct reply){.task.run = reply_run, .broker = broker, .incoming = incoming};
+    *response = (struct response){.task.run = respond_run, .broker = broker, .incoming = incoming};
     sti_work_begin(broker->groups->coordinator.pending);
-    broker->host->post(broker->host->ctx, &reply->task);
+    broker->host->post(broker->host->ctx, &response->task);
 }
 
 /* ---- on a node without partitions ---------------------------------------------------------- */
 
-/* The call to one broker, and then its answer. */
+/* The call to one broker, and then its response. */
 struct report {
     struct sti_peer_call call;
     struct sti_task task;
@@ -87,7 +87,7 @@ static void report_free(struct report *report)
     free(report);
 }
 
-/* Drop the answer of a broker (-1: none), and all that were received before a time.
+/* Drop the response of a broker (-1: none), and all that were received before a time.
  * @locks groups->lags_mu held */
 static void reports_drop(struct broker_groups *groups, int32_t coordinator, uint64_t before_us)
 {
@@ -159,7 +159,7 @@ uint64_t group_reports_poll(void *ctx)
     const struct catalog_image *image = catalog_get(broker->catalog);
     bool has_groups = image->nodes != NULL && catalog_find(image, BROKER_OFFSETS_TOPIC) != NULL;
     for (uint32_t i = 0; has_groups && i < image->nodes->count; i++) {
-        const struct catalog_node *node = image->nodes->rows[i];
+        const struct catalog_node *node = image->nodes->nodes[i];
         if (!node->fenced && !node->controller_only) {
             report_request(broker, node->id);
         }
@@ -175,7 +175,7 @@ void group_reports_clear(struct broker_groups *groups)
     pthread_mutex_unlock(&groups->lags_mu);
 }
 
-/* Export the rows of one answer, up to the first one that is malformed. */
+/* Export the rows of one response, up to the first one that is malformed. */
 static void report_export(const struct report *report, bool seconds,
                           const struct sti_metrics_visitor *visitor, void *arg)
 {

@@ -262,7 +262,8 @@ static void report_skipped(struct group_shard *shard, struct group_topic *topic,
     sti_log(shard->broker->host, STI_LOG_WARN, "group_records_skipped",
             "records were deleted before the group had read them", STI_F_STR("group", row->group),
             STI_F_STR("topic", row->topic), STI_F_INT("partition", row->partition),
-            STI_F_INT("records", skipped), STI_F_STR("principal", group_owner(&topic->charge)));
+            STI_F_INT("records", skipped),
+            STI_F_STR("principal", group_charged_client(&topic->charge)));
 }
 
 static void query_next(struct group_shard *shard);
@@ -275,8 +276,8 @@ static void lag_resolved(struct group_offset_query *query)
     struct group_topic *topic = NULL;
     const struct group_kind *kind = NULL;
     for (uint32_t i = 0; query->generation == shard->base.generation && i < query->count; i++) {
-        const struct group_log_offset *row = &query->rows[i];
-        if (i == 0 || row->topic != query->rows[i - 1].topic) {
+        const struct group_log_offset *row = &query->offsets[i];
+        if (i == 0 || row->topic != query->offsets[i - 1].topic) {
             const struct consumer_group *group = group_find(&shard->groups, row->group);
             topic = group == NULL ? NULL : group_find_topic(group, row->topic);
             if (topic != NULL) {

@@ -14,14 +14,14 @@ struct group_lag_rounds {
 
 /* ---- log_offsets.c ---- */
 
-/* One row of an offset query: a partition, a wanted position, and the answer of the leader. */
+/* One row of an offset query: a partition, a wanted position, and the response of the leader. */
 struct group_log_offset {
     const char *group, *topic; /* borrowed; `group` may be NULL */
     uint8_t topic_id[16];
     int32_t partition;
     bool with_time;
     struct sti_group_start from;
-    int status;         /* this and the following fields are the answer */
+    int status;         /* this and the following fields are the response */
     int64_t start, end; /* log start offset and high watermark */
     /* The offset of `from`, clamped to start and end. With `with_time`, it is moved past markers
      * and aborted batches. */
@@ -44,7 +44,7 @@ struct group_offset_query {
     const struct sti_request *request; /* of the client that waits for the query, or NULL */
     char *text;                        /* free space for group_query_text */
     uint32_t count;
-    struct group_log_offset rows[];
+    struct group_log_offset offsets[];
 };
 /* Allocate a query for up to `rows` rows, and `text_len` bytes of names with their terminators.
  * @return NULL if memory has run out */
@@ -110,10 +110,10 @@ void group_track_rebalance(struct group_shard *shard, struct consumer_group *gro
 
 /* The function of groups->polling, which asks the brokers for their lags. `ctx` is the groups. */
 uint64_t group_reports_poll(void *ctx);
-/* Export what the brokers have answered. @locks groups->lags_mu held */
+/* Export what the brokers have responded. @locks groups->lags_mu held */
 void group_reports_export(const struct broker_groups *groups,
                           const struct sti_metrics_visitor *visitor, void *arg);
-/* Free the answers, when no call is left. */
+/* Free the responses, when no call is left. */
 void group_reports_clear(struct broker_groups *groups);
 
 #endif /* STREAMIT_BROKER_GROUPS_LAG_LAG_H */

@@ -21,7 +21,7 @@
 enum {
     TIMEOUT_MS = 2000,
     HIDDEN_MAX = 64, /* markers and aborted batches that the lag of one partition skips */
-    ROW_BYTES = 384  /* memory for one row of a client's query, with its lookup and its answer */
+    ROW_BYTES = 384  /* memory for one row of a client's query, with its lookup and its response */
 };
 
 /* ---- lookups on the leader ------------------------------------------------------------------ */
@@ -35,7 +35,7 @@ struct lookup {
     void *user;
     struct group_log_offset **rows;
     uint32_t count;
-    uint32_t resolved, found;     /* how many rows have their answer, and how many had a search */
+    uint32_t resolved, found;     /* how many rows have their response, and how many had a search */
     struct sti_list_offsets list; /* the search for the rows that have a timestamp */
     struct sti_list_offsets_row *searches, **search_rows;
 };
@@ -104,7 +104,7 @@ static void find_unread(struct broker_partition *part, struct group_log_offset *
     }
 }
 
-/* Fill in the answer of a row. @param found  the result of its timestamp search, or NULL */
+/* Fill in the response of a row. @param found  the result of its timestamp search, or NULL */
 static void resolve_row(const struct lookup *lookup, struct group_log_offset *row,
                         const struct sti_list_offsets_row *found)
 {
@@ -178,7 +178,7 @@ static void lookup_run(struct sti_task *task)
         now = sti_now_us(host);
     }
     quota_timer_stop(&timer);
-    fair_queue_leave(&lookup->broker->fair_queues.cpu, lookup->turn.owner);
+    fair_queue_leave(&lookup->broker->fair_queues.cpu, lookup->turn.client_key);
     if (lookup->resolved < lookup->count) {
         lookup_searched(&lookup->list);
     } else {
@@ -224,7 +224,7 @@ static void lookup_start(struct lookup *lookup, const struct sti_request *reques
             lookup->search_rows[searches++] = search;
         }
     }
-    lookup->turn.owner = client_key_of(request);
+    lookup->turn.client_key = client_key_of(request);
     lookup->list = (struct sti_list_offsets){.struct_size = sizeof lookup->list,
                                              .row_count = searches,
                                              .request = request,
@@ -250,8 +250,8 @@ static void peer_query_done(struct lookup *lookup)
 {
     struct peer_query *peer_query = lookup->user;
     struct broker *broker = lookup->broker;
-    Streamit__Internal__PositionsAnswer m = STREAMIT__INTERNAL__POSITIONS_ANSWER__INIT;
-    m.rows = catalog_alloc_rows(lookup->count, sizeof **m.rows);
+    Streamit__Internal__PositionsResponse m = STREAMIT__INTERNAL__POSITIONS_RESPONSE__INIT;
+    m.rows = catalog_alloc_repeated(lookup->count, sizeof **m.rows);
     m.n_rows = m.rows == NULL ? 0 : lookup->count; /* the sender ignores a response without rows */
     for (uint32_t i = 0; i < m.n_rows; i++) {
         const struct group_log_offset *row = lookup->rows[i];
@@ -266,7 +266,7 @@ static void peer_query_done(struct lookup *lookup)
         m.rows[i]->open_producer_id = row->open.producer_id;
         m.rows[i]->open_offset = row->open.offset;
     }
-    broker_peer_reply(broker, peer_query->incoming, &m.base);
+    broker_peer_respond(broker, peer_query->incoming, &m.base);
     free(m.rows);
     catalog_unref(peer_query->image);
     free(peer_query);
@@ -341,7 +341,7 @@ static void query_done(struct coordinator_operation *op)
 {
     struct group_offset_query *query = STI_CONTAINER_OF(op, struct group_offset_query, operation);
     group_charge_end(&query->place);
-    broker_journal_measure(&op->shard->calls, query->request);
+    state_topic_measure(&op->shard->calls, query->request);
     query->done(query);
 }
 
@@ -357,12 +357,13 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
     struct peer_request *req = STI_CONTAINER_OF(call, struct peer_request, call);
     struct group_offset_query *query = req->query;
     (void)err;
-    Streamit__Internal__PositionsAnswer *answer =
+    Streamit__Internal__PositionsResponse *response =
         status != STI_OK ? NULL
-                         : broker_peer_unpack(&streamit__internal__positions_answer__descriptor,
+                         : broker_peer_unpack(&streamit__internal__positions_response__descriptor,
                                               call->response, call->response_count);
-    for (uint32_t i = 0; answer != NULL && answer->n_rows == req->count && i < req->count; i++) {
-        const Streamit__Internal__Position *from = answer->rows[i];
+    for (uint32_t i = 0; response != NULL && response->n_rows == req->count && i < req->count;
+         i++) {
+        const Streamit__Internal__Position *from = response->rows[i];
         req->rows[i]->status = from->status;
         req->rows[i]->start = from->start;
         req->rows[i]->end = from->end;
@@ -373,7 +374,7 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
                                                               .offset = from->open_offset,
                                                               .age_ms = from->open_ms};
     }
-    streamit__internal__positions_answer__free_unpacked(answer, NULL);
+    streamit__internal__positions_response__free_unpacked(response, NULL);
     free(req);
     query_part_done(query);
 }
@@ -390,9 +391,9 @@ static uint32_t remaining_ms(const struct group_offset_query *query)
 static bool peer_request_send(struct peer_request *req, int32_t node)
 {
     Streamit__Internal__PositionsRequest m = STREAMIT__INTERNAL__POSITIONS_REQUEST__INIT;
-    m.rows = catalog_alloc_rows(req->count, sizeof **m.rows);
+    m.rows = catalog_alloc_repeated(req->count, sizeof **m.rows);
     m.n_rows = req->count;
-    m.owner = (char *)(uintptr_t)group_owner(&req->query->place);
+    m.owner = (char *)(uintptr_t)group_charged_client(&req->query->place);
     m.timeout_ms = remaining_ms(req->query);
     for (uint32_t i = 0; m.rows != NULL && i < req->count; i++) {
         streamit__internal__position_of__init(m.rows[i]);
@@ -416,12 +417,12 @@ struct group_offset_query *group_query_new(struct group_shard *shard, size_t row
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct group_offset_query *query =
-        calloc(1, sizeof *query + rows * sizeof *query->rows + text_len);
+        calloc(1, sizeof *query + rows * sizeof *query->offsets + text_len);
     if (query != NULL) {
         query->shard = shard;
         query->generation = shard->base.generation;
         query->done = done;
-        query->text = (char *)(query->rows + rows);
+        query->text = (char *)(query->offsets + rows);
         atomic_init(&query->pending, 1);
     }
     return query;
@@ -501,7 +502,7 @@ struct group_log_offset *group_query_add(struct group_offset_query *query, const
                                          const uint8_t topic_id[16], int32_t partition,
                                          struct sti_group_start from)
 {
-    struct group_log_offset *row = &query->rows[query->count++];
+    struct group_log_offset *row = &query->offsets[query->count++];
     *row = (struct group_log_offset){.topic = topic, .partition = partition, .from = from};
     memcpy(row->topic_id, topic_id, sizeof row->topic_id);
     return row;
@@ -523,13 +524,13 @@ static void query_node(struct group_offset_query *query, int32_t *leaders, int32
         if (leaders[i] == node) {
             leaders[i] = -1;
             if (rows != NULL) {
-                rows[at++] = &query->rows[i];
+                rows[at++] = &query->offsets[i];
             }
         }
     }
     if (lookup != NULL) {
         lookup->user = query;
-        lookup->request.principal = group_owner(&query->place);
+        lookup->request.principal = group_charged_client(&query->place);
         atomic_fetch_add(&query->pending, 1);
         lookup_start(lookup, query->request != NULL ? query->request : &lookup->request);
     } else if (req != NULL) {
@@ -548,7 +549,7 @@ void group_query_send(struct group_offset_query *query)
     int32_t *leaders = calloc(query->count + 1u, sizeof *leaders);
     const struct catalog_image *image = catalog_get(query->shard->broker->catalog);
     for (uint32_t i = 0; i < query->count; i++) {
-        struct group_log_offset *row = &query->rows[i];
+        struct group_log_offset *row = &query->offsets[i];
         const struct catalog_topic *topic = catalog_find_id(image, row->topic_id);
         bool exists = topic != NULL && row->partition < topic->partition_count;
         row->status = exists ? STI_E_UNAVAILABLE : STI_E_UNKNOWN_TOPIC;

@@ -18,7 +18,7 @@
 #include <sys/param.h>
 
 enum {
-    PATIENCE_US = 10000000, /* how long a start waits for leaders that do not answer */
+    PATIENCE_US = 10000000, /* how long a start waits for leaders that do not respond */
     RESET_ROWS_MIN = 4096   /* a reset may have this many rows even in a smaller cluster */
 };
 
@@ -31,14 +31,14 @@ static struct sti_group_call *commit_of(struct group_offset_query *query, const 
         group_internal_call(group, "", any, (int32_t)query->count, 0, done);
     for (uint32_t i = 0; call != NULL && i < query->count; i++) {
         struct sti_group_row *row = call->rows[i];
-        row->topic = query->rows[i].topic;
-        row->partition = query->rows[i].partition;
-        row->offset = query->rows[i].offset;
-        row->last_epoch = query->rows[i].last_epoch;
-        row->end = query->rows[i].end;
+        row->topic = query->offsets[i].topic;
+        row->partition = query->offsets[i].partition;
+        row->offset = query->offsets[i].offset;
+        row->last_epoch = query->offsets[i].last_epoch;
+        row->end = query->offsets[i].end;
         row->lag_ms = -1;
-        row->status = query->rows[i].status;
-        memcpy(row->topic_id, query->rows[i].topic_id, sizeof row->topic_id);
+        row->status = query->offsets[i].status;
+        memcpy(row->topic_id, query->offsets[i].topic_id, sizeof row->topic_id);
     }
     if (call != NULL) {
         call->user = query;
@@ -54,10 +54,10 @@ static struct group_topic *topic_of(const struct group_offset_query *query,
                                     struct consumer_group **group)
 {
     *group = query->generation == query->shard->base.generation
-                 ? group_find(&query->shard->groups, query->rows[0].group)
+                 ? group_find(&query->shard->groups, query->offsets[0].group)
                  : NULL;
     struct group_topic *topic =
-        *group == NULL ? NULL : group_find_topic(*group, query->rows[0].topic);
+        *group == NULL ? NULL : group_find_topic(*group, query->offsets[0].topic);
     return topic != NULL && topic->start_query == query ? topic : NULL;
 }
 
@@ -72,9 +72,9 @@ static void init_stored(struct sti_group_call *call)
     free(call);
     if (stored) { /* also if the topic is gone */
         const struct sti_request payer = group_cause_request(query->user);
-        broker_write_quota_charge(query->shard->broker, &payer,
-                                  query->count *
-                                      group_offset_len(query->rows[0].group, query->rows[0].topic));
+        broker_write_quota_charge(
+            query->shard->broker, &payer,
+            query->count * group_offset_len(query->offsets[0].group, query->offsets[0].topic));
     }
     if (topic != NULL && !stored) { /* retry with the same offsets: the log end may have moved */
         init_resolved(query);
@@ -94,7 +94,7 @@ static void init_stored(struct sti_group_call *call)
 }
 
 /* True if the results are worth storing. A group gets all partitions of a topic at once, unless
- * leaders are missing or have not answered for long. */
+ * leaders are missing or have not responded for long. */
 static bool is_answered(const struct group_offset_query *query, const struct group_topic *topic)
 {
     struct broker *broker = query->shard->broker;
@@ -102,7 +102,7 @@ static bool is_answered(const struct group_offset_query *query, const struct gro
     const struct catalog_topic *catalog = catalog_find_id(image, topic->id);
     bool any = false, waits = false;
     for (uint32_t i = 0; catalog != NULL && i < query->count; i++) {
-        const struct group_log_offset *row = &query->rows[i];
+        const struct group_log_offset *row = &query->offsets[i];
         any = any || row->status == STI_OK;
         waits = waits || (row->status != STI_OK && row->partition < catalog->partition_count &&
                           catalog->partitions[row->partition].leader >= 0);
@@ -112,7 +112,7 @@ static bool is_answered(const struct group_offset_query *query, const struct gro
            (!waits || topic->ready || sti_now_us(broker->host) > topic->start_us + PATIENCE_US);
 }
 
-/* Store the start offsets. If a leader has not answered, the timer of the shard retries. */
+/* Store the start offsets. If a leader has not responded, the timer of the shard retries. */
 static void init_resolved(struct group_offset_query *query)
 {
     struct group_shard *shard = query->shard;
@@ -122,7 +122,7 @@ static void init_resolved(struct group_offset_query *query)
     struct sti_group_call *call = known ? commit_of(query, group->name, init_stored) : NULL;
     /* skip partitions with a newer commit */
     for (uint32_t i = 0; call != NULL && i < query->count; i++) {
-        const struct group_partition *p = &topic->partitions[query->rows[i].partition];
+        const struct group_partition *p = &topic->partitions[query->offsets[i].partition];
         if (p->offset >= 0 || p->commits_pending > 0) {
             call->rows[i]->status = STI_E_NOT_FOUND;
         }
@@ -353,7 +353,7 @@ static int reset_admit(const struct group_offset_query *query, struct sti_group_
         group_mark_dirty(shard, group);
     }
     for (uint32_t i = query->count; rc == STI_OK && i > 0; i--) { /* the highest partition first */
-        const struct group_log_offset *row = &query->rows[i - 1];
+        const struct group_log_offset *row = &query->offsets[i - 1];
         rc = group_topic_check(group, row->topic, row->partition + 1, payer, err);
         if (rc == STI_OK &&
             group_topic_put(group, row->topic, row->topic_id, row->partition + 1, payer) == NULL) {
@@ -371,13 +371,13 @@ static int reset_admit(const struct group_offset_query *query, struct sti_group_
     return rc;
 }
 
-/* Check that every row has an answer, and that its topic was not deleted since. */
+/* Check that every row has a response, and that its topic was not deleted since. */
 static int results_check(const struct group_offset_query *query, struct sti_err *err)
 {
     const struct catalog_image *image = catalog_get(query->shard->broker->catalog);
     int rc = STI_OK;
     for (uint32_t i = 0; rc == STI_OK && i < query->count; i++) {
-        const struct group_log_offset *row = &query->rows[i];
+        const struct group_log_offset *row = &query->offsets[i];
         if (catalog_find_id(image, row->topic_id) == NULL) {
             rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.200s was deleted in the meantime",
                              row->topic);

@@ -94,7 +94,7 @@ bool group_classic_set_protocols(struct group_member *member,
     member->classic->len = MEMBER_RECORD_BYTES + member->classic->metadata_len +
                            strlen(member->id) + strlen(member->instance_id) +
                            strlen(member->client_id) + strlen(member->host) +
-                           strlen(group_owner(&member->charge));
+                           strlen(group_charged_client(&member->charge));
     return true;
 }
 

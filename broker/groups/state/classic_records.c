@@ -41,10 +41,10 @@ void group_classic_encode(struct buffer *out, const struct consumer_group *group
     }
     buffer_put32(out, (uint32_t)group->epoch);
     buffer_put8(out, classic->phase == GROUP_JOINING || classic->phase == GROUP_SYNCING);
-    put_text(out, group_owner(&group->charge));
-    put_text(out, group_owner(&classic->charge));
+    put_text(out, group_charged_client(&group->charge));
+    put_text(out, group_charged_client(&classic->charge));
     for (uint32_t i = 0; i < group->member_count; i++) {
-        put_text(out, group_owner(&group->members[i]->charge));
+        put_text(out, group_charged_client(&group->members[i]->charge));
     }
 }
 

@@ -76,7 +76,7 @@ struct group_search {
 
 /* The last client for which the topics of a subscription were authorized, and with which rules. */
 struct group_allowance {
-    uint64_t rules, owner;
+    uint64_t rules, client_key;
     int operation;
 };
 
@@ -218,7 +218,7 @@ enum group_kind_id { GROUP_SERVER_DRIVEN, GROUP_CLASSIC, GROUP_QUEUE, GROUP_KIND
  *     UNFINISHED --only new topics are left--> UNFINISHED_TOPICS --complete--> DONE
  *
  * A refresh is incomplete if it lacks time or quota. A complete one can also end in LOOKUPS. In the
- * two states on the right, other clients have caused the work: see second_account. */
+ * two states on the right, other clients have caused the work: see background_account. */
 enum group_refresh {
     GROUP_REFRESH_DONE,
     GROUP_REFRESH_LOOKUPS, /* as DONE, but start offsets wait until a running lookup has ended */

@@ -17,7 +17,7 @@ static int check_room(const struct group_charge *charge, struct pool_account *ac
     }
 
     enum pool_verdict verdict = in_use ? broker_charge_in_use(account, bytes - paid)
-                                       : broker_journal_charge(account, bytes - paid);
+                                       : state_topic_charge(account, bytes - paid);
     if (verdict != POOL_OK) {
         return pool_refusal(account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
@@ -65,7 +65,7 @@ void group_charge_end(struct group_charge *charge)
     *charge = (struct group_charge){.account = NULL};
 }
 
-const char *group_owner(const struct group_charge *charge)
+const char *group_charged_client(const struct group_charge *charge)
 {
     return charge->account == NULL ? "" : charge->account->owner;
 }

@@ -62,7 +62,7 @@ void group_charge_set(struct group_charge *charge, struct pool_account *account,
 /* Give a charge back. */
 void group_charge_end(struct group_charge *charge);
 /* The owner of a charge. It is "" for state from records that name no owner. */
-const char *group_owner(const struct group_charge *charge);
+const char *group_charged_client(const struct group_charge *charge);
 
 /* The cost of a subscription without its matches. @param len  the group_topics_len of its names */
 size_t group_subscription_cost(size_t len, uint32_t count);

@@ -50,11 +50,11 @@ static void put_offset_tags(struct buffer *out, const struct consumer_group *gro
                             const struct sti_group_row *row, const struct group_charge *txn)
 {
     const struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, row->topic);
-    const char *owner = topic == NULL ? "" : group_owner(&topic->charge), *other = owner;
+    const char *owner = topic == NULL ? "" : group_charged_client(&topic->charge), *other = owner;
     if (txn != NULL) {
-        other = group_owner(txn);
+        other = group_charged_client(txn);
     } else if (topic != NULL && row->partition < topic->count && group_metadata_len(row) > 0) {
-        other = group_owner(&topic->partitions[row->partition].charge);
+        other = group_charged_client(&topic->partitions[row->partition].charge);
     }
     bool differs = strcmp(owner, other) != 0;
     size_t state_len = queue_state_len(group, row);
@@ -102,7 +102,7 @@ static void put_subscription(struct buffer *out, const struct group_subscription
     }
     size_t data = block_begin(out);
     buffer_put64(out, subscription->since_index);
-    put_text(out, group_owner(charge));
+    put_text(out, group_charged_client(charge));
     block_end(out, data);
     block_end(out, from);
 }
@@ -270,7 +270,7 @@ static void write_header(struct writing *w)
     buffer_put64(value, (uint64_t)group->active_ms);
     buffer_put32(value, 0); /* members and past subscriptions have their own records */
     buffer_put32(value, 0);
-    put_text(value, group_owner(&group->charge));
+    put_text(value, group_charged_client(&group->charge));
     buffer_put8(value, 1); /* split */
     if (group->kind == GROUP_QUEUE) {
         buffer_put8(value, group->has_workers ? QUEUE_HAS_WORKERS : QUEUE_EMPTY);

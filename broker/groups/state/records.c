@@ -663,7 +663,7 @@ int group_read_txn_offset(struct group_table *table, const struct sti_record *re
     return read_any(table, record, out, err);
 }
 
-/* Drop the metadata of consumers from a topic of a queue group. Only a damaged log leaves any. */
+/* Drop the metadata of consumers from a topic of a queue group. Only a corrupt log leaves any. */
 static void keep_queue_states(struct group_topic *topic)
 {
     for (int32_t i = 0; i < topic->count; i++) {

@@ -54,7 +54,7 @@ static int match_regex(struct broker *broker, const struct consumer_group *group
     }
     rc = broker_regex_match(*regex, catalog->name, matches, err);
     if (rc == STI_OK || catalog->owner[0] == '\0' ||
-        strcmp(catalog->owner, group_owner(&member->charge)) == 0) {
+        strcmp(catalog->owner, group_charged_client(&member->charge)) == 0) {
         return rc;
     }
     sti_log(broker->host, STI_LOG_WARN, "group_topic_not_matched",
@@ -159,7 +159,7 @@ static int find_matches(struct group_shard *shard, struct consumer_group *group,
         return STI_E_THROTTLED;
     }
     if (has_regex && !shard->on_executor) {
-        group_refresh_later(shard, group, group_owner(&member->charge));
+        group_refresh_later(shard, group, group_charged_client(&member->charge));
         return STI_E_THROTTLED;
     }
     if (s->search.began_index == 0 || s->search.since_index != s->checked_index) {
@@ -184,7 +184,7 @@ static int find_matches(struct group_shard *shard, struct consumer_group *group,
 bool group_has_old_rules(struct broker *broker, const struct group_member *member)
 {
     return broker_managed_auth(broker) != NULL && member->classic == NULL &&
-           group_owner(&member->charge)[0] != '\0' &&
+           group_charged_client(&member->charge)[0] != '\0' &&
            member->allowed_rules != group_rules_version(broker);
 }
 
@@ -196,9 +196,9 @@ static int authorize_again(struct group_shard *shard, struct group_member *membe
     struct group_subscription *s = member->subscription;
     const struct sti_request request = group_member_request(member);
     const struct group_allowance now = {.rules = group_rules_version(shard->broker),
-                                        .owner = client_key_of(&request),
+                                        .client_key = client_key_of(&request),
                                         .operation = member->kafka ? STI_OP_DESCRIBE : STI_OP_READ};
-    bool is_known = s->allowed.rules == now.rules && s->allowed.owner == now.owner &&
+    bool is_known = s->allowed.rules == now.rules && s->allowed.client_key == now.client_key &&
                     s->allowed.operation == now.operation;
     if (!is_known && group_slice_is_over(shard)) {
         return STI_E_THROTTLED;

@@ -54,13 +54,13 @@ void broker_retry_backoff(struct broker_partition *part, bool failed)
     part->health.retry_us = sti_now_us(part->broker->host) + MIN(delay_ms, max_ms) * 1000u;
 }
 
-void broker_damage_ended(struct broker_partition *part)
+void broker_corruption_ended(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     struct sti_err reason;
     sti_err_set(&reason, STI_E_UNAVAILABLE, "%s-%d was repaired, and is opened again", part->topic,
                 part->index);
-    part->damaged = false;
+    part->corrupt = false;
     part->health.retry_us = 0;
     broker_partition_set_offline_reason(part, &reason);
     part->broker->partitions->callbacks->schedule_recovery(part->broker);
@@ -69,7 +69,7 @@ void broker_damage_ended(struct broker_partition *part)
 struct broker_log *broker_repair_begin(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool due = broker_is_damaged(part) && broker_can_change(part) && !part->health.repairing &&
+    bool due = broker_is_corrupt(part) && broker_can_change(part) && !part->health.repairing &&
                sti_now_us(part->broker->host) >= part->health.retry_us;
     struct broker_log *log = due ? broker_log_ref(part->log) : NULL;
     part->health.repairing |= due;
@@ -83,7 +83,7 @@ void broker_repair_end(struct broker_partition *part, bool repaired)
     part->health.repairing = false;
     broker_retry_backoff(part, !repaired);
     if (repaired) {
-        broker_damage_ended(part);
+        broker_corruption_ended(part);
     }
     pthread_mutex_unlock(&part->mu);
 }

@@ -86,7 +86,7 @@ struct broker_partition *broker_partition_new(struct broker_topic *parent, int32
     part->close.task.run = broker_close_run;
     pthread_mutex_init(&part->mu, NULL);
     broker->host->strand_init(broker->host->ctx, &part->strand);
-    strand_set_owner(&part->strand, parent->owner);
+    strand_set_client_key(&part->strand, parent->client_key);
     broker_partition_set_disk(part, broker_disk_find(broker, values->storage));
     return part;
 }
@@ -113,7 +113,7 @@ void broker_partition_close(struct broker_partition *part, bool remove)
         /* Fail waiting requests on the strand, because the caller holds admin_mu. */
         broker_strand_post(part, &part->close.fail_task);
     }
-    broker_log_hold(part, &part->close.task, BROKER_HOLD_TASK); /* never released */
+    broker_log_pause_appends(part, &part->close.task, BROKER_PAUSE_TASK); /* never released */
     pthread_mutex_unlock(&part->mu);
 }
 

@@ -9,7 +9,9 @@
 struct broker_role;
 struct broker_topic;
 
-enum { BROKER_OPEN_LANES = 256 }; /* slots for the owners of partitions that wait to be opened */
+enum {
+    BROKER_OPEN_SUBQUEUES = 256
+}; /* slots for the owners of partitions that wait to be opened */
 
 enum broker_open_state {
     BROKER_OPEN_NONE = 0,
@@ -21,10 +23,10 @@ enum broker_open_state {
 /* Partitions that wait to be opened: open_queue.c. */
 struct broker_open_queue {
     pthread_mutex_t mu;
-    _Atomic uint64_t owners[BROKER_OPEN_LANES];        /* of `urgent`: see client_key_slot */
-    struct list urgent[BROKER_OPEN_LANES], background; /* @locks mu */
-    struct list posted;                                /* the opens in progress. @locks mu */
-    uint32_t lane;           /* the index in `urgent` that was served last. @locks mu */
+    _Atomic uint64_t owners[BROKER_OPEN_SUBQUEUES];        /* of `urgent`: see client_key_slot */
+    struct list urgent[BROKER_OPEN_SUBQUEUES], background; /* @locks mu */
+    struct list posted;                                    /* the opens in progress. @locks mu */
+    uint32_t subqueue;       /* the index in `urgent` that was served last. @locks mu */
     uint32_t running;        /* the length of `posted`. @locks mu */
     uint32_t parallel;       /* the limit of `running`, except for one more slot */
     uint32_t creation_slots; /* free slots for new logs, which are not in `posted`. @locks mu */
@@ -127,7 +129,7 @@ void broker_partition_set_offline_reason(struct broker_partition *part,
  * @locks part->mu held */
 void broker_retry_backoff(struct broker_partition *part, bool failed);
 /* Let reopen.c bring a partition online whose corruption is gone. Any thread. @locks part->mu held */
-void broker_damage_ended(struct broker_partition *part);
+void broker_corruption_ended(struct broker_partition *part);
 /* Mark a corrupted log as being repaired, and return it with a reference. Returns NULL if a repair
  * runs or is not due. @locks takes part->mu */
 struct broker_log *broker_repair_begin(struct broker_partition *part);
@@ -221,7 +223,7 @@ int broker_log_create_copy(struct broker_partition *part, const struct sti_bindi
                            const struct sti_storage_settings *settings, struct broker_log **out,
                            struct sti_err *err);
 /* Make such a copy the log of its partition. The caller has a reference to each of the two logs, and
- * retires the old one. @thread strand, with the log held */
+ * retires the old one. @thread strand, with appends paused */
 void broker_log_switch(struct broker_log *log);
 
 /* ---- reopen.c -------------------------------------------------------------------------------- */

@@ -151,7 +151,7 @@ static void on_failed(void *ctx, const struct sti_err *err)
     part->poisoned = part->health.unsaved = true;
     if (part->state == BROKER_PART_ONLINE) {
         broker_partition_set_state(part, BROKER_PART_OFFLINE, &reason);
-    } else if (part->state == BROKER_PART_OPENING && !part->damaged) {
+    } else if (part->state == BROKER_PART_OPENING && !part->corrupt) {
         broker_partition_set_offline_reason(part, &reason); /* open_finish reads it */
     }
     pthread_mutex_unlock(&part->mu);
@@ -164,7 +164,7 @@ static void on_failed(void *ctx, const struct sti_err *err)
 
 /* Storage has found corruption in an open log. The partition goes offline, as it would at startup.
  * Written batches are still acknowledged, and reads outside the corrupted range still succeed. */
-static void on_damaged(void *ctx, const struct sti_err *err)
+static void on_corruption(void *ctx, const struct sti_err *err)
 {
     struct broker_partition *part = partition_of(ctx);
     struct sti_err reason;
@@ -174,8 +174,8 @@ static void on_damaged(void *ctx, const struct sti_err *err)
     sti_err_set(&reason, STI_E_DATA_LOSS, "%s-%d takes no appends: %.180s", part->topic,
                 part->index, err->msg);
     pthread_mutex_lock(&part->mu);
-    bool first = !part->damaged;
-    part->damaged = true;
+    bool first = !part->corrupt;
+    part->corrupt = true;
     if (first && part->state == BROKER_PART_ONLINE) {
         broker_partition_set_state(part, BROKER_PART_OFFLINE, &reason);
     } else if (first && part->state == BROKER_PART_OPENING) {
@@ -206,7 +206,7 @@ static const struct sti_storage_events events = {
     .struct_size = sizeof events,
     .synced = on_synced,
     .failed = on_failed,
-    .damaged = on_damaged,
+    .damaged = on_corruption,
     .recovering = on_recovering,
 };
 
@@ -296,14 +296,14 @@ void broker_log_switch(struct broker_log *log)
     struct sti_storage_settings settings;
     struct sti_err err;
     pthread_mutex_lock(&part->mu);
-    STI_ASSERT(broker_is_held(&part->holds) && !part->append.active);
+    STI_ASSERT(broker_appends_are_paused(&part->append_pauses) && !part->append.active);
     part->log = broker_log_ref(log);
     part->storage = log->storage;
     broker_partition_set_disk(part, log->disk);
     atomic_store(&old->is_copy, true);
     atomic_store(&log->is_copy, false);
-    if (broker_is_damaged(part)) { /* found during the last step, and only in the old copy */
-        broker_damage_ended(part);
+    if (broker_is_corrupt(part)) { /* found during the last step, and only in the old copy */
+        broker_corruption_ended(part);
     }
     pthread_mutex_unlock(&part->mu);
     broker_log_put(old);
@@ -313,7 +313,7 @@ void broker_log_switch(struct broker_log *log)
     struct sti_storage_state state = broker_log_state(log);
     sti_err_set(&err, STI_E_IO, "storage %s failed at the end of a move", log->storage.name);
     if ((state.flags & STI_STORAGE_STATE_DAMAGED) != 0) {
-        on_damaged(log, &err);
+        on_corruption(log, &err);
     } else if ((state.flags & STI_STORAGE_STATE_POISONED) != 0) {
         on_failed(log, &err);
     } else {
@@ -560,7 +560,7 @@ static void open_finish(struct broker_partition *part, int state, const struct s
         }
         broker_append_post(part);
         poisoned = part->poisoned;
-        if (state == BROKER_PART_ONLINE && (part->damaged || poisoned)) {
+        if (state == BROKER_PART_ONLINE && (part->corrupt || poisoned)) {
             /* Storage failed during the open. The append reports that to the queued batches. */
             broker_partition_set_state(part, BROKER_PART_OFFLINE, &found);
         }
@@ -571,7 +571,7 @@ static void open_finish(struct broker_partition *part, int state, const struct s
             broker_verification_post(part);
         }
     }
-    bool needs_base = broker_awaits_remote_end(part) || broker_base_is_missing(part);
+    bool needs_snapshot = broker_awaits_remote_end(part) || broker_remote_snapshot_is_missing(part);
     bool moves = broker_must_move(part);
     pthread_mutex_unlock(&part->mu);
     struct broker_location location;
@@ -582,7 +582,7 @@ static void open_finish(struct broker_partition *part, int state, const struct s
     if (poisoned) {
         part->broker->partitions->callbacks->schedule_recovery(part->broker);
     }
-    if (needs_base) {
+    if (needs_snapshot) {
         part->broker->partitions->callbacks->remote_changed(part, false);
     }
     broker_batches_complete(failed, reason->code, reason);
@@ -648,10 +648,10 @@ static void bump_begin(struct broker_reopen *attempt)
     struct broker_partition *part = attempt->part;
     int32_t by = part->health.lost_epoch - part->role->leader_epoch + 1;
     size_t len = 0;
-    uint8_t *command =
-        part->broker->clustered
-            ? broker_failure_encode(part, part->role->partition_epoch, CATALOG_DOUBTFUL, &len)
-            : catalog_encode_recovery_bump(part->topic_id, by, &len);
+    uint8_t *command = part->broker->clustered
+                           ? broker_failure_encode(part, part->role->partition_epoch,
+                                                   CATALOG_MAY_LACK_RECORDS, &len)
+                           : catalog_encode_recovery_bump(part->topic_id, by, &len);
     attempt->proposal.done = bump_done;
     broker_propose(part->broker, &attempt->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
@@ -669,7 +669,7 @@ static int open_bump_epoch(struct broker_partition *part, struct sti_err *err)
     pthread_mutex_lock(&part->mu);
     part->health.reopen_posted = true;
     pthread_mutex_unlock(&part->mu);
-    /* The ticker retries if the command fails. */
+    /* The periodic task retries if the command fails. */
     part->broker->partitions->callbacks->schedule_recovery(part->broker);
     bump_begin(attempt);
     return STI_OK;
@@ -745,7 +745,7 @@ void broker_partition_fail_all(struct broker_partition *part, bool closed)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     pthread_mutex_lock(&part->mu);
-    broker_verification_unpark(part);
+    broker_verification_resume(part);
     struct broker_batch *queued = broker_batches_take(&part->append.queue);
     bool moved = part->close.moved, remove = part->close.remove && !moved;
     pthread_mutex_unlock(&part->mu);

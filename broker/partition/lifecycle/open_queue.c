@@ -68,27 +68,27 @@ static void start_open(struct broker_open_queue *queue, struct broker_partition 
     broker_strand_post(part, &part->open.task);
 }
 
-static struct list *urgent_lane(struct broker_open_queue *queue,
-                                const struct broker_partition *part)
+static struct list *urgent_subqueue(struct broker_open_queue *queue,
+                                    const struct broker_partition *part)
 {
-    return &queue->urgent[client_key_slot(queue->owners, BROKER_OPEN_LANES,
-                                          strand_owner(&part->strand))];
+    return &queue->urgent[client_key_slot(queue->owners, BROKER_OPEN_SUBQUEUES,
+                                          strand_client_key(&part->strand))];
 }
 
-/* Queue an urgent partition. Those that were only promoted stay behind all others of their lane.
+/* Queue an urgent partition. Those that were only promoted stay behind all others of their subqueue.
  * @locks queue->mu held */
 static void push_urgent(struct broker_open_queue *queue, struct broker_partition *part,
                         bool promoted)
 {
-    struct list *lane = urgent_lane(queue, part);
-    struct list_node *after = list_last(lane);
+    struct list *subqueue = urgent_subqueue(queue, part);
+    struct list_node *after = list_last(subqueue);
     while (!promoted && after != NULL &&
            STI_CONTAINER_OF(after, struct broker_partition, open.node)->open.promoted) {
-        after = list_prev(lane, after);
+        after = list_prev(subqueue, after);
     }
     part->open.promoted = promoted;
     part->open.queue_state = BROKER_OPEN_URGENT;
-    list_insert_after(after != NULL ? after : list_sentinel(lane), &part->open.node);
+    list_insert_after(after != NULL ? after : list_sentinel(subqueue), &part->open.node);
 }
 
 /* True if there is a slot for an urgent partition. @locks queue->mu held */
@@ -97,14 +97,14 @@ static bool has_slot(struct broker_open_queue *queue, const struct broker_partit
     if (queue->running != queue->parallel) {
         return queue->running < queue->parallel;
     }
-    uint64_t owner = strand_owner(
+    uint64_t owner = strand_client_key(
         &STI_CONTAINER_OF(list_first(&queue->posted), struct broker_partition, open.node)->strand);
     LIST_FOR_EACH (other, &queue->posted, struct broker_partition, open.node) {
-        if (strand_owner(&other->strand) != owner) {
+        if (strand_client_key(&other->strand) != owner) {
             return false;
         }
     }
-    return strand_owner(&part->strand) != owner;
+    return strand_client_key(&part->strand) != owner;
 }
 
 /* Return the first urgent partition of the next owner that may start, or NULL.
@@ -112,9 +112,9 @@ static bool has_slot(struct broker_open_queue *queue, const struct broker_partit
 static struct broker_partition *next_urgent(struct broker_open_queue *queue)
 {
     STI_ASSERT_LOCKED(&queue->mu);
-    for (int i = 0; i < BROKER_OPEN_LANES; i++) {
-        queue->lane = (queue->lane + 1) % BROKER_OPEN_LANES;
-        struct broker_partition *part = LIST_OBJECT(list_first(&queue->urgent[queue->lane]),
+    for (int i = 0; i < BROKER_OPEN_SUBQUEUES; i++) {
+        queue->subqueue = (queue->subqueue + 1) % BROKER_OPEN_SUBQUEUES;
+        struct broker_partition *part = LIST_OBJECT(list_first(&queue->urgent[queue->subqueue]),
                                                     struct broker_partition, open.node);
         if (part != NULL && (has_creation_slot(queue, part) || has_slot(queue, part))) {
             return part;

@@ -14,7 +14,7 @@ static bool can_reopen(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (part->state != BROKER_PART_OFFLINE || part->health.repairing ||
-        (part->damaged && !part->poisoned)) {
+        (part->corrupt && !part->poisoned)) {
         return false;
     }
     switch (part->offline_code) {
@@ -67,7 +67,7 @@ static void close_handles(struct broker_partition *part)
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;
     part->repl = NULL;
-    part->poisoned = part->damaged = false;
+    part->poisoned = part->corrupt = false;
     atomic_store(&part->offsets.synced_end, 0);
     pthread_mutex_unlock(&part->mu);
     if (repl != NULL) {

@@ -1,6 +1,6 @@
 /* replica_failure.c -- reports failed replicas of this node to the cluster.
  *
- * A replica is faulty if it accepts no appends: its log is corrupted, a write or sync has failed,
+ * A replica is unwritable if it accepts no appends: its log is corrupted, a write or sync has failed,
  * or its disk is full while it leads. After a report the cluster elects another leader. If there is
  * none, this replica stays leader and serves what it can read. If all disks are full, leadership
  * comes back to it. So it reports a full disk again only after a pause that grows: retention and
@@ -78,7 +78,7 @@ static void report_done(struct broker *broker, struct list *rows, int status,
     bool newer = part->next_role != NULL || part->role->partition_epoch != report->epoch;
     if (status == STI_OK) {
         part->health.reported_epoch = report->epoch;
-        part->records_lost = part->records_lost && report->state != CATALOG_DOUBTFUL;
+        part->records_lost = part->records_lost && report->state != CATALOG_MAY_LACK_RECORDS;
     } else if (newer && !report->of_disk) {
         broker_failure_report(part); /* check again with the new role */
     }
@@ -86,7 +86,7 @@ static void report_done(struct broker *broker, struct list *rows, int status,
     if (status == STI_OK) {
         sti_log(
             broker->host, STI_LOG_WARN, "replica_reported",
-            report->state == CATALOG_DOUBTFUL
+            report->state == CATALOG_MAY_LACK_RECORDS
                 ? "records are missing at the end of this replica: it becomes leader only if no "
                   "other replica can"
                 : "this replica takes no appends: it becomes leader only if no other replica can",
@@ -95,7 +95,7 @@ static void report_done(struct broker *broker, struct list *rows, int status,
         sti_log(broker->host, STI_LOG_WARN, "replica_not_reported", err->msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_STR("code", sti_status_name(status)));
-        /* The ticker retries the report. */
+        /* The periodic task retries the report. */
         broker->partitions->callbacks->schedule_recovery(broker);
     }
     report_free(report);
@@ -114,7 +114,7 @@ static uint8_t *report_encode(struct list *rows, uint32_t count, size_t *len)
     return broker_failure_encode(report->part, report->epoch, (int)report->state, len);
 }
 
-const struct broker_proposal_kind broker_failure_proposals = {.rows_max = 1,
+const struct broker_proposal_kind broker_failure_proposals = {.entries_max = 1,
                                                               .in_flight_max = IN_FLIGHT_MAX,
                                                               .flags = STI_PROPOSAL_FREES_SPACE,
                                                               .encode = report_encode,
@@ -125,18 +125,18 @@ static void report_run(struct sti_task *task)
     struct report *report = STI_CONTAINER_OF(task, struct report, task);
     struct broker_partition *part = report->part;
     pthread_mutex_lock(&part->mu);
-    bool faulty = part->state == BROKER_PART_OFFLINE || (part->health.disk_full && part->leads);
+    bool unwritable = part->state == BROKER_PART_OFFLINE || (part->health.disk_full && part->leads);
     report->epoch = part->role->partition_epoch;
     /* A loss matters only if this replica can be elected. */
     part->records_lost = part->records_lost && part->electable;
     bool only_full = part->state == BROKER_PART_ONLINE && part->role->isr_count > 1;
-    report->state = part->records_lost ? CATALOG_DOUBTFUL
+    report->state = part->records_lost ? CATALOG_MAY_LACK_RECORDS
                     : only_full        ? CATALOG_BEHIND
-                                       : CATALOG_FAULTY;
+                                       : CATALOG_UNWRITABLE;
     part->health.disk_full = false;
     bool send = part->records_lost ||
-                (faulty && part->health.reported_epoch != report->epoch && part->electable);
-    if (faulty && !send) { /* the failure is already reported, or does not matter */
+                (unwritable && part->health.reported_epoch != report->epoch && part->electable);
+    if (unwritable && !send) { /* the failure is already reported, or does not matter */
         part->health.reported_epoch = report->epoch;
     }
     part->health.report_posted = send;
@@ -245,7 +245,7 @@ static struct report *disk_report_new(struct broker_partition *part, bool failed
 
     *report = (struct report){.part = part,
                               .epoch = role->partition_epoch,
-                              .state = failed ? CATALOG_FAULTY : CATALOG_BEHIND,
+                              .state = failed ? CATALOG_UNWRITABLE : CATALOG_BEHIND,
                               .of_disk = true};
     part->health.disk_report_posted = true;
     broker_partition_ref(part);

@@ -14,16 +14,16 @@ enum when { NEVER, IF_NEEDED, ALWAYS };
 
 static const struct steps {
     bool reports;
-    enum when lowers;    /* needed if the change reaches committed records */
-    enum when publishes; /* needed unless the change has failed without an effect */
-    const char *renewed; /* the message after a reset */
+    enum when lowers;          /* needed if the change reaches committed records */
+    enum when publishes;       /* needed unless the change has failed without an effect */
+    const char *reset_message; /* the message after a reset */
 } steps[] = {
     [BROKER_CHANGE_LEADER] =
         {true, IF_NEEDED, IF_NEEDED,
          "the leader has deleted the records that this replica needs next: the "
          "replica starts with an empty log"},
-    /* After a failure, publishing drops the base that was taken for the new log. */
-    [BROKER_CHANGE_REMOTE] = {true, IF_NEEDED, ALWAYS, BROKER_RENEWED_AT_REMOTE_END},
+    /* After a failure, publishing drops the remote snapshot that was taken for the new log. */
+    [BROKER_CHANGE_REMOTE] = {true, IF_NEEDED, ALWAYS, BROKER_RESET_AT_REMOTE_END},
     /* The records are copied again, so none is lost. */
     [BROKER_CHANGE_STALE] = {false, ALWAYS, IF_NEEDED, NULL},
     /* Likewise. The replica is offline, and its reopen publishes the offsets. */
@@ -88,9 +88,9 @@ static void publish_offsets(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_storage_state state = broker_log_state(part->log);
-    broker_base_check(part, part->log, &state);
+    broker_remote_snapshot_check(part, part->log, &state);
     pthread_mutex_lock(&part->mu);
-    STI_ASSERT(broker_is_held(&part->holds) && !part->append.active);
+    STI_ASSERT(broker_appends_are_paused(&part->append_pauses) && !part->append.active);
     part->offsets.generation++;
     part->append.next_offset = state.written_end;
     broker_readers_rewind(&part->readers);
@@ -98,7 +98,7 @@ static void publish_offsets(struct broker_partition *part)
     part->offsets.former_high = MIN(part->offsets.former_high, state.written_end);
     atomic_store(&part->offsets.written_end, state.written_end);
     atomic_store(&part->offsets.synced_end, state.synced_end);
-    if (!broker_has_remote(part)) { /* the log may no longer continue a stored base */
+    if (!broker_has_remote(part)) { /* the log may no longer continue a stored remote snapshot */
         atomic_store(&part->offsets.remote_start, -1);
     }
     int64_t high = broker_high_watermark(part);
@@ -133,8 +133,8 @@ int broker_log_change(struct broker_partition *part, const struct broker_log_cha
     } else if (change->staged != NULL) {
         (void)log->vt->close(change->staged, NULL);
     }
-    if (rc == STI_OK && change->kind == BROKER_RESET && todo->renewed != NULL) {
-        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", todo->renewed,
+    if (rc == STI_OK && change->kind == BROKER_RESET && todo->reset_message != NULL) {
+        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", todo->reset_message,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("log_end", end), STI_F_INT("log_start", offset));
     }
@@ -153,7 +153,7 @@ int broker_log_change(struct broker_partition *part, const struct broker_log_cha
 
 /* ---- a follower that is older than the removal of tombstones --------------------------------- */
 
-/* Delete the log, so that it is copied again. @thread strand, with the log held */
+/* Delete the log, so that it is copied again. @thread strand, with appends paused */
 static int stale_log_reset(struct broker_partition *part, int64_t purged_end, struct sti_err *err)
 {
     const struct broker_log_change change = {

@@ -8,7 +8,7 @@
  * partitions never load it, because a reader in the newest epoch does not need it, and neither does
  * an append. A corrupted range counts as part of the epoch before it.
  *
- * The table of a tiered partition begins with the epochs of its base (remote.h). So readers are
+ * The table of a tiered partition begins with the epochs of its remote snapshot (remote.h). So readers are
  * checked in the same way wherever the local log starts.
  *
  * The file `leader-epoch-checkpoint` (Kafka's format, log_files.h) is a copy of the table. Storage
@@ -56,11 +56,11 @@ int64_t broker_epochs_end(const struct broker_partition *part, int32_t epoch, in
         *found = part->offsets.last_epoch;
         return broker_log_end(part);
     }
-    while (epochs->rows[i].epoch <= epoch) { /* the last row is above `epoch` */
+    while (epochs->entries[i].epoch <= epoch) { /* the last row is above `epoch` */
         i++;
     }
-    *found = i == 0 ? -1 : epochs->rows[i - 1].epoch;
-    int64_t end = epochs->rows[i].start_offset;
+    *found = i == 0 ? -1 : epochs->entries[i - 1].epoch;
+    int64_t end = epochs->entries[i].start_offset;
     return i == 0 ? log_start : MAX(end, log_start);
 }
 
@@ -70,9 +70,9 @@ bool broker_epochs_diverge(const struct broker_partition *part, int64_t offset, 
     if (last_epoch < 0 || offset <= broker_log_start(part)) {
         return false;
     }
-    /* A base that is newer than an old cluster state lacks the epochs of deleted records. */
+    /* A remote snapshot that is newer than an old cluster state lacks the epochs of deleted records. */
     const struct broker_epochs *epochs = part->epochs.table;
-    if (broker_has_remote(part) && has_table(part) && offset <= epochs->rows[0].start_offset) {
+    if (broker_has_remote(part) && has_table(part) && offset <= epochs->entries[0].start_offset) {
         return false;
     }
     *end = broker_epochs_end(part, last_epoch, epoch);
@@ -98,7 +98,7 @@ static int search_read(struct search *s, int64_t offset, struct sti_err *err)
 {
     int rc = s->log->vt->headers(s->log->store, offset, offset + 1, search_visit, s, err);
     if (rc == STI_E_DATA_LOSS) {
-        int32_t epoch = s->epochs == NULL ? -1 : s->epochs->rows[s->epochs->count - 1].epoch;
+        int32_t epoch = s->epochs == NULL ? -1 : s->epochs->entries[s->epochs->count - 1].epoch;
         s->found = (struct sti_batch_header){.base_offset = offset, .leader_epoch = epoch};
         return STI_OK;
     }
@@ -115,8 +115,8 @@ static int search_add(struct search *s, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", s->part->topic,
                            s->part->index);
     }
-    grown->rows[count] = (struct sti_epoch_entry){.epoch = s->found.leader_epoch,
-                                                  .start_offset = s->found.base_offset};
+    grown->entries[count] = (struct sti_epoch_entry){.epoch = s->found.leader_epoch,
+                                                     .start_offset = s->found.base_offset};
     grown->count = count + 1;
     s->epochs = grown;
     return STI_OK;
@@ -151,29 +151,31 @@ static int search_all(struct search *s, const struct sti_storage_state *state, s
     return rc;
 }
 
-/* Put the epochs of the base in front of those of the local log.
+/* Put the epochs of the remote snapshot in front of those of the local log.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE @locks part->mu held */
 static int search_add_remote(struct search *s, struct sti_err *err)
 {
-    const Streamit__Internal__RemoteState *base = broker_base(s->part);
-    if (base == NULL) {
-        return broker_base_is_missing(s->part) ? broker_base_missing_error(s->part, err) : STI_OK;
+    const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(s->part);
+    if (snapshot == NULL) {
+        return broker_remote_snapshot_is_missing(s->part)
+                   ? broker_remote_snapshot_missing_error(s->part, err)
+                   : STI_OK;
     }
     struct broker_epochs *local = s->epochs;
     int rc = STI_OK;
     s->epochs = NULL;
-    for (size_t i = 0;
-         rc == STI_OK && i < base->n_epochs && base->epoch_starts[i] < local->rows[0].start_offset;
+    for (size_t i = 0; rc == STI_OK && i < snapshot->n_epochs &&
+                       snapshot->epoch_starts[i] < local->entries[0].start_offset;
          i++) {
-        s->found.leader_epoch = base->epochs[i];
-        s->found.base_offset = base->epoch_starts[i];
+        s->found.leader_epoch = snapshot->epochs[i];
+        s->found.base_offset = snapshot->epoch_starts[i];
         rc = search_add(s, err);
     }
     for (uint32_t i = 0; rc == STI_OK && i < local->count; i++) {
-        s->found.leader_epoch = local->rows[i].epoch;
-        s->found.base_offset = local->rows[i].start_offset;
+        s->found.leader_epoch = local->entries[i].epoch;
+        s->found.base_offset = local->entries[i].start_offset;
         if (s->epochs == NULL ||
-            s->found.leader_epoch > s->epochs->rows[s->epochs->count - 1].epoch) {
+            s->found.leader_epoch > s->epochs->entries[s->epochs->count - 1].epoch) {
             rc = search_add(s, err);
         }
     }
@@ -261,7 +263,7 @@ void broker_epochs_save(struct broker_partition *part, struct broker_log *log)
         size_t size = ((size_t)part->epochs.table->count + 1) * EPOCHS_LINE_MAX;
         text = malloc(size);
         len = text == NULL ? 0
-                           : sti_epochs_format(text, size, part->epochs.table->rows,
+                           : sti_epochs_format(text, size, part->epochs.table->entries,
                                                part->epochs.table->count);
         part->epochs.unsaved = false;
     }

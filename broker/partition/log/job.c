@@ -100,14 +100,14 @@ static void exclusive_run(struct sti_task *task)
     } else {
         broker_job_next(job, NULL, 0);
     }
-    broker_log_release(part, BROKER_HOLD_TASK);
+    broker_log_resume_appends(part, BROKER_PAUSE_TASK);
 }
 
 void broker_job_exclusive(struct broker_job *job, broker_job_step *step)
 {
     job->step = step;
     job->timer.task.run = exclusive_run;
-    if (!broker_log_try_hold(job->part, &job->timer.task, BROKER_HOLD_TASK)) {
+    if (!broker_log_try_pause_appends(job->part, &job->timer.task, BROKER_PAUSE_TASK)) {
         broker_job_continue(job, STI_E_CANCELLED, NULL);
     }
 }

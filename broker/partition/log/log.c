@@ -1,4 +1,4 @@
-/* log.c -- the references to an open log, and the holds that keep appends waiting.
+/* log.c -- the references to an open log, and the pauses that keep appends waiting.
  *
  * A close and a move first take the log away from the partition, so that it gets no new users. The
  * last reference then lets them continue.
@@ -85,21 +85,22 @@ void broker_corruption_report(struct broker_log *log, int64_t offset)
 
 /* ---- holds ----------------------------------------------------------------------------------- */
 
-void broker_holds_post(struct broker_partition *part)
+void broker_pauses_post(struct broker_partition *part)
 {
-    while (part->holds.waiting != NULL) {
-        struct sti_task *task = part->holds.waiting;
-        part->holds.waiting = task->next;
+    while (part->append_pauses.waiting != NULL) {
+        struct sti_task *task = part->append_pauses.waiting;
+        part->append_pauses.waiting = task->next;
         broker_strand_post(part, task);
     }
 }
 
-void broker_log_hold(struct broker_partition *part, struct sti_task *task, enum broker_hold reason)
+void broker_log_pause_appends(struct broker_partition *part, struct sti_task *task,
+                              enum broker_pause_reason reason)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    struct sti_task **at = &part->holds.waiting;
-    part->holds.total++;
-    part->holds.counts[reason]++;
+    struct sti_task **at = &part->append_pauses.waiting;
+    part->append_pauses.total++;
+    part->append_pauses.counts[reason]++;
     if (part->append.active) {
         STI_ASSERT(task != NULL);
         while (*at != NULL) {
@@ -112,35 +113,35 @@ void broker_log_hold(struct broker_partition *part, struct sti_task *task, enum 
     }
 }
 
-bool broker_log_try_hold(struct broker_partition *part, struct sti_task *task,
-                         enum broker_hold reason)
+bool broker_log_try_pause_appends(struct broker_partition *part, struct sti_task *task,
+                                  enum broker_pause_reason reason)
 {
     pthread_mutex_lock(&part->mu);
     bool open = !broker_is_closing(part);
     if (open) {
-        broker_log_hold(part, task, reason);
+        broker_log_pause_appends(part, task, reason);
     }
     pthread_mutex_unlock(&part->mu);
     return open;
 }
 
-bool broker_log_convert_hold(struct broker_partition *part, enum broker_hold from,
-                             enum broker_hold to)
+bool broker_log_convert_pause(struct broker_partition *part, enum broker_pause_reason from,
+                              enum broker_pause_reason to)
 {
     pthread_mutex_lock(&part->mu);
-    bool held = part->holds.counts[from] > 0;
-    part->holds.counts[from] -= held;
-    part->holds.counts[to] += held;
+    bool held = part->append_pauses.counts[from] > 0;
+    part->append_pauses.counts[from] -= held;
+    part->append_pauses.counts[to] += held;
     pthread_mutex_unlock(&part->mu);
     return held;
 }
 
-void broker_log_release(struct broker_partition *part, enum broker_hold reason)
+void broker_log_resume_appends(struct broker_partition *part, enum broker_pause_reason reason)
 {
     pthread_mutex_lock(&part->mu);
-    STI_ASSERT(part->holds.counts[reason] > 0 && !part->append.active);
-    part->holds.total--;
-    part->holds.counts[reason]--;
+    STI_ASSERT(part->append_pauses.counts[reason] > 0 && !part->append.active);
+    part->append_pauses.total--;
+    part->append_pauses.counts[reason]--;
     broker_activity_progress(part);
     if (broker_can_append(part)) {
         broker_append_post(part);

@@ -30,17 +30,17 @@ struct broker_log {
 };
 
 /* Why appends wait. */
-enum broker_hold {
-    BROKER_HOLD_TASK, /* one task of the strand, such as a role change, a truncation or the close */
-    BROKER_HOLD_DESCRIBE, /* a client lists the producers; the number of these is limited */
-    BROKER_HOLD_MOVE, /* a move waits for its target, so waiting appends do not show a hung disk */
-    BROKER_HOLD_SWITCH, /* a move stores which copy counts; only the move may end this hold */
-    BROKER_HOLD_REASONS
+enum broker_pause_reason {
+    BROKER_PAUSE_TASK, /* one task of the strand, such as a role change, a truncation or the close */
+    BROKER_PAUSE_DESCRIBE, /* a client lists the producers; the number of these is limited */
+    BROKER_PAUSE_MOVE, /* a move waits for its target, so waiting appends do not show a hung disk */
+    BROKER_PAUSE_SWITCH, /* a move stores which copy counts; only the move may end this pause */
+    BROKER_PAUSE_REASONS
 };
 
-/* The holds of a partition. No append starts while there is one. @locks part->mu */
-struct broker_holds {
-    uint32_t total, counts[BROKER_HOLD_REASONS];
+/* The pauses of a partition. No append starts while there is one. @locks part->mu */
+struct broker_append_pauses {
+    uint32_t total, counts[BROKER_PAUSE_REASONS];
     struct sti_task *waiting; /* tasks that wait for the end of the active append */
 };
 
@@ -99,8 +99,8 @@ struct broker_digest {
 
 struct broker_epochs {
     uint32_t count;
-    bool has_remote;               /* it was loaded while the partition had a remote log */
-    struct sti_epoch_entry rows[]; /* ascending; the last row is the epoch of the last batch */
+    bool has_remote;                  /* it was loaded while the partition had a remote log */
+    struct sti_epoch_entry entries[]; /* ascending; the last row is the epoch of the last batch */
 };
 
 /* How far the log of a replica was compacted: cleaner_checkpoint.c. */
@@ -116,7 +116,7 @@ struct broker_compacted {
 
 /* The checkpoint of high watermarks: watermark_checkpoint.c. */
 struct broker_watermarks {
-    struct broker_ticker ticker;
+    struct broker_periodic_task periodic_task;
     _Atomic bool scheduled; /* a write is scheduled; always true on a standalone node */
     bool enabled, failed;
     void *loaded; /* the Marks message that was read at startup, or NULL. @locks admin_mu */
@@ -139,7 +139,7 @@ struct broker_location {
 struct broker_locations {
     pthread_mutex_t write_mu; /* held while the note is written; taken before `mu` */
     pthread_mutex_t mu;       /* a leaf; protects the fields below */
-    struct list rows;
+    struct list entries;
     void *tree;              /* the same rows, in a tree of tsearch */
     uint64_t version, saved; /* counts the changes; the last one that is durable */
 };
@@ -181,19 +181,20 @@ int broker_read_header(struct broker_log *log, int64_t offset, struct sti_batch_
                        struct sti_err *err);
 /* Let storage find the corruption in the segment of `offset`. The partition goes offline. Blocks. */
 void broker_corruption_report(struct broker_log *log, int64_t offset);
-/* Run a task on the strand while no append is active. No append starts until broker_log_release. Tasks
- * run in order. `task` is NULL if the caller holds the log already. @locks part->mu held */
-void broker_log_hold(struct broker_partition *part, struct sti_task *task, enum broker_hold reason);
+/* Run a task on the strand while no append is active. No append starts until broker_log_resume_appends. Tasks
+ * run in order. `task` is NULL if the caller has paused appends already. @locks part->mu held */
+void broker_log_pause_appends(struct broker_partition *part, struct sti_task *task,
+                              enum broker_pause_reason reason);
 /* The same without the lock. Returns false if the partition is closing; the task then does not run. */
-bool broker_log_try_hold(struct broker_partition *part, struct sti_task *task,
-                         enum broker_hold reason);
-/* Change the reason of a hold. Returns false if there is none for `from`. @locks takes part->mu */
-bool broker_log_convert_hold(struct broker_partition *part, enum broker_hold from,
-                             enum broker_hold to);
-/* End a hold, so that appends can start again. @locks takes part->mu */
-void broker_log_release(struct broker_partition *part, enum broker_hold reason);
+bool broker_log_try_pause_appends(struct broker_partition *part, struct sti_task *task,
+                                  enum broker_pause_reason reason);
+/* Change the reason of a pause. Returns false if there is none for `from`. @locks takes part->mu */
+bool broker_log_convert_pause(struct broker_partition *part, enum broker_pause_reason from,
+                              enum broker_pause_reason to);
+/* End a pause, so that appends can start again. @locks takes part->mu */
+void broker_log_resume_appends(struct broker_partition *part, enum broker_pause_reason reason);
 /* Post the tasks that have waited for the end of the active append. @locks part->mu held */
-void broker_holds_post(struct broker_partition *part);
+void broker_pauses_post(struct broker_partition *part);
 
 /* Take another reference. For part->log, the caller is the strand or holds part->mu. */
 static inline struct broker_log *broker_log_ref(struct broker_log *log)
@@ -210,32 +211,34 @@ static inline struct sti_storage_state broker_log_state(const struct broker_log 
     return state;
 }
 
-/* True if there is a hold with this reason. @locks takes part->mu */
-static inline bool broker_log_is_held_for(struct broker_partition *part, enum broker_hold reason)
+/* True if there is a pause with this reason. @locks takes part->mu */
+static inline bool broker_log_is_paused_for(struct broker_partition *part,
+                                            enum broker_pause_reason reason)
 {
-    return broker_log_convert_hold(part, reason, reason);
+    return broker_log_convert_pause(part, reason, reason);
 }
 
-static inline bool broker_is_held(const struct broker_holds *holds)
+static inline bool broker_appends_are_paused(const struct broker_append_pauses *pauses)
 {
-    return holds->total > 0;
+    return pauses->total > 0;
 }
 
-static inline uint32_t broker_hold_count(const struct broker_holds *holds, enum broker_hold reason)
+static inline uint32_t broker_pause_count(const struct broker_append_pauses *pauses,
+                                          enum broker_pause_reason reason)
 {
-    return holds->counts[reason];
+    return pauses->counts[reason];
 }
 
 /* ---- change.c -------------------------------------------------------------------------------- */
 
 /* Truncate, reset or replace a part of the open log, and update everything that is derived from it.
  * @return STI_OK; an error of broker_committed_change (the log is unchanged), or of storage
- * @thread strand, with the log held */
+ * @thread strand, with appends paused */
 int broker_log_change(struct broker_partition *part, const struct broker_log_change *change,
                       struct sti_err *err);
 /* End the check of a follower's log (compaction.unchecked). The log is deleted if it ends before
  * the leader's `purged_end`. After a failure, the log stays unchecked.
- * @thread strand, with the log held */
+ * @thread strand, with appends paused */
 void broker_replica_check_purged(struct broker_partition *part, int64_t purged_end);
 
 /* ---- job.c: any thread, without part->mu ----------------------------------------------------- */
@@ -249,7 +252,7 @@ bool broker_job_ok(struct broker_job *job, int status, const struct sti_err *err
 /* Schedule a step. broker_job_continue first passes `status` and job->err to broker_job_ok. */
 void broker_job_next(struct broker_job *job, broker_job_step *step, uint64_t delay_us);
 void broker_job_continue(struct broker_job *job, int status, broker_job_step *step);
-/* Run a step on the strand of the partition. The log is held until it returns. */
+/* Run a step on the strand of the partition. Appends are paused until it returns. */
 void broker_job_exclusive(struct broker_job *job, broker_job_step *step);
 /* Read batches of one segment into job->slice, and continue. An empty range gives no batches. */
 void broker_job_read(struct broker_job *job, int64_t from, int64_t to, uint64_t max_bytes,
@@ -298,7 +301,7 @@ int broker_location_find(const struct broker_partition *part, const struct sti_s
 
 /* ---- epochs.c -------------------------------------------------------------------------------- */
 
-/* True if broker_epochs_end can answer for this epoch without broker_epochs_load. @locks part->mu held */
+/* True if broker_epochs_end can respond for this epoch without broker_epochs_load. @locks part->mu held */
 bool broker_epochs_known(const struct broker_partition *part, int32_t epoch);
 /* Load the start offsets of all leader epochs. Blocks on the disk; the caller keeps `log` open.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE, or an error of storage's `headers`
@@ -342,7 +345,7 @@ int broker_compacted_save(struct broker_partition *part, const struct broker_com
 /* Lower the cleaner checkpoint to `offset`, and cancel a running compaction. Call it before
  * truncating or replacing records below the high watermark.
  * @return STI_OK; else the checkpoint could not be read or written, and the log must not be changed
- * @thread strand, with the log held */
+ * @thread strand, with appends paused */
 int broker_compacted_truncate(struct broker_partition *part, int64_t offset, struct sti_err *err);
 /* Call this before an append. If the leader has emptied some of the batches, the checkpoint records
  * that, so that fetches leave them out after a restart too. May block. @thread strand */
@@ -388,7 +391,7 @@ bool broker_watermarks_find(const struct broker *broker, const uint8_t id[16], i
                             struct broker_watermarks_entry *out);
 /* Write the final checkpoint, after all partitions are closed. */
 void broker_watermarks_stop(struct broker *broker);
-/* The ticker function that writes the watermark checkpoint. */
+/* The periodic task function that writes the watermark checkpoint. */
 uint64_t broker_watermarks_run(void *ctx);
 
 /* ---- digest.c: these block on the disk ------------------------------------------------------- */

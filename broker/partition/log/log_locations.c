@@ -65,7 +65,7 @@ static struct row *row_find(struct broker_locations *locations, const uint8_t to
         free(row);
         return NULL;
     }
-    list_push_back(&locations->rows, &row->node);
+    list_push_back(&locations->entries, &row->node);
     return row;
 }
 
@@ -99,7 +99,7 @@ void broker_locations_init(struct broker_locations *locations)
 
 void broker_locations_fini(struct broker_locations *locations)
 {
-    LIST_FOR_EACH_SAFE (row, &locations->rows, struct row, node) {
+    LIST_FOR_EACH_SAFE (row, &locations->entries, struct row, node) {
         row_free(locations, row);
     }
     pthread_mutex_destroy(&locations->mu);
@@ -144,7 +144,7 @@ void broker_locations_prune(struct broker *broker)
     struct broker_locations *locations = locations_of(broker);
     const struct catalog_image *image = catalog_get(broker->catalog);
     pthread_mutex_lock(&locations->mu);
-    LIST_FOR_EACH (row, &locations->rows, struct row, node) {
+    LIST_FOR_EACH (row, &locations->entries, struct row, node) {
         const struct catalog_topic *topic = catalog_find_id(image, row->key.topic_id);
         bool local = topic != NULL && row->key.partition < topic->partition_count &&
                      catalog_replica_index(&topic->partitions[row->key.partition],
@@ -162,7 +162,7 @@ bool broker_locations_use(struct broker *broker, const char *storage)
     struct broker_locations *locations = locations_of(broker);
     bool found = false;
     pthread_mutex_lock(&locations->mu);
-    LIST_FOR_EACH (row, &locations->rows, struct row, node) {
+    LIST_FOR_EACH (row, &locations->entries, struct row, node) {
         found = found || strcmp(row->location.other, storage) == 0 ||
                 (!row->dropped && strcmp(row->location.storage, storage) == 0);
     }
@@ -210,11 +210,11 @@ static uint8_t *note_make(struct broker_locations *locations, size_t *len)
     STI_ASSERT_LOCKED(&locations->mu);
     Streamit__Internal__Places note = STREAMIT__INTERNAL__PLACES__INIT;
     size_t count = 0;
-    LIST_FOR_EACH (row, &locations->rows, struct row, node) {
+    LIST_FOR_EACH (row, &locations->entries, struct row, node) {
         count++;
     }
-    note.rows = catalog_alloc_rows(count, sizeof **note.rows);
-    LIST_FOR_EACH (row, &locations->rows, struct row, node) {
+    note.rows = catalog_alloc_repeated(count, sizeof **note.rows);
+    LIST_FOR_EACH (row, &locations->entries, struct row, node) {
         if (note.rows != NULL && !row->dropped) {
             Streamit__Internal__Place *to = note.rows[note.n_rows++];
             streamit__internal__place__init(to);
@@ -243,7 +243,7 @@ int broker_locations_save(struct broker *broker, struct sti_err *err)
     if (changed && rc == STI_OK) {
         pthread_mutex_lock(&locations->mu);
         locations->saved = version;
-        LIST_FOR_EACH_SAFE (row, &locations->rows, struct row, node) {
+        LIST_FOR_EACH_SAFE (row, &locations->entries, struct row, node) {
             if (row->dropped && row->version <= version) {
                 row_free(locations, row);
             }

@@ -129,7 +129,7 @@ uint64_t broker_watermarks_run(void *ctx)
 void broker_watermarks_stop(struct broker *broker)
 {
     struct broker_watermarks *all = &broker->partitions->checkpoint;
-    broker_ticker_stop(&all->ticker);
+    broker_periodic_task_stop(&all->periodic_task);
     if (all->enabled && atomic_load(&all->scheduled)) {
         (void)broker_watermarks_run(broker);
     }

@@ -8,7 +8,7 @@
  * invalidates the state. The next batch of an idempotent producer loads it again, from the newest
  * snapshot that matches the log and from the batch headers after that snapshot.
  *
- * Without such a snapshot, a tiered partition begins with the producers of its base (remote.h). Its
+ * Without such a snapshot, a tiered partition begins with the producers of its remote snapshot (remote.h). Its
  * transactions need only the local log, because none is open below the remote end.
  *
  * The leader refuses an ID that belongs to another principal, before it looks at the sequence. The
@@ -52,7 +52,7 @@ static struct txnindex_limits txnindex_limits_of(const struct broker_partition *
     return (struct txnindex_limits){.spans_max = (uint32_t)parts->conf->transactions_aborted_max,
                                     .pool = &parts->producer_bytes,
                                     .shares = &parts->span_bytes,
-                                    .owner = strand_owner(&part->strand),
+                                    .client_key = strand_client_key(&part->strand),
                                     .now_us = sti_now_us(part->broker->host),
                                     .high_watermark = broker_high_watermark(part)};
 }
@@ -245,8 +245,8 @@ static int load_state(struct broker_partition *part, struct sti_err *err)
     int rc = STI_OK;
     if (part->producers.saved_end < 0 &&
         (broker_has_remote(part) || broker_start_is_unknown(part))) {
-        rc = broker_base_producers(part, producers, &load.limits, load.now_s, &load.producers_end,
-                                   err);
+        rc = broker_remote_snapshot_producers(part, producers, &load.limits, load.now_s,
+                                              &load.producers_end, err);
     }
     if (rc == STI_OK) {
         rc = part->log->vt->headers(part->log->store, end, part->append.next_offset, replay_header,
@@ -279,15 +279,17 @@ int broker_producers_load(struct broker_partition *part, struct sti_err *err)
                                     : load_state(part, err);
 }
 
-int broker_producers_hold(struct broker_partition *part, struct sti_task *task, struct sti_err *err)
+int broker_producers_pause_appends(struct broker_partition *part, struct sti_task *task,
+                                   struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
     uint32_t max = part->append.queue.head == NULL ? DESCRIPTIONS_MAX : 1;
-    int rc = broker_is_closing(part)                                        ? STI_E_UNAVAILABLE
-             : broker_hold_count(&part->holds, BROKER_HOLD_DESCRIBE) >= max ? STI_E_THROTTLED
-                                                                            : STI_OK;
+    int rc = broker_is_closing(part) ? STI_E_UNAVAILABLE
+             : broker_pause_count(&part->append_pauses, BROKER_PAUSE_DESCRIBE) >= max
+                 ? STI_E_THROTTLED
+                 : STI_OK;
     if (rc == STI_OK) {
-        broker_log_hold(part, task, BROKER_HOLD_DESCRIBE);
+        broker_log_pause_appends(part, task, BROKER_PAUSE_DESCRIBE);
     }
     pthread_mutex_unlock(&part->mu);
     return rc == STI_OK ? rc
@@ -332,7 +334,7 @@ int broker_producers_describe(struct broker_partition *part, struct sti_transact
     producers_visit(&part->producers.known, describe_producer, &to);
     for (uint32_t i = 0; i < broker_transaction_index(&part->transactions)->open.count; i++) {
         const struct txnindex_span *open =
-            &broker_transaction_index(&part->transactions)->open.rows[i];
+            &broker_transaction_index(&part->transactions)->open.spans[i];
         /* The batches of committed offsets have no sequence, so they leave no producer state. */
         if (!producers_has(&part->producers.known, open->producer_id)) {
             describe_producer(&to, &(struct producer_view){.id = open->producer_id,
@@ -376,7 +378,7 @@ static void snapshot_run(struct sti_task *task)
     struct broker_log *log = s->log;
     write_snapshot(s);
     atomic_fetch_sub(&part->broker->partitions->snapshot_bytes, s->len);
-    fair_queue_leave(&part->broker->fair_queues.syncs, s->turn.owner);
+    fair_queue_leave(&part->broker->fair_queues.syncs, s->turn.client_key);
     free(s);
     atomic_store(&part->producers.saving, false);
     broker_log_put(log); /* the broker may be freed after this */
@@ -441,9 +443,9 @@ void broker_producers_save(struct broker_partition *part)
 
     /* A separate disk counts as one client, so that it keeps only half of the slots if it hangs. */
     const char *disk = strand_disk(&part->strand);
-    uint64_t key = disk != NULL ? (uintptr_t)disk : strand_owner(&part->strand);
+    uint64_t key = disk != NULL ? (uintptr_t)disk : strand_client_key(&part->strand);
     *s = snapshot;
-    s->turn = (struct fair_task){.task.run = snapshot_run, .owner = key};
+    s->turn = (struct fair_task){.task.run = snapshot_run, .client_key = key};
 
     atomic_store(&part->producers.saving, true);
     atomic_fetch_add(&part->broker->partitions->snapshot_bytes, s->len);
@@ -469,8 +471,8 @@ void broker_producers_close(struct broker_partition *part, struct broker_log *lo
 
 /* Give a duplicate the offsets, epoch and timestamp of its original, which starts at `first`.
  * @return STI_E_IDEMPOTENT_REPLAY; STI_E_WOULD_BLOCK if an inline append would have to read */
-static int answer_duplicate(struct broker_partition *part, struct broker_batch *batch,
-                            int64_t first)
+static int respond_to_duplicate(struct broker_partition *part, struct broker_batch *batch,
+                                int64_t first)
 {
     struct sti_append_batch *entry = &batch->entry;
     struct sti_batch_header found;
@@ -550,8 +552,8 @@ static int reserve_producer(struct broker_partition *part, struct broker_batch *
     int rc =
         producers_reserve(&part->producers.known, &limits, batch->header.producer_id, owner, err);
     update_metrics(part, before);
-    if (rc == STI_E_THROTTLED && batch->row != NULL) {
-        batch->row->retry_after_ms = FULL_RETRY_AFTER_MS;
+    if (rc == STI_E_THROTTLED && batch->data != NULL) {
+        batch->data->retry_after_ms = FULL_RETRY_AFTER_MS;
     }
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.80s-%d", part->topic, part->index);
 }
@@ -591,7 +593,7 @@ static int check_client(struct broker_partition *part, struct broker_batch *batc
                            part->topic, part->index, (long long)header->producer_id,
                            header->base_sequence);
     }
-    if (rc != STI_OK && batch->row != NULL && (batch->row->flags & STI_PRODUCE_GAPS) != 0 &&
+    if (rc != STI_OK && batch->data != NULL && (batch->data->flags & STI_PRODUCE_GAPS) != 0 &&
         producers_skips(producers, header, rc)) {
         rc = STI_OK;
     } else if (rc == STI_E_UNKNOWN_PRODUCER && transaction != NULL) {
@@ -603,7 +605,7 @@ static int check_client(struct broker_partition *part, struct broker_batch *batc
         rc = STI_OK;
     }
     if (rc == STI_E_IDEMPOTENT_REPLAY) {
-        return answer_duplicate(part, batch, first);
+        return respond_to_duplicate(part, batch, first);
     }
     if (rc != STI_OK) {
         return sequence_error(part, batch, rc, err);
@@ -672,14 +674,14 @@ static int check_producer(struct broker_partition *part, struct broker_batch *ba
 /* Return the order of the stream to which the batch belongs, or NULL if there is none. */
 static struct sti_produce_order *order_of(const struct broker_batch *batch)
 {
-    return batch->row == NULL ? NULL : batch->row->order;
+    return batch->data == NULL ? NULL : batch->data->order;
 }
 
 int broker_sequence_check(struct broker_partition *part, struct broker_batch *batch,
                           struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    const struct sti_produce_row *row = batch->row;
+    const struct sti_produce_row *row = batch->data;
     struct sti_produce_order *order = order_of(batch);
     bool follows = order == NULL || producers_follows(order->epoch, order->next, row->order_epoch,
                                                       row->order_sequence) == STI_OK;
@@ -713,9 +715,9 @@ void broker_sequence_failed(struct broker_partition *part, const struct broker_b
     for (const struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         struct sti_produce_order *order = order_of(batch);
         has_producer = has_producer || batch->header.producer_id >= 0;
-        if (order != NULL && order->epoch == batch->row->order_epoch &&
-            is_counted(order, batch->row->order_sequence)) {
-            order->next = batch->row->order_sequence; /* this makes the later rows fail too */
+        if (order != NULL && order->epoch == batch->data->order_epoch &&
+            is_counted(order, batch->data->order_sequence)) {
+            order->next = batch->data->order_sequence; /* this makes the later rows fail too */
         }
     }
     if (has_producer) {

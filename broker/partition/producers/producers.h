@@ -227,13 +227,13 @@ bool broker_may_continue_unknown(struct broker *broker, const struct broker_batc
 
 /* ---- idempotence.c --------------------------------------------------------------------------- */
 
-/* Hold the log for a task that calls broker_producers_describe, and ends BROKER_HOLD_DESCRIBE. Readers
+/* Pause appends for a task that calls broker_producers_describe, and ends BROKER_PAUSE_DESCRIBE. Readers
  * may ask for that, so they must not keep appends waiting.
  * @return STI_OK; STI_E_THROTTLED, STI_E_UNAVAILABLE: the task does not run */
-int broker_producers_hold(struct broker_partition *part, struct sti_task *task,
-                          struct sti_err *err);
+int broker_producers_pause_appends(struct broker_partition *part, struct sti_task *task,
+                                   struct sti_err *err);
 /* Visit the remembered producers and the open transactions. May block to load them.
- * @return STI_OK, STI_E_UNAVAILABLE, or an error of the load @thread strand, with the log held */
+ * @return STI_OK, STI_E_UNAVAILABLE, or an error of the load @thread strand, with appends paused */
 int broker_producers_describe(struct broker_partition *part, struct sti_transaction_call *call,
                               struct sti_err *err);
 /* Report that compaction has rewritten batches below `end`. That keeps the producer state, but may
@@ -263,7 +263,7 @@ void broker_producers_invalidate(struct broker_partition *part);
  * replica. It lowers the compaction checkpoint. With transactions it also drops the producer state
  * and its snapshots.
  * @return STI_OK; STI_E_UNAVAILABLE or an error of storage's `blob_put`: the log must not be changed
- * @thread strand, with the log held */
+ * @thread strand, with appends paused */
 int broker_committed_change(struct broker_partition *part, int64_t offset, struct sti_err *err);
 /* True if enough was appended to justify a new snapshot. This is cheap. */
 bool broker_producers_snapshot_is_due(const struct broker_partition *part);

@@ -95,10 +95,10 @@ void broker_refusal_note(struct broker *broker, const struct sti_request *reques
 bool broker_may_continue_unknown(struct broker *broker, const struct broker_batch *batch)
 {
     struct broker_refusals *refusals = &broker->partitions->refusals;
-    if (batch->row == NULL || (batch->row->flags & STI_PRODUCE_ANY_SEQUENCE) == 0) {
+    if (batch->data == NULL || (batch->data->flags & STI_PRODUCE_ANY_SEQUENCE) == 0) {
         return false;
     }
-    uint64_t key = key_of(batch->request, batch->row, &batch->header);
+    uint64_t key = key_of(batch->request, batch->data, &batch->header);
     uint64_t now = sti_now_us(broker->host);
     pthread_mutex_lock(&refusals->mu);
     bool refused = is_lower(slot_of(refusals, key, now), key, batch->header.base_sequence, now);

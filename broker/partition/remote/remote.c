@@ -4,7 +4,7 @@
  * Otherwise it would give uploaded offsets to new records. That happens only after an unclean
  * election, after a power failure, or on storage that is not durable.
  *
- * A follower starts a new log there when its base arrives, if it is empty, if its records differ
+ * A follower starts a new log there when its remote snapshot arrives, if it is empty, if its records differ
  * from the remote ones, or if it cannot catch up from its leader. Any other follower keeps its log.
  *
  * A log that begins above the remote end shows that the cluster state is old. A leader keeps it.
@@ -31,7 +31,7 @@ void broker_remote_update(struct broker_partition *part, const struct catalog_to
     struct broker_remote *remote = part->remote;
     bool changed = remote != NULL && (remote->enabled != (topic->remotes != NULL) ||
                                       remote->generation != topic->remote_generation ||
-                                      remote->row.version != row->version);
+                                      remote->committed.version != row->version);
     if (remote != NULL && topic->remotes != NULL) {
         remote->settings_crc = settings_crc;
         remote->stopped = stopped != NULL && strcmp(stopped, "true") == 0;
@@ -39,14 +39,14 @@ void broker_remote_update(struct broker_partition *part, const struct catalog_to
     bool attach = changed && topic->remotes != NULL && !remote->attached;
     if (changed) {
         if (remote->generation != topic->remote_generation) {
-            broker_goals_clear(remote);
+            broker_wait_offsets_clear(remote);
         }
         remote->enabled = topic->remotes != NULL;
         remote->attached |= attach;
         remote->unannounced = true;
         remote->manifest_missing = false;
         remote->generation = topic->remote_generation;
-        remote->row = *row;
+        remote->committed = *row;
         atomic_store(&part->offsets.remote_start, row->version > 0 ? row->start : -1);
     }
     pthread_mutex_unlock(&part->mu);
@@ -60,26 +60,26 @@ void broker_remote_update(struct broker_partition *part, const struct catalog_to
 static bool cannot_catch_up(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    return broker_awaits_remote_end(part) || broker_base_is_missing(part) ||
-           broker_is_damaged(part) || broker_log_end(part) < part->offsets.leader_start ||
+    return broker_awaits_remote_end(part) || broker_remote_snapshot_is_missing(part) ||
+           broker_is_corrupt(part) || broker_log_end(part) < part->offsets.leader_start ||
            broker_disk_is_tight(part->disk);
 }
 
-static bool wants_base(const struct broker_partition *part)
+static bool wants_snapshot(const struct broker_partition *part)
 {
-    const Streamit__Internal__RemoteState *base = broker_base(part);
-    const struct catalog_remote *row = &part->remote->row;
+    const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
+    const struct catalog_remote *row = &part->remote->committed;
     return broker_has_remote(part) && broker_can_change(part) &&
-           (base == NULL || base->nonce != row->nonce) &&
+           (snapshot == NULL || snapshot->nonce != row->nonce) &&
            (broker_log_end(part) >= row->end || cannot_catch_up(part));
 }
 
 /* True if a restore would find other settings than the topic has now. */
 static bool is_outdated(const struct broker_partition *part)
 {
-    const Streamit__Internal__RemoteState *base = broker_base(part);
-    return base != NULL && base->nonce == part->remote->row.nonce &&
-           base->settings_crc != part->remote->settings_crc;
+    const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
+    return snapshot != NULL && snapshot->nonce == part->remote->committed.nonce &&
+           snapshot->settings_crc != part->remote->settings_crc;
 }
 
 static int64_t upload_ms(const struct topic_config *values)
@@ -103,18 +103,18 @@ bool broker_remote_view(struct broker_partition *part, bool detach, struct broke
                                        .stopped = remote->stopped,
                                        .manifest_missing = remote->manifest_missing,
                                        .outdated = is_outdated(part),
-                                       .wants_base = wants_base(part),
+                                       .wants_snapshot = wants_snapshot(part),
                                        .generation = remote->generation,
                                        .log_generation = part->offsets.generation,
                                        .leader_epoch = part->role->leader_epoch,
-                                       .row = remote->row,
+                                       .committed = remote->committed,
                                        .local_start = broker_local_start(part),
                                        .high_watermark = broker_high_watermark(part),
                                        .upload_ms = upload_ms(values),
                                        .local_ms = topic_config_local_ms(values),
                                        .retention_ms = values->retention_ms,
                                        .retention_bytes = values->retention_bytes};
-    memcpy(out->goals, remote->goals, sizeof out->goals);
+    memcpy(out->wait_offsets, remote->wait_offsets, sizeof out->wait_offsets);
     pthread_mutex_unlock(&part->mu);
     return tiered;
 }
@@ -131,7 +131,7 @@ void broker_remote_absent(struct broker_partition *part, uint32_t generation)
 void broker_remote_set_manifest_missing(struct broker_partition *part, uint64_t nonce, bool missing)
 {
     pthread_mutex_lock(&part->mu);
-    if (part->remote->row.nonce == nonce) {
+    if (part->remote->committed.nonce == nonce) {
         part->remote->manifest_missing = missing;
     }
     pthread_mutex_unlock(&part->mu);
@@ -168,22 +168,22 @@ bool broker_storage_settings(struct broker_partition *part, struct sti_storage_s
 /* Return the remote end if the log must start again there before it leads, else -1.
  *
  * No checksum covers the epoch of a batch. A log is known to continue the remote one if it has later
- * records from the epoch of the commit, or has taken that manifest as its base. Another epoch is
+ * records from the epoch of the commit, or has taken that manifest as its remote snapshot. Another epoch is
  * then corruption, which must not cost the records that are not uploaded. */
 static int64_t leader_restart_offset(struct broker_partition *part, struct broker_log *log)
 {
     const struct sti_storage *vt = log->vt;
     pthread_mutex_lock(&part->mu);
     struct catalog_remote row =
-        broker_has_remote(part) ? part->remote->row : (struct catalog_remote){0};
-    const Streamit__Internal__RemoteState *base = broker_base(part);
-    bool has_base = base != NULL && base->nonce == row.nonce;
+        broker_has_remote(part) ? part->remote->committed : (struct catalog_remote){0};
+    const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
+    bool has_snapshot = snapshot != NULL && snapshot->nonce == row.nonce;
     pthread_mutex_unlock(&part->mu);
     enum broker_match match =
         row.version == 0 ? BROKER_CONTINUES : broker_log_match(log, row.end, row.last_epoch);
     struct sti_storage_state state = broker_log_state(log);
     if (match == BROKER_DIFFERS && state.written_end > row.end &&
-        (has_base || state.last_epoch >= row.epoch)) {
+        (has_snapshot || state.last_epoch >= row.epoch)) {
         if (STI_IFACE_HAS(vt, inspect)) {
             vt->inspect(log->store, row.end - 1);
         }
@@ -197,20 +197,20 @@ int broker_remote_open(struct broker_partition *part, struct broker_log *log,
 {
     const struct sti_storage *vt = log->vt;
     int rc = STI_OK;
-    broker_base_load(part, log);
+    broker_remote_snapshot_load(part, log);
     bool leads = part->leads && (state->flags & STI_STORAGE_STATE_DAMAGED) == 0;
     int64_t start = leads ? leader_restart_offset(part, log) : -1;
     if (start >= 0 && (rc = vt->reset(log->store, start, err)) == STI_OK) {
-        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", BROKER_RENEWED_AT_REMOTE_END,
+        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", BROKER_RESET_AT_REMOTE_END,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("log_end", state->written_end), STI_F_INT("log_start", start));
         *state = broker_log_state(log);
     }
-    broker_base_check(part, log, state);
+    broker_remote_snapshot_check(part, log, state);
     return rc;
 }
 
-/* Start a new log at the remote end `end`. @thread strand, with the log held */
+/* Start a new log at the remote end `end`. @thread strand, with appends paused */
 static bool renew(struct broker_partition *part, int64_t end)
 {
     struct sti_err err;
@@ -241,10 +241,10 @@ void broker_remote_before_leading(struct broker_partition *part)
     }
 }
 
-/* ---- a new base ------------------------------------------------------------------------------ */
+/* ---- a new remote snapshot ------------------------------------------------------------------- */
 
 /* True if a follower must start a new log at `end`, which its log does not continue. */
-static bool must_renew(const struct broker_partition *part, enum broker_match match, int64_t end)
+static bool must_reset(const struct broker_partition *part, enum broker_match match, int64_t end)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (part->leads || broker_is_repairing(&part->health)) {
@@ -255,21 +255,23 @@ static bool must_renew(const struct broker_partition *part, enum broker_match ma
                part->role->loss_epoch > part->offsets.last_epoch;
     }
     /* A repair cannot fetch what the leader has deleted. */
-    bool is_beyond_repair = match == BROKER_UNREADABLE && broker_is_damaged(part) &&
+    bool is_beyond_repair = match == BROKER_UNREADABLE && broker_is_corrupt(part) &&
                             !part->electable && part->role->leader >= 0 &&
                             part->offsets.leader_start > broker_local_start(part);
     return (match == BROKER_ENDS_EARLIER || is_beyond_repair) &&
            end >= part->offsets.leader_start && cannot_catch_up(part);
 }
 
-/* @return true if the state is the base now. @thread strand, with the log held */
-static bool base_take(struct broker_partition *part, const Streamit__Internal__RemoteState *state)
+/* @return true if the state is the remote snapshot now. @thread strand, with appends paused */
+static bool snapshot_take(struct broker_partition *part,
+                          const Streamit__Internal__RemoteState *state)
 {
     enum broker_match match = broker_log_match(part->log, state->end, broker_state_epoch(state));
     pthread_mutex_lock(&part->mu);
-    bool renews = must_renew(part, match, state->end), was_missing = broker_base_is_missing(part);
+    bool renews = must_reset(part, match, state->end),
+         was_missing = broker_remote_snapshot_is_missing(part);
     pthread_mutex_unlock(&part->mu);
-    if ((match != BROKER_CONTINUES && !renews) || !broker_base_set(part, state)) {
+    if ((match != BROKER_CONTINUES && !renews) || !broker_remote_snapshot_set(part, state)) {
         return false;
     }
     if (renews && !renew(part, state->end)) {
@@ -279,8 +281,8 @@ static bool base_take(struct broker_partition *part, const Streamit__Internal__R
         broker_producers_invalidate(part);
     }
     pthread_mutex_lock(&part->mu);
-    if (renews && broker_is_damaged(part)) {
-        broker_damage_ended(part);
+    if (renews && broker_is_corrupt(part)) {
+        broker_corruption_ended(part);
     }
     if (was_missing) {
         broker_verification_retry(part);
@@ -291,86 +293,87 @@ static bool base_take(struct broker_partition *part, const Streamit__Internal__R
 
 static void offer_run(struct sti_task *task)
 {
-    struct broker_base_offer *offer = STI_CONTAINER_OF(task, struct broker_base_offer, task);
+    struct broker_remote_snapshot_offer *offer =
+        STI_CONTAINER_OF(task, struct broker_remote_snapshot_offer, task);
     struct broker_partition *part = offer->part;
     pthread_mutex_lock(&part->mu);
     bool usable = broker_can_change(part) && broker_has_remote(part) &&
                   part->remote->generation == offer->state->generation;
     pthread_mutex_unlock(&part->mu);
-    bool taken = usable && base_take(part, offer->state);
-    broker_log_release(part, BROKER_HOLD_TASK);
+    bool taken = usable && snapshot_take(part, offer->state);
+    broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     if (taken) {
         broker_retention_post(part);
     }
     offer->done(offer, taken);
 }
 
-bool broker_base_offer(struct broker_base_offer *offer)
+bool broker_remote_snapshot_offer(struct broker_remote_snapshot_offer *offer)
 {
     offer->task.run = offer_run;
-    return broker_log_try_hold(offer->part, &offer->task, BROKER_HOLD_TASK);
+    return broker_log_try_pause_appends(offer->part, &offer->task, BROKER_PAUSE_TASK);
 }
 
 int64_t broker_remote_restart_offset(struct broker_partition *part, int64_t leader_start)
 {
     pthread_mutex_lock(&part->mu);
-    const Streamit__Internal__RemoteState *base = broker_base(part);
-    int64_t end = broker_has_remote(part) ? part->remote->row.end : -1;
+    const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
+    int64_t end = broker_has_remote(part) ? part->remote->committed.end : -1;
     int64_t start = end < 0 ? leader_start
-                    : base != NULL && base->end >= leader_start && base->end <= end
-                        ? base->end
+                    : snapshot != NULL && snapshot->end >= leader_start && snapshot->end <= end
+                        ? snapshot->end
                         : MIN(broker_local_start(part), end);
     pthread_mutex_unlock(&part->mu);
     return start;
 }
 
-/* ---- goals of clients ------------------------------------------------------------------------ */
+/* ---- waits of clients ------------------------------------------------------------------------ */
 
-void broker_goals_fail(struct broker_partition *part, uint32_t goals, const struct sti_err *reason,
+void broker_waits_fail(struct broker_partition *part, uint32_t waits, const struct sti_err *reason,
                        uint64_t until_us)
 {
     pthread_mutex_lock(&part->mu);
     struct broker_remote *remote = part->remote;
-    for (int i = 0; i < BROKER_GOALS; i++) {
-        remote->goals[i] = (goals >> i & 1u) != 0 ? 0 : remote->goals[i];
+    for (int i = 0; i < BROKER_WAIT_KINDS; i++) {
+        remote->wait_offsets[i] = (waits >> i & 1u) != 0 ? 0 : remote->wait_offsets[i];
     }
-    remote->failed_goals = goals;
+    remote->failed_waits = waits;
     remote->failure = *reason;
     remote->failure_until_us = until_us;
     pthread_mutex_unlock(&part->mu);
 }
 
-int broker_goal_set(struct broker_partition *part, enum broker_goal goal, int64_t *offset,
-                    struct sti_err *err)
+int broker_wait_offset_set(struct broker_partition *part, enum broker_wait_kind wait_kind,
+                           int64_t *offset, struct sti_err *err)
 {
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
     struct broker_remote *remote = part->remote;
-    int64_t reached = goal == BROKER_GOAL_UPLOAD && broker_has_remote(part)
-                          ? remote->row.end
+    int64_t reached = wait_kind == BROKER_WAIT_UPLOAD && broker_has_remote(part)
+                          ? remote->committed.end
                           : broker_log_start(part);
     bool is_new = false;
     if (broker_start_is_unknown(part)) {
         rc = broker_start_unknown_error(part, err);
-    } else if (reached >= *offset && (goal != BROKER_GOAL_UPLOAD || !is_outdated(part))) {
+    } else if (reached >= *offset && (wait_kind != BROKER_WAIT_UPLOAD || !is_outdated(part))) {
         *offset = reached;
-    } else if (goal == BROKER_GOAL_UPLOAD && remote->stopped && reached < *offset) {
+    } else if (wait_kind == BROKER_WAIT_UPLOAD && remote->stopped && reached < *offset) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
                          "the uploads of topic %.150s are stopped: set " CATALOG_COPY_DISABLE
                          "=false",
                          part->topic);
-    } else if ((remote->failed_goals >> goal & 1u) != 0 &&
+    } else if ((remote->failed_waits >> wait_kind & 1u) != 0 &&
                sti_now_us(part->broker->host) < remote->failure_until_us) {
         *err = remote->failure;
         rc = err->code;
     } else {
-        is_new = *offset > remote->goals[goal];
-        remote->goals[goal] = MAX(remote->goals[goal], *offset);
+        is_new = *offset > remote->wait_offsets[wait_kind];
+        remote->wait_offsets[wait_kind] = MAX(remote->wait_offsets[wait_kind], *offset);
         rc = sti_err_set(err, STI_E_TIMED_OUT,
                          "%.80s-%d: the %s up to offset %lld is still in progress; it is at %lld",
                          part->topic, part->index,
-                         goal == BROKER_GOAL_UPLOAD ? "upload" : "deletion", (long long)*offset,
-                         (long long)reached);
+                         wait_kind == BROKER_WAIT_UPLOAD ? "upload" : "deletion",
+                         (long long)*offset, (long long)reached);
     }
     pthread_mutex_unlock(&part->mu);
     if (is_new) {

@@ -4,9 +4,9 @@
  * record before that offset has the epoch that the remote log has. The two logs are then equal
  * wherever both have records.
  *
- * The *base* of a replica is the state of one manifest: its remote end, the leader epochs below
- * it, and the idempotent producers at it. A replica has a base only while its log continues it. It
- * deletes local records only below its base, so it needs no object store to lead later.
+ * The *remote snapshot* of a replica is the state of one manifest: its remote end, the leader epochs below
+ * it, and the idempotent producers at it. A replica has a remote snapshot only while its log continues it. It
+ * deletes local records only below its remote snapshot, so it needs no object store to lead later.
  *
  * This folder makes no request to the store. broker/tiering does, and passes the results here.
  */
@@ -16,25 +16,25 @@
 #include "broker/partition/partition.h"
 #include "streamit/internal/remote.pb-c.h"
 
-/* What a client waits for. Each is the index of an offset in `goals`. */
-enum broker_goal { BROKER_GOAL_UPLOAD = 0, BROKER_GOAL_DELETE = 1, BROKER_GOALS = 2 };
+/* What a client waits for. Each is the index of an offset in `wait_offsets`. */
+enum broker_wait_kind { BROKER_WAIT_UPLOAD = 0, BROKER_WAIT_DELETE = 1, BROKER_WAIT_KINDS = 2 };
 
 /* Allocated when a partition is first tiered, and freed with it. @locks part->mu */
 struct broker_remote {
     bool enabled;          /* the topic is tiered now */
     bool stopped;          /* remote.log.copy.disable: nothing is uploaded */
     bool attached;         /* broker/tiering has the partition in its list */
-    bool manifest_missing; /* the manifest of `row` was not found */
+    bool manifest_missing; /* the manifest of `committed` was not found */
     bool unannounced;      /* replication and fetches have not been told of the last change */
     uint32_t generation;   /* see catalog_topic.remote_generation */
     uint32_t settings_crc; /* see catalog_settings_crc */
-    struct catalog_remote row;
-    /* NULL, or the base. Its producers are left out while `saved` is set. Strand writes. */
-    Streamit__Internal__RemoteState *base;
-    bool short_segments;         /* storage has the short segments of a low disk. @thread strand */
-    bool saved;                  /* storage has the base as a blob */
-    int64_t goals[BROKER_GOALS]; /* 0: none. They end with the leader epoch */
-    uint32_t failed_goals;       /* bit i: goal i fails with `failure` until failure_until_us */
+    struct catalog_remote committed;
+    /* NULL, or the remote snapshot. Its producers are left out while `saved` is set. Strand writes. */
+    Streamit__Internal__RemoteState *snapshot;
+    bool short_segments; /* storage has the short segments of a low disk. @thread strand */
+    bool saved;          /* storage has the remote snapshot as a blob */
+    int64_t wait_offsets[BROKER_WAIT_KINDS]; /* 0: none. They end with the leader epoch */
+    uint32_t failed_waits; /* bit i: wait i fails with `failure` until failure_until_us */
     uint64_t failure_until_us;
     struct sti_err failure;
 };
@@ -45,27 +45,27 @@ struct broker_remote_view {
     bool stopped;          /* see struct broker_remote */
     bool manifest_missing; /* the committed manifest was not found in the store */
     bool outdated;         /* the manifest has older settings than the topic */
-    bool wants_base;       /* the replica needs the state of the manifest in `row` */
+    bool wants_snapshot;   /* the replica needs the state of the manifest in `committed` */
     uint32_t generation, log_generation;
     int32_t leader_epoch;
-    struct catalog_remote row;
+    struct catalog_remote committed;
     int64_t local_start, high_watermark;
-    int64_t goals[BROKER_GOALS];
+    int64_t wait_offsets[BROKER_WAIT_KINDS];
     int64_t upload_ms; /* the longest time that a record waits for its upload */
     int64_t local_ms, retention_ms, retention_bytes; /* -1: no limit */
 };
 
 /* A state that is offered to a replica. The caller keeps both valid until `done`. */
-struct broker_base_offer {
+struct broker_remote_snapshot_offer {
     struct sti_task task;
     struct broker_partition *part;
     const Streamit__Internal__RemoteState *state;
-    void (*done)(struct broker_base_offer *offer, bool taken); /* @thread strand */
+    void (*done)(struct broker_remote_snapshot_offer *offer, bool taken); /* @thread strand */
 };
 
 enum { BROKER_START_UNKNOWN = -2 };
 
-/* True if the replica has stored a base, but an old cluster state has no remote log. This ends when
+/* True if the replica has stored a remote snapshot, but an old cluster state has no remote log. This ends when
  * the leader has looked at the store. Any thread. */
 static inline bool broker_start_is_unknown(const struct broker_partition *part)
 {
@@ -98,14 +98,14 @@ static inline int32_t broker_state_epoch(const Streamit__Internal__RemoteState *
 }
 
 /* The message of the event log_renewed. */
-#define BROKER_RENEWED_AT_REMOTE_END                                                               \
+#define BROKER_RESET_AT_REMOTE_END                                                                 \
     "this replica lacks records that the object store has: it starts with an empty log at the "    \
     "remote end"
 
 static inline void broker_remote_free(struct broker_remote *remote)
 {
     if (remote != NULL) {
-        streamit__internal__remote_state__free_unpacked(remote->base, NULL);
+        streamit__internal__remote_state__free_unpacked(remote->snapshot, NULL);
         free(remote);
     }
 }
@@ -122,9 +122,10 @@ static inline bool broker_uploads_are_stopped(const struct broker_partition *par
 }
 
 /* The committed remote log of a partition that is or was tiered. */
-static inline const struct catalog_remote *broker_remote_row(const struct broker_partition *part)
+static inline const struct catalog_remote *
+broker_remote_committed(const struct broker_partition *part)
 {
-    return &part->remote->row;
+    return &part->remote->committed;
 }
 
 /* True once after each change, which replication and fetches must then learn. */
@@ -137,9 +138,9 @@ static inline bool broker_remote_take_change(struct broker_partition *part)
     return remote_changed;
 }
 
-static inline void broker_goals_clear(struct broker_remote *remote)
+static inline void broker_wait_offsets_clear(struct broker_remote *remote)
 {
-    memset(remote->goals, 0, sizeof remote->goals);
+    memset(remote->wait_offsets, 0, sizeof remote->wait_offsets);
 }
 
 /* ---- remote_frame.c -------------------------------------------------------------------------- */
@@ -160,65 +161,66 @@ void broker_remote_update(struct broker_partition *part, const struct catalog_to
  * @param detach  if the result is false, report the partition again when it is tiered again
  * @return false if it is closed or no longer tiered */
 bool broker_remote_view(struct broker_partition *part, bool detach, struct broker_remote_view *out);
-/* Let a replica take the state of a committed manifest as its base. A follower whose log cannot
+/* Let a replica take the state of a committed manifest as its remote snapshot. A follower whose log cannot
  * continue it starts a new log at its end.
  * @return false if the partition is closing; `done` then does not run */
-bool broker_base_offer(struct broker_base_offer *offer);
+bool broker_remote_snapshot_offer(struct broker_remote_snapshot_offer *offer);
 /* Report that the store has no remote log to adopt: see broker_start_is_unknown. */
 void broker_remote_absent(struct broker_partition *part, uint32_t generation);
 /* Note whether the manifest `nonce` is missing. The leader then looks for a newer one. */
 void broker_remote_set_manifest_missing(struct broker_partition *part, uint64_t nonce,
                                         bool missing);
-/* Drop the goals in the set `goals`, and tell their clients why, until `until_us`. */
-void broker_goals_fail(struct broker_partition *part, uint32_t goals, const struct sti_err *reason,
+/* Drop the waits in the set `waits`, and tell their clients why, until `until_us`. */
+void broker_waits_fail(struct broker_partition *part, uint32_t waits, const struct sti_err *reason,
                        uint64_t until_us);
 
 /* ---- remote_state.c -------------------------------------------------------------------------- */
 
 /* Compare the log with a remote log that ends at `end` in `last_epoch`. Blocks on the disk. */
 enum broker_match broker_log_match(struct broker_log *log, int64_t end, int32_t last_epoch);
-/* Return the base, or NULL. @locks part->mu held, also for the next two */
-const Streamit__Internal__RemoteState *broker_base(const struct broker_partition *part);
-/* True if there is no base, although only the object store has the first records. */
-bool broker_base_is_missing(const struct broker_partition *part);
+/* Return the remote snapshot, or NULL. @locks part->mu held, also for the next two */
+const Streamit__Internal__RemoteState *broker_remote_snapshot(const struct broker_partition *part);
+/* True if there is no remote snapshot, although only the object store has the first records. */
+bool broker_remote_snapshot_is_missing(const struct broker_partition *part);
 /* True if the log is empty, and must start again at the remote end before it fetches. */
 bool broker_awaits_remote_end(const struct broker_partition *part);
-/* Return STI_E_UNAVAILABLE, the error of a replica whose base is missing. */
-int broker_base_missing_error(const struct broker_partition *part, struct sti_err *err);
-/* Make a copy of `state` the base. Returns false if memory has run out.
+/* Return STI_E_UNAVAILABLE, the error of a replica whose remote snapshot is missing. */
+int broker_remote_snapshot_missing_error(const struct broker_partition *part, struct sti_err *err);
+/* Make a copy of `state` the remote snapshot. Returns false if memory has run out.
  * @thread strand, like the next four */
-bool broker_base_set(struct broker_partition *part, const Streamit__Internal__RemoteState *state);
-/* Write the base to its blob if that has failed before. */
-void broker_base_save(struct broker_partition *part);
-/* Read the base from its blob, unless there is one. broker_base_check must follow. */
-void broker_base_load(struct broker_partition *part, struct broker_log *log);
-/* Drop the base unless the log continues it. Call this after each change other than an append or a
+bool broker_remote_snapshot_set(struct broker_partition *part,
+                                const Streamit__Internal__RemoteState *state);
+/* Write the remote snapshot to its blob if that has failed before. */
+void broker_remote_snapshot_save(struct broker_partition *part);
+/* Read the remote snapshot from its blob, unless there is one. broker_remote_snapshot_check must follow. */
+void broker_remote_snapshot_load(struct broker_partition *part, struct broker_log *log);
+/* Drop the remote snapshot unless the log continues it. Call this after each change other than an append or a
  * trim. An empty log gets the epoch of the remote record before it in state->last_epoch. */
-void broker_base_check(struct broker_partition *part, struct broker_log *log,
-                       struct sti_storage_state *state);
-/* Load the producers of the base, if there is one, and raise *end to its offset.
- * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the base is missing) */
-int broker_base_producers(struct broker_partition *part, struct producers *producers,
-                          const struct producers_limits *limits, uint32_t now_s, int64_t *end,
-                          struct sti_err *err);
+void broker_remote_snapshot_check(struct broker_partition *part, struct broker_log *log,
+                                  struct sti_storage_state *state);
+/* Load the producers of the remote snapshot, if there is one, and raise *end to its offset.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the remote snapshot is missing) */
+int broker_remote_snapshot_producers(struct broker_partition *part, struct producers *producers,
+                                     const struct producers_limits *limits, uint32_t now_s,
+                                     int64_t *end, struct sti_err *err);
 
 /* ---- remote.c: on the strand ----------------------------------------------------------------- */
 
 /* Write the settings for storage. A tiered partition gets shorter segments while its disk is low.
  * @return true if that has changed since the last call */
 bool broker_storage_settings(struct broker_partition *part, struct sti_storage_settings *out);
-/* Load the base of a log that was just opened, and reset the log of a leader if it must be.
+/* Load the remote snapshot of a log that was just opened, and reset the log of a leader if it must be.
  * @param state  is updated @return STI_OK, or an error of storage's `reset` */
 int broker_remote_open(struct broker_partition *part, struct broker_log *log,
                        struct sti_storage_state *state, struct sti_err *err);
 /* Reset the log if next_role makes this node the leader, and the log must be reset for that.
- * @locks part->mu held; it is released meanwhile. The log must be held */
+ * @locks part->mu held; it is released meanwhile. Appends must be paused */
 void broker_remote_before_leading(struct broker_partition *part);
 /* Return the offset at which a follower starts again if it has nothing in common with its leader. */
 int64_t broker_remote_restart_offset(struct broker_partition *part, int64_t leader_start);
 /* Ask for an upload or a deletion up to *offset. With STI_OK, *offset is what was reached.
- * @return STI_OK, STI_E_TIMED_OUT (not yet), or the reason of broker_goals_fail */
-int broker_goal_set(struct broker_partition *part, enum broker_goal goal, int64_t *offset,
-                    struct sti_err *err);
+ * @return STI_OK, STI_E_TIMED_OUT (not yet), or the reason of broker_waits_fail */
+int broker_wait_offset_set(struct broker_partition *part, enum broker_wait_kind wait_kind,
+                           int64_t *offset, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_PARTITION_REMOTE_REMOTE_H */

@@ -1,7 +1,7 @@
-/* remote_state.c -- keeps the base of a replica (remote.h), and compares its log with the remote log.
+/* remote_state.c -- keeps the remote snapshot of a replica (remote.h), and compares its log with the remote log.
  *
- * The blob `remote-state` is a copy of the base, so that a restart needs no object store. It is
- * checked against the log at each open. A storage without blobs keeps the base only in memory.
+ * The blob `remote-state` is a copy of the remote snapshot, so that a restart needs no object store. It is
+ * checked against the log at each open. A storage without blobs keeps the remote snapshot only in memory.
  */
 #include <stdlib.h>
 
@@ -24,26 +24,26 @@ enum broker_match broker_log_match(struct broker_log *log, int64_t end, int32_t 
     return header.leader_epoch == last_epoch ? BROKER_CONTINUES : BROKER_DIFFERS;
 }
 
-/* ---- the base -------------------------------------------------------------------------------- */
+/* ---- the remote snapshot --------------------------------------------------------------------- */
 
-const Streamit__Internal__RemoteState *broker_base(const struct broker_partition *part)
+const Streamit__Internal__RemoteState *broker_remote_snapshot(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     const struct broker_remote *remote = part->remote;
-    bool current = broker_has_remote(part) && remote->base != NULL &&
-                   remote->base->generation == remote->generation;
-    return current ? remote->base : NULL;
+    bool current = broker_has_remote(part) && remote->snapshot != NULL &&
+                   remote->snapshot->generation == remote->generation;
+    return current ? remote->snapshot : NULL;
 }
 
-bool broker_base_is_missing(const struct broker_partition *part)
+bool broker_remote_snapshot_is_missing(const struct broker_partition *part)
 {
     int64_t start = broker_local_start(part);
-    /* No base fits a leader whose log begins above the remote end. It must upload without one. */
-    return broker_has_remote(part) && broker_base(part) == NULL && start > broker_log_start(part) &&
-           !(part->leads && start > part->remote->row.end);
+    /* No remote snapshot fits a leader whose log begins above the remote end. It must upload without one. */
+    return broker_has_remote(part) && broker_remote_snapshot(part) == NULL &&
+           start > broker_log_start(part) && !(part->leads && start > part->remote->committed.end);
 }
 
-int broker_base_missing_error(const struct broker_partition *part, struct sti_err *err)
+int broker_remote_snapshot_missing_error(const struct broker_partition *part, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE,
                        "%.80s-%d waits for its epochs and producers from the object store",
@@ -74,9 +74,9 @@ static Streamit__Internal__RemoteState *blob_read(struct broker_partition *part,
     return state;
 }
 
-/* Replace the base by `state`, which is given and may be NULL. */
-static void base_replace(struct broker_partition *part, Streamit__Internal__RemoteState *state,
-                         bool saved)
+/* Replace the remote snapshot by `state`, which is given and may be NULL. */
+static void snapshot_replace(struct broker_partition *part, Streamit__Internal__RemoteState *state,
+                             bool saved)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     if (state != NULL && saved) { /* they can be large, and are seldom needed */
@@ -84,14 +84,15 @@ static void base_replace(struct broker_partition *part, Streamit__Internal__Remo
         state->producers = (ProtobufCBinaryData){.len = 0};
     }
     pthread_mutex_lock(&part->mu);
-    Streamit__Internal__RemoteState *old = part->remote->base;
-    part->remote->base = state;
+    Streamit__Internal__RemoteState *old = part->remote->snapshot;
+    part->remote->snapshot = state;
     part->remote->saved = saved;
     pthread_mutex_unlock(&part->mu);
     streamit__internal__remote_state__free_unpacked(old, NULL);
 }
 
-bool broker_base_set(struct broker_partition *part, const Streamit__Internal__RemoteState *state)
+bool broker_remote_snapshot_set(struct broker_partition *part,
+                                const Streamit__Internal__RemoteState *state)
 {
     size_t len;
     uint8_t *data = broker_frame_pack(&state->base, &len);
@@ -100,37 +101,38 @@ bool broker_base_set(struct broker_partition *part, const Streamit__Internal__Re
         bool saved =
             broker_has_blobs(part) && part->log->vt->blob_put(part->log->store, BROKER_BLOB_REMOTE,
                                                               data, len, NULL) == STI_OK;
-        base_replace(part, copy, saved);
+        snapshot_replace(part, copy, saved);
     }
     free(data);
     return copy != NULL;
 }
 
-/* The base for the strand, which alone replaces it. */
-static const Streamit__Internal__RemoteState *base_get(struct broker_partition *part, bool *saved)
+/* The remote snapshot for the strand, which alone replaces it. */
+static const Streamit__Internal__RemoteState *snapshot_get(struct broker_partition *part,
+                                                           bool *saved)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     pthread_mutex_lock(&part->mu);
-    const Streamit__Internal__RemoteState *base = broker_base(part);
-    *saved = base != NULL && part->remote->saved;
+    const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
+    *saved = snapshot != NULL && part->remote->saved;
     pthread_mutex_unlock(&part->mu);
-    return base;
+    return snapshot;
 }
 
-void broker_base_save(struct broker_partition *part)
+void broker_remote_snapshot_save(struct broker_partition *part)
 {
     bool saved;
-    const Streamit__Internal__RemoteState *base = base_get(part, &saved);
-    if (base != NULL && !saved && broker_has_blobs(part)) {
-        (void)broker_base_set(part, base);
+    const Streamit__Internal__RemoteState *snapshot = snapshot_get(part, &saved);
+    if (snapshot != NULL && !saved && broker_has_blobs(part)) {
+        (void)broker_remote_snapshot_set(part, snapshot);
     }
 }
 
-void broker_base_load(struct broker_partition *part, struct broker_log *log)
+void broker_remote_snapshot_load(struct broker_partition *part, struct broker_log *log)
 {
     bool saved;
-    if (broker_has_remote(part) && base_get(part, &saved) == NULL) {
-        base_replace(part, blob_read(part, log), true);
+    if (broker_has_remote(part) && snapshot_get(part, &saved) == NULL) {
+        snapshot_replace(part, blob_read(part, log), true);
     }
     pthread_mutex_lock(&part->mu);
     bool unused = part->remote != NULL && part->remote->enabled && !broker_has_remote(part);
@@ -147,40 +149,42 @@ void broker_base_load(struct broker_partition *part, struct broker_log *log)
     streamit__internal__remote_state__free_unpacked(stored, NULL);
 }
 
-void broker_base_check(struct broker_partition *part, struct broker_log *log,
-                       struct sti_storage_state *state)
+void broker_remote_snapshot_check(struct broker_partition *part, struct broker_log *log,
+                                  struct sti_storage_state *state)
 {
     bool saved;
-    const Streamit__Internal__RemoteState *base = base_get(part, &saved);
-    if (base != NULL) {
-        enum broker_match match = broker_log_match(log, base->end, broker_state_epoch(base));
+    const Streamit__Internal__RemoteState *snapshot = snapshot_get(part, &saved);
+    if (snapshot != NULL) {
+        enum broker_match match =
+            broker_log_match(log, snapshot->end, broker_state_epoch(snapshot));
         if (match != BROKER_CONTINUES && match != BROKER_UNREADABLE) {
-            base_replace(part, NULL, false);
-            base = NULL;
+            snapshot_replace(part, NULL, false);
+            snapshot = NULL;
         }
     }
     pthread_mutex_lock(&part->mu);
     if (broker_has_remote(part) && state->log_start == state->written_end) {
-        const struct catalog_remote *row = &part->remote->row;
-        state->last_epoch = base != NULL                     ? broker_state_epoch(base)
+        const struct catalog_remote *row = &part->remote->committed;
+        state->last_epoch = snapshot != NULL                 ? broker_state_epoch(snapshot)
                             : row->end == state->written_end ? row->last_epoch
                                                              : -1;
     }
     pthread_mutex_unlock(&part->mu);
 }
 
-int broker_base_producers(struct broker_partition *part, struct producers *producers,
-                          const struct producers_limits *limits, uint32_t now_s, int64_t *end,
-                          struct sti_err *err)
+int broker_remote_snapshot_producers(struct broker_partition *part, struct producers *producers,
+                                     const struct producers_limits *limits, uint32_t now_s,
+                                     int64_t *end, struct sti_err *err)
 {
     bool saved;
-    const Streamit__Internal__RemoteState *base = base_get(part, &saved), *full = base;
-    saved = saved || broker_start_is_unknown(part); /* then only the blob has the base */
+    const Streamit__Internal__RemoteState *snapshot = snapshot_get(part, &saved), *full = snapshot;
+    saved = saved || broker_start_is_unknown(part); /* then only the blob has the remote snapshot */
     Streamit__Internal__RemoteState *stored = saved ? blob_read(part, part->log) : NULL;
     struct producers_end to;
     int rc = STI_OK;
     if (saved) {
-        full = stored != NULL && (base == NULL || stored->nonce == base->nonce) ? stored : NULL;
+        full = stored != NULL && (snapshot == NULL || stored->nonce == snapshot->nonce) ? stored
+                                                                                        : NULL;
     }
     if (full != NULL && full->producers.len > 0) {
         rc = producers_load(producers, limits, full->producers.data, full->producers.len, now_s,
@@ -190,18 +194,20 @@ int broker_base_producers(struct broker_partition *part, struct producers *produ
         *end = MAX(*end, full->end);
     }
     streamit__internal__remote_state__free_unpacked(stored, NULL);
-    if (base != NULL && full == NULL) { /* broker/tiering fetches it again */
-        base_replace(part, NULL, false);
+    if (snapshot != NULL && full == NULL) { /* broker/tiering fetches it again */
+        snapshot_replace(part, NULL, false);
     }
     pthread_mutex_lock(&part->mu);
-    bool missing = broker_base_is_missing(part);
+    bool missing = broker_remote_snapshot_is_missing(part);
     pthread_mutex_unlock(&part->mu);
-    return missing ? broker_base_missing_error(part, err) : rc == STI_E_NO_MEMORY ? rc : STI_OK;
+    return missing                 ? broker_remote_snapshot_missing_error(part, err)
+           : rc == STI_E_NO_MEMORY ? rc
+                                   : STI_OK;
 }
 
 bool broker_awaits_remote_end(const struct broker_partition *part)
 {
     int64_t end = broker_log_end(part);
-    return broker_has_remote(part) && broker_base(part) == NULL &&
-           end == broker_local_start(part) && end < part->remote->row.end;
+    return broker_has_remote(part) && broker_remote_snapshot(part) == NULL &&
+           end == broker_local_start(part) && end < part->remote->committed.end;
 }

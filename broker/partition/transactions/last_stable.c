@@ -37,10 +37,10 @@ struct broker_open_transaction broker_oldest_transaction(struct broker_partition
     pthread_mutex_lock(&part->mu);
     const struct txnindex_spans *open = &part->transactions.index.open;
     int64_t stable = broker_stable_offset(part);
-    if (open->count > 0 && open->rows->first <= stable) {
-        oldest.producer_id = open->rows->producer_id;
+    if (open->count > 0 && open->spans->first <= stable) {
+        oldest.producer_id = open->spans->producer_id;
         oldest.offset = stable;
-        oldest.age_ms = (int64_t)(sti_now_us(part->broker->host) - open->rows->since_us) / 1000;
+        oldest.age_ms = (int64_t)(sti_now_us(part->broker->host) - open->spans->since_us) / 1000;
     }
     pthread_mutex_unlock(&part->mu);
     return oldest;
@@ -49,7 +49,7 @@ struct broker_open_transaction broker_oldest_transaction(struct broker_partition
 int broker_stable_check(struct broker_partition *part, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
-    bool damaged = part->transactions.damaged;
+    bool damaged = part->transactions.corrupt;
     pthread_mutex_unlock(&part->mu);
     return !damaged
                ? STI_OK
@@ -80,7 +80,7 @@ static int64_t decided_end(struct broker_partition *part)
 
     const struct txnindex_spans *open = &part->transactions.index.open;
     int64_t high = broker_high_watermark(part);
-    return open->count == 0 ? high : MAX(stable, MIN(open->rows[0].first, high));
+    return open->count == 0 ? high : MAX(stable, MIN(open->spans[0].first, high));
 }
 
 int64_t broker_uploadable_end(struct broker_partition *part)
@@ -95,7 +95,7 @@ int64_t broker_deletable_end(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     /* No transaction ends in a corrupted log. */
-    bool corrupted = part->transactions.damaged || broker_is_damaged(part);
+    bool corrupted = part->transactions.corrupt || broker_is_corrupt(part);
     int64_t end = corrupted ? broker_high_watermark(part) : decided_end(part);
     pthread_mutex_unlock(&part->mu);
     return end;
@@ -109,7 +109,7 @@ void broker_verification_post(struct broker_partition *part)
     if (broker_has_transactions(part->broker) && !part->transactions.posted &&
         !broker_is_closing(part) && part->state != BROKER_PART_OPENING) {
         part->transactions.posted = true;
-        broker_log_hold(part, &part->transactions.task, BROKER_HOLD_TASK);
+        broker_log_pause_appends(part, &part->transactions.task, BROKER_PAUSE_TASK);
     }
 }
 
@@ -162,9 +162,9 @@ static int64_t collect(const struct txnindex_spans *spans, int64_t from, int64_t
 {
     size_t before = out->len;
     int64_t end = -1;
-    for (uint32_t i = txnindex_search(spans, from); i < spans->count && spans->rows[i].stable < to;
+    for (uint32_t i = txnindex_search(spans, from); i < spans->count && spans->spans[i].stable < to;
          i++) {
-        const struct txnindex_span *span = &spans->rows[i];
+        const struct txnindex_span *span = &spans->spans[i];
         if (span->first < to && span->producer_id == TXNINDEX_MERGED) {
             out->len = before;
             end = span->last + 1;
@@ -333,8 +333,8 @@ void broker_transactions_evict(struct broker_partition *part, int64_t before, ui
     pthread_mutex_lock(&part->mu);
     const struct txnindex_spans *open = &part->transactions.index.open;
     for (uint32_t i = 0; part->transactions.known && i < open->count; i++) {
-        if (open->rows[i].first < MIN(before, end)) {
-            buffer_put(&old, &open->rows[i], sizeof *open->rows);
+        if (open->spans[i].first < MIN(before, end)) {
+            buffer_put(&old, &open->spans[i], sizeof *open->spans);
         }
     }
     if (old.len > 0) {
@@ -363,7 +363,7 @@ void broker_transactions_publish(struct broker_partition *part, const struct txn
     struct txnindex old = part->transactions.index;
     part->transactions.index = index != NULL ? *index : (struct txnindex){.account = NULL};
     part->transactions.known = index != NULL;
-    part->transactions.damaged = damaged;
+    part->transactions.corrupt = damaged;
     atomic_fetch_add(&part->transactions.version, 2);
     pthread_mutex_unlock(&part->mu);
     txnindex_clear(&old);

@@ -17,8 +17,8 @@ static void remove_spans(struct txnindex_spans *spans, uint32_t at, uint32_t cou
 {
     if (count > 0) {
         spans->count -= count;
-        memmove(spans->rows + at, spans->rows + at + count,
-                (spans->count - at) * sizeof *spans->rows);
+        memmove(spans->spans + at, spans->spans + at + count,
+                (spans->count - at) * sizeof *spans->spans);
     }
 }
 
@@ -27,7 +27,7 @@ static bool open_accounts(struct txnindex *index, const struct txnindex_limits *
 {
     char owner[CLIENT_NAME_SIZE];
     if (index->share == NULL) {
-        (void)snprintf(owner, sizeof owner, "%" PRIx64, limits->owner);
+        (void)snprintf(owner, sizeof owner, "%" PRIx64, limits->client_key);
         index->share = pool_open(limits->shares, owner);
     }
     if (index->share != NULL && index->account == NULL) {
@@ -66,10 +66,10 @@ static void shrink(struct txnindex *index, struct txnindex_spans *spans)
 {
     uint32_t capacity = MAX(SPANS_MIN, spans->count * 2);
     struct txnindex_span *rows =
-        capacity > spans->capacity / 2 ? NULL : realloc(spans->rows, capacity * sizeof *rows);
+        capacity > spans->capacity / 2 ? NULL : realloc(spans->spans, capacity * sizeof *rows);
     if (rows != NULL) {
         uncharge(index, (spans->capacity - capacity) * sizeof *rows);
-        spans->rows = rows;
+        spans->spans = rows;
         spans->capacity = capacity;
     }
 }
@@ -86,13 +86,14 @@ static bool grow(struct txnindex *index, struct txnindex_spans *spans,
         return false;
     }
     uint32_t capacity = MIN(max, MAX(SPANS_MIN, spans->capacity * 2));
-    if (index->account != NULL && !charge(index, (capacity - spans->capacity) * sizeof *spans->rows,
-                                          spans->capacity == 0 || max == UINT32_MAX)) {
+    if (index->account != NULL &&
+        !charge(index, (capacity - spans->capacity) * sizeof *spans->spans,
+                spans->capacity == 0 || max == UINT32_MAX)) {
         return true;
     }
-    struct txnindex_span *rows = realloc(spans->rows, capacity * sizeof *rows);
+    struct txnindex_span *rows = realloc(spans->spans, capacity * sizeof *rows);
     if (rows != NULL) {
-        spans->rows = rows;
+        spans->spans = rows;
         spans->capacity = capacity;
     }
     return rows != NULL;
@@ -102,7 +103,7 @@ static bool grow(struct txnindex *index, struct txnindex_spans *spans,
  * newer half stays exact, because most readers are there. */
 static void push(struct txnindex_spans *spans, struct txnindex_span span)
 {
-    struct txnindex_span *rows = spans->rows;
+    struct txnindex_span *rows = spans->spans;
     if (spans->count == spans->capacity) {
         uint32_t best = 0;
         int64_t shortest = INT64_MAX;
@@ -134,7 +135,7 @@ void txnindex_note(struct txnindex *index, const struct txnindex_limits *limits,
     const struct txnindex_span *open = txnindex_open(index, header->producer_id);
     bool is_marker = (header->attributes & STI_BATCH_CONTROL) != 0;
     if (!is_marker && open == NULL) {
-        index->open.rows[index->open.count++] =
+        index->open.spans[index->open.count++] =
             (struct txnindex_span){.producer_id = header->producer_id,
                                    .first = offset,
                                    .epoch = header->producer_epoch,
@@ -143,8 +144,8 @@ void txnindex_note(struct txnindex *index, const struct txnindex_limits *limits,
         const struct txnindex_span span = {.producer_id = open->producer_id,
                                            .first = open->first,
                                            .last = offset,
-                                           .stable = index->open.rows[0].first};
-        remove_spans(&index->open, (uint32_t)(open - index->open.rows), 1);
+                                           .stable = index->open.spans[0].first};
+        remove_spans(&index->open, (uint32_t)(open - index->open.spans), 1);
         shrink(index, &index->open);
         if (offset >= limits->high_watermark) { /* the marker can still be lost */
             push(&index->ended, span);
@@ -163,9 +164,9 @@ void txnindex_trim(struct txnindex *index, int64_t offset)
 
 void txnindex_clear(struct txnindex *index)
 {
-    free(index->open.rows);
-    free(index->ended.rows);
-    free(index->aborted.rows);
+    free(index->open.spans);
+    free(index->ended.spans);
+    free(index->aborted.spans);
     uncharge(index, index->charged);
     pool_close(index->account);
     pool_close(index->share);
@@ -177,8 +178,8 @@ void txnindex_clear(struct txnindex *index)
 const struct txnindex_span *txnindex_open(const struct txnindex *index, int64_t producer_id)
 {
     for (uint32_t i = 0; i < index->open.count; i++) {
-        if (index->open.rows[i].producer_id == producer_id) {
-            return &index->open.rows[i];
+        if (index->open.spans[i].producer_id == producer_id) {
+            return &index->open.spans[i];
         }
     }
     return NULL;
@@ -189,7 +190,7 @@ uint32_t txnindex_search(const struct txnindex_spans *spans, int64_t offset)
     uint32_t at = 0;
     for (uint32_t end = spans->count; at < end;) {
         uint32_t middle = at + (end - at) / 2;
-        if (spans->rows[middle].last < offset) {
+        if (spans->spans[middle].last < offset) {
             at = middle + 1;
         } else {
             end = middle;
@@ -201,8 +202,8 @@ uint32_t txnindex_search(const struct txnindex_spans *spans, int64_t offset)
 int64_t txnindex_stable(const struct txnindex *index, int64_t high_watermark)
 {
     uint32_t at = txnindex_search(&index->ended, high_watermark);
-    int64_t first = at < index->ended.count ? index->ended.rows[at].stable
-                    : index->open.count > 0 ? index->open.rows[0].first
+    int64_t first = at < index->ended.count ? index->ended.spans[at].stable
+                    : index->open.count > 0 ? index->open.spans[0].first
                                             : high_watermark;
     return MIN(first, high_watermark);
 }
@@ -214,7 +215,7 @@ bool txnindex_is_pending(const struct txnindex *index, int64_t producer_id, int6
     bool pending = span != NULL && span->first <= offset;
     for (uint32_t i = txnindex_search(&index->ended, MAX(high_watermark, offset));
          !pending && i < index->ended.count; i++) {
-        span = &index->ended.rows[i];
+        span = &index->ended.spans[i];
         pending = span->first <= offset &&
                   (span->producer_id == producer_id || span->producer_id == TXNINDEX_MERGED);
     }
@@ -237,10 +238,10 @@ uint8_t *txnindex_save(const struct txnindex *index, uint8_t *producers, size_t 
     }
     for (int i = 0; i < 3; i++) {
         for (uint32_t k = 0; k < lists[i]->count; k++) {
-            buffer_put64(&buf, (uint64_t)lists[i]->rows[k].producer_id);
-            buffer_put64(&buf, (uint64_t)lists[i]->rows[k].first);
-            buffer_put64(&buf, (uint64_t)lists[i]->rows[k].last);
-            buffer_put64(&buf, i == 0 ? 0 : (uint64_t)lists[i]->rows[k].stable);
+            buffer_put64(&buf, (uint64_t)lists[i]->spans[k].producer_id);
+            buffer_put64(&buf, (uint64_t)lists[i]->spans[k].first);
+            buffer_put64(&buf, (uint64_t)lists[i]->spans[k].last);
+            buffer_put64(&buf, i == 0 ? 0 : (uint64_t)lists[i]->spans[k].stable);
         }
     }
     buffer_put(&buf, producers, *len);

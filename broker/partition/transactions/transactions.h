@@ -9,7 +9,7 @@
 
 /* The batches of one producer that wait for its coordinator. @locks part->mu */
 struct broker_unverified {
-    struct list_node node; /* in part->transactions.parked, unless the queue is empty */
+    struct list_node node; /* in part->transactions.delayed, unless the queue is empty */
     struct broker_batch_queue queue;
 };
 
@@ -40,7 +40,7 @@ struct broker_participant {
 
 enum { BROKER_EVICT_US = 15000000 }; /* the lowest age of a transaction that may be evicted */
 
-enum { BROKER_MUST_PARK = 1 };
+enum { BROKER_MUST_DELAY = 1 };
 
 enum broker_verification_kind {
     BROKER_ASK_ADD = 1, /* may batches of this transactional id, producer and epoch be appended? */
@@ -60,12 +60,12 @@ struct broker_verification {
     /* ADD: the client of the batch, as in struct sti_request. It pays for the verification. */
     char principal[CLIENT_NAME_SIZE], client_id[QUOTA_NAME_MAX + 1], peer[CLIENT_NAME_SIZE];
     struct pool_account *account; /* for the callback `ask` */
-    /* The answer. With STI_OK, `number` is 0 if the transaction is unknown. Otherwise it has an
+    /* The response. With STI_OK, `number` is 0 if the transaction is unknown. Otherwise it has an
      * outcome, or is open for left_ms more. */
     int status, outcome;
     uint64_t number;
     uint32_t left_ms;
-    uint64_t owner; /* client_key_of of the client of the transaction */
+    uint64_t client_key; /* client_key_of of the client of the transaction */
     struct sti_err err;
     void (*done)(struct broker_verification *verification); /* any thread, without locks */
     struct broker_partition *part; /* for verification.c, like the next two */
@@ -113,7 +113,7 @@ struct txnindex_span {
 };
 
 struct txnindex_spans {
-    struct txnindex_span *rows;
+    struct txnindex_span *spans;
     uint32_t count, capacity;
 };
 
@@ -129,8 +129,8 @@ struct txnindex {
 struct txnindex_limits {
     uint32_t spans_max; /* of `ended` and of `aborted`, at least 2. Beyond it, spans are merged */
     struct resource_pool *pool;   /* spans are also merged if it has no room; NULL: no limit */
-    struct resource_pool *shares; /* likewise, by `owner`; it must be set if `pool` is */
-    uint64_t owner;
+    struct resource_pool *shares; /* likewise, by `client_key`; it must be set if `pool` is */
+    uint64_t client_key;
     int64_t high_watermark;
     uint64_t now_us; /* monotonic */
 };
@@ -170,25 +170,25 @@ int txnindex_load(struct txnindex *index, const struct txnindex_limits *limits, 
 struct broker_partition_transactions {
     struct txnindex index; /* a part of the producer state */
     bool known;            /* `index` matches the log */
-    bool damaged;          /* `index` could not be loaded, because of corruption */
+    bool corrupt;          /* `index` could not be loaded, because of corruption */
     /* Changes when `index` may lose an aborted transaction of batches that were read before. It is
          * odd while compaction replaces segments. */
     _Atomic uint32_t version;
     bool becomes_volatile; /* see broker_verification_set_volatile */
-    struct list parked;    /* each broker_unverified that has batches */
+    struct list delayed;   /* each broker_unverified that has batches */
     struct sti_task task;  /* loads the state, and asks coordinators */
     bool posted;
     struct broker_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */
     uint64_t due_us;
     int64_t evicted_end; /* `task` asks about the transactions that began below it */
-    struct list entries; /* for the active append, or with the log held */
+    struct list entries; /* for the active append, or with appends paused */
     void *entries_by_id; /* the same entries, in a tree of tsearch */
     uint32_t entry_count;
     uint64_t retry_us;        /* `task` loads nothing before this time. @thread strand */
     _Atomic uint32_t markers; /* from coordinators, not answered yet */
 };
 
-/* For the active append and tasks that hold the log. They take part->mu only to change it. */
+/* For the active append and tasks that pause appends. They take part->mu only to change it. */
 static inline struct txnindex *broker_transaction_index(struct broker_partition_transactions *state)
 {
     return &state->index;
@@ -260,17 +260,17 @@ int broker_transaction_check(const struct broker_batch *batch, struct sti_err *e
 void broker_marker_init(struct broker_marker *marker, struct broker_partition *part,
                         const struct broker_decision *decision);
 /* Check a transactional batch or a marker of this leader, before broker_sequence_check.
- * @return STI_OK; BROKER_MUST_PARK (pass it to broker_verification_park); STI_E_THROTTLED; STI_E_UNAVAILABLE (the
+ * @return STI_OK; BROKER_MUST_DELAY (pass it to broker_verification_delay); STI_E_THROTTLED; STI_E_UNAVAILABLE (the
  * marker must be sent again); an error of broker_producers_load */
 int broker_verification_check(struct broker_partition *part, struct broker_batch *batch,
                               struct sti_err *err);
-void broker_verification_park(struct broker_partition *part, struct broker_batch *batch);
-/* Return all parked batches to the front of the append queue. @locks part->mu held */
-void broker_verification_unpark(struct broker_partition *part);
-/* Forget all joins, and cancel their verifications. @thread strand, with the log held */
+void broker_verification_delay(struct broker_partition *part, struct broker_batch *batch);
+/* Return all delayed batches to the front of the append queue. @locks part->mu held */
+void broker_verification_resume(struct broker_partition *part);
+/* Forget all joins, and cancel their verifications. @thread strand, with appends paused */
 void broker_verification_clear(struct broker_partition *part);
 /* Tell the coordinators of the open transactions that the running move ends in storage that is not
- * durable. @return true if all have stored that @thread strand, with the log held */
+ * durable. @return true if all have stored that @thread strand, with appends paused */
 bool broker_verification_report_volatile(struct broker_partition *part);
 /* Say whether a move to storage that is not durable is running. @locks takes part->mu */
 void broker_verification_set_volatile(struct broker_partition *part, bool moves);

@@ -4,15 +4,15 @@
  * An *entry* is what this leader knows about the current transaction of one producer. It is not
  * stored, and ends with the leader epoch or a marker. The leader asks the coordinator
  *
- *   - before the first batch of a transaction; the producer's batches are parked meanwhile;
+ *   - before the first batch of a transaction; the producer's batches are delayed meanwhile;
  *   - if a marker does not name the number of the open transaction;
  *   - about each open transaction that it finds in the log, and again when its time is over
  *     or it blocks compaction;
  *   - before the only replica switches to storage that is not durable.
  *
- * An entry has at most one verification. The answer to a cancelled verification is ignored.
+ * An entry has at most one verification. The response to a cancelled verification is ignored.
  *
- * Threads. Entries belong to the active append, or to a task that holds the log.
+ * Threads. Entries belong to the active append, or to a task that pauses appends.
  */
 #include <search.h>
 #include <stdio.h>
@@ -26,7 +26,7 @@ enum {
     LOAD_RETRY_US = 1000000,
     CHECKS_MAX = 4, /* verifications that ask_due has in flight */
     URGENT_MAX =
-        96, /* further ones in the node: see is_urgent. A lane of peer_window.c carries more */
+        96, /* further ones in the node: see is_urgent. A subqueue of peer_window.c carries more */
     URGENT_RETRY_US = 500000,
     RETRIED_MAX =
         64, /* batches of a client that are checked again after its verification has failed */
@@ -44,7 +44,7 @@ struct txn_entry {
     struct broker_verification *pending; /* in flight, or NULL */
     uint64_t urgent_us; /* after a failed verification, it is not urgent before this time */
     bool is_check;      /* its kind; a close can free the verification on any thread */
-    struct broker_unverified parked;
+    struct broker_unverified delayed;
     bool reported;  /* the coordinator has is_volatile, or gets it before the first batch */
     bool confirmed; /* batches with this epoch and transactional id may be appended */
     int32_t epoch;
@@ -83,7 +83,7 @@ static struct txn_entry *entry_get(struct broker_partition *part, int64_t produc
 
 static void entry_free(struct broker_partition *part, struct txn_entry *entry)
 {
-    STI_ASSERT(entry->parked.queue.head == NULL);
+    STI_ASSERT(entry->delayed.queue.head == NULL);
     (void)tdelete(&entry->producer_id, &part->transactions.entries_by_id, compare_ids);
     part->transactions.entry_count--;
     list_remove(&entry->node);
@@ -97,18 +97,18 @@ static void entry_schedule(struct broker_partition *part, struct txn_entry *entr
     broker_verification_schedule(part, entry->due_us);
 }
 
-/* Only the active append and tasks that hold the log change the state, so they read it freely. */
+/* Only the active append and tasks that pause appends change the state, so they read it freely. */
 static const struct txnindex_span *open_of(const struct broker_partition *part, int64_t producer_id)
 {
     return txnindex_open(&part->transactions.index, producer_id);
 }
 
-/* ---- parked batches -------------------------------------------------------------------------- */
+/* ---- delayed batches ------------------------------------------------------------------------- */
 
-static bool has_parked(struct broker_partition *part, const struct txn_entry *entry)
+static bool has_delayed(struct broker_partition *part, const struct txn_entry *entry)
 {
     pthread_mutex_lock(&part->mu);
-    bool any = entry->parked.queue.head != NULL;
+    bool any = entry->delayed.queue.head != NULL;
     pthread_mutex_unlock(&part->mu);
     return any;
 }
@@ -136,15 +136,15 @@ static void queue_prepend(struct broker_partition *part, struct broker_batch_que
     }
 }
 
-void broker_verification_unpark(struct broker_partition *part)
+void broker_verification_resume(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    for (struct list_node *node; (node = list_last(&part->transactions.parked)) != NULL;) {
+    for (struct list_node *node; (node = list_last(&part->transactions.delayed)) != NULL;) {
         struct broker_batch_queue *queue =
             &STI_CONTAINER_OF(node, struct broker_unverified, node)->queue;
         list_remove(node);
         for (struct broker_batch *batch = queue->head; batch != NULL; batch = batch->next) {
-            batch->parked = NULL;
+            batch->delayed = NULL;
         }
         queue_prepend(part, queue);
     }
@@ -152,9 +152,9 @@ void broker_verification_unpark(struct broker_partition *part)
 
 /* End the wait of a producer's batches. Those whose verification has failed get its error, and the others
  * are checked again. A client whose verification has failed may have named the producer of another one.
- * So it goes last, and keeps only some batches: each can cause a new verification. The log is held. */
-static void parked_release(struct broker_partition *part, struct txn_entry *entry,
-                           const struct broker_verification *q)
+ * So it goes last, and keeps only some batches: each can cause a new verification. Appends are paused. */
+static void delayed_release(struct broker_partition *part, struct txn_entry *entry,
+                            const struct broker_verification *q)
 {
     struct broker_batch_queue again = {NULL, NULL}, last = {NULL, NULL}, refused = {NULL, NULL};
     struct broker_batch_queue excess = {NULL, NULL};
@@ -162,18 +162,18 @@ static void parked_release(struct broker_partition *part, struct txn_entry *entr
     const struct sti_request asker = broker_verification_request(q);
     uint64_t owner = client_key_of(&asker);
     pthread_mutex_lock(&part->mu);
-    struct broker_batch *batch = entry->parked.queue.head, *next;
-    entry->parked.queue = again;
-    list_remove(&entry->parked.node);
+    struct broker_batch *batch = entry->delayed.queue.head, *next;
+    entry->delayed.queue = again;
+    list_remove(&entry->delayed.node);
     for (; batch != NULL; batch = next) {
         next = batch->next;
-        batch->parked = NULL;
+        batch->delayed = NULL;
         bool foreign = q->status == STI_E_UNKNOWN_PRODUCER;
         bool named = (foreign || batch->header.producer_epoch == q->epoch) &&
                      strcmp(batch->transaction->id, q->id) == 0;
         bool meant = q->status != STI_OK && (q->kind != BROKER_ASK_ADD || named);
-        if (meant && q->status == STI_E_THROTTLED && batch->row != NULL) {
-            batch->row->retry_after_ms = RETRY_US / 1000;
+        if (meant && q->status == STI_E_THROTTLED && batch->data != NULL) {
+            batch->data->retry_after_ms = RETRY_US / 1000;
         }
         if (meant || !broker_can_append(part)) {
             queue_push(&refused, batch);
@@ -234,7 +234,7 @@ static void marker_free(struct broker_marker *marker, int status)
     free(marker);
 }
 
-/* End an open transaction with a marker, before all queued batches. The log is held. */
+/* End an open transaction with a marker, before all queued batches. Appends are paused. */
 static void end_locally(struct broker_partition *part, struct txn_entry *entry, int32_t epoch,
                         int outcome)
 {
@@ -270,7 +270,7 @@ static void end_locally(struct broker_partition *part, struct txn_entry *entry, 
 /* ---- verifications --------------------------------------------------------------------------- */
 
 /* Find out if the open transaction of a producer began before the last loss of records. Its marker
- * may then be lost, and in the old protocol an answer can be about a later one of the same epoch.
+ * may then be lost, and in the old protocol a response can be about a later one of the same epoch.
  * @return STI_OK, or an error of storage's `headers` */
 static int check_loss(struct broker_partition *part, int64_t producer_id, bool *lost)
 {
@@ -288,8 +288,8 @@ static int check_loss(struct broker_partition *part, int64_t producer_id, bool *
     return rc == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : rc;
 }
 
-static void apply_answer(struct broker_partition *part, struct txn_entry *entry,
-                         const struct broker_verification *q, bool lost)
+static void apply_response(struct broker_partition *part, struct txn_entry *entry,
+                           const struct broker_verification *q, bool lost)
 {
     const struct txnindex_span *open = open_of(part, q->producer_id);
     bool is_open = q->status == STI_OK && q->outcome == STI_OUTCOME_NONE && q->number != 0;
@@ -300,7 +300,7 @@ static void apply_answer(struct broker_partition *part, struct txn_entry *entry,
         end_locally(part, entry, (int32_t)open->epoch, lost ? STI_OUTCOME_NONE : q->outcome);
     } else if (is_open) {
         entry->number = q->number;
-        entry->owner = q->owner;
+        entry->owner = q->client_key;
         entry->reported = q->participant.is_volatile;
         entry_schedule(part, entry, q->left_ms * UINT64_C(1000) + GRACE_US);
         if (q->kind == BROKER_ASK_ADD) {
@@ -324,7 +324,7 @@ static void verification_free(struct broker_verification *q)
     free(q);
 }
 
-static void answer_run(struct sti_task *task)
+static void respond_run(struct sti_task *task)
 {
     struct broker_verification *q = STI_CONTAINER_OF(task, struct broker_verification, task);
     struct broker_partition *part = q->part;
@@ -340,17 +340,17 @@ static void answer_run(struct sti_task *task)
             q->status = sti_err_set(&q->err, STI_E_UNAVAILABLE, "%s-%d is not online", part->topic,
                                     part->index);
         }
-        parked_release(part, entry, q);
-        apply_answer(part, entry, q, lost);
+        delayed_release(part, entry, q);
+        apply_response(part, entry, q, lost);
     }
-    broker_log_release(part, BROKER_HOLD_TASK);
+    broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     verification_free(q);
 }
 
-static void answered(struct broker_verification *q)
+static void responded(struct broker_verification *q)
 {
-    if (!broker_log_try_hold(q->part, &q->task, BROKER_HOLD_TASK)) {
-        verification_free(q); /* the close fails the parked batches */
+    if (!broker_log_try_pause_appends(q->part, &q->task, BROKER_PAUSE_TASK)) {
+        verification_free(q); /* the close fails the delayed batches */
     }
 }
 
@@ -362,7 +362,7 @@ static bool is_volatile(struct broker_partition *part)
            (!broker_is_durable(&part->storage) || part->transactions.becomes_volatile);
 }
 
-/* Ask for the first parked batch of the producer, or else about its transaction. An open transaction
+/* Ask for the first delayed batch of the producer, or else about its transaction. An open transaction
  * without a number goes first: its marker needs the number, and the batch may wait for that marker.
  * @param urgent  the verification counts towards URGENT_MAX */
 static void ask(struct broker_partition *part, struct txn_entry *entry, bool urgent)
@@ -379,14 +379,14 @@ static void ask(struct broker_partition *part, struct txn_entry *entry, bool urg
         .epoch = open != NULL ? (int32_t)open->epoch : entry->epoch,
         .participant = {.partition = part->index, .leader_epoch = part->role->leader_epoch},
         .urgent = urgent,
-        .done = answered,
+        .done = responded,
         .part = part,
-        .task.run = answer_run};
+        .task.run = respond_run};
     memcpy(q->participant.topic_id, part->topic_id, sizeof part->topic_id);
     pthread_mutex_lock(&part->mu);
     q->participant.is_volatile = is_volatile(part);
     const struct broker_batch *batch =
-        open != NULL && entry->number == 0 ? NULL : entry->parked.queue.head;
+        open != NULL && entry->number == 0 ? NULL : entry->delayed.queue.head;
     if (batch != NULL) {
         q->kind = BROKER_ASK_ADD;
         q->epoch = batch->header.producer_epoch;
@@ -447,10 +447,10 @@ static void ask_due(struct broker_partition *part, int64_t evicted_end)
     uint64_t now = sti_now_us(part->broker->host), due = BROKER_NEVER;
     uint32_t checks = 0;
     for (uint32_t i = 0; i < open->count; i++) {
-        struct txn_entry *entry = entry_get(part, open->rows[i].producer_id);
+        struct txn_entry *entry = entry_get(part, open->spans[i].producer_id);
         if (entry == NULL) {
             due = now + RETRY_US;
-        } else if (open->rows[i].first < evicted_end) {
+        } else if (open->spans[i].first < evicted_end) {
             entry->due_us = now;
         }
     }
@@ -474,7 +474,7 @@ static void ask_due(struct broker_partition *part, int64_t evicted_end)
     }
 }
 
-/* Load the producer state, and ask about open transactions. @thread strand, with the log held */
+/* Load the producer state, and ask about open transactions. @thread strand, with appends paused */
 static void verification_run(struct sti_task *task)
 {
     struct broker_partition *part =
@@ -500,7 +500,7 @@ static void verification_run(struct sti_task *task)
     } else if (serves) {
         broker_verification_schedule(part, part->transactions.retry_us);
     }
-    broker_log_release(part, BROKER_HOLD_TASK);
+    broker_log_resume_appends(part, BROKER_PAUSE_TASK);
 }
 
 bool broker_verification_report_volatile(struct broker_partition *part)
@@ -512,7 +512,7 @@ bool broker_verification_report_volatile(struct broker_partition *part)
     uint64_t now = sti_now_us(part->broker->host);
     bool all = part->transactions.known;
     for (uint32_t i = 0; i < open->count; i++) {
-        all = all && entry_find(part, open->rows[i].producer_id) != NULL;
+        all = all && entry_find(part, open->spans[i].producer_id) != NULL;
     }
     LIST_FOR_EACH (entry, &part->transactions.entries, struct txn_entry, node) {
         if (!entry->reported) {
@@ -529,7 +529,7 @@ bool broker_verification_report_volatile(struct broker_partition *part)
 void broker_verification_clear(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    broker_verification_unpark(part);
+    broker_verification_resume(part);
     pthread_mutex_unlock(&part->mu);
     LIST_FOR_EACH_SAFE (entry, &part->transactions.entries, struct txn_entry, node) {
         entry_free(part, entry);
@@ -589,8 +589,8 @@ static int check_marker(struct broker_partition *part, const struct broker_marke
     if (entry == NULL) {
         return STI_OK;
     }
-    /* This cancels the verification: its answer could open the transaction again. */
-    if (has_parked(part, entry)) {
+    /* This cancels the verification: its response could open the transaction again. */
+    if (has_delayed(part, entry)) {
         ask(part, entry, false); /* with the number still set, this asks for the batch */
         entry->confirmed = false;
         entry->number = 0;
@@ -643,8 +643,8 @@ int broker_verification_check(struct broker_partition *part, struct broker_batch
     if (entry == NULL) {
         if (open_of(part, header->producer_id) == NULL &&
             check_room(part, batch->request, err) != STI_OK) {
-            if (batch->row != NULL) {
-                batch->row->retry_after_ms = RETRY_US / 1000;
+            if (batch->data != NULL) {
+                batch->data->retry_after_ms = RETRY_US / 1000;
             }
             return STI_E_THROTTLED;
         }
@@ -660,21 +660,21 @@ int broker_verification_check(struct broker_partition *part, struct broker_batch
                            (long long)header->producer_id);
     }
     bool verified = entry->confirmed && entry->epoch == header->producer_epoch;
-    return verified && !has_parked(part, entry) ? STI_OK : BROKER_MUST_PARK;
+    return verified && !has_delayed(part, entry) ? STI_OK : BROKER_MUST_DELAY;
 }
 
-void broker_verification_park(struct broker_partition *part, struct broker_batch *batch)
+void broker_verification_delay(struct broker_partition *part, struct broker_batch *batch)
 {
     struct txn_entry *entry = entry_find(part, batch->header.producer_id);
     pthread_mutex_lock(&part->mu);
     bool late = batch->timed_out;
     batch->state = late ? BROKER_BATCH_DONE : BROKER_BATCH_QUEUED;
     if (!late) {
-        if (entry->parked.queue.head == NULL) {
-            list_push_back(&part->transactions.parked, &entry->parked.node);
+        if (entry->delayed.queue.head == NULL) {
+            list_push_back(&part->transactions.delayed, &entry->delayed.node);
         }
-        queue_push(&entry->parked.queue, batch);
-        batch->parked = &entry->parked;
+        queue_push(&entry->delayed.queue, batch);
+        batch->delayed = &entry->delayed;
     }
     pthread_mutex_unlock(&part->mu);
     if (late) {
@@ -685,7 +685,7 @@ void broker_verification_park(struct broker_partition *part, struct broker_batch
     }
     /* Without a batch, the verification would be charged to nobody. */
     if (late && !entry->confirmed && open_of(part, entry->producer_id) == NULL &&
-        !has_parked(part, entry)) {
+        !has_delayed(part, entry)) {
         entry_free(part, entry);
     } else {
         ask(part, entry, false);

@@ -59,7 +59,7 @@ struct sti_admin_remote_topic {
 struct sti_admin_remote_partition {
     int32_t partition;
     int status;                    /* STI_OK, STI_E_DATA_LOSS */
-    const char *status_message;    /* names the first damaged range of offsets; NULL: none */
+    const char *status_message;    /* names the first corrupt range of offsets; NULL: none */
     int64_t log_start, remote_end; /* the end is exclusive */
     uint64_t objects, bytes;
 };
@@ -79,7 +79,7 @@ STI_CLIENT_API int sti_admin_list_remote(struct sti_client *client, const char *
                                          uint32_t timeout_ms, struct sti_admin_remote **out,
                                          struct sti_err *err);
 
-/* Check that the store has all objects of a topic. Damage is reported in the partitions of *out, and
+/* Check that the store has all objects of a topic. Corruption is reported in the partitions of *out, and
  * is no error of the call.
  * @param partition  -1: all
  * @param records    also read all records, and check their checksums
@@ -101,7 +101,7 @@ struct sti_admin_restore {
 };
 
 /* Create a topic from a remote log, without copying records. Its retention is switched off. *out has
- * that one log, and its partitions; damaged ones are restored too. An unknown outcome is not retried.
+ * that one log, and its partitions; corrupt ones are restored too. An unknown outcome is not retried.
  * @return STI_OK; STI_E_NOT_FOUND; STI_E_PRECONDITION (several logs have the name; the log is being
  * deleted; or it is in use, with STI_RESTORE_TAKE_OVER); those of sti_admin_create_topic */
 STI_CLIENT_API int sti_admin_restore_topic(struct sti_client *client,

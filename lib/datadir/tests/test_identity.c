@@ -97,14 +97,14 @@ static void test_other_node_is_refused(void **state)
     assert_int_equal(id.lock_fd, -1);
 }
 
-static void test_damage_and_newer_format(void **state)
+static void test_corruption_and_newer_format(void **state)
 {
     (void)state;
     struct datadir_identity id;
     struct sti_err err = {0};
     write_identity("format_version=1\nnode_id=7\n");
     assert_int_equal(datadir_identity_open(data, 7, false, &id, &err), STI_E_DATA_LOSS);
-    assert_non_null(strstr(err.msg, "the file identity is damaged (no checksum)"));
+    assert_non_null(strstr(err.msg, "the file identity is corrupt (no checksum)"));
     write_identity("format_version=1\nnode_id=7\ncrc32=00000001\n");
     assert_int_equal(datadir_identity_open(data, 7, false, &id, &err), STI_E_DATA_LOSS);
     assert_non_null(strstr(err.msg, "checksum 00000001, its content has "));
@@ -210,7 +210,7 @@ int main(void)
         cmocka_unit_test(test_second_daemon_is_refused),
         cmocka_unit_test(test_lock_is_on_the_folder),
         cmocka_unit_test(test_other_node_is_refused),
-        cmocka_unit_test(test_damage_and_newer_format),
+        cmocka_unit_test(test_corruption_and_newer_format),
         cmocka_unit_test(test_every_byte_counts),
         cmocka_unit_test(test_no_folder_can_be_made),
         cmocka_unit_test(test_settling),

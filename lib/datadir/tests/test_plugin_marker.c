@@ -112,7 +112,7 @@ static void test_an_instance_that_is_gone_is_refused_by_name(void **state)
     assert_string_equal(err.msg, text);
 }
 
-static void test_a_damaged_folder_is_no_instance(void **state)
+static void test_a_corrupt_folder_is_no_instance(void **state)
 {
     (void)state;
     struct sti_err err;
@@ -162,7 +162,7 @@ static void test_foreign_folders_and_old_ones_say_nothing(void **state)
 }
 
 /* Every byte of the file flipped, and the file cut at every length. */
-static void test_damage_of_the_file_is_named(void **state)
+static void test_corruption_of_the_file_is_named(void **state)
 {
     (void)state;
     struct sti_err err;
@@ -170,7 +170,7 @@ static void test_damage_of_the_file_is_named(void **state)
     written_by_mapped();
     size_t len = get("store/engine", text, sizeof text);
     assert_true(len > 20);
-    snprintf(where, sizeof where, "%.100s/store/engine is damaged: restore it, or remove it", dir);
+    snprintf(where, sizeof where, "%.100s/store/engine is corrupt: restore it, or remove it", dir);
     for (size_t i = 0; i < len; i++) {
         memcpy(bad, text, len);
         bad[i] = (char)(bad[i] ^ 4);
@@ -216,14 +216,14 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_the_same_engine_is_let_in, setup, teardown),
         cmocka_unit_test_setup_teardown(test_another_engine_is_refused_by_name, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_a_damaged_folder_is_no_instance, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_corrupt_folder_is_no_instance, setup, teardown),
         cmocka_unit_test_setup_teardown(test_an_instance_that_is_gone_is_refused_by_name, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_an_empty_folder_binds_nobody, setup, teardown),
         cmocka_unit_test_setup_teardown(test_what_keeps_nothing_gets_no_folder, setup, teardown),
         cmocka_unit_test_setup_teardown(test_foreign_folders_and_old_ones_say_nothing, setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(test_damage_of_the_file_is_named, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_corruption_of_the_file_is_named, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -59,7 +59,7 @@ static void send_file(struct rpc *rpc)
 }
 
 /* The call may end as soon as it is answered, and `rpc` with it. */
-static void answer_on_thread(struct sti_task *task)
+static void respond_on_thread(struct sti_task *task)
 {
     struct rpc *rpc = (struct rpc *)(void *)((char *)task - offsetof(struct rpc, task));
     struct h2_call *call = rpc->call;
@@ -84,7 +84,7 @@ static void on_message(struct rpc *rpc)
         (void)h2_call_finish(rpc->call, &rpc->message, 1, &ok);
         rpc->message.owner = NULL;
     } else if (strcmp(rpc->path, "/t/thread") == 0) {
-        rpc->task.run = answer_on_thread;
+        rpc->task.run = respond_on_thread;
         h2_call_ref(rpc->call);
         host->post(host->ctx, &rpc->task);
     } else if (strcmp(rpc->path, "/t/bidi") == 0) {
@@ -156,7 +156,7 @@ static void on_closed(struct h2_call *call, const struct h2_status *status)
 {
     struct rpc *rpc = h2_call_user(call);
     atomic_store(&rpc->service->last_code, status->code);
-    (void)atomic_fetch_add(&rpc->service->answered, status->code == H2_GRPC_OK ? 1 : 0);
+    (void)atomic_fetch_add(&rpc->service->responded, status->code == H2_GRPC_OK ? 1 : 0);
     (void)atomic_fetch_add(&rpc->service->closed, 1);
     sti_slice_release(&rpc->message);
     free(rpc);

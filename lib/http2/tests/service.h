@@ -6,7 +6,7 @@
  *   /t/fail    NOT_FOUND with a text and a binary trailer
  *   /t/file    returns as many bytes of the file as the message says, in decimal
  *   /t/flood   sends messages of 1 MiB forever
- *   /t/hang    reads one message and never answers
+ *   /t/hang    reads one message and never responds
  */
 #ifndef STREAMIT_LIB_HTTP2_TESTS_SERVICE_H
 #define STREAMIT_LIB_HTTP2_TESTS_SERVICE_H
@@ -24,7 +24,7 @@ struct service {
     int port;
     atomic_int file;                      /* the descriptor for /t/file */
     _Atomic(const uint8_t *) file_data;   /* its bytes, or NULL */
-    atomic_uint begun, closed, answered;  /* counts of calls; answered: closed with OK */
+    atomic_uint begun, closed, responded; /* counts of calls; answered: closed with OK */
     atomic_uint open_most;                /* the most calls at one time, if there is one loop */
     atomic_uint owners;                   /* slices that lib/http2 has not released */
     struct pool_account *_Atomic account; /* is charged for new calls, or NULL */

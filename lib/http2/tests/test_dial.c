@@ -252,14 +252,14 @@ static void test_cut_unread(void **state)
     struct client client;
     dial(f, &client, f->address, "/t/echo");
     send_bytes(&client, 100);
-    assert_true(reaches(&f->s.answered, 1));
+    assert_true(reaches(&f->s.responded, 1));
     (void)nanosleep(&(struct timespec){.tv_nsec = 50000000}, NULL);
     assert_int_equal(atomic_load(&client.closed), 0);
     h2_call_abort(client.call, &(struct h2_status){.code = H2_GRPC_CANCELLED, .message = "enough"});
     check_closed(&client, H2_GRPC_CANCELLED, "enough");
 }
 
-/* The other side has answered, ended the call and closed the connection before anything was read.
+/* The other side has responded, ended the call and closed the connection before anything was read.
  */
 static void test_closed_unread(void **state)
 {

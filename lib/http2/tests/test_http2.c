@@ -83,11 +83,11 @@ static void test_stream(void **state)
         size_t size = i * i * 20; /* up to 1.8 MB */
         uint8_t *data = pattern(size);
         test_stream_send(&stream, data, size);
-        uint8_t *answer = test_stream_receive(&stream, &len);
-        assert_non_null(answer);
+        uint8_t *response = test_stream_receive(&stream, &len);
+        assert_non_null(response);
         assert_int_equal(len, size);
-        assert_memory_equal(answer, data, len);
-        free(answer);
+        assert_memory_equal(response, data, len);
+        free(response);
         free(data);
     }
     test_stream_half_close(&stream);

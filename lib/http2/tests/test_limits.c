@@ -498,20 +498,20 @@ static void test_connections_of_one_address(void **state)
 static int crowd(int port)
 {
     enum { CROWD = 300 };
-    int fds[CROWD], answered = 0;
+    int fds[CROWD], responded = 0;
     for (int i = 0; i < CROWD; i++) {
         fds[i] = raw_open(port);
     }
     for (int i = 0; i < 20; i++) {
-        answered += served(port);
+        responded += served(port);
     }
     for (int i = 0; i < CROWD; i++) {
         (void)close(fds[i]);
     }
     for (int i = 0; i < 20; i++) {
-        answered += served(port);
+        responded += served(port);
     }
-    return answered;
+    return responded;
 }
 
 /* More clients than descriptors: new ones are served while they are there, and afterwards. */
@@ -572,7 +572,7 @@ static void test_stalled(void **state)
     end(&s);
 }
 
-/* A client that does not read its answers, by keeping its windows shut or its socket full. */
+/* A client that does not read its responses, by keeping its windows shut or its socket full. */
 static void test_unread(void **state)
 {
     struct service s;

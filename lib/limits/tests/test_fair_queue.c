@@ -21,15 +21,15 @@ struct bench {
 static void post(void *ctx, struct sti_task *task)
 {
     struct bench *b = ctx;
-    b->started[b->count++] = (char)STI_CONTAINER_OF(task, struct fair_task, task)->owner;
+    b->started[b->count++] = (char)STI_CONTAINER_OF(task, struct fair_task, task)->client_key;
 }
 
-static void begin(struct bench *b, uint32_t max, uint32_t per_owner_max, const char *owners)
+static void begin(struct bench *b, uint32_t max, uint32_t per_client_max, const char *owners)
 {
     *b = (struct bench){.host = {.ctx = b, .post = post}};
-    fair_queue_init(&b->turns, &b->host, max, per_owner_max);
+    fair_queue_init(&b->turns, &b->host, max, per_client_max);
     for (; *owners != '\0'; owners++) {
-        b->all[b->entered].owner = (uint64_t)*owners;
+        b->all[b->entered].client_key = (uint64_t)*owners;
         fair_queue_enter(&b->turns, &b->all[b->entered++]);
     }
 }
@@ -61,7 +61,7 @@ static void test_little_memory_limits_the_cpu_slots(void **state)
     (void)state;
 
     fair_queue_init_cpu(&queue, &host);
-    assert_int_equal(queue.per_owner_max, 1);
+    assert_int_equal(queue.per_client_max, 1);
     assert_int_equal(queue.max, 2);
     fair_queue_fini(&queue);
 }
@@ -90,7 +90,7 @@ static void test_limit_of_a_turn(void **state)
     struct bench b;
     (void)state;
     begin(&b, 4, 4, "a");
-    b.all[1].owner = 'a';
+    b.all[1].client_key = 'a';
     fair_queue_enter_limited(&b.turns, &b.all[b.entered++], 1);
     assert_string_equal(b.started, "a");
     finish(&b);
@@ -105,7 +105,7 @@ static void test_owners_in_one_bucket_alternate(void **state)
     (void)state;
     begin(&b, 1, 1, "");
     for (; b.entered < sizeof entering / sizeof entering[0]; b.entered++) {
-        b.all[b.entered].owner = owners[entering[b.entered]];
+        b.all[b.entered].client_key = owners[entering[b.entered]];
         fair_queue_enter(&b.turns, &b.all[b.entered]);
     }
     for (size_t i = 0; i < b.entered; i++) {

@@ -184,7 +184,7 @@ static size_t slot_of(_Atomic uint64_t *keys, size_t count, const char *principa
 
 static void test_users_have_their_own_slots_whatever_the_addresses(void **state)
 {
-    enum { SLOTS = 2 * OWNER_PROBES };
+    enum { SLOTS = 2 * CLIENT_PROBES };
     _Atomic uint64_t keys[SLOTS] = {0};
     bool taken[SLOTS] = {0};
     char name[32];
@@ -194,7 +194,7 @@ static void test_users_have_their_own_slots_whatever_the_addresses(void **state)
                        i % 9);
         taken[slot_of(keys, SLOTS, "", name)] = true;
     }
-    for (unsigned i = 0; i < OWNER_PROBES; i++) {
+    for (unsigned i = 0; i < CLIENT_PROBES; i++) {
         (void)snprintf(name, sizeof name, "User:%u", i);
         size_t slot = slot_of(keys, SLOTS, name, "10.0.0.1:1");
         assert_false(taken[slot]);

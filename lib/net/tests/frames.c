@@ -68,7 +68,7 @@ static void request_free(struct request *request)
 }
 
 /* Four kinds of slices take turns: small and large, in memory and in the file. */
-static void answer_from_file(struct conn *conn)
+static void respond_from_file(struct conn *conn)
 {
     static const size_t lens[] = {10, 2000, 3000, 100000};
     const struct frames *frames = conn->base.ctx;
@@ -83,7 +83,7 @@ static void answer_from_file(struct conn *conn)
 static void handle(struct conn *conn, struct sti_slice bytes)
 {
     if (bytes.data[0] == 'f') {
-        answer_from_file(conn);
+        respond_from_file(conn);
         sti_slice_release(&bytes);
         return;
     }

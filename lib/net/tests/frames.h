@@ -43,7 +43,7 @@ struct frames {
 
 extern const struct net_protocol frames_protocol;
 
-/* Answer a held request from the calling thread. @return false if the loop has stopped */
+/* Respond to a held request from the calling thread. @return false if the loop has stopped */
 bool frames_release(struct request *request);
 
 #endif /* STREAMIT_LIB_NET_TESTS_FRAMES_H */

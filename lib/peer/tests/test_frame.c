@@ -34,7 +34,7 @@ static struct peerconn_frame hello_frame(int status)
     return frame;
 }
 
-static struct peerconn_frame answer_frame(int status)
+static struct peerconn_frame response_frame(int status)
 {
     struct peerconn_frame frame = {.kind = PEERCONN_RESPONSE, .id = UINT64_MAX, .status = status};
     (void)snprintf(frame.text, sizeof frame.text, "%s", status == 0 ? "" : "no such offset");
@@ -109,8 +109,8 @@ static void frames_are_read_again(void **state)
 {
     (void)state;
     struct peerconn_frame frames[] = {call_frame(), hello_frame(0),
-                                      hello_frame(STI_E_PERMISSION_DENIED), answer_frame(0),
-                                      answer_frame(STI_E_OFFSET_OUT_OF_RANGE)};
+                                      hello_frame(STI_E_PERMISSION_DENIED), response_frame(0),
+                                      response_frame(STI_E_OFFSET_OUT_OF_RANGE)};
     const char *const payloads[] = {"a payload", "", "", "an answer", ""};
     for (size_t i = 0; i < sizeof frames / sizeof frames[0]; i++) {
         uint8_t bytes[BYTES_MAX];
@@ -142,10 +142,10 @@ static void frames_are_read_again(void **state)
 static void several_frames_share_a_message(void **state)
 {
     (void)state;
-    struct peerconn_frame call = call_frame(), answer = answer_frame(0), got;
+    struct peerconn_frame call = call_frame(), response = response_frame(0), got;
     uint8_t bytes[BYTES_MAX];
     size_t first = flatten(&call, "one", bytes);
-    size_t len = first + flatten(&answer, "two", bytes + first);
+    size_t len = first + flatten(&response, "two", bytes + first);
     uint64_t left;
     assert_int_equal(read_one(bytes, len, 7, &got, &left), STI_OK);
     assert_int_equal(left, len - first);
@@ -154,7 +154,7 @@ static void several_frames_share_a_message(void **state)
 static void what_is_cut_short_is_refused(void **state)
 {
     (void)state;
-    struct peerconn_frame frames[] = {call_frame(), hello_frame(0), answer_frame(STI_E_IO)};
+    struct peerconn_frame frames[] = {call_frame(), hello_frame(0), response_frame(STI_E_IO)};
     for (size_t i = 0; i < 3; i++) {
         uint8_t bytes[BYTES_MAX];
         size_t len = flatten(&frames[i], i == 0 ? "payload" : "", bytes);
@@ -180,7 +180,7 @@ static void refused(const struct peerconn_frame *frame, const char *payload, siz
 static void each_field_is_checked(void **state)
 {
     (void)state;
-    struct peerconn_frame call = call_frame(), hello = hello_frame(0), answer = answer_frame(0);
+    struct peerconn_frame call = call_frame(), hello = hello_frame(0), response = response_frame(0);
     refused(&call, "x", 0, 23); /* shorter than its fixed part */
     refused(&call, "x", 0, 30); /* ends within a name */
     refused(&call, "x", 3, 1);  /* longer than the message */
@@ -193,13 +193,13 @@ static void each_field_is_checked(void **state)
     refused(&call, "x", 20, 1);    /* a sentence */
     refused(&call, "x", 24, '\n'); /* a name of a line feed */
     refused(&hello, "", 5, 1);
-    refused(&hello, "x", 24, 'S');  /* a payload behind a hello */
-    refused(&hello, "", 24, 'X');   /* another magic */
-    refused(&hello, "", 40, ' ');   /* a cluster id with a space */
-    refused(&answer, "x", 16, 1);   /* a status above zero */
-    refused(&answer, "x", 20, 248); /* a sentence too long */
-    answer.status = STI_E_IO;
-    refused(&answer, "x", 24, 'n'); /* a payload behind an error */
+    refused(&hello, "x", 24, 'S');    /* a payload behind a hello */
+    refused(&hello, "", 24, 'X');     /* another magic */
+    refused(&hello, "", 40, ' ');     /* a cluster id with a space */
+    refused(&response, "x", 16, 1);   /* a status above zero */
+    refused(&response, "x", 20, 248); /* a sentence too long */
+    response.status = STI_E_IO;
+    refused(&response, "x", 24, 'n'); /* a payload behind an error */
 }
 
 static void a_large_payload_is_refused(void **state)
@@ -223,9 +223,9 @@ static void a_sentence_is_made_text(void **state)
 {
     (void)state;
     uint8_t bytes[BYTES_MAX];
-    struct peerconn_frame answer = answer_frame(STI_E_IO), got;
+    struct peerconn_frame response = response_frame(STI_E_IO), got;
     uint64_t left;
-    size_t len = flatten(&answer, "", bytes);
+    size_t len = flatten(&response, "", bytes);
     bytes[PEERCONN_FIXED_BYTES] = 0;
     bytes[PEERCONN_FIXED_BYTES + 1] = 0x1b;
     assert_int_equal(read_one(bytes, len, 1000, &got, &left), STI_OK);
@@ -236,7 +236,7 @@ static void random_bytes_are_safe(void **state)
 {
     (void)state;
     uint64_t random = 1;
-    struct peerconn_frame frames[] = {call_frame(), hello_frame(STI_E_IO), answer_frame(0)};
+    struct peerconn_frame frames[] = {call_frame(), hello_frame(STI_E_IO), response_frame(0)};
     unsigned taken = 0;
     for (unsigned round = 0; round < RANDOM_ROUNDS; round++) {
         uint8_t bytes[BYTES_MAX];

@@ -612,7 +612,7 @@ static void test_group_that_does_not_fit_is_split(void **state)
     assert_int_equal(fx.model.values[1], 3);
 }
 
-static void test_damage_at_open(void **state)
+static void test_corruption_at_open(void **state)
 {
     (void)state;
     struct sti_err err;
@@ -699,7 +699,7 @@ int main(void)
                                        TEST(test_the_reserve_outlives_a_stop),
                                        TEST(test_file_size_limit),
                                        TEST(test_group_that_does_not_fit_is_split),
-                                       TEST(test_damage_at_open),
+                                       TEST(test_corruption_at_open),
                                        TEST(test_first_log_is_tried_again),
                                        TEST(test_first_log_in_doubt_breaks),
                                        TEST(test_first_log_and_stop)};

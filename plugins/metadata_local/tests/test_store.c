@@ -186,7 +186,7 @@ static void test_foreign_and_unfinished_files(void **state)
     localmeta_store_close(&fx.store);
 }
 
-static void test_damaged_snapshot_falls_back(void **state)
+static void test_corrupt_snapshot_falls_back(void **state)
 {
     (void)state;
     char newest[32], older[32];
@@ -202,17 +202,17 @@ static void test_damaged_snapshot_falls_back(void **state)
     flip(newest, 70);
     assert_int_equal(start(), STI_OK);
     check_state(10);
-    assert_int_equal(fx.store.recovery.snapshots_damaged, 1);
+    assert_int_equal(fx.store.recovery.snapshots_corrupt, 1);
     assert_int_equal(fx.store.recovery.snapshot_index, 4);
-    assert_non_null(strstr(fx.store.recovery.damage.msg, newest));
+    assert_non_null(strstr(fx.store.recovery.corruption.msg, newest));
     snapshot();
     assert_int_equal(model_files(fx.dir, newest), 0);
     restart_and_check(10);
-    assert_int_equal(fx.store.recovery.snapshots_damaged, 0);
+    assert_int_equal(fx.store.recovery.snapshots_corrupt, 0);
     localmeta_store_close(&fx.store);
 }
 
-static void test_only_snapshot_damaged_replays_from_the_start(void **state)
+static void test_only_snapshot_corrupt_replays_from_the_start(void **state)
 {
     (void)state;
     char newest[32];
@@ -228,7 +228,7 @@ static void test_only_snapshot_damaged_replays_from_the_start(void **state)
     localmeta_store_close(&fx.store);
 }
 
-static void test_both_snapshots_damaged(void **state)
+static void test_both_snapshots_corrupt(void **state)
 {
     (void)state;
     char newest[32], older[32];
@@ -441,10 +441,10 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_restart, setup, teardown),
         cmocka_unit_test_setup_teardown(test_old_files_go, setup, teardown),
         cmocka_unit_test_setup_teardown(test_foreign_and_unfinished_files, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_damaged_snapshot_falls_back, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_only_snapshot_damaged_replays_from_the_start, setup,
+        cmocka_unit_test_setup_teardown(test_corrupt_snapshot_falls_back, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_only_snapshot_corrupt_replays_from_the_start, setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(test_both_snapshots_damaged, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_both_snapshots_corrupt, setup, teardown),
         cmocka_unit_test_setup_teardown(test_missing_log, setup, teardown),
         cmocka_unit_test_setup_teardown(test_closed_log_that_lost_its_end, setup, teardown),
         cmocka_unit_test_setup_teardown(test_no_new_log_for_the_snapshot, setup, teardown),

@@ -1,5 +1,5 @@
 /* test_console.c -- questions to the console: who counts as local, limits, and the end while one is
- * under way. What the answers hold is tested with real nodes (tests/integration/test_console.py).
+ * under way. What the responses hold is tested with real nodes (tests/integration/test_console.py).
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -227,7 +227,7 @@ static void ask(struct asked *asked, const char *what, const char *mechanism)
     ask_from(asked, what, "10.0.0.1", mechanism, NULL);
 }
 
-/* @return the status of the answer */
+/* @return the status of the response */
 static int wait_for(struct asked *asked)
 {
     while (!__atomic_load_n(&asked->answered, __ATOMIC_ACQUIRE)) {

@@ -87,7 +87,7 @@ static void send_all(int fd, const char *data, size_t len)
     while (len > 0) {
         ssize_t n = send(fd, data, len, MSG_NOSIGNAL);
         if (n <= 0) {
-            return; /* the server has had enough: its answer tells */
+            return; /* the server has had enough: its response tells */
         }
         data += n;
         len -= (size_t)n;
@@ -133,10 +133,10 @@ static unsigned count_of(const char *text, const char *what)
 
 static void check_alive(void)
 {
-    char *answer = ask("GET /live" CLOSING);
-    assert_non_null(strstr(answer, "HTTP/1.1 200 "));
-    assert_non_null(strstr(answer, "\r\n\r\nlive\n"));
-    free(answer);
+    char *response = ask("GET /live" CLOSING);
+    assert_non_null(strstr(response, "HTTP/1.1 200 "));
+    assert_non_null(strstr(response, "\r\n\r\nlive\n"));
+    free(response);
 }
 
 static void test_pages(void **state)
@@ -146,53 +146,54 @@ static void test_pages(void **state)
     snprintf(expected, sizeof expected, "127.0.0.1:%u", prom_server_port(server));
     assert_string_equal(fake.announced, expected);
     check_alive();
-    char *answer = ask("GET /metrics?x=1" CLOSING);
-    assert_non_null(strstr(answer, "HTTP/1.1 200 "));
-    assert_non_null(strstr(answer, "Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"));
-    assert_non_null(strstr(answer, "process_resident_memory_bytes "));
-    free(answer);
+    char *response = ask("GET /metrics?x=1" CLOSING);
+    assert_non_null(strstr(response, "HTTP/1.1 200 "));
+    assert_non_null(strstr(response, "Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"));
+    assert_non_null(strstr(response, "process_resident_memory_bytes "));
+    free(response);
     fake.state = STI_NODE_STARTING;
-    answer = ask("GET /ready" CLOSING);
-    assert_non_null(strstr(answer, "HTTP/1.1 503 "));
-    assert_non_null(strstr(answer, "Content-Type: application/json\r\n"));
-    assert_non_null(strstr(answer, "\"state\":\"starting\""));
-    free(answer);
+    response = ask("GET /ready" CLOSING);
+    assert_non_null(strstr(response, "HTTP/1.1 503 "));
+    assert_non_null(strstr(response, "Content-Type: application/json\r\n"));
+    assert_non_null(strstr(response, "\"state\":\"starting\""));
+    free(response);
 }
 
 static void test_head_has_no_body(void **state)
 {
     (void)state;
-    char *answer = ask("HEAD /version" CLOSING);
-    assert_non_null(strstr(answer, "HTTP/1.1 200 "));
-    assert_non_null(strstr(answer, "Content-Length: "));
-    assert_string_equal(strstr(answer, "\r\n\r\n"), "\r\n\r\n");
-    free(answer);
+    char *response = ask("HEAD /version" CLOSING);
+    assert_non_null(strstr(response, "HTTP/1.1 200 "));
+    assert_non_null(strstr(response, "Content-Length: "));
+    assert_string_equal(strstr(response, "\r\n\r\n"), "\r\n\r\n");
+    free(response);
 }
 
 static void test_404_and_405(void **state)
 {
     (void)state;
-    char *answer = ask("GET /nothing" CLOSING);
-    assert_non_null(strstr(answer, "HTTP/1.1 404 "));
-    assert_non_null(strstr(answer, "Pages: /, /metrics"));
-    free(answer);
-    answer = ask("DELETE /metrics" CLOSING);
-    assert_non_null(strstr(answer, "HTTP/1.1 405 "));
-    assert_non_null(strstr(answer, "Allow: GET, HEAD\r\n"));
-    free(answer);
-    answer = ask("POST /live HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000000\r\n\r\nabc");
-    assert_non_null(strstr(answer, "HTTP/1.1 405 "));
-    free(answer);
+    char *response = ask("GET /nothing" CLOSING);
+    assert_non_null(strstr(response, "HTTP/1.1 404 "));
+    assert_non_null(strstr(response, "Pages: /, /metrics"));
+    free(response);
+    response = ask("DELETE /metrics" CLOSING);
+    assert_non_null(strstr(response, "HTTP/1.1 405 "));
+    assert_non_null(strstr(response, "Allow: GET, HEAD\r\n"));
+    free(response);
+    response = ask("POST /live HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000000\r\n\r\nabc");
+    assert_non_null(strstr(response, "HTTP/1.1 405 "));
+    free(response);
     check_alive();
 }
 
 static void test_pipelined_requests(void **state)
 {
     (void)state;
-    char *answer = ask("GET /live HTTP/1.1\r\nHost: x\r\n\r\nGET /ready HTTP/1.1\r\nHost: x\r\n\r\n"
-                       "GET /version" CLOSING);
-    assert_int_equal(count_of(answer, "HTTP/1.1 200 "), 3);
-    free(answer);
+    char *response =
+        ask("GET /live HTTP/1.1\r\nHost: x\r\n\r\nGET /ready HTTP/1.1\r\nHost: x\r\n\r\n"
+            "GET /version" CLOSING);
+    assert_int_equal(count_of(response, "HTTP/1.1 200 "), 3);
+    free(response);
 }
 
 static void test_a_foreign_name_gets_only_the_probes(void **state)
@@ -212,10 +213,10 @@ static void test_a_foreign_name_gets_only_the_probes(void **state)
         for (size_t k = 0; k < sizeof paths / sizeof paths[0]; k++) {
             char request[256];
             snprintf(request, sizeof request, "GET %s HTTP/1.0\r\n%s\r\n", paths[k][0], hosts[i]);
-            char *answer = ask(request);
-            assert_memory_equal(answer + strlen("HTTP/1.1"), paths[k][1], 5);
-            assert_null(strstr(answer, "secret"));
-            free(answer);
+            char *response = ask(request);
+            assert_memory_equal(response + strlen("HTTP/1.1"), paths[k][1], 5);
+            assert_null(strstr(response, "secret"));
+            free(response);
         }
     }
 }
@@ -297,9 +298,9 @@ static void test_endless_header_is_refused(void **state)
     int fd = dial();
     send_all(fd, request, len);
     (void)shutdown(fd, SHUT_WR);
-    char *answer = read_all(fd);
-    assert_null(strstr(answer, "HTTP/1.1 200 "));
-    free(answer);
+    char *response = read_all(fd);
+    assert_null(strstr(response, "HTTP/1.1 200 "));
+    free(response);
     free(request);
     check_alive();
 }
@@ -324,9 +325,9 @@ static void test_slow_clients_make_room(void **state)
     check_alive(); /* of the same address */
     int other = dial_from(3);
     send_all(other, "GET /live" CLOSING, strlen("GET /live" CLOSING));
-    char *answer = read_all(other);
-    assert_non_null(strstr(answer, "HTTP/1.1 200 "));
-    free(answer);
+    char *response = read_all(other);
+    assert_non_null(strstr(response, "HTTP/1.1 200 "));
+    free(response);
     assert_true(is_closed(slow[0]));
     assert_false(is_closed(slow[2 * EACH - 1]));
     for (int i = 0; i < 2 * EACH; i++) {
@@ -377,15 +378,15 @@ static int scrape_from(uint8_t from)
     return fd;
 }
 
-static void check_answer(int fd, const char *text)
+static void check_response(int fd, const char *text)
 {
-    char *answer = read_all(fd);
-    assert_non_null(strstr(answer, text));
-    free(answer);
+    char *response = read_all(fd);
+    assert_non_null(strstr(response, text));
+    free(response);
 }
 
 /* Like scrape_from, but return only when the request waits. It is sent together with a probe, whose
- * answer shows that the server has read both. */
+ * response shows that the server has read both. */
 static int scrape_and_queue(uint8_t from)
 {
     static const char both[] = "GET /live HTTP/1.1\r\nHost: x\r\n\r\nGET /metrics" CLOSING;
@@ -419,9 +420,9 @@ static void test_scrapers_share_a_page_and_probes_do_not_wait(void **state)
     }
     (void)sem_post(&page_may_end);
     (void)sem_post(&page_may_end);
-    check_answer(first, "\npage 1\n");
+    check_response(first, "\npage 1\n");
     for (size_t i = 0; i < 6; i++) {
-        check_answer(later[i], "\npage 2\n"); /* it was begun after the request */
+        check_response(later[i], "\npage 2\n"); /* it was begun after the request */
     }
 }
 
@@ -434,7 +435,7 @@ static void test_no_page_for_a_client_that_has_gone(void **state)
     hang_up(gone);
     (void)sem_post(&page_may_end);
     (void)sem_post(&page_may_end);
-    check_answer(first, "\npage 1\n");
+    check_response(first, "\npage 1\n");
     free(read_all(gone));
     assert_int_equal(page_count, 1);
 }
@@ -469,11 +470,11 @@ static void test_unread_answers_cost_only_their_client(void **state)
     assert_int_equal(recv(lazy, &byte, 1, MSG_PEEK), 1);
     page_lines = 0;
     assert_in_range(unsent_limit_of(lazy), 1, 64 << 10);
-    check_answer(
+    check_response(
         scrape_from(2),
         "127.0.0.2 would exceed its share of bytes of unread HTTP "
         "responses (node.client_share_percent of metrics_prom.response_bytes_max = 1048576)");
-    check_answer(scrape_from(3), "\npage 3\n");
+    check_response(scrape_from(3), "\npage 3\n");
     (void)close(lazy);
 }
 
@@ -486,7 +487,7 @@ static void test_the_address_with_the_most_connections_makes_room(void **state)
     }
     check_alive();
     send_all(oldest, "GET /live" CLOSING, strlen("GET /live" CLOSING));
-    check_answer(oldest, "HTTP/1.1 200 ");
+    check_response(oldest, "HTTP/1.1 200 ");
     for (int i = 0; i < 15; i++) {
         (void)close(many[i]);
     }
@@ -505,7 +506,7 @@ static void test_many_addresses_do_not_single_out_one_with_two_connections(void 
     free(read_all(flood[0]));
     for (int i = 0; i < 2; i++) {
         send_all(two[i], "GET /live" CLOSING, strlen("GET /live" CLOSING));
-        check_answer(two[i], "HTTP/1.1 200 ");
+        check_response(two[i], "HTTP/1.1 200 ");
     }
     for (int i = 1; i < 14; i++) {
         (void)close(flood[i]);
@@ -532,12 +533,12 @@ static void test_a_request_takes_no_longer(void **state)
     /* Each request has that time, however many came before it on the connection. */
     int fd = dial();
     for (int i = 0; i < 4; i++) {
-        char answer[512];
+        char response[512];
         send_all(fd, "GET /live HTTP/1.1\r\nHost: x\r\n", 29);
         (void)usleep(400000);
         send_all(fd, "\r\n", 2);
-        assert_true(recv(fd, answer, sizeof answer, 0) > 0);
-        assert_memory_equal(answer, "HTTP/1.1 200 ", 13);
+        assert_true(recv(fd, response, sizeof response, 0) > 0);
+        assert_memory_equal(response, "HTTP/1.1 200 ", 13);
     }
     (void)close(fd);
 }

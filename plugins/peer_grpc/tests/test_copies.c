@@ -39,15 +39,15 @@ static void bytes_unref(struct sti_slice_owner *owner)
 }
 
 static struct bytes request = {.owner = {bytes_ref, bytes_unref}, .refs = 1};
-static struct bytes answer = {.owner = {bytes_ref, bytes_unref}, .refs = 1};
+static struct bytes response = {.owner = {bytes_ref, bytes_unref}, .refs = 1};
 static atomic_int ended, up;
 static uint64_t answered_bytes, requested_bytes;
 
 static void handle(void *ctx, struct sti_peer_incoming *incoming)
 {
-    struct sti_slice slice = sti_slice_borrow(answer.data, PAYLOAD);
+    struct sti_slice slice = sti_slice_borrow(response.data, PAYLOAD);
     (void)ctx;
-    slice.owner = &answer.owner;
+    slice.owner = &response.owner;
     requested_bytes = sti_slices_len(incoming->request, incoming->request_count);
     PEER->respond(incoming, STI_OK, NULL, &slice, 1);
 }
@@ -144,7 +144,7 @@ static void payloads_are_not_copied(void **state)
     assert_int_equal(sti_plugin.life->stop(self, 5000, &err), STI_OK);
     sti_plugin.life->destroy(self);
     assert_int_equal(atomic_load(&request.refs), 1); /* each reference came back */
-    assert_int_equal(atomic_load(&answer.refs), 1);
+    assert_int_equal(atomic_load(&response.refs), 1);
     test_host_free(th);
 }
 

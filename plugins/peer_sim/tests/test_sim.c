@@ -179,7 +179,7 @@ static struct sti_peer_sim_trace scenario(uint64_t seed)
     assert_true(w->ends[0] > 100);
     assert_true(w->ends[-STI_E_TIMED_OUT] > 0);
     assert_true(w->ends[-STI_E_CONNECTION_LOST] > 0);
-    assert_true(w->handled >= w->ends[0]); /* every answer was made by a handler */
+    assert_true(w->handled >= w->ends[0]); /* every response was made by a handler */
     for (int i = 0; i < NODES; i++) {
         for (int j = 0; j < NODES; j++) {
             assert_int_equal(w->states[i][j], STI_PEER_UP); /* all is well again */
@@ -253,7 +253,7 @@ static void a_short_cut_only_delays(void **state)
     world_free(w);
 }
 
-/* One way: the request arrives, its answer does not. */
+/* One way: the request arrives, its response does not. */
 static void a_one_way_cut_loses_the_answer(void **state)
 {
     (void)state;

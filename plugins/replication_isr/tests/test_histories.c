@@ -77,7 +77,8 @@ static void recover(struct world *w, bool paused[NODES])
 static void history(void)
 {
     bool paused[NODES] = {false};
-    const char *threads = seed % 7 < 3 ? "4" : "1"; /* the third node refuses the further lanes */
+    const char *threads =
+        seed % 7 < 3 ? "4" : "1"; /* the third node refuses the further channels */
     struct world *w = world_new(&(struct world_conf){.seed = seed,
                                                      .nodes = NODES,
                                                      .threads = {threads, threads},

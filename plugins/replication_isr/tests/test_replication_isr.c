@@ -90,7 +90,7 @@ static void test_durable_ends(void **state)
     finish(w);
 }
 
-/* An answer holds a part only, and the follower asks again. */
+/* A response holds a part only, and the follower asks again. */
 static void test_small_answers(void **state)
 {
     (void)state;
@@ -159,7 +159,7 @@ static void produce_wide(struct world *w, int count)
     }
 }
 
-/* If a validation on the live lane waited for the records of all other partitions, its replica would
+/* If a validation on the live channel waited for the records of all other partitions, its replica would
  * be behind again by then. */
 static void test_busy_partitions_rejoin_the_isr(void **state)
 {
@@ -183,7 +183,7 @@ static void test_busy_partitions_rejoin_the_isr(void **state)
     finish(w);
 }
 
-/* The follower has sent this position on the catch-up lane before it returned to the live lane. */
+/* The follower has sent this position on the catch-up channel before it returned to the live channel. */
 static void test_an_overtaken_position_is_refused(void **state)
 {
     (void)state;
@@ -191,13 +191,13 @@ static void test_an_overtaken_position_is_refused(void **state)
     struct isr_deferred deferred = {.change = NULL};
     struct world *w = start();
     struct isr_partition *part = (void *)world_opened(w, 0, 0, &role);
-    struct isr_responder *lane = &part->replicas->node->responder[ISR_CATCH_UP];
+    struct isr_responder *channel = &part->replicas->node->responder[ISR_CATCH_UP];
     const struct isr_position old = {.leader_epoch = role->leader_epoch,
                                      .last_epoch = -1,
                                      .request_id = 99,
                                      .flags = ISR_VALIDATE};
     pthread_mutex_lock(&part->mu);
-    int rc = isr_lead_position(part, lane, atomic_load(&lane->session), &old, 0, &deferred);
+    int rc = isr_lead_position(part, channel, atomic_load(&channel->session), &old, 0, &deferred);
     pthread_mutex_unlock(&part->mu);
     assert_int_equal(rc, STI_E_PRECONDITION);
     assert_int_equal(world_produce(w, 0, 0, 1), 1);
@@ -665,7 +665,7 @@ static void test_replaced_while_joining(void **state)
     finish(w);
 }
 
-/* A replica leaves the ISR by a decision of the cluster: its log is damaged, say, and its node has
+/* A replica leaves the ISR by a decision of the cluster: its log is corrupt, say, and its node has
  * reported that. What it stated before does not take it in again, also if nobody writes. */
 static void test_a_position_from_before(void **state)
 {
@@ -795,7 +795,7 @@ static void test_parts_of_a_log(void **state)
     part = fetch_part(w, 1, 0, 10, STI_PART_DIGEST);
     assert_int_equal(part.status, STI_E_OFFSET_OUT_OF_RANGE);
     assert_int_equal(part.log_start, 20);
-    /* The leader does not answer: the call ends, and later ones are refused at once. */
+    /* The leader does not respond: the call ends, and later ones are refused at once. */
     world_cut(w, 0);
     assert_int_not_equal(fetch_part(w, 1, 40, 50, 0).status, STI_OK);
     assert_int_equal(fetch_part(w, 1, 40, 50, 0).status, STI_E_UNAVAILABLE);
@@ -855,21 +855,21 @@ static void test_redirects_end_before_the_follower_stops(void **state)
     finish(w);
 }
 
-/* Count the lanes on which node 1 follows the partitions of `leader`. */
-static int lanes_in_use(const struct world *w, int leader)
+/* Count the channels on which node 1 follows the partitions of `leader`. */
+static int channels_in_use(const struct world *w, int leader)
 {
     const struct sti_replication_role *role;
-    unsigned lanes = 0;
+    unsigned channels = 0;
 
     for (int i = leader; i < w->conf.partitions; i += 3) {
         const struct isr_partition *part = (void *)world_opened(w, 1, i, &role);
-        lanes |= 1u << (part->fetcher - part->fetcher->node->fetcher);
+        channels |= 1u << (part->fetcher - part->fetcher->node->fetcher);
     }
-    return __builtin_popcount(lanes);
+    return __builtin_popcount(channels);
 }
 
-/* Two nodes use as many live lanes as both have threads. */
-static void test_lanes_follow_the_threads(void **state)
+/* Two nodes use as many live channels as both have threads. */
+static void test_channels_follow_the_threads(void **state)
 {
     enum { PARTITIONS = 96 };
     (void)state;
@@ -884,8 +884,8 @@ static void test_lanes_follow_the_threads(void **state)
     for (int i = 0; i < PARTITIONS; i++) {
         assert_int_equal(committed(w, i), 1);
     }
-    assert_int_equal(lanes_in_use(w, 0), 8);
-    assert_int_equal(lanes_in_use(w, 2), 2);
+    assert_int_equal(channels_in_use(w, 0), 8);
+    assert_int_equal(channels_in_use(w, 2), 2);
     finish(w);
 }
 
@@ -927,7 +927,7 @@ int main(void)
         cmocka_unit_test(test_records_flow),
         cmocka_unit_test(test_full_followers_catch_up_in_steps),
         cmocka_unit_test(test_durable_ends),
-        cmocka_unit_test(test_lanes_follow_the_threads),
+        cmocka_unit_test(test_channels_follow_the_threads),
         cmocka_unit_test(test_responses_grow_on_a_long_link),
         cmocka_unit_test(test_little_memory_limits_the_backlog),
         cmocka_unit_test(test_small_answers),

@@ -410,7 +410,7 @@ static int on_truncate(void *ctx, struct sti_replica_truncate *op)
     return STI_OK;
 }
 
-static void renew_run(struct sti_task *task)
+static void reset_run(struct sti_task *task)
 {
     struct job *job = (struct job *)(void *)task;
     struct replica *r = job->replica;
@@ -442,7 +442,7 @@ static void on_log_start(void *ctx, uint32_t generation, int64_t offset)
         return;
     }
     if (offset > r->disk->written) {
-        job_post(r, renew_run, (struct job){.start = offset, .generation = generation});
+        job_post(r, reset_run, (struct job){.start = offset, .generation = generation});
     } else if (offset > r->disk->start) {
         r->disk->start = offset;
         job_post(r, report_run, (struct job){.start = offset});

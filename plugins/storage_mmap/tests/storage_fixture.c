@@ -30,11 +30,11 @@ static void on_failed(void *ctx, const struct sti_err *err)
     fx->failed_count++;
 }
 
-static void on_damaged(void *ctx, const struct sti_err *err)
+static void on_corruption(void *ctx, const struct sti_err *err)
 {
     struct fixture *fx = ctx;
-    memcpy(fx->damage_msg, err->msg, sizeof fx->damage_msg);
-    fx->damaged_count++;
+    memcpy(fx->corruption_msg, err->msg, sizeof fx->corruption_msg);
+    fx->corrupt_count++;
 }
 
 static int64_t default_of(const struct sti_option *option)
@@ -80,7 +80,7 @@ void fixture_init_at(struct fixture *fx, char *dir, uint32_t threads)
                                              .recovered = on_recovered,
                                              .synced = on_synced,
                                              .failed = on_failed,
-                                             .damaged = on_damaged};
+                                             .damaged = on_corruption};
     fx->settings = (struct sti_storage_settings){.struct_size = sizeof fx->settings,
                                                  .flush_policy = STI_FLUSH_ONROLL,
                                                  .segment_bytes = 16384,
@@ -228,16 +228,16 @@ size_t fixture_batch(uint8_t *out, int64_t base_offset, uint32_t count, size_t p
 struct append_call {
     struct sti_storage_append op;
     int status;
-    bool answered;
+    bool responded;
 };
 
 static void appended(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
     struct append_call *call = (struct append_call *)(void *)op;
-    assert_false(call->answered);
+    assert_false(call->responded);
     assert_true(status == STI_OK || err != NULL);
     call->status = status;
-    call->answered = true;
+    call->responded = true;
 }
 
 int fixture_append_epoch(struct fixture *fx, struct sti_storage_partition *part,
@@ -278,10 +278,10 @@ int fixture_append_epoch(struct fixture *fx, struct sti_storage_partition *part,
     }
     int rc = fx->api->append(part, &call.op);
     if (rc == STI_OK) {
-        assert_true(call.answered); /* both engines answer before they return */
+        assert_true(call.responded); /* both engines answer before they return */
         rc = call.status;
     } else {
-        assert_false(call.answered);
+        assert_false(call.responded);
     }
     if (rc == STI_OK) {
         assert_int_equal(call.op.written_end, base_offset + (int64_t)(count * batches));
@@ -305,9 +305,9 @@ int fixture_append(struct fixture *fx, struct sti_storage_partition *part, int64
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
     struct fixture_read *read = (struct fixture_read *)(void *)op;
-    assert_false(read->answered);
+    assert_false(read->responded);
     read->status = status;
-    read->answered = true;
+    read->responded = true;
     if (err != NULL) {
         memcpy(read->msg, err->msg, sizeof read->msg);
     }
@@ -327,10 +327,10 @@ int fixture_read(struct fixture *fx, struct sti_storage_partition *part, int64_t
                                         .done = read_done};
     int rc = fx->api->read(part, &out->op);
     if (rc != STI_OK) {
-        assert_false(out->answered);
+        assert_false(out->responded);
         return rc;
     }
-    assert_true(out->answered);
+    assert_true(out->responded);
     if (out->status == STI_OK) {
         assert_int_equal(sti_slices_len(out->slices, out->op.slice_count), out->op.bytes);
     } else {
@@ -392,7 +392,7 @@ struct sync_call {
     struct sti_storage_sync op;
     pthread_mutex_t mu;
     pthread_cond_t answered_cond;
-    bool answered;
+    bool responded;
     int status;
 };
 
@@ -401,7 +401,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     struct sync_call *call = (struct sync_call *)(void *)op;
     (void)err;
     pthread_mutex_lock(&call->mu);
-    call->answered = true;
+    call->responded = true;
     call->status = status;
     pthread_cond_signal(&call->answered_cond);
     pthread_mutex_unlock(&call->mu);
@@ -415,7 +415,7 @@ int fixture_sync(struct fixture *fx, struct sti_storage_partition *part, int64_t
     int rc = fx->api->sync(part, &call.op);
     if (rc == STI_OK) {
         pthread_mutex_lock(&call.mu);
-        while (!call.answered) {
+        while (!call.responded) {
             pthread_cond_wait(&call.answered_cond, &call.mu);
         }
         pthread_mutex_unlock(&call.mu);

@@ -1,5 +1,5 @@
 /* storage_fixture.h -- what the tests of both storage engines share: an instance of the plugin that
- * the test is linked with, batches made by hand, and calls that wait for their answer.
+ * the test is linked with, batches made by hand, and calls that wait for their response.
  */
 #ifndef STORAGE_FIXTURE_H
 #define STORAGE_FIXTURE_H
@@ -26,8 +26,8 @@ struct fixture {
     int64_t conf[16];
     char *dir;
     _Atomic int64_t synced;
-    _Atomic unsigned synced_count, failed_count, recovered_count, damaged_count;
-    char damage_msg[248]; /* message of the last event `damaged` */
+    _Atomic unsigned synced_count, failed_count, recovered_count, corrupt_count;
+    char corruption_msg[248]; /* message of the last event `damaged` */
     struct sti_storage_events events;
     struct sti_storage_settings settings;
     uint32_t append_flags;
@@ -67,7 +67,7 @@ struct fixture_read {
     struct sti_storage_read op;
     struct sti_slice slices[64];
     int status;
-    bool answered;
+    bool responded;
     char msg[248];
 };
 /* Read and wait; fixture_read_release gives the slices back. */

@@ -462,7 +462,7 @@ static int cut_before_view(const char *point)
     return 0;
 }
 
-/* The log ends at the very offset by the time the read looks: nothing is there, and no damage. */
+/* The log ends at the very offset by the time the read looks: nothing is there, and no corruption. */
 static void test_a_read_that_a_cut_overtakes(void **state)
 {
     struct fixture_read read;

@@ -536,7 +536,7 @@ static void test_background_syncs_leave_a_thread_free(void **state)
     static const char *const topics[] = {"a", "b", "c"}; /* one for each thread */
     struct sti_storage_partition *parts[3];
     struct sti_storage_state opened = {.struct_size = sizeof opened};
-    part->store->turns.max = 2;
+    part->store->fair_queue.max = 2;
     for (int i = 0; i < 3; i++) {
         assert_int_equal(fixture_open(&fx, topics[i], STI_STORAGE_CREATE, &parts[i], &opened),
                          STI_OK);
@@ -669,7 +669,7 @@ static void test_write_behind_syncs_nothing_but_can_fail(void **state)
 static void test_a_commit_does_not_wait_for_background_syncs(void **state)
 {
     (void)state;
-    struct fair_queue *background = &part->store->turns;
+    struct fair_queue *background = &part->store->fair_queue;
     pthread_mutex_lock(&background->mu);
     background->owners[background->running++] = 0; /* takes the only place */
     background->max = 1;

@@ -56,7 +56,7 @@ static uint64_t frames(void)
     return metric("streamit_storage_journal_syncs_total");
 }
 
-static bool has_journal(void)
+static bool has_state_topic(void)
 {
     return access(journal, F_OK) == 0;
 }
@@ -198,7 +198,7 @@ static void test_partitions_share_a_sync(void **state)
     assert_int_equal(frames(), before + 2);
     assert_int_equal(metric("streamit_storage_syncs_total"), PARTS);
     stop();
-    assert_false(has_journal());
+    assert_false(has_state_topic());
 }
 
 static void test_only_concurrent_syncs_start_it(void **state)
@@ -222,7 +222,7 @@ static void test_not_for_large_appends_or_without_permission(void **state)
     assert_int_equal(fixture_append(&fx, parts[0], COUNT + 1, 1, SEGLOG_ENTRY_BYTES_MAX, 1, 1),
                      STI_OK);
     await_synced(0);
-    assert_false(has_journal());
+    assert_false(has_state_topic());
 }
 
 static void test_the_start_restores_partitions_that_nobody_opens(void **state)
@@ -234,7 +234,7 @@ static void test_the_start_restores_partitions_that_nobody_opens(void **state)
     spoil(1, 0, BATCH + 100);
     spoil(2, 0x5a, SIZE_MAX);
     fixture_start(&fx);
-    assert_false(has_journal());
+    assert_false(has_state_topic());
     crash();
     fixture_start(&fx);
     for (int i = 0; i < PARTS; i++) {
@@ -339,7 +339,7 @@ static void test_old_entries_do_not_return(void **state)
     assert_int_equal(fx.api->reset(parts[1], 0, NULL), STI_OK);
     assert_int_equal(fx.api->discard(parts[2], NULL), STI_OK);
     assert_int_equal(fixture_remove(&fx, topics[2]), STI_OK);
-    AWAIT(is_idle(&parts[0]->store->turns)); /* the removal must not disturb the copy */
+    AWAIT(is_idle(&parts[0]->store->fair_queue)); /* the removal must not disturb the copy */
     assert_int_equal(open_part(2, STI_STORAGE_CREATE), STI_OK); /* with the same topic ID */
     assert_int_equal(fx.api->discard(parts[3], NULL), STI_OK);
     expect(3, COUNT, 0);
@@ -360,7 +360,7 @@ static void test_a_failed_journal_is_deleted_and_not_retried(void **state)
     error = strcmp(*state, "journal.write") == 0 ? ENOSPC : EIO;
     failing = *state;
     commit(0, 1, 0);
-    AWAIT(!has_journal());
+    AWAIT(!has_state_topic());
     assert_int_equal(metric("streamit_storage_syncs_total"), 2 * PARTS);
     assert_int_equal(hits, 1);
     assert_int_equal(fx.failed_count, 0);
@@ -374,7 +374,7 @@ static void test_it_stays_for_a_segment_that_cannot_be_synced(void **state)
     assert_int_equal(fx.api->truncate(parts[0], 1, NULL), STI_E_IO);
     failing = NULL;
     stop();
-    assert_true(has_journal());
+    assert_true(has_state_topic());
     spoil(0, 0, SIZE_MAX);
     error = ENOSPC;
     failing = "journal.replay";
@@ -384,7 +384,7 @@ static void test_it_stays_for_a_segment_that_cannot_be_synced(void **state)
     commit(1, 2, 0);
     failing = NULL;
     expect(0, COUNT, 0);
-    AWAIT(!has_journal());
+    AWAIT(!has_state_topic());
 }
 
 static void test_its_size_is_limited(void **state)
@@ -393,9 +393,9 @@ static void test_its_size_is_limited(void **state)
     fixture_option(&fx, "journal_bytes_max",
                    (int64_t)(PARTS * (COUNT - 1) + 1) * SEGLOG_FRAME_ALIGN);
     begin();
-    AWAIT(!has_journal());
+    AWAIT(!has_state_topic());
     assert_int_equal(metric("streamit_storage_syncs_total"), 2 * PARTS);
-    AWAIT((commit(0, 1, 0), has_journal()));
+    AWAIT((commit(0, 1, 0), has_state_topic()));
 }
 
 static void test_its_age_is_limited(void **state)
@@ -404,7 +404,7 @@ static void test_its_age_is_limited(void **state)
     fixture_option(&fx, "idle_close_ms", 10);
     begin();
     assert_true(frames() > 0);
-    AWAIT(!has_journal() && metric("streamit_storage_open_segments") == 0);
+    AWAIT(!has_state_topic() && metric("streamit_storage_open_segments") == 0);
 }
 
 static void expect_failed_start(int status)
@@ -415,7 +415,7 @@ static void expect_failed_start(int status)
         STI_OK);
     assert_int_equal(sti_plugin.life->start(self, NULL), status);
     sti_plugin.life->destroy(self);
-    assert_true(has_journal());
+    assert_true(has_state_topic());
 }
 
 static void test_corruption_stops_the_start(void **state)
@@ -484,7 +484,7 @@ static void test_a_repeated_removal_releases_it(void **state)
     assert_int_equal(fixture_remove(&fx, topics[0]), STI_E_IO);
     assert_int_equal(fixture_remove(&fx, topics[0]), STI_OK);
     stop();
-    assert_false(has_journal());
+    assert_false(has_state_topic());
 }
 
 static void test_a_roll_without_descriptors_poisons_nothing(void **state)

@@ -115,9 +115,9 @@ static void close_part(struct sti_storage_partition *part)
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
-/* Open a copy: how, and to which end? A damaged one must name its range, if one is expected. */
-static void assert_opens(const char *topic, int status, int64_t end, int64_t damaged_from,
-                         int64_t damaged_to)
+/* Open a copy: how, and to which end? A corrupt one must name its range, if one is expected. */
+static void assert_opens(const char *topic, int status, int64_t end, int64_t corrupt_from,
+                         int64_t corrupt_to)
 {
     struct sti_storage_partition *copy;
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -125,12 +125,12 @@ static void assert_opens(const char *topic, int status, int64_t end, int64_t dam
     int rc = fixture_open(&fx, topic, 0, &copy, &state);
     if (rc != status || state.written_end != end) {
         fail_msg("opens with %d to %d, expected %d to %d (damage from %d)", rc,
-                 (int)state.written_end, status, (int)end, (int)damaged_from);
+                 (int)state.written_end, status, (int)end, (int)corrupt_from);
     }
-    if (status == STI_E_DATA_LOSS && damaged_from >= 0) {
+    if (status == STI_E_DATA_LOSS && corrupt_from >= 0) {
         char range[64];
-        snprintf(range, sizeof range, "offsets %d to %d", (int)damaged_from, (int)damaged_to - 1);
-        rc = fixture_read(&fx, copy, damaged_from, end, 1 << 20, 0, &read);
+        snprintf(range, sizeof range, "offsets %d to %d", (int)corrupt_from, (int)corrupt_to - 1);
+        rc = fixture_read(&fx, copy, corrupt_from, end, 1 << 20, 0, &read);
         if (rc != status || strstr(read.msg, range) == NULL) {
             fail_msg("read: %d, %s; expected %s", rc, read.msg, range);
         }
@@ -186,7 +186,7 @@ static void test_a_hole_with_commit(void **unused)
         if (in_group) {
             assert_opens("k", STI_OK, 2 * (hole < BATCHES - 2 ? hole : BATCHES - 2), 0, 0);
         } else {
-            /* The first is damage; the second lies in the last group. */
+            /* The first is corruption; the second lies in the last group. */
             assert_opens("k", STI_E_DATA_LOSS, 2 * (BATCHES - 2), 2 * hole, 2 * hole + 2);
         }
         fixture_copy_folder(&fx, "t", "k"); /* without a reboot nothing explains a hole */
@@ -432,7 +432,7 @@ static const int32_t rising[BATCHES] = {0, 0, 0, 0, 0, 0, 0, 0, 2, 2, 2, 2,
                                         2, 2, 2, 2, 5, 5, 5, 5, 5, 5, 5, 5};
 static const char notes[] = "0\n3\n0 0\n2 16\n5 32\n";
 
-static void test_a_flipped_epoch_is_damage(void **unused)
+static void test_a_flipped_epoch_is_corruption(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, rising);
@@ -467,8 +467,8 @@ static void test_a_flipped_epoch_is_damage(void **unused)
     close_part(part);
 }
 
-/* A note has no checksum: however it is damaged, it costs no sound batch. */
-static void test_a_damaged_note_costs_nothing(void **unused)
+/* A note has no checksum: however it is corrupt, it costs no sound batch. */
+static void test_a_corrupt_note_costs_nothing(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, rising);
@@ -546,7 +546,7 @@ static void test_two_cuts_in_a_row(void **unused)
 
 /* ---- other ---------------------------------------------------------------------------------- */
 
-/* Records may hold what looks like a batch. The range of a damage ends where the next one begins.
+/* Records may hold what looks like a batch. The range of a corruption ends where the next one begins.
  */
 static void test_a_batch_in_a_record(void **unused)
 {
@@ -629,7 +629,7 @@ static void test_batches_in_an_unfinished_write(void **unused)
 }
 
 /* A corrupted length can make a batch look unfinished, although acknowledged ones follow. */
-static void test_a_flipped_length_is_damage(void **unused)
+static void test_a_flipped_length_is_corruption(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, NULL);
@@ -737,14 +737,14 @@ int main(void)
         TEST(a_cut_is_synced_before_an_append),
         TEST(a_sync_covers_a_cut),
         TEST(what_a_death_left_is_synced),
-        TEST(a_flipped_epoch_is_damage),
-        TEST(a_damaged_note_costs_nothing),
+        TEST(a_flipped_epoch_is_corruption),
+        TEST(a_corrupt_note_costs_nothing),
         TEST(epochs_over_segments),
         TEST(two_cuts_in_a_row),
         TEST(a_batch_in_a_record),
         TEST(a_batch_in_an_unfinished_write),
         TEST(batches_in_an_unfinished_write),
-        TEST(a_flipped_length_is_damage),
+        TEST(a_flipped_length_is_corruption),
         TEST(a_swap_file_with_other_offsets),
         TEST(told_and_given_up),
     };

@@ -111,7 +111,7 @@ static void test_garbage_and_zeros_behind(void **unused)
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
-/* ---- damage -------------------------------------------------------------------------------- */
+/* ---- corruption ---------------------------------------------------------------------------- */
 
 static void test_flip_every_byte_class(void **unused)
 {
@@ -158,7 +158,7 @@ static void test_flip_every_byte_class(void **unused)
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
-static void test_damage_across_segments(void **unused)
+static void test_corruption_across_segments(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t"), *copy;
@@ -804,7 +804,7 @@ int main(void)
         CASE(test_tail_cut_at_every_byte),
         CASE(test_garbage_and_zeros_behind),
         CASE(test_flip_every_byte_class),
-        CASE(test_damage_across_segments),
+        CASE(test_corruption_across_segments),
         CASE(test_synced_bytes_are_never_cut),
         CASE(test_indexes_are_not_trusted),
         CASE(test_a_lower_interval_causes_no_rebuild),

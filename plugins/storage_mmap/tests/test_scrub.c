@@ -203,8 +203,8 @@ static void reads(int64_t from, int64_t to)
     assert_int_equal(from, to);
 }
 
-/* Offsets from..to - 1 are damaged, everything else is read, and nothing is appended. */
-static void check_damage(int64_t from, int64_t to)
+/* Offsets from..to - 1 are corrupt, everything else is read, and nothing is appended. */
+static void check_corruption(int64_t from, int64_t to)
 {
     struct fixture_read read;
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -264,7 +264,7 @@ static void test_sound_data(void **state)
     assert_int_equal(metric("streamit_storage_scrub_bytes_total"), 2 * BATCHES * LEN);
     assert_int_equal(metric("streamit_storage_index_rebuilds_total"), 0);
     assert_int_equal(metric("streamit_storage_scrub_differs_total"), 0);
-    assert_int_equal(fx.damaged_count, 0);
+    assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(test_host_logged(fx.th, "scrub_begin"), 2);
     assert_int_equal(test_host_logged(fx.th, "scrub_end"), 2);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
@@ -284,7 +284,7 @@ static void test_unsynced_and_off(void **state)
     flip(0, ".log", 3 * LEN + 100, 1);
     one_pass();
     assert_int_equal(metric("streamit_storage_scrub_bytes_total"), 3 * LEN);
-    assert_int_equal(fx.damaged_count, 0);
+    assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(teardown(state), 0);
     fixture_init(&fx, 1);
@@ -422,7 +422,7 @@ static void test_page_cache_is_left_alone(void **state)
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
-/* ---- damage -------------------------------------------------------------------------------- */
+/* ---- corruption ---------------------------------------------------------------------------- */
 
 /* Whatever byte of a batch is flipped, exactly that batch is found, once, and is known after a
  * restart, until the byte is put right. */
@@ -436,24 +436,24 @@ static void test_flip_every_byte_class(void **state)
         int64_t batch = PER_SEGMENT + 7; /* the eighth of segment 1 */
         off_t pos = 7 * LEN + bytes[i];
         uint8_t mask = bytes[i] == 15 ? 1 : 0x41; /* an epoch that falls, one that is too new */
-        fx.damaged_count = 0;
+        fx.corrupt_count = 0;
         flip(1, ".log", pos, mask);
         one_pass();
-        assert_int_equal(fx.damaged_count, 1);
-        assert_non_null(strstr(fx.damage_msg, ".log: position 2800"));
-        check_damage(batch * 2, batch * 2 + 2);
+        assert_int_equal(fx.corrupt_count, 1);
+        assert_non_null(strstr(fx.corruption_msg, ".log: position 2800"));
+        check_corruption(batch * 2, batch * 2 + 2);
         assert_true(noted());
         one_pass();
-        assert_int_equal(fx.damaged_count, 1);
+        assert_int_equal(fx.corrupt_count, 1);
         reopen(STI_E_DATA_LOSS);
-        check_damage(batch * 2, batch * 2 + 2);
+        check_corruption(batch * 2, batch * 2 + 2);
         one_pass();
-        assert_int_equal(fx.damaged_count, 1);
+        assert_int_equal(fx.corrupt_count, 1);
         flip(1, ".log", pos, mask);
         reopen(STI_OK);
         assert_false(noted());
         one_pass();
-        assert_int_equal(fx.damaged_count, 1);
+        assert_int_equal(fx.corrupt_count, 1);
     }
     assert_int_equal(metric("streamit_storage_scrub_damaged_total"), sizeof bytes / sizeof *bytes);
     assert_int_equal(fixture_append_epoch(&fx, part, END, 1, 10, 1, 1, EPOCH, NULL), STI_OK);
@@ -461,20 +461,20 @@ static void test_flip_every_byte_class(void **state)
 }
 
 /* First and last batch of a segment, the active one, two at once, and a truncation that ends it. */
-static void test_damage_at_the_edges(void **state)
+static void test_corruption_at_the_edges(void **state)
 {
     (void)state;
     fill("t");
     flip(0, ".log", 100, 1);
     one_pass();
-    assert_int_equal(fx.damaged_count, 1);
-    check_damage(0, 2);
+    assert_int_equal(fx.corrupt_count, 1);
+    check_corruption(0, 2);
     flip(2, ".log", (PER_SEGMENT - 1) * LEN + 3, 1);
     one_pass();
-    assert_int_equal(fx.damaged_count, 2);
+    assert_int_equal(fx.corrupt_count, 2);
     flip(SEGMENTS, ".log", 4 * LEN + 70, 1); /* the last batch of all */
     one_pass();
-    assert_int_equal(fx.damaged_count, 3);
+    assert_int_equal(fx.corrupt_count, 3);
     struct fixture_read read;
     int64_t last = 3 * PER_SEGMENT * 2 - 2;
     assert_int_equal(fixture_read(&fx, part, last, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
@@ -492,14 +492,14 @@ static void test_damage_at_the_edges(void **state)
     assert_false(noted());
     assert_int_equal(fixture_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
     one_pass();
-    assert_int_equal(fx.damaged_count, 3);
+    assert_int_equal(fx.corrupt_count, 3);
     reopen(STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
 /* What was written behind damage, before it was found, is synced by the close like everything else.
  */
-static void test_close_syncs_around_damage(void **state)
+static void test_close_syncs_around_corruption(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
@@ -512,7 +512,7 @@ static void test_close_syncs_around_damage(void **state)
     assert_int_equal(fixture_append(&fx, part, 3, 1, PAYLOAD, 1, 2), STI_OK);
     flip(0, ".log", LEN + 100, 1);
     one_pass();
-    assert_int_equal(fx.damaged_count, 1);
+    assert_int_equal(fx.corrupt_count, 1);
     uint64_t syncs = metric("streamit_storage_syncs_total");
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(metric("streamit_storage_syncs_total"), syncs + 1);
@@ -534,10 +534,10 @@ static void test_epoch_that_sticks_out(void **state)
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     flip(0, ".log", 10 * LEN + 15, 1 ^ 5);
     one_pass();
-    assert_int_equal(fx.damaged_count, 1);
-    assert_non_null(strstr(fx.damage_msg, "offsets 20 to 21 are corrupted"));
+    assert_int_equal(fx.corrupt_count, 1);
+    assert_non_null(strstr(fx.corruption_msg, "offsets 20 to 21 are corrupted"));
     one_pass();
-    assert_int_equal(fx.damaged_count, 1);
+    assert_int_equal(fx.corrupt_count, 1);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -549,14 +549,14 @@ static void test_files_cut_or_gone(void **state)
     file_path(2, ".log", path, sizeof path);
     assert_int_equal(truncate(path, (PER_SEGMENT - 2) * LEN + 10), 0);
     one_pass();
-    assert_int_equal(fx.damaged_count, 1);
+    assert_int_equal(fx.corrupt_count, 1);
     int64_t next = 3 * PER_SEGMENT * 2;
-    check_damage(next - 4, next);
+    check_corruption(next - 4, next);
     assert_int_equal(metric("streamit_storage_scrub_differs_total"), 0);
     file_path(1, ".log", path, sizeof path);
     assert_int_equal(unlink(path), 0);
     one_pass();
-    assert_int_equal(fx.damaged_count, 2);
+    assert_int_equal(fx.corrupt_count, 2);
     struct fixture_read read;
     for (int restart = 0; restart < 2; restart++) {
         reads(0, PER_SEGMENT * 2);
@@ -595,8 +595,8 @@ static void test_a_foreign_file(void **state)
     assert_int_equal(write(fd, data, sizeof data), sizeof data);
     close(fd);
     one_pass();
-    assert_int_equal(fx.damaged_count, 1);
-    check_damage(0, PER_SEGMENT * 2);
+    assert_int_equal(fx.corrupt_count, 1);
+    check_corruption(0, PER_SEGMENT * 2);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -617,12 +617,12 @@ static void test_unreadable(void **state)
     fill("t");
     sti_fault_set_hook(first_looks_fail);
     one_pass();
-    assert_int_equal(fx.damaged_count, 0);
+    assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(metric("streamit_storage_scrub_differs_total"), BATCHES);
     sti_fault_set_hook(no_reads);
     one_pass();
     sti_fault_set_hook(NULL);
-    assert_int_equal(fx.damaged_count, SEGMENTS + 1);
+    assert_int_equal(fx.corrupt_count, SEGMENTS + 1);
     struct fixture_read read;
     assert_int_equal(fixture_read(&fx, part, 0, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
     reopen(STI_OK); /* they can be read now, and hold */
@@ -678,7 +678,7 @@ static void test_indexes_are_built_anew(void **state)
             assert_int_equal(at, offset);
         }
     }
-    assert_int_equal(fx.damaged_count, 0);
+    assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(fixture_append_epoch(&fx, part, END, 1, 10, 1, 1, EPOCH, NULL), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -741,7 +741,7 @@ static void test_partitions_that_change(void **state)
             }
             one_pass();
             assert_int_equal(passes(), ended + 1);
-            assert_int_equal(fx.damaged_count, 0);
+            assert_int_equal(fx.corrupt_count, 0);
             assert_int_equal(fx.api->close(part, NULL), what == POISON ? STI_E_IO : STI_OK);
             assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
             fixture_stop(&fx);
@@ -782,7 +782,7 @@ static void test_segments_that_are_divided(void **state)
     append_rising_epochs(staged, 10);
     assert_int_equal(fx.api->replace(part, staged, NULL), STI_OK);
     one_pass();
-    assert_int_equal(fx.damaged_count, 0);
+    assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -813,7 +813,7 @@ static void test_beside_a_writer(void **state)
         }
     }
     assert_true(passes() >= 3);
-    assert_int_equal(fx.damaged_count, 0);
+    assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(metric("streamit_storage_scrub_differs_total"), 0);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -848,7 +848,7 @@ static void test_beside_a_replacement(void **state)
     for (uint64_t before = passes(); passes() < before + 2;) {
         (void)usleep(200);
     }
-    assert_int_equal(fx.damaged_count, 0);
+    assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(metric("streamit_storage_scrub_differs_total"), 0);
     reads(0, END);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
@@ -866,8 +866,8 @@ int main(void)
         CASE(test_a_pass_continues_after_a_restart),
         CASE(test_page_cache_is_left_alone),
         CASE(test_flip_every_byte_class),
-        CASE(test_damage_at_the_edges),
-        CASE(test_close_syncs_around_damage),
+        CASE(test_corruption_at_the_edges),
+        CASE(test_close_syncs_around_corruption),
         CASE(test_epoch_that_sticks_out),
         CASE(test_files_cut_or_gone),
         CASE(test_a_foreign_file),

@@ -391,7 +391,7 @@ static void test_few_partitions_have_a_spare_and_only_while_fast(void **state)
     }
     pthread_mutex_lock(&parts[0]->mu);
     parts[0]->spare.until_us = 0; /* its time is over */
-    seglog_job_post(parts[0]->spare.job, &parts[0]->store->turns);
+    seglog_job_post(parts[0]->spare.job, &parts[0]->store->fair_queue);
     pthread_mutex_unlock(&parts[0]->mu);
     finish_spare_job(parts[0]);
     assert_false(has_spare("a"));

@@ -98,7 +98,7 @@ static int read_at(int64_t offset)
     return rc;
 }
 
-static bool is_damaged(void)
+static bool is_corrupt(void)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     fx.api->state(part, &state);
@@ -108,15 +108,15 @@ static bool is_damaged(void)
 static void expect_sound(void)
 {
     test_host_settle(fx.th, NULL);
-    assert_false(is_damaged());
-    assert_int_equal(fx.damaged_count, 0);
+    assert_false(is_corrupt());
+    assert_int_equal(fx.corrupt_count, 0);
     struct sti_storage_state state = {.struct_size = sizeof state};
     fx.api->state(part, &state);
     assert_int_equal(fixture_append(&fx, part, state.written_end, 1, PAYLOAD, 1, 1), STI_OK);
 }
 
 /* Base offset, length, last offset: of a closed segment and of the active one. */
-static void test_a_reader_finds_damage(void **state)
+static void test_a_reader_finds_corruption(void **state)
 {
     static const unsigned bytes[] = {BASE_OFFSET, LENGTH, LAST_OFFSET};
     static const int64_t offsets[] = {5, END - 3};
@@ -130,17 +130,18 @@ static void test_a_reader_finds_damage(void **state)
                 assert_int_equal(read_at(at), STI_E_DATA_LOSS);
             }
             test_host_settle(fx.th, NULL);
-            assert_true(is_damaged());
-            assert_int_equal(fx.damaged_count, 1);
-            assert_non_null(strstr(fx.damage_msg, at == 5 ? "offsets 5 to 5" : "offsets 34 to 34"));
+            assert_true(is_corrupt());
+            assert_int_equal(fx.corrupt_count, 1);
+            assert_non_null(
+                strstr(fx.corruption_msg, at == 5 ? "offsets 5 to 5" : "offsets 34 to 34"));
             assert_int_equal(fixture_append(&fx, part, END, 1, PAYLOAD, 1, 1), STI_E_POISONED);
             assert_int_equal(read_at(at), STI_E_DATA_LOSS);
             assert_int_equal(read_at(at - 1), STI_OK);
             assert_int_equal(read_at(at + 1), STI_OK);
             test_host_settle(fx.th, NULL);
-            assert_int_equal(fx.damaged_count, 1);
+            assert_int_equal(fx.corrupt_count, 1);
             (void)teardown(state);
-            fx.damaged_count = 0;
+            fx.corrupt_count = 0;
             (void)setup(state);
         }
     }
@@ -165,7 +166,7 @@ static int no_read(const char *point)
 }
 
 /* A disk that gives an error has not shown wrong bytes, neither to the reader nor afterwards. */
-static void test_an_error_is_no_damage(void **state)
+static void test_an_error_is_no_corruption(void **state)
 {
     (void)state;
     shut_gate();
@@ -179,7 +180,7 @@ static void test_an_error_is_no_damage(void **state)
     expect_sound();
 }
 
-/* What is cut off or trimmed meanwhile is no damage of the log any more. */
+/* What is cut off or trimmed meanwhile is no corruption of the log any more. */
 static void test_it_may_be_gone(void **state)
 {
     (void)state;
@@ -208,7 +209,7 @@ static void test_a_close_comes_first(void **state)
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     part = NULL;
     open_gate();
-    assert_int_equal(fx.damaged_count, 0);
+    assert_int_equal(fx.corrupt_count, 0);
 }
 
 /* A segment's file that has lost all its bytes stays damage over every restart. */
@@ -223,7 +224,7 @@ static void test_an_emptied_file(void **state)
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_E_DATA_LOSS);
     assert_int_equal(read_at(0), STI_E_DATA_LOSS);
     for (int i = 0; i < 2; i++) {
-        assert_true(is_damaged());
+        assert_true(is_corrupt());
         assert_int_equal(fixture_append(&fx, part, END, 1, PAYLOAD, 1, 1), STI_E_POISONED);
         assert_int_equal(fx.api->close(part, NULL), STI_OK);
         assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_E_DATA_LOSS);
@@ -235,9 +236,9 @@ static void test_an_emptied_file(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        CASE(test_a_reader_finds_damage), CASE(test_a_second_look_may_differ),
-        CASE(test_an_error_is_no_damage), CASE(test_it_may_be_gone),
-        CASE(test_a_close_comes_first),   CASE(test_an_emptied_file),
+        CASE(test_a_reader_finds_corruption), CASE(test_a_second_look_may_differ),
+        CASE(test_an_error_is_no_corruption), CASE(test_it_may_be_gone),
+        CASE(test_a_close_comes_first),       CASE(test_an_emptied_file),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

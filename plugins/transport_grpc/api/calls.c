@@ -357,7 +357,7 @@ void rpc_sent(struct rpc_call *rpc)
 {
     net_claim_touch(&rpc->claim);
     rpc_client_reduce_charge(rpc, 0);
-    rpc_answer_release(rpc);
+    rpc_response_release(rpc);
     rpc->server->sent(rpc);
 }
 
@@ -397,9 +397,9 @@ void rpc_closed(struct rpc_call *rpc)
     __atomic_store_n(&rpc->request.cancelled, 1, __ATOMIC_RELAXED);
     if (!rpc->finished && !rpc->handled && method->payload) { /* its message never arrived */
         rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
-    } else if (rpc->answered_us != 0) {
+    } else if (rpc->responded_us != 0) {
         sti_histogram_record(rpc_metrics_of(rpc)->send_us,
-                             sti_now_us(rpc->api->host) - rpc->answered_us);
+                             sti_now_us(rpc->api->host) - rpc->responded_us);
     }
     rpc_client_close(rpc);
     pthread_mutex_unlock(&rpc->mu);

@@ -119,7 +119,7 @@ void rpc_metrics_count(struct rpc_call *rpc, int code, uint64_t sent_bytes)
     sti_metric_add(requests_of(rpc, number), 1);
     sti_metric_add(metrics->sent_bytes, sent_bytes);
     if (rpc->method->kind == RPC_UNARY) {
-        rpc->answered_us = sti_now_us(rpc->api->host);
-        sti_histogram_record(metrics->latency_us, rpc->answered_us - rpc->request.received_us);
+        rpc->responded_us = sti_now_us(rpc->api->host);
+        sti_histogram_record(metrics->latency_us, rpc->responded_us - rpc->request.received_us);
     }
 }

@@ -1,4 +1,4 @@
-/* rpc.c -- the call object: references, decoding its request and sending its answer. */
+/* rpc.c -- the call object: references, decoding its request and sending its response. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -10,14 +10,14 @@
 enum {
     SMALL_REQUEST_BYTES_MAX = 1 << 20, /* of every message that is unpacked rather than streamed */
     /* A share does not limit a client's only call, and a short request can ask for the same metadata
-     * many times. So a reply gets a part of memory_bytes_max, but at least REPLY_BYTES_MIN. */
-    REPLY_PART = 16,
-    REPLY_BYTES_MIN = 4 << 20,
-    REPLY_COPIES = 2, /* a reply is packed, and then copied by the transport */
+     * many times. So a response gets a part of memory_bytes_max, but at least RESPONSE_BYTES_MIN. */
+    RESPONSE_PART = 16,
+    RESPONSE_BYTES_MIN = 4 << 20,
+    RESPONSE_COPIES = 2, /* a response is packed, and then copied by the transport */
     REQUEST_FIELDS_MAX = 65536,
     FIELD_BYTES = 128, /* about what protobuf-c allocates for a field that is a message */
-    SMALL_REPLY_BYTES = 64 << 10, /* smaller responses do not count as unread bytes */
-    TINY_REPLY_BYTES = 512,       /* smaller responses are part of wire->call_bytes */
+    SMALL_RESPONSE_BYTES = 64 << 10, /* smaller responses do not count as unread bytes */
+    TINY_RESPONSE_BYTES = 512,       /* smaller responses are part of wire->call_bytes */
     TEXT_MAX = 320
 };
 
@@ -27,7 +27,7 @@ void rpc_ref(struct rpc_call *rpc)
 }
 
 /* Free the request and the rows of an answered unary call, if nobody else has a reference but the
- * transport. The client may take long to read the answer. */
+ * transport. The client may take long to read the response. */
 static void trim(struct rpc_call *rpc)
 {
     pthread_mutex_lock(&rpc->mu);
@@ -59,7 +59,7 @@ void rpc_unref(struct rpc_call *rpc)
         rpc_broker(api)->watch_close(api->broker.self, rpc->watch);
     }
     rpc_payload_release(&rpc->payload);
-    rpc_answer_release(rpc);
+    rpc_response_release(rpc);
     net_arena_fini(&rpc->arena);
     pool_close(rpc->arena.account);
     pthread_mutex_destroy(&rpc->mu);
@@ -69,7 +69,7 @@ void rpc_unref(struct rpc_call *rpc)
 
 static void turn_run(struct rpc_call *rpc, struct fair_queue *turns)
 {
-    uint64_t owner = rpc->turn.owner;
+    uint64_t owner = rpc->fair_task.client_key;
     uint64_t began_us = rpc_work_begin(rpc);
     rpc->posted->run(rpc->posted);
     rpc_work_end(rpc, began_us);
@@ -79,13 +79,13 @@ static void turn_run(struct rpc_call *rpc, struct fair_queue *turns)
 
 static void on_turn(struct sti_task *turn_task)
 {
-    struct rpc_call *rpc = STI_CONTAINER_OF(turn_task, struct rpc_call, turn.task);
-    turn_run(rpc, &rpc->api->turns);
+    struct rpc_call *rpc = STI_CONTAINER_OF(turn_task, struct rpc_call, fair_task.task);
+    turn_run(rpc, &rpc->api->fair_queue);
 }
 
 static void on_large_turn(struct sti_task *turn_task)
 {
-    struct rpc_call *rpc = STI_CONTAINER_OF(turn_task, struct rpc_call, turn.task);
+    struct rpc_call *rpc = STI_CONTAINER_OF(turn_task, struct rpc_call, fair_task.task);
     turn_run(rpc, rpc->api->large);
 }
 
@@ -93,9 +93,9 @@ static void post(struct rpc_call *rpc, struct sti_task *task, bool large)
 {
     rpc_ref(rpc);
     rpc->posted = task;
-    rpc->turn.task.run = large ? on_large_turn : on_turn;
-    rpc->turn.owner = client_key_of(&rpc->request);
-    fair_queue_enter(large ? rpc->api->large : &rpc->api->turns, &rpc->turn);
+    rpc->fair_task.task.run = large ? on_large_turn : on_turn;
+    rpc->fair_task.client_key = client_key_of(&rpc->request);
+    fair_queue_enter(large ? rpc->api->large : &rpc->api->fair_queue, &rpc->fair_task);
 }
 
 void rpc_post(struct rpc_call *rpc, struct sti_task *task)
@@ -136,25 +136,25 @@ void rpc_payload_release(struct rpc_payload *payload)
     *payload = (struct rpc_payload){.count = 0};
 }
 
-/* ---- answers ---- */
+/* ---- responses ---- */
 
 /* Charge what the transport will allocate for a message: its list of slices, and a copy of those
  * without an owner. */
-static void answer_charge(struct rpc_call *rpc, const struct sti_slice *slices, size_t count)
+static void response_charge(struct rpc_call *rpc, const struct sti_slice *slices, size_t count)
 {
     uint64_t bytes = count * sizeof *slices;
     for (size_t i = 0; i < count; i++) {
         bytes += slices[i].owner == NULL ? slices[i].len : 0;
     }
-    if (bytes > TINY_REPLY_BYTES) {
+    if (bytes > TINY_RESPONSE_BYTES) {
         pool_force(rpc->arena.account, bytes);
-        (void)atomic_fetch_add(&rpc->answer_bytes, bytes);
+        (void)atomic_fetch_add(&rpc->response_bytes, bytes);
     }
 }
 
-void rpc_answer_release(struct rpc_call *rpc)
+void rpc_response_release(struct rpc_call *rpc)
 {
-    uint64_t bytes = atomic_exchange(&rpc->answer_bytes, 0);
+    uint64_t bytes = atomic_exchange(&rpc->response_bytes, 0);
     if (bytes > 0) {
         pool_give(rpc->arena.account, bytes);
     }
@@ -218,7 +218,7 @@ static void finish(struct rpc_call *rpc, struct sti_slice *slices, size_t count,
     net_claim_pin(&rpc->claim, false);
     rpc_metrics_count(rpc, code, sti_slices_len(slices, count));
     ending_init(&ending, rpc, code, err);
-    answer_charge(rpc, slices, count);
+    response_charge(rpc, slices, count);
     if (rpc->wire->finish(rpc, slices, count, &ending.status) != STI_OK) {
         for (size_t i = 0; i < count; i++) {
             sti_slice_release(&slices[i]);
@@ -239,32 +239,33 @@ void rpc_no_memory(struct rpc_call *rpc)
     finish(rpc, NULL, 0, STI_E_NO_MEMORY, NULL);
 }
 
-void rpc_answer(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
+void rpc_respond_slices(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
 {
     finish(rpc, slices, count, STI_OK, NULL);
 }
 
-int rpc_check_reply(struct rpc_call *rpc, size_t len, struct sti_err *err)
+int rpc_check_response(struct rpc_call *rpc, size_t len, struct sti_err *err)
 {
     uint64_t total = rpc->api->memory.clients.limits.total;
-    if (len > REPLY_BYTES_MIN && total != 0 && len > total / REPLY_PART) {
+    if (len > RESPONSE_BYTES_MIN && total != 0 && len > total / RESPONSE_PART) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "%s: a response of %zu bytes exceeds a 16th of memory_bytes_max",
                            rpc->method->label, len);
     }
-    return len <= TINY_REPLY_BYTES ? STI_OK : net_arena_check(&rpc->arena, REPLY_COPIES * len, err);
+    return len <= TINY_RESPONSE_BYTES ? STI_OK
+                                      : net_arena_check(&rpc->arena, RESPONSE_COPIES * len, err);
 }
 
 int rpc_charge(struct rpc_call *rpc, const ProtobufCMessage *message, struct sti_err *err)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
-    int rc = rpc_check_reply(rpc, len, err);
-    return rc != STI_OK || len <= SMALL_REPLY_BYTES
+    int rc = rpc_check_response(rpc, len, err);
+    return rc != STI_OK || len <= SMALL_RESPONSE_BYTES
                ? rc
-               : rpc_client_charge(rpc, REPLY_COPIES * len, 0, false, err);
+               : rpc_client_charge(rpc, RESPONSE_COPIES * len, 0, false, err);
 }
 
-void rpc_reply(struct rpc_call *rpc, const ProtobufCMessage *message)
+void rpc_respond(struct rpc_call *rpc, const ProtobufCMessage *message)
 {
     struct sti_slice packed;
     struct sti_err err;
@@ -281,7 +282,7 @@ void rpc_reply(struct rpc_call *rpc, const ProtobufCMessage *message)
 
 void rpc_stream_end(struct rpc_call *rpc, int code, const struct sti_err *err)
 {
-    rpc_unpark(rpc);
+    rpc_delayed_remove(rpc);
     pthread_mutex_lock(&rpc->mu);
     bool open = !rpc->finished;
     if (open && rpc->closed) { /* the client is gone */
@@ -306,7 +307,7 @@ static void count_sent(struct rpc_call *rpc, uint64_t len)
 int rpc_send(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
 {
     uint64_t len = sti_slices_len(slices, count);
-    answer_charge(rpc, slices, count);
+    response_charge(rpc, slices, count);
     int rc = rpc->wire->send(rpc, slices, count);
     if (rc != STI_OK) {
         for (size_t i = 0; i < count; i++) {

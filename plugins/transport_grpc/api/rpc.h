@@ -77,7 +77,7 @@ struct rpc_method {
     void (*received)(struct rpc_call *rpc);
     void (*sent)(struct rpc_call *rpc);
     void (*closed)(struct rpc_call *rpc);
-    void (*drain)(struct rpc_call *rpc); /* called for a parked call */
+    void (*drain)(struct rpc_call *rpc); /* called for a delayed call */
 };
 
 enum { RPC_METHODS = 52, RPC_NESTED_METHOD = RPC_METHODS - 2 /* counts all nested calls */ };
@@ -98,7 +98,7 @@ struct rpc_method_metrics {
  * produce calls. */
 struct rpc_shard {
     pthread_mutex_t mu;
-    struct list parked;   /* of struct rpc_call */
+    struct list delayed;  /* of struct rpc_call */
     struct list admitted; /* see rpc_watch_credentials */
     struct list holders;  /* see handlers/connection_order.c */
     atomic_uint holder_count;
@@ -119,18 +119,19 @@ struct rpc_api {
 
     char trace_zero[33]; /* the generated trace id with the number 0; its first half is random */
     _Atomic uint64_t trace_number;
-    atomic_bool draining;     /* answer broker calls with UNAVAILABLE */
-    atomic_bool ended;        /* end every stream */
-    atomic_uint active;       /* calls in progress */
-    atomic_uint streams;      /* health watches and reflection streams among them */
-    struct fair_queue turns;  /* see rpc_post */
-    struct fair_queue *large; /* the broker's queue, or else `turns`. Constant from rpc_start on */
+    atomic_bool draining;         /* answer broker calls with UNAVAILABLE */
+    atomic_bool ended;            /* end every stream */
+    atomic_uint active;           /* calls in progress */
+    atomic_uint streams;          /* health watches and reflection streams among them */
+    struct fair_queue fair_queue; /* see rpc_post */
+    struct fair_queue
+        *large; /* the broker's queue, or else `fair_queue`. Constant from rpc_start on */
     pthread_mutex_t wait_mu;
     pthread_cond_t wait_cond; /* signalled when `active` falls */
     atomic_bool waiting;      /* a thread waits on wait_cond */
 
     bool auth;                 /* the node has an auth plugin. Constant from rpc_start on */
-    struct sti_timer sweep;    /* ends parked calls whose credentials have expired */
+    struct sti_timer sweep;    /* ends delayed calls whose credentials have expired */
     struct sti_work *sweeping; /* counts that timer */
 
     struct rpc_shard shards[RPC_SHARDS];
@@ -138,7 +139,7 @@ struct rpc_api {
     struct net_memory memory; /* of calls; see client_limits.c */
     struct rpc_watch_list *watches;
     struct rpc_links *_Atomic links; /* NULL unless this node forwards calls */
-    atomic_uint keyless_rows;        /* spreads the records without a key over the partitions */
+    atomic_uint keyless_count;       /* spreads the records without a key over the partitions */
 
     char labels[RPC_LABELS_MAX]; /* the metric labels of this listener */
     struct rpc_method_metrics metrics[RPC_METHODS];
@@ -164,11 +165,11 @@ void rpc_finish(struct rpc_call *rpc, int code, const struct sti_err *err);
 void rpc_no_memory(struct rpc_call *rpc);
 /* Finish the call with a response, as slices or as a message. Takes over the references of the
  * slices. */
-void rpc_answer(struct rpc_call *rpc, struct sti_slice *slices, size_t count);
-void rpc_reply(struct rpc_call *rpc, const ProtobufCMessage *message);
+void rpc_respond_slices(struct rpc_call *rpc, struct sti_slice *slices, size_t count);
+void rpc_respond(struct rpc_call *rpc, const ProtobufCMessage *message);
 /* Check that a response of `len` bytes is allowed, and that the client has memory for it.
  * @return STI_OK, STI_E_THROTTLED, STI_E_RESOURCE_EXHAUSTED */
-int rpc_check_reply(struct rpc_call *rpc, size_t len, struct sti_err *err);
+int rpc_check_response(struct rpc_call *rpc, size_t len, struct sti_err *err);
 /* Check that the client has memory for a response, and charge a long one to its unread bytes until
  * it has been sent. @return STI_OK, STI_E_THROTTLED, STI_E_RESOURCE_EXHAUSTED */
 int rpc_charge(struct rpc_call *rpc, const ProtobufCMessage *message, struct sti_err *err);
@@ -205,7 +206,7 @@ static inline uint64_t rpc_payload_len(const struct rpc_payload *payload)
 }
 void rpc_payload_release(struct rpc_payload *payload);
 /* Give back the charge for the messages that the transport has sent. */
-void rpc_answer_release(struct rpc_call *rpc);
+void rpc_response_release(struct rpc_call *rpc);
 
 /* The rows of a repeated field whose length is not known in advance. Set `arena` first. */
 struct rpc_list {
@@ -285,11 +286,11 @@ void rpc_conn_order_suspend(struct rpc_call *rpc);
 void rpc_conn_order_resume(struct rpc_call *rpc);
 
 /* ---- waiting_calls.c: the lists of calls, for drain, stop and expired credentials */
-void rpc_park(struct rpc_call *rpc);
-/* Remove a call from the list. Has no effect if it is not parked. */
-void rpc_unpark(struct rpc_call *rpc);
-/* Call `visit` for each parked call. A reference is held during the visit, and no lock. */
-void rpc_parked_each(struct rpc_api *api, void (*visit)(struct rpc_call *rpc));
+void rpc_delayed_add(struct rpc_call *rpc);
+/* Remove a call from the list. Has no effect if it is not delayed. */
+void rpc_delayed_remove(struct rpc_call *rpc);
+/* Call `visit` for each delayed call. A reference is held during the visit, and no lock. */
+void rpc_delayed_each(struct rpc_api *api, void (*visit)(struct rpc_call *rpc));
 /* List an authenticated call until it is closed, if the transport does not call rpc_lingers. */
 void rpc_watch_credentials(struct rpc_call *rpc);
 void rpc_unwatch_credentials(struct rpc_call *rpc);

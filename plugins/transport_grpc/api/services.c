@@ -33,8 +33,8 @@ int rpc_new(const struct sti_host *host, const struct rpc_conf *conf, const stru
     net_memory_init(&api->memory, host, conf->memory_bytes_max);
     rpc_clients_init(api);
     pthread_mutex_init(&api->wait_mu, NULL);
-    fair_queue_init_cpu(&api->turns, host);
-    api->large = &api->turns;
+    fair_queue_init_cpu(&api->fair_queue, host);
+    api->large = &api->fair_queue;
     pthread_cond_init(&api->wait_cond, NULL);
     for (unsigned i = 0; i < RPC_SHARDS; i++) {
         pthread_mutex_init(&api->shards[i].mu, NULL);
@@ -50,7 +50,7 @@ void rpc_free(struct rpc_api *api)
         pthread_mutex_destroy(&api->shards[i].mu);
     }
     pthread_cond_destroy(&api->wait_cond);
-    fair_queue_fini(&api->turns);
+    fair_queue_fini(&api->fair_queue);
     pthread_mutex_destroy(&api->wait_mu);
     rpc_watches_free(api);
     rpc_members_free(api);
@@ -61,7 +61,7 @@ void rpc_free(struct rpc_api *api)
     free(api);
 }
 
-/* End a parked call whose credentials have expired. A member's poll is skipped: it ends soon, and
+/* End a delayed call whose credentials have expired. A member's poll is skipped: it ends soon, and
  * cancelling it would shorten the session. */
 static void end_if_revoked(struct rpc_call *rpc)
 {
@@ -85,7 +85,7 @@ static void sweep_arm(struct rpc_api *api)
 static void sweep_run(struct sti_task *task)
 {
     struct rpc_api *api = STI_CONTAINER_OF(task, struct rpc_api, sweep.task);
-    rpc_parked_each(api, end_if_revoked);
+    rpc_delayed_each(api, end_if_revoked);
     rpc_sweep_credentials(api);
     sweep_arm(api);
     sti_work_end(api->sweeping);
@@ -254,10 +254,10 @@ int rpc_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     uint64_t now_us = sti_now_us(api->host);
     atomic_store(&api->draining, true);
     rpc_watches_notify(api);
-    rpc_parked_each(api, drain);
+    rpc_delayed_each(api, drain);
     deadline_ms /= RPC_STOP_PART;
     if (!wait_for(api, false, now_us + (uint64_t)deadline_ms * 500u)) {
-        rpc_parked_each(api, cut);
+        rpc_delayed_each(api, cut);
     }
     if (!wait_for(api, false, now_us + (uint64_t)deadline_ms * 1000u)) {
         return sti_err_set(err, STI_E_TIMED_OUT, "%u calls were not answered within %u ms",
@@ -278,7 +278,7 @@ void rpc_end(struct rpc_api *api)
     rpc_clients_unpublish(api);
     rpc_watches_end(api);
     rpc_links_stop(api);
-    rpc_parked_each(api, drain);
+    rpc_delayed_each(api, drain);
 }
 
 int rpc_wait(struct rpc_api *api, uint32_t deadline_ms, struct sti_err *err)

@@ -130,7 +130,7 @@ struct rpc_call {
     const struct rpc_method *server; /* gets the events: `method`, or its routed form */
     bool nested;                     /* see forward/internal_call.h */
     atomic_uint refs;
-    struct fair_task turn; /* waits to run `posted`: see rpc_post */
+    struct fair_task fair_task; /* waits to run `posted`: see rpc_post */
     struct sti_task *posted;
     struct sti_request request;         /* strings are in the arena */
     struct sti_credentials credentials; /* strings are in the arena */
@@ -142,22 +142,22 @@ struct rpc_call {
     bool other_cluster;      /* `x-cluster-id` names a cluster that this node does not belong to */
     uint32_t retry_after_ms; /* for the call's error; the broker sets it through `request` */
     const char *leader_hint; /* for the call's error: "host:port" in the arena, or NULL */
-    uint64_t answered_us;    /* when the transport got the response; 0: not yet */
+    uint64_t responded_us;   /* when the transport got the response; 0: not yet */
     struct net_arena arena;  /* has the reference to the client's account, once it is admitted */
-    struct net_arena_mark admitted; /* what a unary call keeps of its arena once it is answered */
-    _Atomic uint64_t answer_bytes;  /* charged for the transport's copy of a message */
+    struct net_arena_mark admitted;  /* what a unary call keeps of its arena once it is answered */
+    _Atomic uint64_t response_bytes; /* charged for the transport's copy of a message */
     struct rpc_payload payload;
     void *state;             /* the handler's state, in the arena */
     struct sti_watch *watch; /* of a FetchStream, or NULL; closed before the arena is freed */
 
     /* Recursive: fetch_cancel runs under it, and may run `done` on the same thread. */
     pthread_mutex_t mu;
-    bool handled;            /* the method has its message */
-    bool closed;             /* the transport has ended it */
-    bool finished;           /* a final status has been sent */
-    bool with_broker;        /* the broker has a fetch that may be cancelled */
-    bool flush_listed;       /* rpc_later was requested */
-    struct list_node parked; /* this and the next fields: @locks the shard's mu */
+    bool handled;             /* the method has its message */
+    bool closed;              /* the transport has ended it */
+    bool finished;            /* a final status has been sent */
+    bool with_broker;         /* the broker has a fetch that may be cancelled */
+    bool flush_listed;        /* rpc_later was requested */
+    struct list_node delayed; /* this and the next fields: @locks the shard's mu */
     struct list_node admitted_node, order_node;
     struct list order_queue; /* of a holder: the calls that wait for it */
     bool order_suspended;    /* @thread the handler's */

@@ -8,19 +8,19 @@
 
 #include "rpc.h"
 
-void rpc_park(struct rpc_call *rpc)
+void rpc_delayed_add(struct rpc_call *rpc)
 {
     struct rpc_shard *shard = rpc_shard_of(rpc);
     pthread_mutex_lock(&shard->mu);
-    list_push_front(&shard->parked, &rpc->parked);
+    list_push_front(&shard->delayed, &rpc->delayed);
     pthread_mutex_unlock(&shard->mu);
 }
 
-void rpc_unpark(struct rpc_call *rpc)
+void rpc_delayed_remove(struct rpc_call *rpc)
 {
     struct rpc_shard *shard = rpc_shard_of(rpc);
     pthread_mutex_lock(&shard->mu);
-    list_remove(&rpc->parked);
+    list_remove(&rpc->delayed);
     pthread_mutex_unlock(&shard->mu);
 }
 
@@ -48,10 +48,10 @@ static void list_each(struct rpc_shard *shard, struct list *list, size_t node_po
     free(rpcs);
 }
 
-void rpc_parked_each(struct rpc_api *api, void (*visit)(struct rpc_call *rpc))
+void rpc_delayed_each(struct rpc_api *api, void (*visit)(struct rpc_call *rpc))
 {
     for (struct rpc_shard *shard = api->shards; shard < api->shards + RPC_SHARDS; shard++) {
-        list_each(shard, &shard->parked, offsetof(struct rpc_call, parked), visit);
+        list_each(shard, &shard->delayed, offsetof(struct rpc_call, delayed), visit);
     }
 }
 

@@ -6,7 +6,7 @@
 void *kafka_access_new(struct kafka_request *request, size_t size, uint64_t rows,
                        void (*handler)(struct kafka_request *request))
 {
-    if (!kafka_reserve(request, size + rows * KAFKA_ACCESS_ROW_BYTES, handler)) {
+    if (!kafka_reserve(request, size + rows * KAFKA_ACCESS_ENTRY_BYTES, handler)) {
         return NULL;
     }
     struct kafka_access *access = kafka_alloc(request, 1, size);
@@ -62,7 +62,7 @@ void *kafka_access_alloc(struct kafka_access *access, size_t count, size_t size)
     return memory;
 }
 
-void *kafka_access_row(struct kafka_access *access, size_t size)
+void *kafka_access_entry(struct kafka_access *access, size_t size)
 {
     if (access->count == access->capacity) {
         uint32_t capacity = access->capacity * 2 + 16;
@@ -70,10 +70,11 @@ void *kafka_access_row(struct kafka_access *access, size_t size)
         if (rows == NULL) {
             return NULL;
         }
-        access->rows = access->count == 0 ? rows : memcpy(rows, access->rows, access->count * size);
+        access->entries =
+            access->count == 0 ? rows : memcpy(rows, access->entries, access->count * size);
         access->capacity = capacity;
     }
-    return (char *)access->rows + size * access->count++;
+    return (char *)access->entries + size * access->count++;
 }
 
 const char *kafka_access_text(struct kafka_access *access, const char *prefix, const char *text,

@@ -4,7 +4,9 @@
 
 #include "../request.h"
 
-enum { KAFKA_ACCESS_ROW_BYTES = 512 }; /* to reserve for each row of a request, with its message */
+enum {
+    KAFKA_ACCESS_ENTRY_BYTES = 512
+}; /* to reserve for each row of a request, with its message */
 
 /* The start of request->state. It is also the `arg` of the command. */
 struct kafka_access {
@@ -12,7 +14,7 @@ struct kafka_access {
     struct sti_access_command command;
     struct kafka_request *request;
     void (*done)(struct kafka_request *request);
-    void *rows; /* see kafka_access_row */
+    void *entries; /* see kafka_access_entry */
     uint32_t count, capacity;
     bool no_memory;
 };
@@ -28,9 +30,9 @@ void kafka_access_run(struct kafka_access *access, int operation,
                       void (*done)(struct kafka_request *request));
 
 /* These allocate from the arena. They return NULL and set no_memory if memory has run out.
- * kafka_access_row appends a zeroed row to `rows`, which may move. */
+ * kafka_access_entry appends a zeroed row to `rows`, which may move. */
 void *kafka_access_alloc(struct kafka_access *access, size_t count, size_t size);
-void *kafka_access_row(struct kafka_access *access, size_t size);
+void *kafka_access_entry(struct kafka_access *access, size_t size);
 const char *kafka_access_text(struct kafka_access *access, const char *prefix, const char *text,
                               const char *suffix);
 

@@ -205,7 +205,7 @@ static bool filter_read(const struct kafka_delete_acls_request_filters *from,
 static void on_found(void *arg, uint32_t filter, const struct sti_acl *acl)
 {
     struct kafka_access *access = arg;
-    struct found *row = access->count < FOUND_MAX ? kafka_access_row(access, sizeof *row) : NULL;
+    struct found *row = access->count < FOUND_MAX ? kafka_access_entry(access, sizeof *row) : NULL;
     if (row == NULL) {
         return;
     }
@@ -249,7 +249,7 @@ static void on_described(struct kafka_request *request)
     struct kafka_describe_acls_response *response = request->response;
     struct kafka_describe_acls_response_acls *acls =
         kafka_access_alloc(access, access->count, sizeof *acls);
-    struct found *rows = access->rows;
+    struct found *rows = access->entries;
     response->resources = kafka_access_alloc(access, access->count, sizeof *response->resources);
     response->error_code = kafka_access_error(access, &response->error_message);
     uint32_t count = access->no_memory ? 0 : access->count;
@@ -312,7 +312,7 @@ static void on_deleted(struct kafka_request *request)
     struct kafka_delete_acls_response *response = request->response;
     struct kafka_delete_acls_response_matching_acls *acls =
         kafka_access_alloc(access, access->count, sizeof *acls);
-    const struct found *rows = access->rows;
+    const struct found *rows = access->entries;
     const char *message;
     int16_t code = kafka_access_error(access, &message);
     for (uint32_t i = 0; code != KAFKA_NONE && i < response->filter_results_count; i++) {

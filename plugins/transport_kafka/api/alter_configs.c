@@ -199,7 +199,7 @@ void kafka_handle_alter_configs(struct kafka_request *request)
 {
     static const struct kafka_change_kind kind = {.size = sizeof(struct alteration),
                                                   .item_bytes = ROW_BYTES,
-                                                  .answers_repeats = true,
+                                                  .responds_to_repeats = true,
                                                   .key = replace_key,
                                                   .allocate = replace_allocate,
                                                   .begin = replace_begin,
@@ -258,7 +258,7 @@ void kafka_handle_incremental_alter_configs(struct kafka_request *request)
 {
     static const struct kafka_change_kind kind = {.size = sizeof(struct alteration),
                                                   .item_bytes = ROW_BYTES,
-                                                  .answers_repeats = true,
+                                                  .responds_to_repeats = true,
                                                   .key = update_key,
                                                   .allocate = update_allocate,
                                                   .begin = update_begin,

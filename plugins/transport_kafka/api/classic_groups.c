@@ -33,7 +33,7 @@ static int16_t error_of(const struct sti_group_classic *call)
 
 struct member_call {
     struct sti_group_classic call;
-    void (*answer)(struct kafka_request *request, const struct sti_group_classic *call);
+    void (*respond)(struct kafka_request *request, const struct sti_group_classic *call);
     struct sti_classic_entry *entries;
 };
 
@@ -53,7 +53,7 @@ static void submit(struct kafka_request *request)
     int rc = kafka_broker(request)->group_classic(kafka_broker_self(request), call, &err);
     if (rc != STI_OK) {
         call->status = rc;
-        state->answer(request, call);
+        state->respond(request, call);
     }
 }
 
@@ -67,7 +67,7 @@ static void done(struct sti_group_classic *call)
     if (call->status == STI_E_THROTTLED) {
         kafka_retry_after(request, call->retry_after_ms, submit);
     } else {
-        state->answer(request, call);
+        state->respond(request, call);
     }
 }
 
@@ -113,7 +113,7 @@ static struct sti_classic_entry entry_of(const char *name, struct kafka_bytes by
 
 /* ---- JoinGroup ------------------------------------------------------------------------------- */
 
-static void join_answer(struct kafka_request *request, const struct sti_group_classic *call)
+static void join_respond(struct kafka_request *request, const struct sti_group_classic *call)
 {
     struct kafka_join_group_response *response = request->response;
     const struct sti_classic_result *result = &call->result;
@@ -157,7 +157,7 @@ void kafka_handle_join_group(struct kafka_request *request)
     for (uint32_t i = 0; i < body->protocols_count; i++) {
         state->entries[i] = entry_of(body->protocols[i].name, body->protocols[i].metadata);
     }
-    state->answer = join_answer;
+    state->respond = join_respond;
     state->call.member_id = body->member_id;
     state->call.instance_id = or_empty(body->group_instance_id);
     state->call.protocol_type = body->protocol_type;
@@ -171,7 +171,7 @@ void kafka_handle_join_group(struct kafka_request *request)
 /* ---- SyncGroup and Heartbeat ----------------------------------------------------------------- */
 
 /* Clients expect neither 14 nor 81 here. These are the codes that Kafka sends instead. */
-static void sync_answer(struct kafka_request *request, const struct sti_group_classic *call)
+static void sync_respond(struct kafka_request *request, const struct sti_group_classic *call)
 {
     struct kafka_sync_group_response *response = request->response;
     const struct sti_classic_result *result = &call->result;
@@ -206,7 +206,7 @@ void kafka_handle_sync_group(struct kafka_request *request)
         kafka_respond(request);
         return;
     }
-    state->answer = sync_answer;
+    state->respond = sync_respond;
     state->call.member_id = body->member_id;
     state->call.instance_id = or_empty(body->group_instance_id);
     state->call.generation = body->generation_id;
@@ -216,7 +216,7 @@ void kafka_handle_sync_group(struct kafka_request *request)
 }
 
 /* As in Kafka, a heartbeat succeeds during a load. The member gets a full session afterwards. */
-static void heartbeat_answer(struct kafka_request *request, const struct sti_group_classic *call)
+static void heartbeat_respond(struct kafka_request *request, const struct sti_group_classic *call)
 {
     struct kafka_heartbeat_response *response = request->response;
     if (call->refusal != STI_CLASSIC_LOADING) {
@@ -230,7 +230,7 @@ void kafka_handle_heartbeat(struct kafka_request *request)
     const struct kafka_heartbeat_request *body = request->body;
     struct member_call *state = call_new(request, STI_CLASSIC_HEARTBEAT, body->group_id, 0);
     if (state != NULL) {
-        state->answer = heartbeat_answer;
+        state->respond = heartbeat_respond;
         state->call.member_id = body->member_id;
         state->call.instance_id = or_empty(body->group_instance_id);
         state->call.generation = body->generation_id;
@@ -241,7 +241,7 @@ void kafka_handle_heartbeat(struct kafka_request *request)
 /* ---- LeaveGroup ------------------------------------------------------------------------------ */
 
 /* An error about one member goes into its row, if the version has rows. Any other ends the request. */
-static void leave_answer(struct kafka_request *request, const struct sti_group_classic *call)
+static void leave_respond(struct kafka_request *request, const struct sti_group_classic *call)
 {
     struct kafka_leave_group_response *response = request->response;
     bool of_member = call->status == STI_OK || call->status == STI_E_UNKNOWN_MEMBER ||
@@ -279,7 +279,7 @@ void kafka_handle_leave_group(struct kafka_request *request)
     if (state == NULL) {
         return;
     }
-    state->answer = leave_answer;
+    state->respond = leave_respond;
     response->members = KAFKA_NEW(request, kafka_leave_group_response_members, body->members_count);
     if (response->members == NULL) {
         kafka_disconnect(request, "out of memory");

@@ -30,9 +30,10 @@ static void on_verifier(void *arg, const char *name, const struct sti_verifier *
     if (access->no_memory) {
         return;
     }
-    struct user *user = access->count == 0 ? NULL : (struct user *)access->rows + access->count - 1;
+    struct user *user =
+        access->count == 0 ? NULL : (struct user *)access->entries + access->count - 1;
     if (user == NULL || strcmp(user->name, name) != 0) {
-        if ((user = kafka_access_row(access, sizeof *user)) == NULL) {
+        if ((user = kafka_access_entry(access, sizeof *user)) == NULL) {
             return;
         }
         user->name = kafka_access_text(access, "", name, "");
@@ -72,7 +73,7 @@ static void describe(struct kafka_request *request)
     struct kafka_access *access = request->state;
     struct kafka_describe_user_scram_credentials_request *body = request->body;
     struct kafka_describe_user_scram_credentials_response *response = request->response;
-    struct user *users = access->rows;
+    struct user *users = access->entries;
     uint32_t count = body->users_count > 0 ? body->users_count : access->count;
     response->results = kafka_access_alloc(access, count, sizeof *response->results);
     if (body->users_count > 0) {

@@ -334,7 +334,7 @@ static bool add_topic(struct kafka_request *request, const struct kafka_fetch_re
     struct fetch *fetch = request->state;
     struct kafka_fetch_response *response = request->response;
     struct kafka_fetch_response_responses *out = &response->responses[response->responses_count];
-    const char *name = kafka_row_topic(request, in->topic);
+    const char *name = kafka_partition_topic(request, in->topic);
     out->topic = in->topic;
     memcpy(out->topic_id, in->topic_id, sizeof out->topic_id);
     out->partitions = KAFKA_NEW(request, kafka_fetch_response_partitions, in->partitions_count);
@@ -345,7 +345,7 @@ static bool add_topic(struct kafka_request *request, const struct kafka_fetch_re
     for (uint32_t i = 0; i < in->partitions_count; i++) {
         uint32_t at = kafka_seen_add(seen, in->partitions[i].partition, fetch->call.row_count);
         struct row *row = &fetch->rows[at];
-        kafka_fetch_row_fill(&row->base, in, name, &in->partitions[i]);
+        kafka_fetch_partition_fill(&row->base, in, name, &in->partitions[i]);
         if (at == fetch->call.row_count) {
             fetch->call.row_count++;
             row->out = &out->partitions[out->partitions_count++];

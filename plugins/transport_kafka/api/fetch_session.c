@@ -129,7 +129,7 @@ static bool update_topic(struct fetch_session *session, const struct kafka_fetch
         if (entry == NULL && (entry = entry_add(session, &topic, partition)) == NULL) {
             return false;
         }
-        kafka_fetch_row_fill(&entry->row, in, entry->topic, &in->partitions[i]);
+        kafka_fetch_partition_fill(&entry->row, in, entry->topic, &in->partitions[i]);
         if (sti_broker_of(&session->broker)
                 ->watch_update(session->broker.self, session->watch, &entry->row) != STI_OK) {
             return false;

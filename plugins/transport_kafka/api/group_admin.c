@@ -88,7 +88,7 @@ static int compare_owner(const struct sti_group_row *row, const char *id)
     return strcmp(row->member_id == NULL ? "" : row->member_id, id);
 }
 
-static int by_owner(const void *a, const void *b)
+static int by_client(const void *a, const void *b)
 {
     const struct sti_group_row *one = *(const struct sti_group_row *const *)a;
     const struct sti_group_row *other = *(const struct sti_group_row *const *)b;
@@ -97,7 +97,7 @@ static int by_owner(const void *a, const void *b)
     return order != 0 ? order : one->partition - other->partition;
 }
 
-/* Write the partitions of a member. @param rows  those of the group, sorted with by_owner */
+/* Write the partitions of a member. @param rows  those of the group, sorted with by_client */
 static void put_owned(struct buffer *out, const struct sti_group_row *const *rows, uint32_t count,
                       const char *id)
 {
@@ -187,7 +187,7 @@ static bool group_copy(struct kafka_request *request, const struct sti_group_inf
               (classic || (rows = kafka_alloc(request, group->row_count, sizeof(void *))) != NULL);
     if (rows != NULL && group->row_count > 0) {
         memcpy((void *)rows, (const void *)group->rows, group->row_count * sizeof(void *));
-        qsort((void *)rows, group->row_count, sizeof(void *), by_owner);
+        qsort((void *)rows, group->row_count, sizeof(void *), by_client);
     }
     for (uint32_t i = 0; ok && i < group->member_count; i++) {
         ok = member_copy(request, group->members[i], rows, group->row_count, &out->members[i]);
@@ -195,7 +195,7 @@ static bool group_copy(struct kafka_request *request, const struct sti_group_inf
     return ok;
 }
 
-static void describe_answer(struct kafka_request *request)
+static void describe_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
@@ -222,7 +222,7 @@ static void describe_answer(struct kafka_request *request)
 static void describe_group(struct kafka_request *request, uint32_t i)
 {
     const struct kafka_describe_groups_request *body = request->body;
-    kafka_group_call_for(request, STI_GROUP_DESCRIBE, i, body->groups[i], describe_answer);
+    kafka_group_call_for(request, STI_GROUP_DESCRIBE, i, body->groups[i], describe_respond);
 }
 
 void kafka_handle_describe_groups(struct kafka_request *request)
@@ -290,7 +290,7 @@ static void list_filter(struct kafka_request *request)
     kafka_respond(request);
 }
 
-static void list_answer(struct kafka_request *request)
+static void list_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
@@ -327,12 +327,12 @@ static void list_answer(struct kafka_request *request)
 
 void kafka_handle_list_groups(struct kafka_request *request)
 {
-    kafka_group_call_for(request, STI_GROUP_LIST, 0, NULL, list_answer);
+    kafka_group_call_for(request, STI_GROUP_LIST, 0, NULL, list_respond);
 }
 
 /* ---- DeleteGroups ---------------------------------------------------------------------------- */
 
-static void delete_answer(struct kafka_request *request)
+static void delete_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
@@ -348,7 +348,7 @@ static void delete_answer(struct kafka_request *request)
 static void delete_group(struct kafka_request *request, uint32_t i)
 {
     const struct kafka_delete_groups_request *body = request->body;
-    kafka_group_call_for(request, STI_GROUP_DELETE, i, body->groups_names[i], delete_answer);
+    kafka_group_call_for(request, STI_GROUP_DELETE, i, body->groups_names[i], delete_respond);
 }
 
 void kafka_handle_delete_groups(struct kafka_request *request)

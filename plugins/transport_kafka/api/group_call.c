@@ -27,15 +27,15 @@ static void on_done(struct sti_group_call *call)
     if (call->status == STI_E_THROTTLED) {
         kafka_retry_after(request, call->retry_after_ms, kafka_group_call_run);
     } else if (call->operation == STI_GROUP_COMMIT || call->operation == STI_GROUP_DELETE_OFFSETS) {
-        kafka_continue(request, 0, state->answer); /* nothing is borrowed; see kafka_respond */
+        kafka_continue(request, 0, state->respond); /* nothing is borrowed; see kafka_respond */
     } else {
-        state->answer(request);
+        state->respond(request);
     }
 }
 
 struct kafka_group_call *kafka_group_call_new(struct kafka_request *request, int operation,
                                               const char *group,
-                                              void (*answer)(struct kafka_request *request))
+                                              void (*respond)(struct kafka_request *request))
 {
     struct kafka_group_call *state =
         request->state != NULL ? request->state : kafka_alloc(request, 1, sizeof *state);
@@ -49,14 +49,14 @@ struct kafka_group_call *kafka_group_call_new(struct kafka_request *request, int
                                                     .flags = STI_GROUP_KAFKA,
                                                     .done = on_done,
                                                     .user = request},
-                                           .answer = answer};
+                                           .respond = respond};
     }
     request->state = state;
     return state;
 }
 
-bool kafka_group_rows_new(struct kafka_request *request, struct kafka_group_call *state,
-                          size_t count)
+bool kafka_group_partitions_new(struct kafka_request *request, struct kafka_group_call *state,
+                                size_t count)
 {
     struct sti_group_row *rows = kafka_alloc(request, count + 1, sizeof *rows);
     struct sti_group_row **pointers = kafka_alloc(request, count + 1, sizeof(*pointers));
@@ -70,8 +70,8 @@ bool kafka_group_rows_new(struct kafka_request *request, struct kafka_group_call
     return true;
 }
 
-struct sti_group_row *kafka_group_row_add(struct sti_group_call *call, const char *topic,
-                                          int32_t partition)
+struct sti_group_row *kafka_group_partition_add(struct sti_group_call *call, const char *topic,
+                                                int32_t partition)
 {
     struct sti_group_row *row = call->rows[call->row_count++];
     *row = (struct sti_group_row){.struct_size = sizeof *row,
@@ -102,9 +102,9 @@ void kafka_group_call_run(struct kafka_request *request)
 }
 
 void kafka_group_call_for(struct kafka_request *request, int operation, uint32_t index,
-                          const char *group, void (*answer)(struct kafka_request *request))
+                          const char *group, void (*respond)(struct kafka_request *request))
 {
-    struct kafka_group_call *state = kafka_group_call_new(request, operation, group, answer);
+    struct kafka_group_call *state = kafka_group_call_new(request, operation, group, respond);
     if (state == NULL) {
         kafka_disconnect(request, "out of memory");
         return;

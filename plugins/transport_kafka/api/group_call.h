@@ -8,8 +8,8 @@
 /* The `state` of such a request. */
 struct kafka_group_call {
     struct sti_group_call call;
-    void (*answer)(struct kafka_request *request); /* reads the result, and ends the step */
-    uint32_t index;                                /* for the handler: the item that it is at */
+    void (*respond)(struct kafka_request *request); /* reads the result, and ends the step */
+    uint32_t index;                                 /* for the handler: the item that it is at */
     uint32_t attempts;
 };
 
@@ -17,18 +17,18 @@ struct kafka_group_call {
  * @return NULL if memory has run out */
 struct kafka_group_call *kafka_group_call_new(struct kafka_request *request, int operation,
                                               const char *group,
-                                              void (*answer)(struct kafka_request *request));
+                                              void (*respond)(struct kafka_request *request));
 /* Give a call room for `count` rows. `state` may be NULL. @return false if memory has run out */
-bool kafka_group_rows_new(struct kafka_request *request, struct kafka_group_call *state,
-                          size_t count);
+bool kafka_group_partitions_new(struct kafka_request *request, struct kafka_group_call *state,
+                                size_t count);
 /* Add a row without an offset. `topic` is borrowed until the call is done. */
-struct sti_group_row *kafka_group_row_add(struct sti_group_call *call, const char *topic,
-                                          int32_t partition);
-/* A step that makes the call. `answer` runs on any thread, also if the broker refuses the call. */
+struct sti_group_row *kafka_group_partition_add(struct sti_group_call *call, const char *topic,
+                                                int32_t partition);
+/* A step that makes the call. `respond` runs on any thread, also if the broker refuses the call. */
 void kafka_group_call_run(struct kafka_request *request);
 /* Prepare and make a call without rows, for the group at `index` of the request. */
 void kafka_group_call_for(struct kafka_request *request, int operation, uint32_t index,
-                          const char *group, void (*answer)(struct kafka_request *request));
+                          const char *group, void (*respond)(struct kafka_request *request));
 /* The error code for the call as a whole. */
 int16_t kafka_group_call_error(const struct sti_group_call *call);
 

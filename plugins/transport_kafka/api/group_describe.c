@@ -218,7 +218,7 @@ static int kind_of(const struct kafka_request *request)
                                                                       : STI_GROUP_SERVER_DRIVEN;
 }
 
-static void describe_answer(struct kafka_request *request)
+static void describe_respond(struct kafka_request *request)
 {
     const struct kafka_consumer_group_describe_request *body = request->body;
     const struct kafka_group_call *state = request->state;
@@ -256,7 +256,7 @@ static void describe_begin(struct kafka_request *request, uint32_t i)
     const struct kafka_consumer_group_describe_request *body = request->body;
     struct kafka_consumer_group_describe_response *response = request->response;
     response->groups[i].group_id = body->group_ids[i];
-    kafka_group_call_for(request, STI_GROUP_DESCRIBE, i, body->group_ids[i], describe_answer);
+    kafka_group_call_for(request, STI_GROUP_DESCRIBE, i, body->group_ids[i], describe_respond);
 }
 
 /* @return false if memory has run out */

@@ -54,8 +54,8 @@ static int16_t heartbeat_error(const struct sti_group_poll *poll)
     case STI_E_PRECONDITION:
         return KAFKA_GROUP_ID_NOT_FOUND;
     default:
-        return kafka_error(poll->status,
-                           poll->heartbeat->topic_denied ? KAFKA_IN_GROUP_ROW : KAFKA_IN_GROUP);
+        return kafka_error(poll->status, poll->heartbeat->topic_denied ? KAFKA_IN_GROUP_PARTITION
+                                                                       : KAFKA_IN_GROUP);
     }
 }
 

@@ -22,7 +22,7 @@ struct row {
 struct lookup {
     struct sti_list_offsets call;
     struct sti_list_offsets_row **pointers;
-    void (*answer)(const struct kafka_request *request, const struct row *row);
+    void (*respond)(const struct kafka_request *request, const struct row *row);
     int (*submit)(void *self, struct sti_list_offsets *call, struct sti_err *err);
     struct row rows[];
 };
@@ -34,7 +34,7 @@ static void lookup_done(struct sti_list_offsets *call)
     struct kafka_request *request = call->user;
     const struct lookup *lookup = request->state;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        lookup->answer(request, &lookup->rows[i]);
+        lookup->respond(request, &lookup->rows[i]);
     }
     kafka_respond(request);
 }
@@ -48,7 +48,7 @@ static bool reserve(struct kafka_request *request, size_t count,
 
 /* Make room for `count` rows. Returns false without memory. */
 static bool lookup_new(struct kafka_request *request, size_t count,
-                       void (*answer)(const struct kafka_request *request, const struct row *row))
+                       void (*respond)(const struct kafka_request *request, const struct row *row))
 {
     struct lookup *lookup = kafka_alloc(request, 1, sizeof *lookup + count * sizeof(struct row));
     struct sti_list_offsets_row **pointers =
@@ -62,7 +62,7 @@ static bool lookup_new(struct kafka_request *request, size_t count,
                                              .done = lookup_done,
                                              .user = request};
     lookup->pointers = pointers;
-    lookup->answer = answer;
+    lookup->respond = respond;
     request->state = lookup;
     return true;
 }
@@ -111,7 +111,7 @@ static void lookup_start(struct kafka_request *request, bool built,
 
 /* ---- ListOffsets ----------------------------------------------------------------------------- */
 
-static void answer_offset(const struct kafka_request *request, const struct row *row)
+static void respond_offset(const struct kafka_request *request, const struct row *row)
 {
     struct kafka_list_offsets_response_partitions *out = row->out;
     int64_t oldest =
@@ -135,7 +135,7 @@ static bool add_offsets(struct kafka_request *request,
 {
     const struct kafka_list_offsets_request *body = request->body;
     struct lookup *lookup = request->state;
-    const char *name = kafka_row_topic(request, in->name);
+    const char *name = kafka_partition_topic(request, in->name);
     out->name = in->name;
     out->partitions =
         KAFKA_NEW(request, kafka_list_offsets_response_partitions, in->partitions_count);
@@ -169,7 +169,7 @@ void kafka_handle_list_offsets(struct kafka_request *request)
         return;
     }
     response->topics = KAFKA_NEW(request, kafka_list_offsets_response_topics, body->topics_count);
-    bool ok = response->topics != NULL && lookup_new(request, count, answer_offset) &&
+    bool ok = response->topics != NULL && lookup_new(request, count, respond_offset) &&
               kafka_seen_init(request, &seen, count);
     for (uint32_t i = 0; ok && i < body->topics_count; i++) {
         ok = add_offsets(request, &body->topics[i], &response->topics[response->topics_count++],
@@ -180,7 +180,7 @@ void kafka_handle_list_offsets(struct kafka_request *request)
 
 /* ---- OffsetForLeaderEpoch -------------------------------------------------------------------- */
 
-static void answer_epoch(const struct kafka_request *request, const struct row *row)
+static void respond_epoch(const struct kafka_request *request, const struct row *row)
 {
     struct kafka_offset_for_leader_epoch_response_partitions *out = row->out;
     (void)request;
@@ -195,7 +195,7 @@ static bool add_epochs(struct kafka_request *request,
                        const struct kafka_offset_for_leader_epoch_request_topics *in,
                        struct kafka_offset_for_leader_epoch_response_topics *out)
 {
-    const char *name = kafka_row_topic(request, in->topic);
+    const char *name = kafka_partition_topic(request, in->topic);
     out->topic = in->topic;
     out->partitions =
         KAFKA_NEW(request, kafka_offset_for_leader_epoch_response_partitions, in->partitions_count);
@@ -223,7 +223,7 @@ void kafka_handle_offset_for_leader_epoch(struct kafka_request *request)
     }
     response->topics =
         KAFKA_NEW(request, kafka_offset_for_leader_epoch_response_topics, body->topics_count);
-    bool ok = response->topics != NULL && lookup_new(request, count, answer_epoch);
+    bool ok = response->topics != NULL && lookup_new(request, count, respond_epoch);
     for (uint32_t i = 0; ok && i < body->topics_count; i++) {
         ok = add_epochs(request, &body->topics[i], &response->topics[response->topics_count++]);
     }
@@ -232,7 +232,7 @@ void kafka_handle_offset_for_leader_epoch(struct kafka_request *request)
 
 /* ---- DeleteRecords --------------------------------------------------------------------------- */
 
-static void answer_deletion(const struct kafka_request *request, const struct row *row)
+static void respond_deletion(const struct kafka_request *request, const struct row *row)
 {
     struct kafka_delete_records_response_partitions *out = row->out;
     (void)request;
@@ -247,7 +247,7 @@ static bool add_deletions(struct kafka_request *request,
                           const struct kafka_delete_records_request_topics *in,
                           struct kafka_delete_records_response_topics *out)
 {
-    const char *name = kafka_row_topic(request, in->name);
+    const char *name = kafka_partition_topic(request, in->name);
     out->name = in->name;
     out->partitions =
         KAFKA_NEW(request, kafka_delete_records_response_partitions, in->partitions_count);
@@ -274,7 +274,7 @@ void kafka_handle_delete_records(struct kafka_request *request)
     request->context.deadline_us = sti_now_us(request->listener->host) +
                                    (uint64_t)MAX(body->timeout_ms, DELETE_TIMEOUT_MIN_MS) * 1000u;
     response->topics = KAFKA_NEW(request, kafka_delete_records_response_topics, body->topics_count);
-    bool ok = response->topics != NULL && lookup_new(request, count, answer_deletion);
+    bool ok = response->topics != NULL && lookup_new(request, count, respond_deletion);
     for (uint32_t i = 0; ok && i < body->topics_count; i++) {
         ok = add_deletions(request, &body->topics[i], &response->topics[response->topics_count++]);
     }

@@ -98,7 +98,7 @@ static bool fill_topic(const struct kafka_snapshot *s, const struct kafka_snapsh
     return ok;
 }
 
-static void answer_metadata(struct kafka_snapshot *s)
+static void respond_metadata(struct kafka_snapshot *s)
 {
     struct kafka_metadata_response *response = s->request->response;
     response->cluster_id = s->cluster_id;
@@ -122,7 +122,7 @@ static void answer_metadata(struct kafka_snapshot *s)
     respond_if(s->request, ok);
 }
 
-/* Answer a request that names a topic in a way that its version does not allow. */
+/* Respond to a request that names a topic in a way that its version does not allow. */
 static void refuse_metadata(struct kafka_request *request)
 {
     const struct kafka_metadata_request *body = request->body;
@@ -190,7 +190,7 @@ void kafka_handle_metadata(struct kafka_request *request)
         body->include_cluster_authorized_operations ? CLUSTER_OPERATIONS : 0;
     s->call.topic_operations = body->include_topic_authorized_operations ? TOPIC_OPERATIONS : 0;
     if (name_topics(request, by_id, &s->call)) {
-        kafka_snapshot_take(s, answer_metadata);
+        kafka_snapshot_take(s, respond_metadata);
     } else {
         kafka_disconnect(request, "out of memory");
     }
@@ -240,7 +240,7 @@ static bool page_topic(struct kafka_request *request, const struct kafka_snapsho
     return ok;
 }
 
-static void answer_page(struct kafka_snapshot *s)
+static void respond_page(struct kafka_snapshot *s)
 {
     const struct kafka_describe_topic_partitions_request *body = s->request->body;
     struct kafka_describe_topic_partitions_response *response = s->request->response;
@@ -319,13 +319,13 @@ void kafka_handle_describe_topic_partitions(struct kafka_request *request)
         s->call.count = body->topics_count;
         s->call.topic_operations = TOPIC_OPERATIONS;
         s->sorted = true;
-        kafka_snapshot_take(s, answer_page);
+        kafka_snapshot_take(s, respond_page);
     }
 }
 
 /* ---- DescribeCluster ------------------------------------------------------------------------- */
 
-static void answer_cluster(struct kafka_snapshot *s)
+static void respond_cluster(struct kafka_snapshot *s)
 {
     struct kafka_describe_cluster_response *response = s->request->response;
     response->cluster_id = s->cluster_id;
@@ -365,7 +365,7 @@ void kafka_handle_describe_cluster(struct kafka_request *request)
         s->call.cluster_operations =
             body->include_cluster_authorized_operations ? CLUSTER_OPERATIONS : 0;
         s->call.flags = body->include_fenced_brokers ? STI_TOPOLOGY_FENCED : 0;
-        kafka_snapshot_take(s, answer_cluster);
+        kafka_snapshot_take(s, respond_cluster);
     }
 }
 
@@ -398,7 +398,7 @@ static bool add_replicas(struct kafka_request *request, const struct kafka_snaps
     return true;
 }
 
-static void answer_log_dirs(struct kafka_snapshot *s)
+static void respond_log_dirs(struct kafka_snapshot *s)
 {
     const struct kafka_describe_log_dirs_request *body = s->request->body;
     struct kafka_describe_log_dirs_response *response = s->request->response;
@@ -431,7 +431,7 @@ void kafka_handle_describe_log_dirs(struct kafka_request *request)
     struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s != NULL) {
         s->call.flags = STI_TOPOLOGY_ALL | STI_TOPOLOGY_OPERATOR | STI_TOPOLOGY_STORAGE;
-        kafka_snapshot_take(s, answer_log_dirs);
+        kafka_snapshot_take(s, respond_log_dirs);
     }
 }
 
@@ -449,7 +449,7 @@ static bool asks_for(const struct kafka_request *request, int type)
                : memchr(body->resource_types, type, body->resource_types_count) != NULL;
 }
 
-static void answer_resources(struct kafka_snapshot *s)
+static void respond_resources(struct kafka_snapshot *s)
 {
     struct kafka_list_config_resources_response *response = s->request->response;
     uint32_t node_count = asks_for(s->request, KAFKA_CONFIG_OF_BROKER) ? s->node_count : 0;
@@ -483,7 +483,7 @@ static void list_topics_and_nodes(struct kafka_request *request)
     if (s != NULL) {
         s->call.flags =
             STI_TOPOLOGY_FENCED | (asks_for(request, KAFKA_CONFIG_OF_TOPIC) ? STI_TOPOLOGY_ALL : 0);
-        kafka_snapshot_take(s, answer_resources);
+        kafka_snapshot_take(s, respond_resources);
     }
 }
 

@@ -104,7 +104,7 @@ static void on_done(struct sti_topology *call)
         if ((s->sorted || (call->flags & STI_TOPOLOGY_ALL) != 0) && s->topic_count > 1) {
             qsort(s->topics, s->topic_count, sizeof *s->topics, by_name);
         }
-        s->answer(s);
+        s->respond(s);
     }
 }
 
@@ -145,9 +145,9 @@ struct kafka_snapshot *kafka_snapshot_new(struct kafka_request *request)
 }
 
 void kafka_snapshot_take(struct kafka_snapshot *snapshot,
-                         void (*answer)(struct kafka_snapshot *snapshot))
+                         void (*respond)(struct kafka_snapshot *snapshot))
 {
-    snapshot->answer = answer;
+    snapshot->respond = respond;
     snapshot->mark = net_arena_mark(&snapshot->request->arena);
     /* This also covers the broker's memory. */
     snapshot->needed = (uint64_t)snapshot->call.count * TOPIC_BYTES;

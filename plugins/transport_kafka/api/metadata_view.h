@@ -34,7 +34,7 @@ struct kafka_snapshot {
     uint32_t node_count, disk_count, topic_count;
 
     /* The rest is private. */
-    void (*answer)(struct kafka_snapshot *snapshot);
+    void (*respond)(struct kafka_snapshot *snapshot);
     struct net_arena_mark mark;
     uint64_t needed, reserved;
     bool failed; /* memory has run out */
@@ -43,11 +43,11 @@ struct kafka_snapshot {
 /* Allocate a snapshot as request->state. @return NULL if memory has run out; the handler has ended */
 struct kafka_snapshot *kafka_snapshot_new(struct kafka_request *request);
 
-/* Fill the snapshot in. `answer` runs on any thread, and must end the step. call.status is then
+/* Fill the snapshot in. `respond` runs on any thread, and must end the step. call.status is then
  * STI_OK, or STI_E_PERMISSION_DENIED with STI_TOPOLOGY_OPERATOR. After other errors the connection
  * closes instead, so that the client asks another node. */
 void kafka_snapshot_take(struct kafka_snapshot *snapshot,
-                         void (*answer)(struct kafka_snapshot *snapshot));
+                         void (*respond)(struct kafka_snapshot *snapshot));
 
 /* Set `selected` of some partitions; unknown ones are ignored. Only with STI_TOPOLOGY_ALL, where
  * the topics are sorted by name. */

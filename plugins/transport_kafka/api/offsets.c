@@ -54,7 +54,7 @@ static bool find_waits(int status, uint32_t index, uint32_t attempts)
     return status == STI_E_UNAVAILABLE && index == 0 && attempts < FIND_ATTEMPTS;
 }
 
-static void find_group_answer(struct kafka_request *request)
+static void find_group_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
@@ -66,7 +66,7 @@ static void find_group_answer(struct kafka_request *request)
     }
 }
 
-static void find_transaction_answer(struct kafka_request *request)
+static void find_transaction_respond(struct kafka_request *request)
 {
     const struct kafka_transaction_call *state = request->state;
     const struct sti_transaction_call *call = &state->call;
@@ -87,7 +87,7 @@ static void find_begin(struct kafka_request *request, uint32_t i)
     if (body->key_type == KEY_TRANSACTION) {
         struct kafka_transaction_call *state = kafka_transaction_call_new(
             request, STI_TRANSACTION_FIND, kafka_transaction_of(request, key, -1, -1, false),
-            find_transaction_answer);
+            find_transaction_respond);
         if (state != NULL) {
             state->index = i;
             kafka_transaction_call_run(request);
@@ -95,7 +95,7 @@ static void find_begin(struct kafka_request *request, uint32_t i)
         return;
     }
     struct kafka_group_call *state =
-        kafka_group_call_new(request, STI_GROUP_FIND, key, find_group_answer);
+        kafka_group_call_new(request, STI_GROUP_FIND, key, find_group_respond);
     if (state == NULL) {
         kafka_disconnect(request, no_memory);
     } else if (body->key_type != KEY_GROUP) {
@@ -150,7 +150,7 @@ static int16_t commit_error(const struct sti_group_call *call)
                            call->transaction_refused ? KAFKA_IN_TRANSACTION : KAFKA_IN_GROUP);
     case STI_E_UNKNOWN_EPOCH:
     case STI_E_RESOURCE_EXHAUSTED:
-        return kafka_error(call->status, KAFKA_IN_GROUP_ROW);
+        return kafka_error(call->status, KAFKA_IN_GROUP_PARTITION);
     default:
         return kafka_group_call_error(call);
     }
@@ -174,7 +174,7 @@ static void commit_respond(struct kafka_request *request,
             int status = row->status == STI_E_CANCELLED ? cause : row->status;
             int16_t code = whole;
             if (status != STI_OK && (status != STI_E_CANCELLED || whole == KAFKA_NONE)) {
-                code = kafka_error(status, KAFKA_IN_GROUP_ROW);
+                code = kafka_error(status, KAFKA_IN_GROUP_PARTITION);
             }
             topics[t].partitions[i].partition_index = row->partition;
             topics[t].partitions[i].error_code =
@@ -184,7 +184,7 @@ static void commit_respond(struct kafka_request *request,
     kafka_respond(request);
 }
 
-static void commit_answer(struct kafka_request *request)
+static void on_commit_result(struct kafka_request *request)
 {
     const struct kafka_offset_commit_response *response = request->response;
     commit_respond(request, response->topics, response->topics_count);
@@ -197,7 +197,7 @@ static const char *commit_topic(struct kafka_request *request, const char *name,
     out->name = name;
     out->partitions = KAFKA_NEW(request, kafka_offset_commit_response_partitions, count);
     out->partitions_count = count;
-    return out->partitions == NULL ? NULL : kafka_row_topic(request, name);
+    return out->partitions == NULL ? NULL : kafka_partition_topic(request, name);
 }
 
 static void commit_row(struct sti_group_row *row, int64_t offset, int32_t leader_epoch,
@@ -222,10 +222,10 @@ void kafka_handle_offset_commit(struct kafka_request *request)
         return;
     }
     struct kafka_group_call *state =
-        kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, commit_answer);
+        kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, on_commit_result);
     response->topics = KAFKA_NEW(request, kafka_offset_commit_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
-    bool ok = response->topics != NULL && kafka_group_rows_new(request, state, count);
+    bool ok = response->topics != NULL && kafka_group_partitions_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kafka_offset_commit_request_topics *topic = &body->topics[t];
         const char *name =
@@ -233,7 +233,7 @@ void kafka_handle_offset_commit(struct kafka_request *request)
         ok = name != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             const struct kafka_offset_commit_request_partitions *in = &topic->partitions[i];
-            commit_row(kafka_group_row_add(&state->call, name, in->partition_index),
+            commit_row(kafka_group_partition_add(&state->call, name, in->partition_index),
                        in->committed_offset, in->committed_leader_epoch, in->committed_metadata);
         }
     }
@@ -247,7 +247,7 @@ void kafka_handle_offset_commit(struct kafka_request *request)
     kafka_group_call_run(request);
 }
 
-static void txn_commit_answer(struct kafka_request *request)
+static void txn_commit_respond(struct kafka_request *request)
 {
     const struct kafka_txn_offset_commit_response *response = request->response;
     commit_respond(request, response->topics, response->topics_count);
@@ -266,12 +266,12 @@ void kafka_handle_txn_offset_commit(struct kafka_request *request)
         return;
     }
     struct kafka_group_call *state =
-        kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, txn_commit_answer);
+        kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, txn_commit_respond);
     struct sti_transaction *transaction = kafka_alloc(request, 1, sizeof *transaction);
     response->topics = KAFKA_NEW(request, kafka_offset_commit_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
     bool ok = transaction != NULL && response->topics != NULL &&
-              kafka_group_rows_new(request, state, count);
+              kafka_group_partitions_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kafka_txn_offset_commit_request_topics *topic = &body->topics[t];
         const char *name =
@@ -279,7 +279,7 @@ void kafka_handle_txn_offset_commit(struct kafka_request *request)
         ok = name != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             const struct kafka_txn_offset_commit_request_partitions *in = &topic->partitions[i];
-            commit_row(kafka_group_row_add(&state->call, name, in->partition_index),
+            commit_row(kafka_group_partition_add(&state->call, name, in->partition_index),
                        in->committed_offset, in->committed_leader_epoch, in->committed_metadata);
         }
     }
@@ -339,13 +339,13 @@ static bool fetch_copy(struct kafka_request *request, const struct sti_group_row
         to->metadata.len = row->metadata_len;
         to->error_code = code;
         if (code == KAFKA_NONE) {
-            to->error_code = kafka_error(row->status, KAFKA_IN_GROUP_ROW);
+            to->error_code = kafka_error(row->status, KAFKA_IN_GROUP_PARTITION);
         }
     }
     return ok;
 }
 
-/* Give the rows of a finished call the whole names of their topics again; see kafka_row_topic. */
+/* Give the rows of a finished call the whole names of their topics again; see kafka_partition_topic. */
 static void fetch_restore_names(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
@@ -359,7 +359,7 @@ static void fetch_restore_names(struct kafka_request *request)
     }
 }
 
-static void fetch_answer(struct kafka_request *request)
+static void fetch_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
@@ -425,16 +425,17 @@ static void fetch_begin(struct kafka_request *request, uint32_t i)
     const struct kafka_offset_fetch_request_groups *group = &body->groups[i];
     struct kafka_offset_fetch_response *response = request->response;
     struct kafka_group_call *state =
-        kafka_group_call_new(request, STI_GROUP_OFFSETS, group->group_id, fetch_answer);
-    if (state == NULL ||
-        (group->topics != NULL && !kafka_group_rows_new(request, state, fetch_row_count(group)))) {
+        kafka_group_call_new(request, STI_GROUP_OFFSETS, group->group_id, fetch_respond);
+    if (state == NULL || (group->topics != NULL &&
+                          !kafka_group_partitions_new(request, state, fetch_row_count(group)))) {
         kafka_disconnect(request, no_memory);
         return;
     }
     for (uint32_t t = 0; group->topics != NULL && t < group->topics_count; t++) {
-        const char *name = kafka_row_topic(request, group->topics[t].name);
+        const char *name = kafka_partition_topic(request, group->topics[t].name);
         for (uint32_t k = 0; k < group->topics[t].partition_indexes_count; k++) {
-            (void)kafka_group_row_add(&state->call, name, group->topics[t].partition_indexes[k]);
+            (void)kafka_group_partition_add(&state->call, name,
+                                            group->topics[t].partition_indexes[k]);
         }
     }
     response->groups[i].group_id = group->group_id;
@@ -532,7 +533,7 @@ void kafka_handle_offset_fetch(struct kafka_request *request)
 
 /* ---- OffsetDelete ---------------------------------------------------------------------------- */
 
-static void delete_answer(struct kafka_request *request)
+static void delete_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     struct kafka_offset_delete_response *response = request->response;
@@ -546,7 +547,7 @@ static void delete_answer(struct kafka_request *request)
             const struct sti_group_row *row = *rows++;
             response->topics[t].partitions[i].partition_index = row->partition;
             response->topics[t].partitions[i].error_code = kafka_error(
-                row->status == STI_E_NOT_FOUND ? STI_OK : row->status, KAFKA_IN_GROUP_ROW);
+                row->status == STI_E_NOT_FOUND ? STI_OK : row->status, KAFKA_IN_GROUP_PARTITION);
         }
     }
     kafka_respond(request);
@@ -565,21 +566,22 @@ void kafka_handle_offset_delete(struct kafka_request *request)
         return;
     }
     struct kafka_group_call *state =
-        kafka_group_call_new(request, STI_GROUP_DELETE_OFFSETS, body->group_id, delete_answer);
+        kafka_group_call_new(request, STI_GROUP_DELETE_OFFSETS, body->group_id, delete_respond);
     response->topics = KAFKA_NEW(request, kafka_offset_delete_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
-    bool ok = response->topics != NULL && kafka_group_rows_new(request, state, count);
+    bool ok = response->topics != NULL && kafka_group_partitions_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kafka_offset_delete_request_topics *topic = &body->topics[t];
         struct kafka_offset_delete_response_topics *out = &response->topics[t];
-        const char *name = kafka_row_topic(request, topic->name);
+        const char *name = kafka_partition_topic(request, topic->name);
         out->name = topic->name;
         out->partitions =
             KAFKA_NEW(request, kafka_offset_delete_response_partitions, topic->partitions_count);
         out->partitions_count = topic->partitions_count;
         ok = out->partitions != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
-            (void)kafka_group_row_add(&state->call, name, topic->partitions[i].partition_index);
+            (void)kafka_group_partition_add(&state->call, name,
+                                            topic->partitions[i].partition_index);
         }
     }
     if (ok) {

@@ -8,12 +8,12 @@
 
 enum { PAUSE_MAX_MS = 64, ROWS_PER_MS = 64 };
 
-const char *kafka_row_topic(struct kafka_request *request, const char *name)
+const char *kafka_partition_topic(struct kafka_request *request, const char *name)
 {
-    _Static_assert((int)KAFKA_ROW_TOPIC_MAX > (int)STI_TOPIC_NAME_MAX,
+    _Static_assert((int)KAFKA_PARTITION_TOPIC_MAX > (int)STI_TOPIC_NAME_MAX,
                    "a cut name is no topic's name");
-    const char *cut = strnlen(name, KAFKA_ROW_TOPIC_MAX + 1) > KAFKA_ROW_TOPIC_MAX
-                          ? net_arena_strndup(&request->arena, name, KAFKA_ROW_TOPIC_MAX)
+    const char *cut = strnlen(name, KAFKA_PARTITION_TOPIC_MAX + 1) > KAFKA_PARTITION_TOPIC_MAX
+                          ? net_arena_strndup(&request->arena, name, KAFKA_PARTITION_TOPIC_MAX)
                           : NULL;
     return cut != NULL ? cut : name;
 }
@@ -67,8 +67,9 @@ uint32_t kafka_seen_add(struct kafka_seen *seen, int32_t partition, uint32_t row
     }
 }
 
-void kafka_fetch_row_fill(struct sti_fetch_row *row, const struct kafka_fetch_request_topics *topic,
-                          const char *name, const struct kafka_fetch_request_partitions *in)
+void kafka_fetch_partition_fill(struct sti_fetch_row *row,
+                                const struct kafka_fetch_request_topics *topic, const char *name,
+                                const struct kafka_fetch_request_partitions *in)
 {
     row->struct_size = sizeof *row;
     row->topic = name;

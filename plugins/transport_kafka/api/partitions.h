@@ -6,7 +6,7 @@
 
 enum {
     KAFKA_LEADERS_MAX = 16, /* a client finds the addresses of further leaders with Metadata */
-    KAFKA_ROW_TOPIC_MAX = 256
+    KAFKA_PARTITION_TOPIC_MAX = 256
 };
 
 /* The partitions that a request has named so far. */
@@ -39,7 +39,7 @@ struct kafka_leaders {
 
 /* Return the name of a topic for its rows. The broker reads it once for each partition, so a name
  * that is far too long is cut. It stays invalid. The response must repeat the whole name. */
-const char *kafka_row_topic(struct kafka_request *request, const char *name);
+const char *kafka_partition_topic(struct kafka_request *request, const char *name);
 
 /* Prepare for `count` partitions. @return false if memory has run out */
 bool kafka_seen_init(struct kafka_request *request, struct kafka_seen *seen, size_t count);
@@ -49,8 +49,9 @@ void kafka_seen_topic(struct kafka_seen *seen, const char *topic, const uint8_t 
 uint32_t kafka_seen_add(struct kafka_seen *seen, int32_t partition, uint32_t row);
 
 /* Set the inputs of a row of Fetch. It is not zeroed, because most of its kilobyte is for results. */
-void kafka_fetch_row_fill(struct sti_fetch_row *row, const struct kafka_fetch_request_topics *topic,
-                          const char *name, const struct kafka_fetch_request_partitions *in);
+void kafka_fetch_partition_fill(struct sti_fetch_row *row,
+                                const struct kafka_fetch_request_topics *topic, const char *name,
+                                const struct kafka_fetch_request_partitions *in);
 
 /* Add the address of a node, unless it is listed or unknown. */
 void kafka_leaders_add(struct kafka_request *request, struct kafka_leaders *leaders,

@@ -201,7 +201,7 @@ static bool add_topic(struct kafka_request *request,
                       struct kafka_produce_response_responses *out)
 {
     struct produce *produce = request->state;
-    const char *name = kafka_row_topic(request, in->name);
+    const char *name = kafka_partition_topic(request, in->name);
     out->name = in->name;
     memcpy(out->topic_id, in->topic_id, sizeof out->topic_id);
     out->partition_responses =
@@ -212,16 +212,16 @@ static bool add_topic(struct kafka_request *request,
     out->partition_responses_count = in->partition_data_count;
     for (uint32_t i = 0; i < in->partition_data_count; i++) {
         const struct kafka_produce_request_partition_data *data = &in->partition_data[i];
-        struct kafka_produce_response_partition_responses *answer = &out->partition_responses[i];
-        answer->index = data->index;
-        answer->base_offset = -1;
-        answer->error_code = check_batch(request, &data->records, &answer->error_message);
-        if (answer->error_code != KAFKA_NONE) {
+        struct kafka_produce_response_partition_responses *response = &out->partition_responses[i];
+        response->index = data->index;
+        response->base_offset = -1;
+        response->error_code = check_batch(request, &data->records, &response->error_message);
+        if (response->error_code != KAFKA_NONE) {
             produce->failed = true;
             continue;
         }
         struct row *row = &produce->rows[produce->call.row_count++];
-        row->out = answer;
+        row->out = response;
         row->base.struct_size = sizeof row->base;
         row->base.flags = STI_PRODUCE_ANY_SEQUENCE | STI_PRODUCE_NO_CREATE;
         row->base.partition = data->index;

@@ -86,8 +86,9 @@ static void on_quota(void *arg, const struct sti_quota *quota)
         name += strlen(USER_PREFIX);
     }
     struct kafka_describe_client_quotas_response_entries *entry =
-        filter_matches(access->request->body, type, name) ? kafka_access_row(access, sizeof *entry)
-                                                          : NULL;
+        filter_matches(access->request->body, type, name)
+            ? kafka_access_entry(access, sizeof *entry)
+            : NULL;
     if (entry == NULL) {
         return;
     }
@@ -113,7 +114,7 @@ static void on_listed(struct kafka_request *request)
     response->error_code = kafka_access_error(access, &response->error_message);
     if (response->error_code == KAFKA_NONE) {
         response->entries = access->count > 0
-                                ? access->rows
+                                ? access->entries
                                 : kafka_access_alloc(access, 0, sizeof *response->entries);
         response->entries_count = access->count;
     }

@@ -167,7 +167,7 @@ static void elect(struct kafka_request *request)
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
         const struct kafka_elect_leaders_request_topic_partitions *topic =
             &body->topic_partitions[t];
-        const char *name = kafka_row_topic(request, topic->topic);
+        const char *name = kafka_partition_topic(request, topic->topic);
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             (void)change_add(change, name, topic->partitions[i]);
         }
@@ -280,7 +280,7 @@ static void reassign(struct kafka_request *request)
         return;
     }
     for (uint32_t t = 0; t < body->topics_count; t++) {
-        const char *name = kafka_row_topic(request, body->topics[t].name);
+        const char *name = kafka_partition_topic(request, body->topics[t].name);
         for (uint32_t i = 0; i < body->topics[t].partitions_count; i++) {
             const struct kafka_alter_partition_reassignments_request_partitions *from =
                 &body->topics[t].partitions[i];
@@ -337,7 +337,7 @@ static bool add_moving(struct kafka_request *request, const struct kafka_snapsho
     return true;
 }
 
-static void answer_reassignments(struct kafka_snapshot *s)
+static void respond_reassignments(struct kafka_snapshot *s)
 {
     const struct kafka_list_partition_reassignments_request *body = s->request->body;
     struct kafka_list_partition_reassignments_response *response = s->request->response;
@@ -366,6 +366,6 @@ void kafka_handle_list_partition_reassignments(struct kafka_request *request)
     struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s != NULL) {
         s->call.flags = STI_TOPOLOGY_ALL | STI_TOPOLOGY_OPERATOR;
-        kafka_snapshot_take(s, answer_reassignments);
+        kafka_snapshot_take(s, respond_reassignments);
     }
 }

@@ -43,7 +43,7 @@ struct share {
     struct kafka_share_fetch_response response;
     struct sti_queue_call call;
     struct row *rows;
-    uint32_t listed_count; /* the later rows are only forgotten, and get no answer */
+    uint32_t listed_count; /* the later rows are only forgotten, and get no response */
     uint32_t pause_ms;
     bool cancelled;   /* the connection ends, so the worker could not acknowledge new records */
     bool has_results; /* the records of the call are neither in the response nor returned */

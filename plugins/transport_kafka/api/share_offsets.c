@@ -61,7 +61,7 @@ static int by_index(const void *a, const void *b)
            (left->partition_index < right->partition_index);
 }
 
-/* Answer a topic of the request from `all`, which is sorted. @return false if memory has run out */
+/* Respond to a topic of the request from `all`, which is sorted. @return false if memory has run out */
 static bool topic_select(struct kafka_request *request,
                          const struct kafka_describe_share_group_offsets_request_topics *in,
                          const struct kafka_describe_share_group_offsets_response_groups *all,
@@ -77,7 +77,7 @@ static bool topic_select(struct kafka_request *request,
     } else if (in->partitions_count > 0) { /* the broker leaves out what the client may not see */
         rc = kafka_broker(request)->authorize(kafka_broker_self(request), &request->context,
                                               STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
-                                              kafka_row_topic(request, in->topic_name), &err);
+                                              kafka_partition_topic(request, in->topic_name), &err);
     }
     out->partitions = kafka_alloc(request, in->partitions_count, sizeof *out->partitions);
     out->partitions_count = in->partitions_count;
@@ -86,7 +86,7 @@ static bool topic_select(struct kafka_request *request,
             .partition_index = in->partitions[i],
             .start_offset = -1,
             .lag = -1,
-            .error_code = kafka_error(rc, KAFKA_IN_GROUP_ROW)};
+            .error_code = kafka_error(rc, KAFKA_IN_GROUP_PARTITION)};
         const struct kafka_describe_share_group_offsets_response_partitions *found =
             topic == NULL
                 ? NULL
@@ -138,7 +138,7 @@ static void describe_select_later(struct kafka_request *request)
 }
 
 /* As in Kafka, a group that does not exist has no offsets, and that is no error. */
-static void describe_answer(struct kafka_request *request)
+static void describe_respond(struct kafka_request *request)
 {
     static const struct sti_group_info missing = {.kind = STI_GROUP_QUEUE};
     const struct kafka_group_call *state = request->state;
@@ -181,7 +181,8 @@ static void describe_answer(struct kafka_request *request)
 static void describe_begin(struct kafka_request *request, uint32_t i)
 {
     const struct kafka_describe_share_group_offsets_request *body = request->body;
-    kafka_group_call_for(request, STI_GROUP_DESCRIBE, i, body->groups[i].group_id, describe_answer);
+    kafka_group_call_for(request, STI_GROUP_DESCRIBE, i, body->groups[i].group_id,
+                         describe_respond);
 }
 
 void kafka_handle_describe_share_group_offsets(struct kafka_request *request)
@@ -203,7 +204,7 @@ void kafka_handle_describe_share_group_offsets(struct kafka_request *request)
 
 /* ---- AlterShareGroupOffsets ------------------------------------------------------------------ */
 
-static void alter_answer(struct kafka_request *request)
+static void alter_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     struct kafka_alter_share_group_offsets_response *response = request->response;
@@ -218,7 +219,7 @@ static void alter_answer(struct kafka_request *request)
         for (uint32_t i = 0; i < out->partitions_count; i++) {
             const struct sti_group_row *row = *rows++;
             out->partitions[i].partition_index = row->partition;
-            out->partitions[i].error_code = kafka_error(row->status, KAFKA_IN_GROUP_ROW);
+            out->partitions[i].error_code = kafka_error(row->status, KAFKA_IN_GROUP_PARTITION);
             if (row->status == STI_OK) {
                 memcpy(out->topic_id, row->topic_id, KAFKA_UUID_LEN);
             }
@@ -239,21 +240,21 @@ void kafka_handle_alter_share_group_offsets(struct kafka_request *request)
         return;
     }
     struct kafka_group_call *state =
-        kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, alter_answer);
+        kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, alter_respond);
     response->responses = kafka_alloc(request, body->topics_count, sizeof *response->responses);
     response->responses_count = body->topics_count;
-    bool ok = response->responses != NULL && kafka_group_rows_new(request, state, count);
+    bool ok = response->responses != NULL && kafka_group_partitions_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kafka_alter_share_group_offsets_request_topics *in = &body->topics[t];
         struct kafka_alter_share_group_offsets_response_responses *out = &response->responses[t];
-        const char *name = kafka_row_topic(request, in->topic_name);
+        const char *name = kafka_partition_topic(request, in->topic_name);
         out->topic_name = in->topic_name;
         out->partitions = kafka_alloc(request, in->partitions_count, sizeof *out->partitions);
         out->partitions_count = in->partitions_count;
         ok = out->partitions != NULL;
         for (uint32_t i = 0; i < in->partitions_count; i++) {
-            kafka_group_row_add(&state->call, name, in->partitions[i].partition_index)->offset =
-                in->partitions[i].start_offset;
+            kafka_group_partition_add(&state->call, name, in->partitions[i].partition_index)
+                ->offset = in->partitions[i].start_offset;
         }
     }
     if (!ok) {
@@ -266,7 +267,7 @@ void kafka_handle_alter_share_group_offsets(struct kafka_request *request)
 
 /* ---- DeleteShareGroupOffsets ----------------------------------------------------------------- */
 
-static void delete_answer(struct kafka_request *request)
+static void delete_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     struct kafka_delete_share_group_offsets_response *response = request->response;
@@ -284,7 +285,7 @@ static void delete_answer(struct kafka_request *request)
             out->error_code = KAFKA_UNKNOWN_TOPIC_OR_PARTITION;
             out->error_message = "the group has no offsets in this topic";
         } else {
-            out->error_code = kafka_error(row->status, KAFKA_IN_GROUP_ROW);
+            out->error_code = kafka_error(row->status, KAFKA_IN_GROUP_PARTITION);
         }
     }
     kafka_conclude(request, kafka_respond);
@@ -298,17 +299,18 @@ void kafka_handle_delete_share_group_offsets(struct kafka_request *request)
         return;
     }
     struct kafka_group_call *state =
-        kafka_group_call_new(request, STI_GROUP_DELETE_OFFSETS, body->group_id, delete_answer);
+        kafka_group_call_new(request, STI_GROUP_DELETE_OFFSETS, body->group_id, delete_respond);
     response->responses = kafka_alloc(request, body->topics_count, sizeof *response->responses);
     response->responses_count = body->topics_count;
-    if (response->responses == NULL || !kafka_group_rows_new(request, state, body->topics_count)) {
+    if (response->responses == NULL ||
+        !kafka_group_partitions_new(request, state, body->topics_count)) {
         kafka_disconnect(request, no_memory);
         return;
     }
     for (uint32_t t = 0; t < body->topics_count; t++) {
         response->responses[t].topic_name = body->topics[t].topic_name;
-        (void)kafka_group_row_add(&state->call,
-                                  kafka_row_topic(request, body->topics[t].topic_name), -1);
+        (void)kafka_group_partition_add(
+            &state->call, kafka_partition_topic(request, body->topics[t].topic_name), -1);
     }
     state->call.flags |= STI_GROUP_OF_QUEUE;
     kafka_group_call_run(request);

@@ -249,7 +249,7 @@ static void item_begin(struct kafka_request *request)
 {
     struct changes *all = request->state;
     while (all->next < all->count && all->repeats[all->next] == KAFKA_CHANGE_LATER &&
-           !all->kind->answers_repeats) {
+           !all->kind->responds_to_repeats) {
         all->next++;
     }
 

@@ -29,9 +29,9 @@ enum kafka_change_repeat { KAFKA_CHANGE_UNIQUE, KAFKA_CHANGE_FIRST, KAFKA_CHANGE
 struct kafka_change;
 
 struct kafka_change_kind {
-    size_t size;          /* of the handler's struct, which begins with struct kafka_change */
-    size_t item_bytes;    /* the memory for the answer to one item, apart from its message */
-    bool answers_repeats; /* false: a repeated key gets only one row */
+    size_t size;              /* of the handler's struct, which begins with struct kafka_change */
+    size_t item_bytes;        /* the memory for the response to one item, apart from its message */
+    bool responds_to_repeats; /* false: a repeated key gets only one row */
     struct kafka_change_key (*key)(const struct kafka_request *request, uint32_t i);
     /* Allocate the rows of the response. @return false if out of memory */
     bool (*allocate)(struct kafka_request *request, uint32_t count);
@@ -68,7 +68,7 @@ void kafka_change_add(struct kafka_change *change, const char *key, const char *
 void kafka_change_submit(struct kafka_change *change,
                          int (*submit)(void *self, struct sti_topic_change *call,
                                        struct sti_err *err));
-/* Answer the item with an error. `message` is copied. */
+/* Respond to the item with an error. `message` is copied. */
 void kafka_change_refuse(struct kafka_change *change, int16_t error_code, const char *message);
 /* Run `begin` again, after the broker has throttled another call of the item. */
 void kafka_change_retry(struct kafka_change *change);

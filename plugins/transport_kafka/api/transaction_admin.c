@@ -53,7 +53,7 @@ static void list_visit(struct sti_transaction_call *call, const struct sti_trans
         return;
     }
     struct kafka_list_transactions_response_transaction_states *out =
-        kafka_transaction_call_row(state, text_bytes(info->id));
+        kafka_transaction_call_entry(state, text_bytes(info->id));
     if (out != NULL) {
         out->transactional_id = kafka_shown(request, info->id);
         out->producer_id = info->producer_id;
@@ -62,7 +62,7 @@ static void list_visit(struct sti_transaction_call *call, const struct sti_trans
     }
 }
 
-static void list_answer(struct kafka_request *request)
+static void list_respond(struct kafka_request *request)
 {
     const struct kafka_transaction_call *state = request->state;
     struct kafka_list_transactions_response *response = request->response;
@@ -72,7 +72,7 @@ static void list_answer(struct kafka_request *request)
             KAFKA_NOT_COORDINATOR) { /* here, tools retry only after this code */
         response->error_code = KAFKA_COORDINATOR_LOAD_IN_PROGRESS;
     }
-    response->transaction_states = state->rows;
+    response->transaction_states = state->entries;
     response->transaction_states_count = state->count;
     kafka_respond(request);
 }
@@ -103,13 +103,13 @@ void kafka_handle_list_transactions(struct kafka_request *request)
     const struct kafka_list_transactions_request *body = request->body;
     struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_LIST,
-        (struct sti_transaction){.id = body->transactional_id_pattern}, list_answer);
+        (struct sti_transaction){.id = body->transactional_id_pattern}, list_respond);
     if (state == NULL) {
         return;
     }
     qsort(body->producer_id_filters, body->producer_id_filters_count, sizeof(int64_t), by_value);
     state->index = list_states(request);
-    state->row_size = sizeof(struct kafka_list_transactions_response_transaction_states);
+    state->entry_size = sizeof(struct kafka_list_transactions_response_transaction_states);
     state->call.age_min_ms = body->duration_filter < 0 ? -1 : body->duration_filter;
     state->call.visit = list_visit;
     kafka_transaction_call_visit(request);
@@ -136,7 +136,7 @@ static void describe_visit(struct sti_transaction_call *call,
         while (end < info->row_count && strcmp(info->rows[end]->topic, name) == 0) {
             end++;
         }
-        struct kafka_describe_transactions_response_topics *topic = kafka_transaction_call_row(
+        struct kafka_describe_transactions_response_topics *topic = kafka_transaction_call_entry(
             state, text_bytes(name) + 2 * sizeof(int32_t) * (end - first) + ALIGN_BYTES);
         if (topic == NULL) {
             continue;
@@ -150,14 +150,14 @@ static void describe_visit(struct sti_transaction_call *call,
     }
 }
 
-static void describe_answer(struct kafka_request *request)
+static void describe_respond(struct kafka_request *request)
 {
     const struct kafka_transaction_call *state = request->state;
     const struct kafka_describe_transactions_response *response = request->response;
     struct kafka_describe_transactions_response_transaction_states *out =
         &response->transaction_states[state->index];
     out->error_code = kafka_transaction_call_error(request);
-    out->topics = state->rows;
+    out->topics = state->entries;
     out->topics_count = state->count;
     kafka_each_next(request);
 }
@@ -168,11 +168,11 @@ static void describe_begin(struct kafka_request *request, uint32_t i)
     const struct kafka_describe_transactions_response *response = request->response;
     struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_DESCRIBE,
-        kafka_transaction_of(request, body->transactional_ids[i], -1, -1, false), describe_answer);
+        kafka_transaction_of(request, body->transactional_ids[i], -1, -1, false), describe_respond);
     if (state != NULL) {
         response->transaction_states[i].transactional_id = body->transactional_ids[i];
         state->index = i;
-        state->row_size = sizeof(struct kafka_describe_transactions_response_topics);
+        state->entry_size = sizeof(struct kafka_describe_transactions_response_topics);
         state->call.visit = describe_visit;
         kafka_transaction_call_visit(request);
     }
@@ -209,7 +209,7 @@ static void producers_visit(struct sti_transaction_call *call, const struct sti_
 {
     const struct kafka_request *request = call->user;
     struct kafka_describe_producers_response_active_producers *out =
-        kafka_transaction_call_row(request->state, 0);
+        kafka_transaction_call_entry(request->state, 0);
     if (out != NULL) {
         *out = (struct kafka_describe_producers_response_active_producers){
             .producer_id = info->producer_id,
@@ -221,7 +221,7 @@ static void producers_visit(struct sti_transaction_call *call, const struct sti_
     }
 }
 
-static void producers_answer(struct kafka_request *request)
+static void producers_respond(struct kafka_request *request)
 {
     const struct kafka_transaction_call *state = request->state;
     const struct producers *all = state->arg;
@@ -229,7 +229,7 @@ static void producers_answer(struct kafka_request *request)
     out->error_code = state->call.status == STI_E_INVALID_ARGUMENT
                           ? KAFKA_INVALID_TOPIC_EXCEPTION
                           : kafka_error(state->call.status, KAFKA_IN_FETCH);
-    out->active_producers = state->rows;
+    out->active_producers = state->entries;
     out->active_producers_count = state->count;
     kafka_each_next(request);
 }
@@ -237,14 +237,14 @@ static void producers_answer(struct kafka_request *request)
 static void producers_begin(struct kafka_request *request, uint32_t i)
 {
     struct kafka_transaction_call *state = kafka_transaction_call_new(
-        request, STI_TRANSACTION_PRODUCERS, (struct sti_transaction){.id = ""}, producers_answer);
+        request, STI_TRANSACTION_PRODUCERS, (struct sti_transaction){.id = ""}, producers_respond);
     struct producers *all = state->arg;
     all->row = (struct sti_transaction_row){.struct_size = sizeof all->row,
                                             .topic = all->topics[i],
                                             .partition = all->outs[i].partition_index};
     all->rows[0] = &all->row;
     state->index = i;
-    state->row_size = sizeof(struct kafka_describe_producers_response_active_producers);
+    state->entry_size = sizeof(struct kafka_describe_producers_response_active_producers);
     state->call.rows = all->rows;
     state->call.row_count = 1;
     state->call.visit_producer = producers_visit;
@@ -279,7 +279,7 @@ void kafka_handle_describe_producers(struct kafka_request *request)
     state->arg = all;
     for (uint32_t t = 0; t < body->topics_count; t++) {
         const struct kafka_describe_producers_request_topics *in = &body->topics[t];
-        const char *name = kafka_row_topic(request, in->name);
+        const char *name = kafka_partition_topic(request, in->name);
         response->topics[t] = (struct kafka_describe_producers_response_topics){
             .name = in->name, .partitions = outs, .partitions_count = in->partition_indexes_count};
         for (uint32_t i = 0; i < in->partition_indexes_count; i++) {
@@ -294,7 +294,7 @@ void kafka_handle_describe_producers(struct kafka_request *request)
 
 /* Nobody but the coordinator writes markers. So an abort ends the whole transaction there, whichever
  * partitions it names, and each of them gets the result. */
-static void marker_answer_with(struct kafka_request *request, uint32_t index, int16_t code)
+static void marker_respond_with(struct kafka_request *request, uint32_t index, int16_t code)
 {
     const struct kafka_write_txn_markers_request *body = request->body;
     const struct kafka_write_txn_markers_request_markers *in = &body->markers[index];
@@ -323,10 +323,10 @@ static void marker_answer_with(struct kafka_request *request, uint32_t index, in
     }
 }
 
-static void marker_answer(struct kafka_request *request)
+static void marker_respond(struct kafka_request *request)
 {
     const struct kafka_transaction_call *state = request->state;
-    marker_answer_with(request, state->index, kafka_error(state->call.status, KAFKA_IN_MARKER));
+    marker_respond_with(request, state->index, kafka_error(state->call.status, KAFKA_IN_MARKER));
 }
 
 static size_t marker_partitions(const struct kafka_write_txn_markers_request_markers *marker)
@@ -343,13 +343,13 @@ static void marker_begin(struct kafka_request *request, uint32_t i)
     const struct kafka_write_txn_markers_request *body = request->body;
     const struct kafka_write_txn_markers_request_markers *marker = &body->markers[i];
     if (marker->transaction_result || marker_partitions(marker) == 0) {
-        marker_answer_with(request, i, KAFKA_INVALID_REQUEST);
+        marker_respond_with(request, i, KAFKA_INVALID_REQUEST);
         return;
     }
     struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_ABORT_PRODUCER,
         kafka_transaction_of(request, "", marker->producer_id, marker->producer_epoch, false),
-        marker_answer);
+        marker_respond);
     if (state != NULL) {
         state->index = i;
         kafka_transaction_call_run(request);

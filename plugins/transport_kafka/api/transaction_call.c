@@ -13,8 +13,8 @@ enum {
 struct sti_transaction kafka_transaction_of(struct kafka_request *request, const char *id,
                                             int64_t producer_id, int16_t epoch, bool is_old)
 {
-    _Static_assert(STI_TRANSACTIONAL_ID_MAX < KAFKA_ROW_TOPIC_MAX, "a cut id stays invalid");
-    return (struct sti_transaction){.id = kafka_row_topic(request, id),
+    _Static_assert(STI_TRANSACTIONAL_ID_MAX < KAFKA_PARTITION_TOPIC_MAX, "a cut id stays invalid");
+    return (struct sti_transaction){.id = kafka_partition_topic(request, id),
                                     .producer_id = producer_id,
                                     .epoch = epoch,
                                     .flags = is_old ? STI_TRANSACTION_EXPLICIT : 0};
@@ -38,14 +38,14 @@ static void on_done(struct sti_transaction_call *call)
         kafka_continue(request, 0, kafka_transaction_call_visit);
     } else {
         state->count = status == STI_OK ? state->count : 0;
-        kafka_continue(request, 0, state->answer); /* not in the coordinator; see kafka_respond */
+        kafka_continue(request, 0, state->respond); /* not in the coordinator; see kafka_respond */
     }
 }
 
 struct kafka_transaction_call *
 kafka_transaction_call_new(struct kafka_request *request, int operation,
                            struct sti_transaction transaction,
-                           void (*answer)(struct kafka_request *request))
+                           void (*respond)(struct kafka_request *request))
 {
     struct kafka_transaction_call *state =
         request->state != NULL ? request->state : kafka_alloc(request, 1, sizeof *state);
@@ -59,7 +59,7 @@ kafka_transaction_call_new(struct kafka_request *request, int operation,
                                                       .transaction = transaction,
                                                       .done = on_done,
                                                       .user = request},
-                                             .answer = answer,
+                                             .respond = respond,
                                              .arg = state->arg};
     request->state = state;
     return state;
@@ -87,25 +87,25 @@ void kafka_transaction_call_visit(struct kafka_request *request)
     struct kafka_transaction_call *state = request->state;
     state->count_max = FIRST_ROWS + state->count + state->count / SPARE_PART;
     state->bytes_max = FIRST_BYTES + state->bytes + state->bytes / SPARE_PART;
-    if (!kafka_reserve(request, state->count_max * state->row_size + state->bytes_max,
+    if (!kafka_reserve(request, state->count_max * state->entry_size + state->bytes_max,
                        kafka_transaction_call_visit)) {
         return;
     }
-    state->rows = kafka_alloc(request, state->count_max, state->row_size);
-    if (state->rows == NULL) {
+    state->entries = kafka_alloc(request, state->count_max, state->entry_size);
+    if (state->entries == NULL) {
         kafka_disconnect(request, "out of memory");
     } else {
         kafka_transaction_call_run(request);
     }
 }
 
-void *kafka_transaction_call_row(struct kafka_transaction_call *state, uint64_t bytes)
+void *kafka_transaction_call_entry(struct kafka_transaction_call *state, uint64_t bytes)
 {
     state->count++;
-    state->bytes += bytes + state->row_size;
+    state->bytes += bytes + state->entry_size;
     return state->count > state->count_max || state->bytes > state->bytes_max
                ? NULL
-               : (char *)state->rows + (state->count - 1) * state->row_size;
+               : (char *)state->entries + (state->count - 1) * state->entry_size;
 }
 
 int16_t kafka_transaction_call_error(const struct kafka_request *request)

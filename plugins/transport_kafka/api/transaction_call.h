@@ -13,14 +13,14 @@
 /* The `state` of such a request. */
 struct kafka_transaction_call {
     struct sti_transaction_call call;
-    void (*answer)(struct kafka_request *request); /* reads the result, and ends the step */
-    void *arg;                                     /* for the handler; the next call keeps it */
-    uint32_t index;                                /* for the handler: the item that it is at */
+    void (*respond)(struct kafka_request *request); /* reads the result, and ends the step */
+    void *arg;                                      /* for the handler; the next call keeps it */
+    uint32_t index;                                 /* for the handler: the item that it is at */
     uint32_t attempts;
 
     /* for visitors */
-    void *rows; /* `count` rows of `row_size` bytes, which the handler sets */
-    size_t row_size;
+    void *entries; /* `count` rows of `entry_size` bytes, which the handler sets */
+    size_t entry_size;
     uint32_t count, count_max;
     uint64_t bytes, bytes_max; /* what they allocate besides, and its encoding */
     bool no_memory;
@@ -36,14 +36,14 @@ struct sti_transaction kafka_transaction_of(struct kafka_request *request, const
 struct kafka_transaction_call *
 kafka_transaction_call_new(struct kafka_request *request, int operation,
                            struct sti_transaction transaction,
-                           void (*answer)(struct kafka_request *request));
-/* A step that makes the call. `answer` is a later step, also if the broker refuses the call. */
+                           void (*respond)(struct kafka_request *request));
+/* A step that makes the call. `respond` is a later step, also if the broker refuses the call. */
 void kafka_transaction_call_run(struct kafka_request *request);
 /* The same for a call with a visitor. */
 void kafka_transaction_call_visit(struct kafka_request *request);
 /* In a visitor: count one more row, which needs `bytes` besides its place in `rows`.
  * @return the zeroed row; NULL if there is no room */
-void *kafka_transaction_call_row(struct kafka_transaction_call *state, uint64_t bytes);
+void *kafka_transaction_call_entry(struct kafka_transaction_call *state, uint64_t bytes);
 
 /* The error code for a call about an id, in the version of the request. */
 int16_t kafka_transaction_call_error(const struct kafka_request *request);

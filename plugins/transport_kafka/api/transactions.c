@@ -57,7 +57,7 @@ static void init_idempotent(struct kafka_request *request)
     idempotent_submit(request);
 }
 
-static void init_answer(struct kafka_request *request)
+static void on_init_result(struct kafka_request *request)
 {
     const struct kafka_transaction_call *state = request->state;
     init_respond(request, kafka_transaction_call_error(request), state->call.producer_id,
@@ -79,7 +79,7 @@ void kafka_handle_init_producer_id(struct kafka_request *request)
         request, STI_TRANSACTION_INIT,
         kafka_transaction_of(request, body->transactional_id, body->producer_id,
                              body->producer_epoch, false),
-        init_answer);
+        on_init_result);
     if (state != NULL) {
         /* For the broker 0 is the default. Kafka refuses it, like a timeout that is too long. */
         state->call.timeout_ms =
@@ -90,7 +90,7 @@ void kafka_handle_init_producer_id(struct kafka_request *request)
 
 /* ---- AddPartitionsToTxn ---------------------------------------------------------------------- */
 
-static void add_answer(struct kafka_request *request)
+static void add_respond(struct kafka_request *request)
 {
     const struct kafka_transaction_call *state = request->state;
     struct kafka_add_partitions_to_txn_response *response = request->response;
@@ -105,7 +105,7 @@ static void add_answer(struct kafka_request *request)
             topic->results_by_partition[i].partition_error_code = code;
             if (code == KAFKA_NONE) {
                 topic->results_by_partition[i].partition_error_code =
-                    kafka_error(row->status, KAFKA_IN_TRANSACTION_ROW);
+                    kafka_error(row->status, KAFKA_IN_TRANSACTION_PARTITION);
             }
         }
     }
@@ -129,7 +129,7 @@ static bool add_rows(struct kafka_request *request, struct sti_transaction_call 
     }
     for (uint32_t t = 0; t < body->v3_and_below_topics_count; t++) {
         const struct kafka_add_partitions_to_txn_request_topics *in = &body->v3_and_below_topics[t];
-        const char *name = kafka_row_topic(request, in->name);
+        const char *name = kafka_partition_topic(request, in->name);
         topics[t].name = in->name;
         topics[t].results_by_partition = results + call->row_count;
         topics[t].results_by_partition_count = in->partitions_count;
@@ -161,7 +161,7 @@ void kafka_handle_add_partitions_to_txn(struct kafka_request *request)
         kafka_transaction_of(request, body->v3_and_below_transactional_id,
                              body->v3_and_below_producer_id, body->v3_and_below_producer_epoch,
                              true),
-        add_answer);
+        add_respond);
     if (state == NULL) {
         return;
     }
@@ -174,7 +174,7 @@ void kafka_handle_add_partitions_to_txn(struct kafka_request *request)
 
 /* ---- AddOffsetsToTxn ------------------------------------------------------------------------- */
 
-static void add_offsets_answer(struct kafka_request *request)
+static void add_offsets_respond(struct kafka_request *request)
 {
     struct kafka_transaction_call *state = request->state;
     struct kafka_add_offsets_to_txn_response *response = request->response;
@@ -192,7 +192,7 @@ void kafka_handle_add_offsets_to_txn(struct kafka_request *request)
         request, STI_TRANSACTION_ADD_GROUP,
         kafka_transaction_of(request, body->transactional_id, body->producer_id,
                              body->producer_epoch, true),
-        add_offsets_answer);
+        add_offsets_respond);
     if (state != NULL) {
         state->call.group = body->group_id;
         kafka_transaction_call_run(request);
@@ -201,7 +201,7 @@ void kafka_handle_add_offsets_to_txn(struct kafka_request *request)
 
 /* ---- EndTxn ---------------------------------------------------------------------------------- */
 
-static void end_answer(struct kafka_request *request)
+static void end_respond(struct kafka_request *request)
 {
     const struct kafka_transaction_call *state = request->state;
     struct kafka_end_txn_response *response = request->response;
@@ -218,7 +218,7 @@ void kafka_handle_end_txn(struct kafka_request *request)
         request, STI_TRANSACTION_END,
         kafka_transaction_of(request, body->transactional_id, body->producer_id,
                              body->producer_epoch, request->version < END_NEW_VERSION),
-        end_answer);
+        end_respond);
     if (state != NULL) {
         state->call.commit = body->committed;
         kafka_transaction_call_run(request);

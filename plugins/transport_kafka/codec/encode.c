@@ -299,7 +299,7 @@ int kafka_encode_response(const struct kafka_schema *schema, int16_t version,
                           uint64_t bytes_max, struct kafka_encoded *out)
 {
     struct encoder start = encoder_for(schema, version);
-    /* A client reads the answer to ApiVersions before it knows the server's versions. */
+    /* A client reads the response to ApiVersions before it knows the server's versions. */
     bool has_tags = start.flexible && schema != &kafka_schema_api_versions;
     start.memory_len = 4 + 4 + (has_tags ? 1 : 0);
     uint8_t *head;

@@ -220,7 +220,7 @@ static int setup(void **state)
                                        .read_areas = read_area,
                                        .work = sti_work_new()};
     net_memory_init(&listener.memory, &host, 0);
-    fair_queue_init(&listener.turns, &host, 2, 1);
+    fair_queue_init(&listener.fair_queue, &host, 2, 1);
     net_unread_init(&listener.unread, &host, (uint64_t)conf.unread_bytes_per_client_max);
     kafka_metrics_init(&listener);
     fetch_status = produce_status = STI_OK;
@@ -242,7 +242,7 @@ static int teardown(void **state)
     net_loop_pass(listener.net->loops);
     net_current_loop = NULL;
     net_free(listener.net);
-    fair_queue_fini(&listener.turns);
+    fair_queue_fini(&listener.fair_queue);
     pool_fini(&listener.unread.pool);
     net_memory_fini(&listener.memory);
     sti_work_free(listener.work);

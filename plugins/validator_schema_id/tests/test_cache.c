@@ -21,7 +21,7 @@ static enum schema_result check(const char *client, uint32_t id, uint64_t receiv
 }
 
 /* End all lookups. @return their number */
-static int answer(enum schema_result result)
+static int respond(enum schema_result result)
 {
     int count = 0;
     for (struct schema_entry *entry; (entry = schema_lookup_begin(&cache)) != NULL; count++) {
@@ -34,7 +34,7 @@ static void learn(uint32_t id, enum schema_result result)
 {
     now += SECOND;
     assert_int_equal(check("a", id, now), SCHEMA_WAITS);
-    assert_int_equal(answer(result), 1);
+    assert_int_equal(respond(result), 1);
 }
 
 static void test_a_lookup_refuses_only_earlier_batches(void **state)
@@ -47,7 +47,7 @@ static void test_a_lookup_refuses_only_earlier_batches(void **state)
     schema_lookup_end(&cache, entry, 20, SCHEMA_UNKNOWN);
     assert_int_equal(check("b", 1, 30), SCHEMA_WAITS);
     assert_int_equal(check("a", 1, 10), SCHEMA_UNKNOWN);
-    assert_int_equal(answer(SCHEMA_ACCEPTED), 1);
+    assert_int_equal(respond(SCHEMA_ACCEPTED), 1);
     assert_int_equal(check("b", 1, 30), SCHEMA_ACCEPTED);
 }
 
@@ -60,7 +60,7 @@ static void test_only_an_answer_ends_an_accepted_id(void **state)
         assert_null(schema_lookup_begin(&cache));
         now += (uint64_t)REFRESH_S * SECOND + 1;
         assert_int_equal(check("a", 1, now), SCHEMA_ACCEPTED);
-        assert_int_equal(answer(i == 0 ? SCHEMA_FAILED : SCHEMA_UNKNOWN), 1);
+        assert_int_equal(respond(i == 0 ? SCHEMA_FAILED : SCHEMA_UNKNOWN), 1);
     }
     assert_int_equal(check("a", 1, now - 1), SCHEMA_UNKNOWN);
 }
@@ -71,15 +71,15 @@ static void test_a_flood_is_limited_for_its_client(void **state)
     (void)state;
     for (uint32_t id = 0; id < 10000; id++, now += SECOND / 1000) {
         (void)check("a", id, now);
-        lookups += id % 20 == 0 ? answer(SCHEMA_UNKNOWN) : 0;
+        lookups += id % 20 == 0 ? respond(SCHEMA_UNKNOWN) : 0;
     }
-    lookups += answer(SCHEMA_UNKNOWN);
+    lookups += respond(SCHEMA_UNKNOWN);
     assert_in_range(lookups, 100, 110 + SCHEMA_CLIENT_LOOKUPS_MAX);
     (void)check("a", 2, now); /* this uses up what is left */
-    (void)answer(SCHEMA_UNKNOWN);
+    (void)respond(SCHEMA_UNKNOWN);
     assert_int_equal(check("a", 1, now), SCHEMA_LIMITED);
     assert_int_equal(check("b", 1, now), SCHEMA_WAITS);
-    assert_int_equal(answer(SCHEMA_ACCEPTED), 1);
+    assert_int_equal(respond(SCHEMA_ACCEPTED), 1);
     assert_int_equal(check("a", 1, now), SCHEMA_ACCEPTED);
 }
 

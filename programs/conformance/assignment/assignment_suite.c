@@ -157,7 +157,7 @@ static void assign(struct conform *conform, struct group *g)
     struct sti_err err;
     memset(g->owners, 0x5a, g->input.partition_count * sizeof *g->owners);
     int rc = call(conform, g, g->owners, &err);
-    CONFORM_STATUS(conform_answered("assign", rc, &err), STI_OK);
+    CONFORM_STATUS(conform_responded("assign", rc, &err), STI_OK);
 }
 
 /* ---- rules ----------------------------------------------------------------------------------- */
@@ -475,7 +475,7 @@ static void *assign_on(void *arg)
     for (uint32_t i = 0; i < ROUNDS * s->conform->rounds; i++) {
         struct sti_err err;
         int rc = call(s->conform, g, owners, &err);
-        CONFORM_STATUS(conform_answered("assign", rc, &err), STI_OK);
+        CONFORM_STATUS(conform_responded("assign", rc, &err), STI_OK);
         CONFORM_EXPECT(memcmp(owners, g->owners, g->input.partition_count * sizeof *owners) == 0,
                        "the same input has another result while other threads assign");
     }
@@ -537,7 +537,7 @@ static void case_no_memory(struct conform *conform)
         blocks = next;
     }
     CONFORM_EQ(setrlimit(RLIMIT_AS, &before), 0);
-    if (conform_answered("assign", rc, &err) != STI_OK) {
+    if (conform_responded("assign", rc, &err) != STI_OK) {
         CONFORM_STATUS(rc, STI_E_NO_MEMORY);
         assign(conform, g);
     }

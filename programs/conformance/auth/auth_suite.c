@@ -86,7 +86,7 @@ static void load(void)
     struct sti_err err = {0};
     qsort((void *)entries.items, entries.count, sizeof(char *), by_text);
     int rc = auth->load(self, ++version, (const char *const *)entries.items, entries.count, &err);
-    CONFORM_STATUS(conform_answered("load", rc, &err), STI_OK);
+    CONFORM_STATUS(conform_responded("load", rc, &err), STI_OK);
 }
 
 /* Apply a command to the entries, without loading them. */
@@ -97,7 +97,7 @@ static int apply(struct sti_access_command command)
     struct sti_auth_change change = {.version = UINT64_MAX, .add = on_add, .remove = on_remove};
     struct sti_err err = {0};
     listed = 0;
-    int rc = conform_answered("manage", auth->manage(self, &command, &change, &err), &err);
+    int rc = conform_responded("manage", auth->manage(self, &command, &change, &err), &err);
     CONFORM_EQ(change.version, version);
     for (uint32_t i = 0; rc == STI_OK && i < removed.count; i++) {
         drop(&entries, removed.items[i], strlen(removed.items[i]));
@@ -200,13 +200,14 @@ static bool may(const char *principal, int operation, int resource, const char *
     return rc == STI_OK;
 }
 
-/* One step of SCRAM-SHA-256. The reply becomes a string. */
+/* One step of SCRAM-SHA-256. The response becomes a string. */
 static int step(struct sti_exchange *exchange, const char *message, struct sti_token *token)
 {
     const struct sti_credentials from =
         credentials(STI_SCRAM_SHA_256, "", message, strlen(message));
     struct sti_err err = {0};
-    int rc = conform_answered("exchange", auth->exchange(self, &from, exchange, token, &err), &err);
+    int rc =
+        conform_responded("exchange", auth->exchange(self, &from, exchange, token, &err), &err);
     CONFORM_CHECK(rc == STI_OK || (rc == STI_E_UNAUTHENTICATED && !exchange->complete));
     CONFORM_CHECK(exchange->reply_len < sizeof exchange->reply);
     exchange->reply[exchange->reply_len] = '\0';

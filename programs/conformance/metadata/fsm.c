@@ -120,9 +120,9 @@ static void wait_change(struct fixture *m, const char *what)
 {
     struct timespec until;
     (void)clock_gettime(CLOCK_MONOTONIC, &until);
-    until.tv_sec += (time_t)m->conform->answer_s;
+    until.tv_sec += (time_t)m->conform->response_s;
     CONFORM_EXPECT(pthread_cond_clockwait(&m->changed, &m->mu, CLOCK_MONOTONIC, &until) == 0,
-                   "%s within %u s", what, m->conform->answer_s);
+                   "%s within %u s", what, m->conform->response_s);
 }
 
 void metadata_open(struct fixture *m, struct conform *conform)
@@ -136,7 +136,7 @@ void metadata_open(struct fixture *m, struct conform *conform)
     pthread_mutex_init(&m->mu, NULL);
     pthread_cond_init(&m->changed, NULL);
     int rc = m->api->open(m->self, &fsm, m, &err);
-    CONFORM_STATUS(conform_answered("open", rc, &err), STI_OK);
+    CONFORM_STATUS(conform_responded("open", rc, &err), STI_OK);
     pthread_mutex_lock(&m->mu);
     while (!m->leads) {
         wait_change(m, "the only node does not lead");
@@ -194,7 +194,7 @@ int metadata_propose(struct fixture *m, struct metadata_proposal *p, uint32_t nu
         free(p->bytes);
         p->bytes = NULL;
     }
-    return conform_answered("propose", rc, &err);
+    return conform_responded("propose", rc, &err);
 }
 
 void metadata_wait(struct metadata_proposal *p)
@@ -209,7 +209,8 @@ void metadata_wait(struct metadata_proposal *p)
     CONFORM_EXPECT(index > 0 && index <= m->index && m->numbers[index] == p->number,
                    "`done` ran before command %u was applied, or names another index", p->number);
     pthread_mutex_unlock(&m->mu);
-    CONFORM_STATUS(conform_answered("a proposal", p->status, &p->err), metadata_verdict(p->number));
+    CONFORM_STATUS(conform_responded("a proposal", p->status, &p->err),
+                   metadata_verdict(p->number));
     CONFORM_EXPECT(p->status == STI_OK || strstr(p->err.msg, "the verdict of") != NULL,
                    "the sentence of the verdict is lost");
     free(p->bytes);

@@ -87,7 +87,7 @@ static void case_refusals(struct conform *conform)
     conform_stop(conform);
     metadata_open(m, conform);
     int rc = m->api->open(m->self, &none, NULL, &err);
-    CONFORM_STATUS(conform_answered("open", rc, &err), STI_E_PRECONDITION);
+    CONFORM_STATUS(conform_responded("open", rc, &err), STI_E_PRECONDITION);
     m->api->close(m->self);
     CONFORM_STATUS(metadata_propose(m, &p, 1, METADATA_LEN_MIN), STI_E_UNAVAILABLE);
     metadata_close(m); /* a second close has no effect */
@@ -197,7 +197,7 @@ static void check_note(struct fixture *m, const char *name, const void *data, si
     void *got = NULL;
     size_t got_len = 0;
     int rc = m->api->note_get(m->self, name, &got, &got_len, &err);
-    CONFORM_STATUS(conform_answered("note_get", rc, &err), STI_OK);
+    CONFORM_STATUS(conform_responded("note_get", rc, &err), STI_OK);
     CONFORM_EXPECT(got_len == len && (len == 0 || memcmp(got, data, len) == 0),
                    "note %s has another content", name);
     free(got);
@@ -212,11 +212,11 @@ static void case_notes(struct conform *conform)
     size_t len;
     metadata_open(m, conform);
     int rc = m->api->note_get(m->self, "never", &got, &len, &err);
-    CONFORM_STATUS(conform_answered("note_get", rc, &err), STI_E_NOT_FOUND);
+    CONFORM_STATUS(conform_responded("note_get", rc, &err), STI_E_NOT_FOUND);
     for (size_t i = 0; i < 20; i++) {
         memset(data, (int)i, sizeof data);
         rc = m->api->note_put(m->self, "a-note", data, i * 250, &err);
-        CONFORM_STATUS(conform_answered("note_put", rc, &err), STI_OK);
+        CONFORM_STATUS(conform_responded("note_put", rc, &err), STI_OK);
         check_note(m, "a-note", data, i * 250);
     }
     CONFORM_STATUS(m->api->note_put(m->self, "other", "x", 1, &err), STI_OK);

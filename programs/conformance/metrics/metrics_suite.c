@@ -45,7 +45,7 @@ static char *export(struct conform *conform)
     struct sti_err err;
     sti_err_clear(&err);
     int rc = vt->export_now(conform->subject.self, append, &text, &err);
-    CONFORM_STATUS(conform_answered("export_now", rc, &err), STI_OK);
+    CONFORM_STATUS(conform_responded("export_now", rc, &err), STI_OK);
     CONFORM_EXPECT(text.len > 0 && strlen(text.data) == text.len,
                    "an export without a text of lines");
     CONFORM_EXPECT(text.data[text.len - 1] == '\n', "the last line does not end");

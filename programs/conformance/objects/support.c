@@ -76,7 +76,7 @@ struct objects_call *objects_new(const struct objects_store *store, enum objects
     sem_init(&call->ended, 0, 0);
     (void)snprintf(call->key, sizeof call->key, "%s%s", store->folder, name);
     call->call = (struct sti_objects_call){.struct_size = sizeof call->call,
-                                           .timeout_ms = store->conform->answer_s * 2000,
+                                           .timeout_ms = store->conform->response_s * 2000,
                                            .key = call->key,
                                            .done = on_done};
     if (op == OBJECTS_GET) {
@@ -112,7 +112,7 @@ int objects_try(struct objects_call *call)
     is_in_slot = true;
     int rc = slots[call->op](call->store->self, &call->call, &err);
     is_in_slot = false;
-    return conform_answered(name, rc, &err);
+    return conform_responded(name, rc, &err);
 }
 
 struct objects_call *objects_begin(struct objects_call *call)
@@ -130,13 +130,13 @@ void objects_cancel(const struct objects_call *call)
 
 int objects_wait(struct objects_call *call)
 {
-    uint32_t answer_s = call->store->conform->answer_s;
-    struct timespec due = timespec_in_ms(CLOCK_REALTIME, answer_s * UINT64_C(1000));
+    uint32_t response_s = call->store->conform->response_s;
+    struct timespec due = timespec_in_ms(CLOCK_REALTIME, response_s * UINT64_C(1000));
     while (sem_timedwait(&call->ended, &due) != 0) {
         CONFORM_EXPECT(errno == EINTR, "%s: `done` was not called within %u s", op_names[call->op],
-                       answer_s);
+                       response_s);
     }
-    return conform_answered(op_names[call->op], call->status, &call->err);
+    return conform_responded(op_names[call->op], call->status, &call->err);
 }
 
 void objects_free(struct objects_call *call)

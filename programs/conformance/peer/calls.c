@@ -188,11 +188,11 @@ PEER_CASE(released)
                                          slices, 2, 0),
                        STI_OK);
     }
-    struct peer_call answered = {0};
+    struct peer_call responded = {0};
     for (unsigned i = 0; i < KEPT; i++) {
-        CONFORM_STATUS(peer_begin_slices(&w.link, &answered, "owned", "x", NULL, 0, 0), STI_OK);
-        CONFORM_STATUS(peer_wait(conform, &answered), STI_OK);
-        CONFORM_EXPECT(answered.len == 70103 && peer_is(answered.bytes, 70100, 4, 0),
+        CONFORM_STATUS(peer_begin_slices(&w.link, &responded, "owned", "x", NULL, 0, 0), STI_OK);
+        CONFORM_STATUS(peer_wait(conform, &responded), STI_OK);
+        CONFORM_EXPECT(responded.len == 70103 && peer_is(responded.bytes, 70100, 4, 0),
                        "an answer came back wrong");
     }
     CONFORM_EXPECT(peer_is(bytes->data, bytes->len, 3, 0), "the bytes of a request changed");
@@ -204,9 +204,9 @@ PEER_CASE(released)
         peer_call_free(&calls[i]);
     }
     /* A refused call must not keep a reference either. */
-    CONFORM_STATUS(peer_begin_slices(&w.link, &answered, "", "x", slices, 2, 0),
+    CONFORM_STATUS(peer_begin_slices(&w.link, &responded, "", "x", slices, 2, 0),
                    STI_E_INVALID_ARGUMENT);
-    peer_call_free(&answered);
+    peer_call_free(&responded);
     CONFORM_STATUS(peer_vt(&w.two)->withdraw(w.two.subject.self, "owned", &err), STI_OK);
     peer_world_stop(&w);
     peer_unref(bytes);

@@ -70,7 +70,7 @@ struct peer_bytes {
 /* Wait until the condition is true. A timeout fails the case with the message. */
 #define PEER_UNTIL(conform, cond, ...)                                                             \
     for (uint64_t peer_turn_ = 0, peer_since_ = peer_now_ms(); !(cond); peer_turn_++) {            \
-        if (peer_now_ms() - peer_since_ > (conform)->answer_s * 1000ull) {                         \
+        if (peer_now_ms() - peer_since_ > (conform)->response_s * 1000ull) {                       \
             CONFORM_FAIL(__VA_ARGS__);                                                             \
         }                                                                                          \
         peer_pause((unsigned)peer_turn_);                                                          \

@@ -33,7 +33,7 @@ struct sti_peer_info peer_info(const struct conform_node *node)
     struct sti_peer_info info = {.struct_size = sizeof info};
     struct sti_err err = {0};
     int rc = peer_vt(node)->info(node->subject.self, &info, &err);
-    CONFORM_STATUS(conform_answered("info", rc, &err), STI_OK);
+    CONFORM_STATUS(conform_responded("info", rc, &err), STI_OK);
     CONFORM_EXPECT(info.address != NULL && info.address[0] != '\0', "info tells no address");
     CONFORM_CHECK(info.calls_max > 0 && info.message_bytes_max > 0 && info.bytes_max > 0);
     return info;
@@ -150,7 +150,7 @@ static void answer_twice(struct peer_service *s, struct sti_peer_incoming *incom
     free(slices);
 }
 
-static void answer_size(struct peer_service *s, struct sti_peer_incoming *incoming)
+static void respond_with_size(struct peer_service *s, struct sti_peer_incoming *incoming)
 {
     uint32_t len = number_of(incoming);
     uint8_t *bytes = malloc(len == 0 ? 1 : len);
@@ -164,7 +164,7 @@ static void answer_size(struct peer_service *s, struct sti_peer_incoming *incomi
     free(bytes);
 }
 
-static void answer(struct peer_service *s, struct sti_peer_incoming *incoming)
+static void respond(struct peer_service *s, struct sti_peer_incoming *incoming)
 {
     struct sti_err err;
     if (strcmp(incoming->method, "echo") == 0 || strcmp(incoming->method, "slow") == 0) {
@@ -174,7 +174,7 @@ static void answer(struct peer_service *s, struct sti_peer_incoming *incoming)
     } else if (strcmp(incoming->method, "twice") == 0) {
         answer_twice(s, incoming);
     } else if (strcmp(incoming->method, "size") == 0) {
-        answer_size(s, incoming);
+        respond_with_size(s, incoming);
     } else if (strcmp(incoming->method, "hold") == 0) {
         hold(s, incoming);
     } else {
@@ -204,7 +204,7 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
         (void)usleep(SLOW_US);
     }
     (void)atomic_fetch_sub(&s->inside, 1);
-    answer(s, incoming);
+    respond(s, incoming);
 }
 
 void peer_serve(struct peer_service *s, const struct conform_node *node, const char *name)
@@ -218,14 +218,14 @@ void peer_serve(struct peer_service *s, const struct conform_node *node, const c
     s->self = node->subject.self;
     s->name = name;
     int rc = s->vt->serve(s->self, &service, &err);
-    CONFORM_STATUS(conform_answered("serve", rc, &err), STI_OK);
+    CONFORM_STATUS(conform_responded("serve", rc, &err), STI_OK);
 }
 
 void peer_withdraw(struct peer_service *s)
 {
     struct sti_err err = {0};
     int rc = s->vt->withdraw(s->self, s->name, &err);
-    CONFORM_STATUS(conform_answered("withdraw", rc, &err), STI_OK);
+    CONFORM_STATUS(conform_responded("withdraw", rc, &err), STI_OK);
 }
 
 unsigned peer_held(struct peer_service *s)
@@ -301,7 +301,7 @@ void peer_connect(struct conform *conform, struct peer_link *link, const struct 
 {
     peer_dial(link, node, node_id, address);
     PEER_UNTIL(conform, atomic_load(&link->ups) > 0, "%s was not connected within %u s: %s",
-               address, conform->answer_s, peer_why(link).msg);
+               address, conform->response_s, peer_why(link).msg);
 }
 
 struct sti_err peer_why(struct peer_link *link)
@@ -322,7 +322,7 @@ void peer_hang_up(struct peer_link *link)
 static void on_done(struct sti_peer_call *given, int status, const struct sti_err *err)
 {
     struct peer_call *call = (struct peer_call *)(void *)given;
-    call->status = conform_answered("call", status, err);
+    call->status = conform_responded("call", status, err);
     call->len = (size_t)sti_slices_len(given->response, given->response_count);
     CONFORM_EXPECT(status == STI_OK || call->len == 0, "%s came with %zu bytes of an answer",
                    sti_status_name(status), call->len);
@@ -358,7 +358,7 @@ int peer_begin_slices(struct peer_link *link, struct peer_call *call, const char
                                         .done = on_done};
     int rc = link->vt->call(link->connection, &call->call, &err);
     if (rc != STI_OK) {
-        (void)conform_answered("call", rc, &err);
+        (void)conform_responded("call", rc, &err);
         CONFORM_EXPECT(err.code == rc && err.msg[0] != '\0', "%s came without a sentence",
                        sti_status_name(rc));
         call->err = err;
@@ -376,7 +376,7 @@ int peer_begin(struct peer_link *link, struct peer_call *call, const char *metho
 int peer_wait(struct conform *conform, struct peer_call *call)
 {
     PEER_UNTIL(conform, atomic_load(&call->done) > 0, "`done` was not called within %u s",
-               conform->answer_s);
+               conform->response_s);
     return call->status;
 }
 
@@ -412,7 +412,7 @@ void peer_echo_again(struct conform *conform, struct peer_link *link)
 {
     struct peer_call call = {0};
     int rc = STI_E_UNAVAILABLE;
-    for (unsigned turn = 0; rc != STI_OK && turn < conform->answer_s * 1000u; turn++) {
+    for (unsigned turn = 0; rc != STI_OK && turn < conform->response_s * 1000u; turn++) {
         peer_pause(turn);
         rc = peer_begin(link, &call, "echo", "again", 5, 0);
         if (rc == STI_OK) {
@@ -423,7 +423,7 @@ void peer_echo_again(struct conform *conform, struct peer_link *link)
                        call.err.msg);
     }
     CONFORM_EXPECT(rc == STI_OK, "the connection was not made again within %u s: %s",
-                   conform->answer_s, call.err.msg);
+                   conform->response_s, call.err.msg);
     peer_call_free(&call);
 }
 

@@ -29,7 +29,7 @@ static struct {
 
 int64_t replication_due_ms(void)
 {
-    return timespec_now_ms(CLOCK_MONOTONIC) + (int64_t)running->answer_s * 1000;
+    return timespec_now_ms(CLOCK_MONOTONIC) + (int64_t)running->response_s * 1000;
 }
 
 bool replication_pause(int64_t due_ms)
@@ -248,7 +248,7 @@ static void open_run(struct replication_replica *r, void *status)
     REPLICATION_LOCKED(r->open = true, r->view.leader_epoch = -1 /* begins a generation */);
     role_fill(r, &lent);
     int rc = vtable->open(replication_nodes[r->node].subject.self, &args, &handle, &err);
-    *(int *)status = conform_answered("open", rc, &err);
+    *(int *)status = conform_responded("open", rc, &err);
     CONFORM_EXPECT(rc != STI_OK || handle != NULL, "open returned no handle");
     CONFORM_EXPECT(rc == STI_OK || err.msg[0] != '\0', "open failed without a message");
     explicit_bzero(&lent, sizeof lent);

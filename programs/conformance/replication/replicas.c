@@ -154,7 +154,7 @@ void replication_case_isr(struct conform *conform)
     end(part);
 }
 
-/* The controller seems not to answer, so the slow replica could still be elected. */
+/* The controller seems not to respond, so the slow replica could still be elected. */
 void replication_case_pending_removal(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, 1);
@@ -366,7 +366,7 @@ static void part_done(struct sti_replica_part *op, int status, const struct sti_
     for (call->end = op->offset; bytes.left > 0; call->end += REPLICATION_RECORDS) {
         CONFORM_EQ(replication_batch_take(call->follower->part, &bytes)->offset, call->end);
     }
-    call->status = conform_answered("fetch_part", status, err);
+    call->status = conform_responded("fetch_part", status, err);
     call->done = true;
     pthread_mutex_unlock(&replication_mu);
 }

@@ -15,7 +15,7 @@ enum { KEPT_CALLS = 512 };
 
 struct pending_bytes;
 
-/* ---- answers -------------------------------------------------------------------------------- */
+/* ---- responses ------------------------------------------------------------------------------ */
 
 struct storage_call {
     union {
@@ -82,9 +82,9 @@ static void call_answered(struct storage_call *call, int status, const struct st
     if (err != NULL) {
         call->err = *err;
     }
-    (void)conform_answered(call->what, status, err);
-    if (call->pending != NULL && call->pending->on_answer != NULL) {
-        call->pending->on_answer(call->pending);
+    (void)conform_responded(call->what, status, err);
+    if (call->pending != NULL && call->pending->on_response != NULL) {
+        call->pending->on_response(call->pending);
     }
     storage_waiter_end(&call->w);
 }
@@ -94,11 +94,11 @@ static int call_wait(struct storage_call *call)
 {
     call->due = call->rc == STI_OK;
     if (!call->due) {
-        return conform_answered(call->what, call->rc, NULL);
+        return conform_responded(call->what, call->rc, NULL);
     }
     CONFORM_EXPECT(storage_waiter_wait(&call->w),
                    "%s returned OK, and `done` was not called within %u s", call->what,
-                   storage_answer_s);
+                   storage_response_s);
     if (call->status != STI_OK && call->status != STI_E_WOULD_BLOCK) {
         CONFORM_EXPECT(call->err.code == call->status && call->err.msg[0] != '\0',
                        "%s ended with %s, and its error object says %s \"%s\"", call->what,
@@ -491,7 +491,7 @@ void storage_sync_begin(struct storage_part *p, struct storage_pending *op)
 void storage_pending_begun(const struct storage_pending *op)
 {
     CONFORM_EXPECT(storage_waiter_wait(&op->call->bytes->begin.returned),
-                   "%s did not return within %u s", op->call->what, storage_answer_s);
+                   "%s did not return within %u s", op->call->what, storage_response_s);
 }
 
 bool storage_pending_answered(const struct storage_pending *op)

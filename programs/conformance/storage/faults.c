@@ -229,11 +229,11 @@ static bool try_all(struct storage_part *p, struct storage_model *m, struct stor
     refused = refused || rc != STI_OK;
     struct storage_batch b = {
         .base = m->end, .records = 1, .len = 5000, .timestamp = 9, .epoch = 1};
-    struct storage_append answer;
-    rc = storage_append(p, &b, 1, &answer);
+    struct storage_append response;
+    rc = storage_append(p, &b, 1, &response);
     CONFORM_EXPECT(rc == STI_OK || rc == STI_E_RESOURCE_EXHAUSTED,
                    "an append without descriptors left ended with %s: %s", sti_status_name(rc),
-                   answer.err.msg);
+                   response.err.msg);
     if (rc == STI_OK) {
         storage_model_add(m, &b);
     }
@@ -293,7 +293,7 @@ void storage_case_descriptor_limit(struct conform *conform)
                    "%d partitions were read from files without descriptors", COUNT);
 }
 
-/* ---- damage --------------------------------------------------------------------------------- */
+/* ---- corruption ----------------------------------------------------------------------------- */
 
 struct tree {
     char paths[256][256]; /* relative to the root */
@@ -376,7 +376,7 @@ static void copy_tree(const char *from, const char *to)
 /* Read everything that is readable, and compare it with the model. The leader epoch (bytes 12 to
  * 15) may differ, because no CRC covers it.
  * @return true if the whole log was valid */
-static bool check_damaged(const struct storage_model *m, struct storage_part *p, const char *what)
+static bool check_corrupt(const struct storage_model *m, struct storage_part *p, const char *what)
 {
     bool sound = true;
     int64_t start = storage_state(p).log_start, end = storage_state(p).written_end;
@@ -390,7 +390,7 @@ static bool check_damaged(const struct storage_model *m, struct storage_part *p,
         int rc = storage_read(p, offset, storage_last(b) + 1, 1, STI_READ_MEMORY, &read);
         if (rc != STI_OK) {
             CONFORM_EXPECT(rc == STI_E_DATA_LOSS || rc == STI_E_IO,
-                           "a read of a damaged log ended with %s", sti_status_name(rc));
+                           "a read of a corrupt log ended with %s", sti_status_name(rc));
             sound = false;
             continue;
         }
@@ -415,7 +415,7 @@ static bool check_damaged(const struct storage_model *m, struct storage_part *p,
 }
 
 /* Damage a random file: flip a bit, or, unless `flips_only`, perhaps truncate or delete the file.
- * Describe the damage in `what`. */
+ * Describe the corruption in `what`. */
 static void damage(struct conform *conform, const char *root, const struct tree *tree,
                    bool flips_only, char *what, size_t what_len)
 {
@@ -460,7 +460,7 @@ static void check_times(const struct storage_model *m, struct storage_part *p, c
     }
 }
 
-/* Check a partition whose files may be damaged. The engine must report the damage, or report that
+/* Check a partition whose files may be corrupted. The engine must report the corruption, or report that
  * it has truncated the log. */
 static void check_partition(struct fixture *fixture, const char *topic,
                             const struct storage_model *m, const char *what)
@@ -480,7 +480,7 @@ static void check_partition(struct fixture *fixture, const char *topic,
                        p->opened.truncated_bytes > 0,
                    "%s: the log ends at %" PRId64 " instead of %" PRId64 ", and nothing is said",
                    what, p->opened.written_end, m->end);
-    bool sound = check_damaged(m, p, what) && p->opened.written_end == m->end;
+    bool sound = check_corrupt(m, p, what) && p->opened.written_end == m->end;
     if (sound && rc == STI_OK && p->opened.log_start == m->log_start) {
         check_times(m, p, what);
     }
@@ -491,10 +491,10 @@ static void check_partition(struct fixture *fixture, const char *topic,
     (void)storage_close(p);
 }
 
-/* Start the engine on damaged files, and check both partitions.
- * @param shared  the damaged file may belong to both partitions, or to the whole engine */
-static void check_after_damage(struct fixture *fixture, const struct storage_model *m,
-                               const struct storage_model *n, bool shared, const char *what)
+/* Start the engine on corrupt files, and check both partitions.
+ * @param shared  the corrupt file may belong to both partitions, or to the whole engine */
+static void check_after_corruption(struct fixture *fixture, const struct storage_model *m,
+                                   const struct storage_model *n, bool shared, const char *what)
 {
     conform_step("opening with %s", what);
     if (!shared) {
@@ -543,7 +543,7 @@ void storage_case_damage(struct conform *conform)
     copy_tree(conform->instance_dir, kept);
     for (uint32_t round = 0; round < 40 * conform->rounds; round++) {
         damage(conform, conform->instance_dir, &tree, shared, what, sizeof what);
-        check_after_damage(&fixture, &m, &n, shared, what);
+        check_after_corruption(&fixture, &m, &n, shared, what);
         copy_tree(kept, conform->instance_dir);
     }
     storage_model_fini(&m);

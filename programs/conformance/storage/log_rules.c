@@ -106,14 +106,14 @@ void storage_case_append_refusals(struct conform *conform)
     struct fixture fixture;
     storage_start(&fixture, conform);
     struct storage_part *p = storage_created(&fixture, "t");
-    struct storage_append answer;
+    struct storage_append response;
     struct storage_batch gap[2] = {{.base = 1, .records = 1, .len = 100, .timestamp = 1},
                                    {.base = 3, .records = 1, .len = 100, .timestamp = 1}};
     struct storage_batch first = {.records = 1, .len = 100, .timestamp = 1};
     gap[0].base = 5;
     CONFORM_STATUS(storage_append(p, gap, 1, NULL), STI_E_INVALID_ARGUMENT);
-    CONFORM_STATUS(storage_append(p, &first, 1, &answer), STI_OK);
-    CONFORM_EQ(answer.written_end, 1);
+    CONFORM_STATUS(storage_append(p, &first, 1, &response), STI_OK);
+    CONFORM_EQ(response.written_end, 1);
     CONFORM_STATUS(storage_append(p, &first, 1, NULL), STI_E_INVALID_ARGUMENT);
     /* An append whose batches skip an offset is refused as a whole. */
     gap[0].base = 1;
@@ -421,7 +421,7 @@ void storage_case_no_wait_tail(struct conform *conform)
     struct fixture fixture;
     struct storage_model m = {0};
     struct storage_read read;
-    unsigned answered = 0;
+    unsigned responded = 0;
     storage_start(&fixture, conform);
     struct storage_part *p = storage_created(&fixture, "t");
     for (int i = 0; i < 200; i++) {
@@ -431,7 +431,7 @@ void storage_case_no_wait_tail(struct conform *conform)
         int rc = storage_read(p, i, i + 1, 4096, STI_READ_MEMORY | STI_READ_NO_WAIT, &read);
         if (rc == STI_OK) {
             storage_model_check_bytes(&m, &read, i, i + 1, 4096);
-            answered++;
+            responded++;
             storage_release(&read);
         } else {
             CONFORM_STATUS(rc, STI_E_WOULD_BLOCK);
@@ -439,8 +439,8 @@ void storage_case_no_wait_tail(struct conform *conform)
     }
     /* Data that was just written must be readable without blocking. Otherwise every consumer at the
      * end of the log would need the executor. */
-    CONFORM_EXPECT(answered > 150, "only %u of 200 reads of the newest batch were answered at once",
-                   answered);
+    CONFORM_EXPECT(responded > 150,
+                   "only %u of 200 reads of the newest batch were answered at once", responded);
     CONFORM_STATUS(storage_read(p, 201, 300, 1, STI_READ_NO_WAIT, &read),
                    STI_E_OFFSET_OUT_OF_RANGE);
     CONFORM_STATUS(storage_read(p, 200, 300, 1, STI_READ_NO_WAIT, &read), STI_OK);

@@ -36,10 +36,10 @@ struct storage_part {
     struct sti_strand strand;
     struct sti_storage_events events;
     _Atomic int64_t synced; /* from the last event `synced` */
-    _Atomic unsigned synced_count, failed_count, recovered_count, damaged_count;
+    _Atomic unsigned synced_count, failed_count, recovered_count, corrupt_count;
     _Atomic int failed_code;
     _Atomic bool opening, closed;
-    _Atomic int inside_synced, inside_failed, inside_damaged;
+    _Atomic int inside_synced, inside_failed, inside_corrupt;
     _Atomic int syncs[2];   /* that have begun and not ended: background ones, and awaited ones */
     int64_t recovered_next; /* last offset of a recovered batch + 1 */
     /* Extra hooks for events; each may be NULL. */
@@ -163,12 +163,12 @@ int64_t storage_walk(const struct storage_read *read, int64_t offset);
 
 int storage_sync(struct storage_part *p, int64_t *synced_end);
 
-/* An asynchronous call. Zero it, optionally set `on_answer`, and call a `begin` function and then
+/* An asynchronous call. Zero it, optionally set `on_response`, and call a `begin` function and then
  * storage_pending_end. */
 struct storage_call;
 struct storage_pending {
     struct storage_call *call;
-    void (*on_answer)(struct storage_pending *op); /* called inside `done`; may be NULL */
+    void (*on_response)(struct storage_pending *op); /* called inside `done`; may be NULL */
 };
 void storage_append_begin(struct storage_part *p, const struct storage_batch *batch,
                           struct storage_pending *op);

@@ -8,7 +8,7 @@
 
 #include "support.h"
 
-uint32_t storage_answer_s = 30;
+uint32_t storage_response_s = 30;
 
 /* ---- waiting -------------------------------------------------------------------------------- */
 
@@ -38,7 +38,7 @@ bool storage_waiter_wait(struct storage_waiter *w)
     struct timespec due;
     int rc = 0;
     (void)clock_gettime(CLOCK_MONOTONIC, &due);
-    due.tv_sec += storage_answer_s;
+    due.tv_sec += storage_response_s;
     pthread_mutex_lock(&w->mu);
     while (!w->over && rc == 0) {
         rc = pthread_cond_clockwait(&w->cond, &w->mu, CLOCK_MONOTONIC, &due);
@@ -74,7 +74,7 @@ void storage_run(struct fixture *fixture, struct sti_strand *strand, void (*fn)(
         host->post(host->ctx, &job.task);
     }
     CONFORM_EXPECT(storage_waiter_wait(&job.w), "a call did not return within %u s",
-                   storage_answer_s);
+                   storage_response_s);
     storage_waiter_fini(&job.w);
 }
 
@@ -110,7 +110,7 @@ int storage_agree(const char *what, int status, const struct sti_err *err)
                        "%s returned %s, and its error object says %s \"%s\"", what,
                        sti_status_name(status), sti_status_name(err->code), err->msg);
     }
-    return conform_answered(what, status, err);
+    return conform_responded(what, status, err);
 }
 
 /* ---- the node ------------------------------------------------------------------------------- */
@@ -122,7 +122,7 @@ static pthread_mutex_t parts_mu = PTHREAD_MUTEX_INITIALIZER;
 static void started(struct fixture *fixture, struct conform *conform)
 {
     fixture->conform = conform;
-    storage_answer_s = conform->answer_s;
+    storage_response_s = conform->response_s;
     fixture->api = sti_storage_of(&conform->subject);
     fixture->self = conform->subject.self;
     fixture->settings = (struct sti_storage_settings){.struct_size = sizeof fixture->settings,
@@ -225,18 +225,18 @@ static void on_failed(void *ctx, const struct sti_err *err)
     (void)atomic_fetch_sub(&p->inside_failed, 1);
 }
 
-static void on_damaged(void *ctx, const struct sti_err *err)
+static void on_corruption(void *ctx, const struct sti_err *err)
 {
     struct storage_part *p = ctx;
     CONFORM_EXPECT(!atomic_load(&p->closed), "a `damaged` event came after close had returned");
-    CONFORM_EXPECT(atomic_fetch_add(&p->inside_damaged, 1) == 0,
+    CONFORM_EXPECT(atomic_fetch_add(&p->inside_corrupt, 1) == 0,
                    "two `damaged` events of one partition at a time");
     CONFORM_EXPECT(err != NULL && err->code == STI_E_DATA_LOSS && err->msg[0] != '\0',
-                   "a `damaged` event does not say what is damaged");
+                   "a `damaged` event does not say what is corrupt");
     CONFORM_CHECK(atomic_load(&p->opening) || p->part == NULL ||
                   (storage_state(p).flags & STI_STORAGE_STATE_DAMAGED) != 0);
-    (void)atomic_fetch_add(&p->damaged_count, 1);
-    (void)atomic_fetch_sub(&p->inside_damaged, 1);
+    (void)atomic_fetch_add(&p->corrupt_count, 1);
+    (void)atomic_fetch_sub(&p->inside_corrupt, 1);
 }
 
 /* ---- open, close, remove, list -------------------------------------------------------------- */
@@ -274,7 +274,7 @@ static int open_part(struct fixture *fixture, struct storage_part *p, const char
                                             .recovered = on_recovered,
                                             .synced = on_synced,
                                             .failed = on_failed,
-                                            .damaged = on_damaged,
+                                            .damaged = on_corruption,
                                             .syncing = on_syncing};
     atomic_store(&p->opening, true);
     struct open_call call = {.fixture = fixture,

@@ -4,9 +4,9 @@
 
 #include "storage_suite.h"
 
-extern uint32_t storage_answer_s; /* the timeout of a call, in seconds */
+extern uint32_t storage_response_s; /* the timeout of a call, in seconds */
 
-/* An event that a thread waits for, at most storage_answer_s seconds. */
+/* An event that a thread waits for, at most storage_response_s seconds. */
 struct storage_waiter {
     pthread_mutex_t mu;
     pthread_cond_t cond;

@@ -500,7 +500,7 @@ struct gated {
     struct gate gate;
 };
 
-static void hold_answer(struct storage_pending *op)
+static void hold_response(struct storage_pending *op)
 {
     struct gated *g = (struct gated *)(void *)op;
     gate_hold(&g->gate);
@@ -511,7 +511,7 @@ static void gated_init(struct gated *g)
     memset(g, 0, sizeof *g);
     (void)pthread_mutex_init(&g->gate.mu, NULL);
     (void)pthread_cond_init(&g->gate.cond, NULL);
-    g->op.on_answer = hold_answer;
+    g->op.on_response = hold_response;
 }
 
 void storage_case_callbacks_hold_no_lock(struct conform *conform)

@@ -1,6 +1,6 @@
 /* broker.c -- the broker that a transport meets in the suite. It checks each request.
  *
- * It has every slot, because a damaged request may reach any of them. Only `produce` succeeds.
+ * It has every slot, because a corrupt request may reach any of them. Only `produce` succeeds.
  */
 #include "transport_suite.h"
 
@@ -111,13 +111,13 @@ static int on_produce(void *self, struct sti_produce *call, struct sti_err *err)
         pthread_mutex_unlock(&held_mu);
     }
     (void)atomic_fetch_add(&transport_broker.produced, 1);
-    if (mode == TRANSPORT_ANSWER) {
+    if (mode == TRANSPORT_RESPOND) {
         complete(call);
     }
     return mode == TRANSPORT_REFUSE ? refuse("produce", call->request, err) : STI_OK;
 }
 
-void transport_answer(unsigned index)
+void transport_respond(unsigned index)
 {
     pthread_mutex_lock(&held_mu);
     struct sti_produce *call = transport_broker.held[index];

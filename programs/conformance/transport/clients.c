@@ -24,14 +24,14 @@ union address {
     struct sockaddr_in6 v6;
 };
 
-static uint32_t answer_s;
+static uint32_t response_s;
 static union address listener;
 static int listener_type, listener_port;
 static bool is_client[DESCRIPTORS_MAX];
 
 int64_t transport_due_ms(void)
 {
-    return timespec_now_ms(CLOCK_MONOTONIC) + (int64_t)answer_s * 1000;
+    return timespec_now_ms(CLOCK_MONOTONIC) + (int64_t)response_s * 1000;
 }
 
 bool transport_pause(int64_t due_ms)
@@ -109,7 +109,7 @@ bool transport_is_stream(void)
 void transport_begin(struct conform *conform)
 {
     char *end = NULL;
-    answer_s = conform->answer_s;
+    response_s = conform->response_s;
     conform_start(conform);
     const char *address = conform_address(conform), *colon = strrchr(address, ':');
     CONFORM_EXPECT(address[0] != '\0', "start has announced no address");

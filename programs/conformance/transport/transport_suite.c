@@ -70,16 +70,16 @@ static void await_response(int fd)
     CONFORM_EXPECT(len > 0, "the connection was closed without a response");
 }
 
-/* Answer a held call, and wait for the response. Bytes that arrive earlier do not count. */
-static void answer(unsigned index, int fd)
+/* Respond to a held call, and wait for the response. Bytes that arrive earlier do not count. */
+static void respond(unsigned index, int fd)
 {
     CONFORM_EXPECT(transport_receive(fd) >= 0,
                    "a connection was closed while its call was in flight");
-    transport_answer(index);
+    transport_respond(index);
     await_response(fd);
 }
 
-/* Connect a client that sends nothing, a part of the request, a damaged one, or random bytes. */
+/* Connect a client that sends nothing, a part of the request, a corrupt one, or random bytes. */
 static int connect_hostile(struct conform *conform, unsigned kind)
 {
     int fd = transport_connect();
@@ -88,8 +88,8 @@ static int connect_hostile(struct conform *conform, unsigned kind)
     uint8_t *bytes = malloc(len);
     CONFORM_CHECK(bytes != NULL);
     for (size_t i = 0; i < len; i++) {
-        bool is_damaged = is_random || (kind % 4 == 2 && conform_below(conform, (uint32_t)len) < 2);
-        bytes[i] = is_damaged ? (uint8_t)conform_below(conform, 256) : conform->request[i];
+        bool is_corrupt = is_random || (kind % 4 == 2 && conform_below(conform, (uint32_t)len) < 2);
+        bytes[i] = is_corrupt ? (uint8_t)conform_below(conform, 256) : conform->request[i];
     }
     if (kind % 4 != 0) {
         transport_send(fd, bytes, kind % 4 == 1 ? conform_below(conform, (uint32_t)len) : len);
@@ -120,7 +120,7 @@ static void case_endpoint(struct conform *conform)
     begin(conform);
     (void)transport_connect();
     int rc = vtable(conform)->endpoint(conform->subject.self, &endpoint, &err);
-    CONFORM_STATUS(conform_answered("endpoint", rc, &err), STI_OK);
+    CONFORM_STATUS(conform_responded("endpoint", rc, &err), STI_OK);
     CONFORM_CHECK(endpoint.host != NULL && endpoint.port > 0 && endpoint.port <= UINT16_MAX);
     CONFORM_EXPECT(transport_broker.listener_calls == 1,
                    "start has called the broker's `listener` %u times",
@@ -215,7 +215,7 @@ static void expect_all_closed(void)
 
 static void case_stop(struct conform *conform)
 {
-    conform->stop_ms = conform->answer_s * 1000 / STOP_PART;
+    conform->stop_ms = conform->response_s * 1000 / STOP_PART;
     begin(conform);
     for (unsigned i = 0; i < HOSTILE; i++) {
         clients[i] = connect_hostile(conform, i);
@@ -278,8 +278,8 @@ static void case_request(struct conform *conform)
     CONFORM_EXPECT(transport_broker.held[0]->request->connection !=
                        transport_broker.held[1]->request->connection,
                    "two clients have the same `connection`");
-    answer(0, clients[0]);
-    answer(1, clients[1]);
+    respond(0, clients[0]);
+    respond(1, clients[1]);
     transport_end(conform);
 }
 
@@ -303,14 +303,14 @@ static void case_pieces(struct conform *conform)
     CONFORM_CHECK(strcmp(cut->topic, whole->topic) == 0);
     CONFORM_EQ(sti_slices_len(cut->slices, cut->slice_count),
                sti_slices_len(whole->slices, whole->slice_count));
-    answer(0, fd);
-    transport_answer(1);
+    respond(0, fd);
+    transport_respond(1);
     transport_end(conform);
 }
 
 static void case_completions(struct conform *conform)
 {
-    begin_with_request(conform, TRANSPORT_ANSWER);
+    begin_with_request(conform, TRANSPORT_RESPOND);
     conform_step("`done` runs before produce returns");
     await_response(produce(transport_connect()));
     conform_step("produce returns an error");
@@ -329,7 +329,7 @@ static void case_slow_broker(struct conform *conform)
         clients[i] = produce(transport_connect());
     }
     for (unsigned i = CLIENTS; i-- > 0;) {
-        answer(i, clients[i]);
+        respond(i, clients[i]);
     }
     transport_end(conform);
 }
@@ -340,14 +340,14 @@ static void case_client_gone(struct conform *conform)
     for (unsigned i = 0; i < CLIENTS; i++) {
         transport_close(produce(transport_connect()), i % 2 == 0);
     }
-    atomic_store(&transport_broker.mode, TRANSPORT_ANSWER);
+    atomic_store(&transport_broker.mode, TRANSPORT_RESPOND);
     for (unsigned i = 0; i < CLIENTS; i++) { /* these would reuse memory that was freed too early */
         clients[i] = connect_hostile(conform, 3);
     }
     await_accepted(conform);
     (void)usleep(QUIET_US);
     for (unsigned i = 0; i < CLIENTS; i++) {
-        transport_answer(i);
+        transport_respond(i);
         transport_close(clients[i], false);
     }
     await_accepted(conform);
@@ -363,45 +363,45 @@ static void note_drained(void)
     atomic_store(&has_drained, true);
 }
 
-static void *answer_in_drain(void *arg)
+static void *respond_in_drain(void *arg)
 {
     const struct sti_host *host = arg;
     TRANSPORT_AWAIT(host->node_state(host->ctx) != STI_NODE_READY, "the node does not drain");
     (void)usleep(QUIET_US);
-    answer(0, clients[0]);
+    respond(0, clients[0]);
     return NULL;
 }
 
-static void *answer_in_stop(void *arg)
+static void *respond_in_stop(void *arg)
 {
     (void)arg;
     TRANSPORT_AWAIT(atomic_load(&has_drained), "drain does not return while a call is in flight");
     (void)usleep(QUIET_US);
-    transport_answer(0);
+    transport_respond(0);
     return NULL;
 }
 
-/* Stop the node with one call in flight, which `answerer` completes on a thread of its own. */
-static void stop_during_call(struct conform *conform, void *(*answerer)(void *host))
+/* Stop the node with one call in flight, which `responder` completes on a thread of its own. */
+static void stop_during_call(struct conform *conform, void *(*responder)(void *host))
 {
     pthread_t thread;
     begin_with_request(conform, TRANSPORT_HOLD);
     clients[0] = produce(transport_connect());
     transport_broker.drained = note_drained;
-    CONFORM_EQ(pthread_create(&thread, NULL, answerer, (void *)(uintptr_t)conform->host), 0);
+    CONFORM_EQ(pthread_create(&thread, NULL, responder, (void *)(uintptr_t)conform->host), 0);
     conform_stop(conform);
     pthread_join(thread, NULL);
 }
 
 static void case_drain_finishes(struct conform *conform)
 {
-    stop_during_call(conform, answer_in_drain);
+    stop_during_call(conform, respond_in_drain);
 }
 
 static void case_stop_waits(struct conform *conform)
 {
-    conform->stop_ms = conform->answer_s * 1000 / STOP_PART;
-    stop_during_call(conform, answer_in_stop);
+    conform->stop_ms = conform->response_s * 1000 / STOP_PART;
+    stop_during_call(conform, respond_in_stop);
 }
 
 static void expect_no_new_call(void)
@@ -419,7 +419,7 @@ static void expect_no_new_call(void)
 
 static void case_drain_refuses(struct conform *conform)
 {
-    begin_with_request(conform, TRANSPORT_ANSWER);
+    begin_with_request(conform, TRANSPORT_RESPOND);
     clients[0] = transport_connect();
     await_accepted(conform);
     transport_broker.drained = expect_no_new_call;
@@ -428,7 +428,7 @@ static void case_drain_refuses(struct conform *conform)
 
 /* ---- a replacement -------------------------------------------------------------------------- */
 
-static void *answer_after_switch(void *arg)
+static void *respond_after_switch(void *arg)
 {
     struct sti_binding now;
     const struct sti_host *host = arg;
@@ -437,7 +437,7 @@ static void *answer_after_switch(void *arg)
                         now.generation > 1,
                     "the instance is not replaced");
     (void)usleep(4 * QUIET_US);
-    answer(0, clients[0]);
+    respond(0, clients[0]);
     return NULL;
 }
 
@@ -449,9 +449,9 @@ static void case_replaced(struct conform *conform)
     begin_with_request(conform, TRANSPORT_HOLD);
     (void)snprintf(address, sizeof address, "%s", conform_address(conform));
     clients[0] = produce(transport_connect());
-    atomic_store(&transport_broker.mode, TRANSPORT_ANSWER);
-    CONFORM_EQ(pthread_create(&thread, NULL, answer_after_switch, (void *)(uintptr_t)conform->host),
-               0);
+    atomic_store(&transport_broker.mode, TRANSPORT_RESPOND);
+    CONFORM_EQ(
+        pthread_create(&thread, NULL, respond_after_switch, (void *)(uintptr_t)conform->host), 0);
     conform_replace(conform);
     pthread_join(thread, NULL);
     CONFORM_EXPECT(strcmp(address, conform_address(conform)) == 0,

@@ -32,9 +32,9 @@ bool transport_pause(int64_t due_ms);
 enum { TRANSPORT_HELD_MAX = 64 };
 
 enum transport_mode {
-    TRANSPORT_ANSWER, /* `done` runs before produce returns */
-    TRANSPORT_REFUSE, /* produce returns an error */
-    TRANSPORT_HOLD    /* `done` waits for transport_answer */
+    TRANSPORT_RESPOND, /* `done` runs before produce returns */
+    TRANSPORT_REFUSE,  /* produce returns an error */
+    TRANSPORT_HOLD     /* `done` waits for transport_respond */
 };
 
 struct transport_broker {
@@ -61,7 +61,7 @@ extern const struct conform_broker transport_stand_in;
 /* Forget the last run of the node. @param secured  the next node has an auth plugin */
 void transport_broker_reset(bool secured);
 /* Complete a held call, after a check that its memory has not changed. @thread any */
-void transport_answer(unsigned index);
+void transport_respond(unsigned index);
 
 /* ---- clients.c */
 

@@ -108,8 +108,8 @@ static int configure(const struct conform *conform, const char *config)
     if (validator->configure == NULL) {
         return config[0] == '\0' ? STI_OK : STI_E_INVALID_ARGUMENT;
     }
-    int rc = conform_answered("configure",
-                              validator->configure(conform->subject.self, config, &err), &err);
+    int rc = conform_responded("configure",
+                               validator->configure(conform->subject.self, config, &err), &err);
     CONFORM_EXPECT(rc == STI_OK || (rc == STI_E_INVALID_ARGUMENT && err.msg[0] != '\0'),
                    "configure returned %s, expected OK or INVALID_ARGUMENT with a reason",
                    sti_status_name(rc));

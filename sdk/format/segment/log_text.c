@@ -424,7 +424,7 @@ int sti_epochs_next(const char *text, size_t len, size_t *at, struct sti_epoch_e
     return STI_OK;
 }
 
-/* ---- damage -------------------------------------------------------------------------------- */
+/* ---- corruption ---------------------------------------------------------------------------- */
 
 int sti_damage_put(char *out, size_t size, size_t *len, const struct sti_damage_range *range)
 {

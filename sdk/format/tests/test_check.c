@@ -252,7 +252,7 @@ static void bytes_left_over(void **state)
 }
 
 /* Random damage under a right checksum: any verdict will do, as long as there is one. */
-static void random_damage_never_crashes(void **state)
+static void random_corruption_never_crashes(void **state)
 {
     uint64_t seed = 3;
     int round;
@@ -378,7 +378,7 @@ int main(void)
         cmocka_unit_test(one_byte_a_slice),
         cmocka_unit_test(cut_everywhere),
         cmocka_unit_test(bytes_left_over),
-        cmocka_unit_test(random_damage_never_crashes),
+        cmocka_unit_test(random_corruption_never_crashes),
         cmocka_unit_test(a_count_that_cannot_be_true),
         cmocka_unit_test(a_count_that_compresses_well),
     };

@@ -542,7 +542,7 @@ static void lz4_states_another_size(void **state)
     free(records);
 }
 
-/* ---- damage */
+/* ---- corruption */
 
 static void cut_anywhere_is_corrupt(void **state)
 {

@@ -233,8 +233,8 @@ static void noise_never_crashes(void **state)
     sti_batch_iter_fini(&iter);
 }
 
-/* Bytes of a sound batch damaged here and there; the checksum is nobody's business here. */
-static void damage_never_crashes(void **state)
+/* Bytes of a sound batch corrupt here and there; the checksum is nobody's business here. */
+static void corruption_never_crashes(void **state)
 {
     struct sti_batch_builder *builder = test_builder(STI_CODEC_NONE, 0, 33, 10);
     struct sti_batch_iter iter;
@@ -377,7 +377,7 @@ int main(void)
         cmocka_unit_test(what_cannot_begin),
         cmocka_unit_test(headers_by_themselves),
         cmocka_unit_test(noise_never_crashes),
-        cmocka_unit_test(damage_never_crashes),
+        cmocka_unit_test(corruption_never_crashes),
         cmocka_unit_test(scattered),
         cmocka_unit_test(a_slice_that_is_elsewhere),
     };

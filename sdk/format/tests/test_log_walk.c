@@ -111,7 +111,7 @@ static void headers_alone_read_little(void **state)
     assert_int_equal(mem.asked, BATCHES * STI_BATCH_HEADER_LEN);
 }
 
-static void the_first_damage_is_named(void **state)
+static void the_first_corruption_is_named(void **state)
 {
     struct sti_log_walk walk = walk_of(4096);
     struct sti_batch_header header;
@@ -284,7 +284,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         CASE(every_batch_with_every_window),
         CASE(headers_alone_read_little),
-        CASE(the_first_damage_is_named),
+        CASE(the_first_corruption_is_named),
         CASE(reasons),
         CASE(every_cut_is_a_tail),
         CASE(find_wants_an_offset_that_can_follow),

@@ -122,7 +122,7 @@ static void damaged(uint64_t *seed, const uint8_t *data, size_t len, int rounds)
     free(batch);
 }
 
-static void damaged_batches(void **state)
+static void corrupt_batches(void **state)
 {
     uint64_t seed = 7;
     unsigned kind;
@@ -191,7 +191,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(sound_batches),
-        cmocka_unit_test(damaged_batches),
+        cmocka_unit_test(corrupt_batches),
         cmocka_unit_test(numbers_that_are_longer_than_needed),
         cmocka_unit_test(timestamps_that_overflow),
     };

@@ -74,7 +74,7 @@ static void settings_done(struct sti_group_settings *args)
     if (args->status == STI_E_CONFIG) {
         sim_fail(call->sim, "the settings of the group are refused: %s", args->err.msg);
     }
-    simtxn_call_answer(call, args->status, -1, &args->err);
+    simtxn_call_respond(call, args->status, -1, &args->err);
 }
 
 static int settings_send(struct simtxn_call *call, void *broker)
@@ -169,7 +169,7 @@ static void group_done(struct sti_group_call *args)
         sim_fail(call->sim, "node %d resets or deletes the group (operation %d) while workers run",
                  (int)call->node->id, (int)args->operation);
     }
-    simtxn_call_answer(call, status, args->leader_hint, &args->err);
+    simtxn_call_respond(call, status, args->leader_hint, &args->err);
 }
 
 static int group_send(struct simtxn_call *call, void *broker)

@@ -45,7 +45,7 @@ struct simqueue_lock {
     int32_t count;                         /* the deliveries that count */
     uint64_t until_us;                     /* the lock lasts at least until then */
     uint64_t backoff_until_us;             /* likewise, the backoff after a release */
-    bool ending;                           /* its accept, release or reject has no answer yet */
+    bool ending;                           /* its accept, release or reject has no response yet */
 };
 
 /* A record that was delivered. After a loss, an offset has one for each leader epoch. */
@@ -159,7 +159,7 @@ void simqueue_history_returned(const struct simqueue_session *session,
 /* Record that an acknowledgement arrives at its node. */
 void simqueue_history_acknowledges(const struct simqueue_session *session,
                                    struct simqueue_held *held);
-/* Check the answer to an acknowledgement that arrived at `asked_us`. */
+/* Check the response to an acknowledgement that arrived at `asked_us`. */
 void simqueue_history_acknowledged(const struct simqueue_session *session,
                                    const struct simqueue_held *held, int status, uint64_t asked_us);
 /* Record that a load, which was sent at `asked_us`, has succeeded. */

@@ -192,7 +192,7 @@ void simqueue_history_acknowledges(const struct simqueue_session *session,
     }
 }
 
-/* Apply the answer to an acknowledgement to the lock that its session still has. */
+/* Apply the response to an acknowledgement to the lock that its session still has. */
 static void lock_answered(const struct sim *sim, struct simqueue_lock *lock,
                           enum sti_queue_ack_type type, int status, uint64_t asked_us)
 {

@@ -205,7 +205,7 @@ static void exchange_done(struct sti_queue_call *args)
     if (x->session->ended) {
         session_end(x->session);
     }
-    simtxn_call_answer(call, args->status, -1, &args->err);
+    simtxn_call_respond(call, args->status, -1, &args->err);
 }
 
 static int exchange_send(struct simtxn_call *call, void *broker)
@@ -401,7 +401,7 @@ static void heartbeat_done(struct sti_group_poll *args)
             known->assigned_transaction = simtxn_history_begin(call->sim);
         }
     }
-    simtxn_call_answer(call, args->status, args->leader_hint, &args->err);
+    simtxn_call_respond(call, args->status, args->leader_hint, &args->err);
 }
 
 static int heartbeat_send(struct simtxn_call *call, void *broker)
@@ -495,9 +495,9 @@ void simqueue_worker_run(struct simtxn_link *link)
             stay_away(&w);
         }
         if (sti_now_us(sim->host) >= w.heartbeat_us) {
-            bool answered = heartbeat(&w, w.member_epoch) == STI_OK;
+            bool responded = heartbeat(&w, w.member_epoch) == STI_OK;
             w.heartbeat_us =
-                sti_now_us(sim->host) + sim_random(sim, HEARTBEAT_US_MAX / (answered ? 1u : 4u));
+                sti_now_us(sim->host) + sim_random(sim, HEARTBEAT_US_MAX / (responded ? 1u : 4u));
         }
         if (!exchange(&w, log) || sim_chance(sim, WANDER_ODDS)) {
             log = simqueue_random_log(sim);

@@ -1,6 +1,6 @@
 /* between.c -- disturbs the calls between leaders and coordinators.
  *
- * The simulated network rarely lets one connection overtake another. Here the answer to a question
+ * The simulated network rarely lets one connection overtake another. Here the response to a question
  * is sometimes late, and markers sometimes arrive once more, as those of a call that has timed out
  * would. The linker redirects the two functions to this file (--wrap).
  *
@@ -17,7 +17,7 @@
 
 enum {
     LATE_ODDS = 8,
-    ANSWER_US_MAX = 30000,
+    RESPONSE_US_MAX = 30000,
     MARKERS_US_MAX = 200000,
     LAG_US_MAX = 1000000,
     TIMEOUT_MS = 2000
@@ -53,37 +53,37 @@ static void arm(const struct broker *broker, struct sti_timer *timer, uint64_t m
     host->timer_arm(host->ctx, timer, sti_now_us(host) + sim_random(disturbed, max_us));
 }
 
-struct late_answer {
+struct late_response {
     struct sti_timer timer;
     struct broker *broker;
     struct broker_verification copy, *question;
 };
 
-static void answer_arrives(struct sti_task *task)
+static void response_arrives(struct sti_task *task)
 {
-    struct late_answer *late = STI_CONTAINER_OF(task, struct late_answer, timer.task);
+    struct late_response *late = STI_CONTAINER_OF(task, struct late_response, timer.task);
     late->copy.done = late->question->done;
     *late->question = late->copy;
     late->question->done(late->question);
     free(late);
 }
 
-static void answer_leaves(struct broker_verification *copy)
+static void response_leaves(struct broker_verification *copy)
 {
-    struct late_answer *late = STI_CONTAINER_OF(copy, struct late_answer, copy);
-    arm(late->broker, &late->timer, ANSWER_US_MAX);
+    struct late_response *late = STI_CONTAINER_OF(copy, struct late_response, copy);
+    arm(late->broker, &late->timer, RESPONSE_US_MAX);
 }
 
 SIM_WRAP(void, broker_transactions_ask, struct broker *broker, struct broker_verification *question)
 {
     if (disturbed != NULL && sim_chance(disturbed, LATE_ODDS)) {
-        struct late_answer *late = sim_alloc(sizeof *late);
-        *late = (struct late_answer){.timer.task.run = answer_arrives,
-                                     .broker = broker,
-                                     .copy = *question,
-                                     .question = question};
+        struct late_response *late = sim_alloc(sizeof *late);
+        *late = (struct late_response){.timer.task.run = response_arrives,
+                                       .broker = broker,
+                                       .copy = *question,
+                                       .question = question};
         question = &late->copy;
-        question->done = answer_leaves;
+        question->done = response_leaves;
     }
     __real_broker_transactions_ask(broker, question);
 }

@@ -6,7 +6,7 @@
 
 enum { SIMTXN_SETTINGS_MAX = 8 };
 
-/* A call. It is freed by the next call of its link or, if it was abandoned, by its answer. */
+/* A call. It is freed by the next call of its link or, if it was abandoned, by its response. */
 struct simtxn_call {
     struct sti_timer go, back;
     struct sim *sim;
@@ -14,7 +14,7 @@ struct simtxn_call {
     struct simtxn_link *link; /* NULL if it was abandoned */
     int (*send)(struct simtxn_call *call, void *broker);
     unsigned destination;
-    bool answered;
+    bool responded;
     int status;
     int32_t leader_hint;
     struct sti_err err;
@@ -59,14 +59,14 @@ struct simtxn_call {
     };
 };
 
-/* Begin the next call of a link. `send` runs on the node. If it returns STI_OK, simtxn_call_answer must
+/* Begin the next call of a link. `send` runs on the node. If it returns STI_OK, simtxn_call_respond must
  * follow. @param destination  a log, or SIMTXN_TO_* */
 struct simtxn_call *simtxn_call_new(struct simtxn_link *link, unsigned destination,
                                     int (*send)(struct simtxn_call *call, void *broker));
 /* Send the call of a link, and wait. After an error, choose the next node and pause. */
 int simtxn_call_run(struct simtxn_link *link);
-/* Send the answer back to the client. `err` may be NULL. */
-void simtxn_call_answer(struct simtxn_call *call, int status, int32_t leader_hint,
-                        const struct sti_err *err);
+/* Send the response back to the client. `err` may be NULL. */
+void simtxn_call_respond(struct simtxn_call *call, int status, int32_t leader_hint,
+                         const struct sti_err *err);
 
 #endif /* STREAMIT_TESTS_SIM_CALL_H */

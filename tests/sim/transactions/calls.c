@@ -1,6 +1,6 @@
-/* calls.c -- carries the calls of the clients to the nodes, and their answers back.
+/* calls.c -- carries the calls of the clients to the nodes, and their responses back.
  *
- * A client that has no answer in time abandons its connection, and continues on a new one. Some
+ * A client that has no response in time abandons its connection, and continues on a new one. Some
  * connections break at once. Their calls still arrive, perhaps during a later transaction.
  */
 #include <stdio.h>
@@ -50,8 +50,8 @@ static void call_free(struct simtxn_call *call)
     }
 }
 
-void simtxn_call_answer(struct simtxn_call *call, int status, int32_t leader_hint,
-                        const struct sti_err *err)
+void simtxn_call_respond(struct simtxn_call *call, int status, int32_t leader_hint,
+                         const struct sti_err *err)
 {
     call->status = status;
     call->leader_hint = leader_hint;
@@ -68,7 +68,7 @@ static void on_go(struct sti_task *task)
     call->request.received_us = sti_now_us(call->sim->host);
     int rc = call->node->broker == NULL ? STI_E_UNAVAILABLE : call->send(call, call->node->broker);
     if (rc != STI_OK) {
-        simtxn_call_answer(call, rc, -1, NULL);
+        simtxn_call_respond(call, rc, -1, NULL);
     }
 }
 
@@ -83,13 +83,13 @@ static void on_back(struct sti_task *task)
         return;
     }
     sim_space_count(call->sim, call->status);
-    call->answered = true;
-    pthread_cond_signal(&call->link->answered);
+    call->responded = true;
+    pthread_cond_signal(&call->link->responded);
 }
 
 static void on_timeout(struct sti_task *task)
 {
-    pthread_cond_signal(&STI_CONTAINER_OF(task, struct simtxn_link, timer.task)->answered);
+    pthread_cond_signal(&STI_CONTAINER_OF(task, struct simtxn_link, timer.task)->responded);
 }
 
 struct simtxn_call *simtxn_call_new(struct simtxn_link *link, unsigned destination,
@@ -123,16 +123,16 @@ static void abandon(struct simtxn_link *link)
     link->connection = ++connections;
 }
 
-/* Wait for the answer, the timeout, or the end of the node's process. */
-static void await_answer(struct simtxn_link *link)
+/* Wait for the response, the timeout, or the end of the node's process. */
+static void await_response(struct simtxn_link *link)
 {
     const struct sti_host *host = link->sim->host;
     const struct simtxn_call *call = link->call;
     const struct virtual_node *process = call->node->process;
     pthread_mutex_lock(&link->mu);
-    for (int i = 0; i < PATIENCE_STEPS && !call->answered && call->node->process == process; i++) {
+    for (int i = 0; i < PATIENCE_STEPS && !call->responded && call->node->process == process; i++) {
         arm(host, &link->timer, PATIENCE_STEP_US);
-        pthread_cond_wait(&link->answered, &link->mu);
+        pthread_cond_wait(&link->responded, &link->mu);
         (void)host->timer_cancel(host->ctx, &link->timer);
     }
     pthread_mutex_unlock(&link->mu);
@@ -145,7 +145,7 @@ int simtxn_call_run(struct simtxn_link *link)
     unsigned *target = &link->targets[call->destination];
     bool breaks = link->breaks && sim_chance(sim, BREAK_ODDS);
     if (call->node->process == NULL) {
-        simtxn_call_answer(call, STI_E_UNAVAILABLE, -1, NULL); /* connection refused */
+        simtxn_call_respond(call, STI_E_UNAVAILABLE, -1, NULL); /* connection refused */
     } else {
         arm(virtual_node_host(call->node->process, "clients"), &call->go,
             sim_random(sim, breaks && sim_chance(sim, 2) ? LATE_US_MAX : WAY_US_MAX));
@@ -157,14 +157,14 @@ int simtxn_call_run(struct simtxn_link *link)
         simtxn_sleep(sim, NOTICE_US_MAX);
         return STI_E_CONNECTION_LOST;
     }
-    await_answer(link);
-    if (call->answered && call->status == STI_OK) {
+    await_response(link);
+    if (call->responded && call->status == STI_OK) {
         return STI_OK;
     }
-    *target = call->answered && call->leader_hint > 0
+    *target = call->responded && call->leader_hint > 0
                   ? (unsigned)call->leader_hint - 1
                   : (unsigned)sim_random(sim, (uint64_t)sim->node_count);
-    if (!call->answered) {
+    if (!call->responded) {
         abandon(link);
         return STI_E_TIMED_OUT;
     }
@@ -190,7 +190,7 @@ void simtxn_link_init(struct simtxn_link *link, struct sim *sim, const char *rol
     link->connection = ++connections;
     (void)snprintf(link->name, sizeof link->name, "%s%u", role, number);
     pthread_mutex_init(&link->mu, NULL);
-    pthread_cond_init(&link->answered, NULL);
+    pthread_cond_init(&link->responded, NULL);
 }
 
 void simtxn_sleep(const struct sim *sim, uint64_t max_us)
@@ -205,8 +205,8 @@ void simtxn_sleep(const struct sim *sim, uint64_t max_us)
 
 static void topic_done(struct sti_topic_change *args)
 {
-    simtxn_call_answer(args->user, args->status == STI_E_ALREADY_EXISTS ? STI_OK : args->status, -1,
-                       &args->err);
+    simtxn_call_respond(args->user, args->status == STI_E_ALREADY_EXISTS ? STI_OK : args->status,
+                        -1, &args->err);
 }
 
 static int topic_send(struct simtxn_call *call, void *broker)
@@ -245,7 +245,7 @@ int simtxn_create_topic(struct simtxn_link *link, const char *topic, int32_t par
 
 static void deletion_done(struct sti_list_offsets *args)
 {
-    simtxn_call_answer(args->user, args->rows[0]->status, -1, &args->rows[0]->err);
+    simtxn_call_respond(args->user, args->rows[0]->status, -1, &args->rows[0]->err);
 }
 
 static int deletion_send(struct simtxn_call *call, void *broker)
@@ -274,8 +274,8 @@ int simtxn_delete(struct simtxn_link *link)
 static void transaction_done(struct sti_transaction_call *args)
 {
     bool added = args->status != STI_OK || args->row_count == 0 || args->rows[0]->status == STI_OK;
-    simtxn_call_answer(args->user, added ? args->status : args->rows[0]->status, args->leader_hint,
-                       &args->err);
+    simtxn_call_respond(args->user, added ? args->status : args->rows[0]->status, args->leader_hint,
+                        &args->err);
 }
 
 static int transaction_send(struct simtxn_call *call, void *broker)
@@ -319,8 +319,8 @@ int simtxn_coordinate(struct simtxn_link *link, int operation, struct sti_transa
 static void produce_done(struct sti_produce *args)
 {
     const struct sti_produce_row *row = args->rows[0];
-    simtxn_call_answer(args->user, row->status == STI_E_IDEMPOTENT_REPLAY ? STI_OK : row->status,
-                       row->leader_hint, &row->err);
+    simtxn_call_respond(args->user, row->status == STI_E_IDEMPOTENT_REPLAY ? STI_OK : row->status,
+                        row->leader_hint, &row->err);
 }
 
 static int produce_send(struct simtxn_call *call, void *broker)
@@ -438,8 +438,8 @@ static void fetch_done(struct sti_fetch *args)
     simtxn_history_read(call->sim, log, &call->fetched.range, source);
     simtxn_history_stable(call->sim, log, row->last_stable, "the last stable offset");
     simtxn_history_stable(call->sim, log, row->log_start, "the log start");
-    simtxn_call_answer(call, row->status == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : row->status,
-                       row->leader_hint, &row->err);
+    simtxn_call_respond(call, row->status == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : row->status,
+                        row->leader_hint, &row->err);
 }
 
 static int fetch_send(struct simtxn_call *call, void *broker)
@@ -496,7 +496,7 @@ static void poll_done(struct sti_group_poll *args)
         }
         call->member = member;
     }
-    simtxn_call_answer(call, args->status, args->leader_hint, &args->err);
+    simtxn_call_respond(call, args->status, args->leader_hint, &args->err);
 }
 
 static int poll_send(struct simtxn_call *call, void *broker)
@@ -541,8 +541,8 @@ int simtxn_poll(struct simtxn_link *link, struct simtxn_member *member)
 
 static void offsets_done(struct sti_group_call *args)
 {
-    simtxn_call_answer(args->user, args->status == STI_OK ? args->rows[0]->status : args->status,
-                       args->leader_hint, &args->err);
+    simtxn_call_respond(args->user, args->status == STI_OK ? args->rows[0]->status : args->status,
+                        args->leader_hint, &args->err);
 }
 
 static int offsets_send(struct simtxn_call *call, void *broker)

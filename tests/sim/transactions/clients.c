@@ -274,31 +274,31 @@ static void polls_run(struct client *c)
 {
     struct copier *copier = STI_CONTAINER_OF(c, struct copier, polls);
     for (struct simtxn_member *member = &copier->member;;) {
-        struct simtxn_member answer = *member;
+        struct simtxn_member response = *member;
         unsigned life = copier->life;
         if (copier->frozen) {
             simtxn_sleep(c->sim, THINK_US_MAX);
             continue;
         }
         if (copier->busy >= 0) {
-            answer.reads[copier->busy] = true;
+            response.reads[copier->busy] = true;
         }
-        int rc = simtxn_poll(&c->link, &answer);
+        int rc = simtxn_poll(&c->link, &response);
         if (rc == STI_E_UNKNOWN_MEMBER && life == copier->life) {
             leave(copier);
         }
         if (rc != STI_OK || life != copier->life) {
             continue;
         }
-        memcpy(member->id, answer.id, sizeof member->id);
-        member->epoch = answer.epoch;
-        for (int32_t p = 0; p < SIMTXN_INPUTS && !answer.unchanged; p++) {
-            if (answer.reads[p] && !member->reads[p] && copier->busy != p) {
+        memcpy(member->id, response.id, sizeof member->id);
+        member->epoch = response.epoch;
+        for (int32_t p = 0; p < SIMTXN_INPUTS && !response.unchanged; p++) {
+            if (response.reads[p] && !member->reads[p] && copier->busy != p) {
                 sim_note(c->sim, "%s has partition %d from offset %lld on", c->link.name, (int)p,
-                         (long long)answer.positions[p].offset);
-                member->positions[p] = answer.positions[p];
+                         (long long)response.positions[p].offset);
+                member->positions[p] = response.positions[p];
             }
-            member->reads[p] = answer.reads[p];
+            member->reads[p] = response.reads[p];
         }
     }
 }

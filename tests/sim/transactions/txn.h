@@ -1,6 +1,6 @@
 /* txn.h -- the scenario --transactions: its logs, the calls of its clients, and their history.
  *
- * Each client is a task that blocks while it waits for an answer.
+ * Each client is a task that blocks while it waits for a response.
  */
 #ifndef STREAMIT_TESTS_SIM_TXN_H
 #define STREAMIT_TESTS_SIM_TXN_H
@@ -54,7 +54,7 @@ struct simtxn_position {
     int32_t last_epoch;
 };
 
-/* ---- calls.c: each function makes one attempt, and blocks until its answer or a timeout */
+/* ---- calls.c: each function makes one attempt, and blocks until its response or a timeout */
 
 enum { SIMTXN_TO_COORDINATOR = SIMTXN_LOGS, SIMTXN_TO_GROUP, SIMTXN_DESTINATIONS };
 
@@ -71,7 +71,7 @@ struct simtxn_link {
     bool breaks;                           /* connections break, and their calls arrive later */
     struct simtxn_call *call;              /* the last call */
     pthread_mutex_t mu;
-    pthread_cond_t answered;
+    pthread_cond_t responded;
 };
 
 /* A member of the group, as its coordinator has described it. */
@@ -111,7 +111,7 @@ int simtxn_fetch(struct simtxn_link *link, enum simtxn_log log, struct simtxn_po
 /* Delete all records of SIMTXN_RECENT that may be deleted. */
 int simtxn_delete(struct simtxn_link *link);
 /* Poll with the id and epoch of `member`, which owns the partitions in `reads`. After a success it
- * has the answer. */
+ * has the response. */
 int simtxn_poll(struct simtxn_link *link, struct simtxn_member *member);
 int simtxn_commit_offset(struct simtxn_link *link, const struct sti_transaction *producer,
                          const struct simtxn_member *member, int32_t partition,

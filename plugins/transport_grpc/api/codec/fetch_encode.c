@@ -19,7 +19,7 @@
 
 static uint64_t batches_len(const struct rpc_fetch_out *out)
 {
-    return out->decoded ? 0 : sti_slices_len(out->row->slices, out->row->slice_count);
+    return out->decoded ? 0 : sti_slices_len(out->data->slices, out->data->slice_count);
 }
 
 /* Bytes of the payload, which follows the header. */
@@ -53,7 +53,7 @@ static uint64_t body_len(const struct rpc_fetch_out *out)
 {
     uint64_t len = streamit__v1__fetch_result__get_packed_size(&out->result);
     uint64_t batches = batches_len(out);
-    return batches == 0 ? len : len + aborted_put(NULL, out->row) + 1 + uvarint_len(batches);
+    return batches == 0 ? len : len + aborted_put(NULL, out->data) + 1 + uvarint_len(batches);
 }
 
 static size_t header_put(uint8_t *bytes, const struct rpc_fetch_out *out)
@@ -64,7 +64,7 @@ static size_t header_put(uint8_t *bytes, const struct rpc_fetch_out *out)
     n += store_uvarint(bytes + n, body_len(out) + payload_len(out));
     n += streamit__v1__fetch_result__pack(&out->result, bytes + n);
     if (batches > 0) {
-        n += aborted_put(bytes + n, out->row);
+        n += aborted_put(bytes + n, out->data);
         bytes[n++] = KEY_FIELD_15;
         n += store_uvarint(bytes + n, batches);
     }
@@ -74,7 +74,7 @@ static size_t header_put(uint8_t *bytes, const struct rpc_fetch_out *out)
 /* Move a row's payload to `slices`. @return how many */
 static size_t payloads_take(struct rpc_fetch_out *out, struct sti_slice *slices)
 {
-    struct sti_fetch_row *row = out->row;
+    struct sti_fetch_row *row = out->data;
     size_t n = row->slice_count;
     if (out->decoded) {
         slices[0] = out->records;
@@ -94,7 +94,7 @@ struct sti_slice *rpc_fetch_encode(struct net_arena *arena, struct rpc_fetch_out
     for (size_t r = 0; r < count; r++) {
         uint64_t body = body_len(&outs[r]);
         header_len += 1 + uvarint_len(body + payload_len(&outs[r])) + body;
-        slices_max += 2u + outs[r].row->slice_count;
+        slices_max += 2u + outs[r].data->slice_count;
     }
     struct sti_slice *slices = net_arena_alloc(arena, slices_max, sizeof *slices);
     uint8_t *bytes = net_arena_alloc_raw(arena, (size_t)header_len);

@@ -149,43 +149,45 @@ static int cut(struct sti_err *err, const char *field)
     return malformed(err, "ProducePartition", field);
 }
 
-static int read_topic_id(struct cursor *value, struct rpc_produce_row *row, struct sti_err *err)
+static int read_topic_id(struct cursor *value, struct rpc_produce_partition *partition,
+                         struct sti_err *err)
 {
-    if (value->left != 0 && value->left != sizeof row->row.topic_id) {
+    if (value->left != 0 && value->left != sizeof partition->data.topic_id) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProducePartition.topic_id: %llu bytes, expected 16",
                            (unsigned long long)value->left);
     }
-    memset(row->row.topic_id, 0, sizeof row->row.topic_id);
-    (void)cursor_copy(value, row->row.topic_id, value->left);
+    memset(partition->data.topic_id, 0, sizeof partition->data.topic_id);
+    (void)cursor_copy(value, partition->data.topic_id, value->left);
     return STI_OK;
 }
 
 static int read_number(struct cursor *cur, uint32_t number, const char *name,
-                       struct rpc_produce_row *row, struct sti_err *err)
+                       struct rpc_produce_partition *partition, struct sti_err *err)
 {
     uint64_t value = 0;
     if (!rpc_read_varint(cur, &value)) {
         return cut(err, name);
     }
     if (number == PARTITION_BY_KEY) {
-        row->by_key = value != 0;
+        partition->by_key = value != 0;
         return STI_OK;
     }
     if (number == PARTITION_EXPECTED_OFFSET) {
-        row->row.flags |= STI_PRODUCE_CONDITIONAL;
-        row->row.expected_offset = (int64_t)value;
+        partition->data.flags |= STI_PRODUCE_CONDITIONAL;
+        partition->data.expected_offset = (int64_t)value;
         return STI_OK;
     }
     if (number == PARTITION_GAPS || number == PARTITION_KEEP_OFFSETS) {
         uint32_t flag = number == PARTITION_GAPS ? STI_PRODUCE_GAPS : STI_PRODUCE_KEEP_OFFSETS;
-        row->row.flags = value != 0 ? row->row.flags | flag : row->row.flags & ~flag;
+        partition->data.flags =
+            value != 0 ? partition->data.flags | flag : partition->data.flags & ~flag;
         return STI_OK;
     }
     if (number != PARTITION_COMPRESSION) {
-        *(number == PARTITION_NUMBER  ? &row->row.partition
-          : number == PARTITION_COUNT ? &row->partition_count
-                                      : &row->sequence) = (int32_t)(uint32_t)value;
+        *(number == PARTITION_NUMBER  ? &partition->data.partition
+          : number == PARTITION_COUNT ? &partition->partition_count
+                                      : &partition->sequence) = (int32_t)(uint32_t)value;
         return STI_OK;
     }
     if (value > STI_CODEC_ZSTD) {
@@ -193,13 +195,14 @@ static int read_number(struct cursor *cur, uint32_t number, const char *name,
                            "ProducePartition.compression: unknown codec %llu, the last is %d",
                            (unsigned long long)value, STI_CODEC_ZSTD);
     }
-    row->codec = (int32_t)value;
+    partition->codec = (int32_t)value;
     return STI_OK;
 }
 
-static int read_producer(struct cursor *cur, struct rpc_produce_row *row, struct sti_err *err)
+static int read_producer(struct cursor *cur, struct rpc_produce_partition *partition,
+                         struct sti_err *err)
 {
-    row->has_producer = true;
+    partition->has_producer = true;
     while (cur->left > 0) {
         uint32_t number, type;
         uint64_t value = 0;
@@ -215,33 +218,34 @@ static int read_producer(struct cursor *cur, struct rpc_produce_row *row, struct
                                "response of InitProducer",
                                number == PRODUCER_ID ? "id" : "epoch");
         }
-        row->producer_id = number == PRODUCER_ID ? (int64_t)value : row->producer_id;
-        row->producer_epoch = number == PRODUCER_EPOCH ? (int32_t)value : row->producer_epoch;
+        partition->producer_id = number == PRODUCER_ID ? (int64_t)value : partition->producer_id;
+        partition->producer_epoch =
+            number == PRODUCER_EPOCH ? (int32_t)value : partition->producer_epoch;
     }
     return STI_OK;
 }
 
 /* Check that the fields of a row fit together. */
-static int check_row(const struct rpc_produce_row *row, struct sti_err *err)
+static int check_row(const struct rpc_produce_partition *partition, struct sti_err *err)
 {
-    if (row->record_count > 0 && row->row.slice_count > 0) {
+    if (partition->record_count > 0 && partition->data.slice_count > 0) {
         return sti_err_set(
             err, STI_E_INVALID_ARGUMENT,
             "ProducePartition.records: records and a batch are both given; send one of them");
     }
-    if (row->record_count == 0 && (row->by_key || row->has_producer)) {
+    if (partition->record_count == 0 && (partition->by_key || partition->has_producer)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "ProducePartition.%s: it needs `records`",
-                           row->by_key ? "by_key" : "producer");
+                           partition->by_key ? "by_key" : "producer");
     }
-    if (row->by_key &&
-        (row->row.flags & (STI_PRODUCE_CONDITIONAL | STI_PRODUCE_KEEP_OFFSETS)) != 0) {
+    if (partition->by_key &&
+        (partition->data.flags & (STI_PRODUCE_CONDITIONAL | STI_PRODUCE_KEEP_OFFSETS)) != 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProducePartition.by_key: a conditional append must name its partition");
     }
-    if (row->has_producer && row->sequence < 0) {
+    if (partition->has_producer && partition->sequence < 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProducePartition.sequence: %d is negative; 0 follows 2^31 - 1",
-                           (int)row->sequence);
+                           (int)partition->sequence);
     }
     return STI_OK;
 }
@@ -267,12 +271,12 @@ static const char *field_name(uint32_t number)
 
 /* Decode one partition into a row. Its batch takes the first entries of `slices`, which has
  * `slices_max`. */
-static int read_row(struct cursor *cur, struct rpc_produce_row *row, struct sti_slice *slices,
-                    size_t slices_max, struct sti_err *err)
+static int read_row(struct cursor *cur, struct rpc_produce_partition *partition,
+                    struct sti_slice *slices, size_t slices_max, struct sti_err *err)
 {
     int rc = STI_OK;
     size_t slice_count = 0;
-    row->body = *cur;
+    partition->body = *cur;
     while (rc == STI_OK && cur->left > 0) {
         uint32_t number, type;
         struct cursor value;
@@ -288,25 +292,26 @@ static int read_row(struct cursor *cur, struct rpc_produce_row *row, struct sti_
         } else if (type != (scalar ? RPC_WIRE_VARINT : RPC_WIRE_BYTES)) {
             rc = cut(err, name);
         } else if (scalar) {
-            rc = read_number(cur, number, name, row, err);
+            rc = read_number(cur, number, name, partition, err);
         } else if (!rpc_read_nested(cur, &value)) {
             rc = cut(err, name);
         } else if (number == PARTITION_TOPIC) {
-            rc = read_text(&value, "ProducePartition.topic", row->topic, STI_TOPIC_NAME_MAX, err);
+            rc = read_text(&value, "ProducePartition.topic", partition->topic, STI_TOPIC_NAME_MAX,
+                           err);
         } else if (number == PARTITION_TOPIC_ID) {
-            rc = read_topic_id(&value, row, err);
+            rc = read_topic_id(&value, partition, err);
         } else if (number == PARTITION_PRODUCER) {
-            rc = read_producer(&value, row, err);
+            rc = read_producer(&value, partition, err);
         } else if (number == PARTITION_RECORDS) {
-            row->record_count++;
+            partition->record_count++;
         } else {
             slice_count = cursor_get_slices(&value, value.left, false, slices, slices_max);
             rc = value.failed ? cut(err, name) : STI_OK;
         }
     }
-    row->row.slices = slices;
-    row->row.slice_count = (uint32_t)slice_count;
-    return rc == STI_OK ? check_row(row, err) : rc;
+    partition->data.slices = slices;
+    partition->data.slice_count = (uint32_t)slice_count;
+    return rc == STI_OK ? check_row(partition, err) : rc;
 }
 
 /* ---- the message ---- */
@@ -393,27 +398,27 @@ static struct rpc_produce *produce_new(struct net_arena *arena, size_t row_count
     if (produce == NULL) {
         return NULL;
     }
-    produce->rows = net_arena_alloc(arena, row_count, sizeof *produce->rows);
-    produce->row_pointers =
+    produce->partitions = net_arena_alloc(arena, row_count, sizeof *produce->partitions);
+    produce->partition_pointers =
         (struct sti_produce_row **)net_arena_alloc(arena, row_count, sizeof(void *));
-    if (produce->rows == NULL || produce->row_pointers == NULL) {
+    if (produce->partitions == NULL || produce->partition_pointers == NULL) {
         return NULL;
     }
     for (size_t i = 0; i < row_count; i++) {
-        struct sti_produce_row *row = &produce->rows[i].row;
+        struct sti_produce_row *row = &produce->partitions[i].data;
         *row = (struct sti_produce_row){.struct_size = sizeof *row,
-                                        .topic = produce->rows[i].topic,
+                                        .topic = produce->partitions[i].topic,
                                         .base_offset = -1,
                                         .append_time_ms = -1,
                                         .leader_hint = -1,
                                         .log_end = -1,
                                         .refused_record = -1};
-        produce->row_pointers[i] = row;
+        produce->partition_pointers[i] = row;
     }
     produce->call = (struct sti_produce){.struct_size = sizeof produce->call,
                                          .acks = STI_ACKS_QUORUM,
                                          .row_count = (uint32_t)row_count,
-                                         .rows = produce->row_pointers};
+                                         .rows = produce->partition_pointers};
     return produce;
 }
 
@@ -441,12 +446,12 @@ static int read_request(struct net_arena *arena, const struct layout *layout, st
             rc = read_transaction(arena, &body, produce, err);
             continue;
         }
-        struct rpc_produce_row *row = &produce->rows[i++];
-        rc = read_row(&body, row, slices, slices_max, err);
-        produce->by_key = produce->by_key || row->by_key;
-        slices += row->row.slice_count;
-        slices_max -= row->row.slice_count;
-        produce->record_bytes += row->record_count > 0 ? row->body.left : 0;
+        struct rpc_produce_partition *partition = &produce->partitions[i++];
+        rc = read_row(&body, partition, slices, slices_max, err);
+        produce->by_key = produce->by_key || partition->by_key;
+        slices += partition->data.slice_count;
+        slices_max -= partition->data.slice_count;
+        produce->record_bytes += partition->record_count > 0 ? partition->body.left : 0;
     }
     return rc;
 }
@@ -473,7 +478,7 @@ int rpc_produce_decode(struct net_arena *arena, enum rpc_produce_kind kind,
     }
     /* The second part is for the broker's row, the order of a stream, and the result. */
     rc = net_arena_reserve(
-        arena, row_count * (sizeof(struct rpc_produce_row) + STI_PRODUCE_ROW_COST), err);
+        arena, row_count * (sizeof(struct rpc_produce_partition) + STI_PRODUCE_ROW_COST), err);
     if (rc != STI_OK) {
         return rc;
     }

@@ -8,8 +8,8 @@
 #include "protobuf_reader.h"
 #include "streamit/broker.h"
 
-struct rpc_produce_row {
-    struct sti_produce_row row;
+struct rpc_produce_partition {
+    struct sti_produce_row data;
     char topic[STI_TOPIC_NAME_MAX + 1];
     /* The fields of this partition, among which are the records that records_encode.h turns into a batch.
      */
@@ -31,8 +31,8 @@ struct rpc_transaction {
 /* The call to the broker and everything that it points to, except the bytes of the batches. */
 struct rpc_produce {
     struct sti_produce call;
-    struct sti_produce_row **row_pointers;
-    struct rpc_produce_row *rows;
+    struct sti_produce_row **partition_pointers;
+    struct rpc_produce_partition *partitions;
     struct rpc_transaction *transaction; /* NULL: none */
     uint64_t id, answered;               /* of a ProduceStreamRequest */
     uint64_t record_bytes;               /* bytes of all partitions that have plain records */
@@ -40,8 +40,8 @@ struct rpc_produce {
     bool slow; /* encoding the plain records is too much work for a network thread */
     /* see rpc_produce_bind */
     struct rpc_call *rpc;
-    void (*answer)(struct sti_produce *call);
-    struct fair_task turn;
+    void (*respond)(struct sti_produce *call);
+    struct fair_task fair_task;
 };
 
 /* The type of the message. The two differ only in the fields before the partitions. */

@@ -205,11 +205,11 @@ static int encode_record(struct encoder *enc, struct cursor *cur, struct sti_err
     return rc;
 }
 
-static int encode_row(struct encoder *enc, struct rpc_produce_row *row, struct sti_slice *out,
-                      struct sti_err *err)
+static int encode_row(struct encoder *enc, struct rpc_produce_partition *partition,
+                      struct sti_slice *out, struct sti_err *err)
 {
     const struct sti_transaction *t = enc->transaction;
-    struct cursor cur = row->body;
+    struct cursor cur = partition->body;
     const uint8_t *data;
     size_t len;
     int rc = STI_OK;
@@ -223,10 +223,10 @@ static int encode_row(struct encoder *enc, struct rpc_produce_row *row, struct s
         }
     }
     if (t != NULL) {
-        sti_batch_builder_producer(enc->builder, t->producer_id, t->epoch, row->sequence);
-    } else if (row->has_producer) {
-        sti_batch_builder_producer(enc->builder, row->producer_id, row->producer_epoch,
-                                   row->sequence);
+        sti_batch_builder_producer(enc->builder, t->producer_id, t->epoch, partition->sequence);
+    } else if (partition->has_producer) {
+        sti_batch_builder_producer(enc->builder, partition->producer_id, partition->producer_epoch,
+                                   partition->sequence);
     }
     if (rc == STI_OK) {
         rc = sti_batch_builder_finish(enc->builder, &data, &len, err);
@@ -236,8 +236,8 @@ static int encode_row(struct encoder *enc, struct rpc_produce_row *row, struct s
     }
     if (rc == STI_OK) {
         *out = sti_slice_borrow(data, len);
-        row->row.slices = out;
-        row->row.slice_count = 1;
+        partition->data.slices = out;
+        partition->data.slice_count = 1;
         enc->bytes += sti_batch_builder_len(enc->builder);
     }
     return rc;
@@ -262,7 +262,7 @@ static int reserve_batches(struct net_arena *arena, const struct rpc_produce *pr
 {
     uint64_t bytes = produce->record_bytes;
     for (uint32_t i = 0; i < produce->call.row_count; i++) {
-        bytes += (uint64_t)produce->rows[i].record_count * RECORD_EXTRA_BYTES;
+        bytes += (uint64_t)produce->partitions[i].record_count * RECORD_EXTRA_BYTES;
     }
     uint64_t rows_bytes = (uint64_t)produce->call.row_count * STI_PRODUCE_ROW_COST;
     return net_arena_reserve(arena, MIN(bytes, REQUEST_TIMES * bytes_max) + rows_bytes, err);
@@ -288,16 +288,17 @@ int rpc_records_encode(struct net_arena *arena, struct rpc_produce *produce, uin
                            rows);
     }
     for (uint32_t i = 0; rc == STI_OK && i < rows; i++) {
-        struct rpc_produce_row *row = &produce->rows[i];
-        if (row->record_count == 0) {
+        struct rpc_produce_partition *partition = &produce->partitions[i];
+        if (partition->record_count == 0) {
             continue;
         }
-        rc = sti_batch_builder_new(&enc.builder, row->codec, 0, err);
+        rc = sti_batch_builder_new(&enc.builder, partition->codec, 0, err);
         if (rc == STI_OK) {
             batches->builders[batches->count++] = enc.builder;
-            rc = encode_row(&enc, row, &slices[i], err);
+            rc = encode_row(&enc, partition, &slices[i], err);
         }
-        if (rc == STI_OK && (row->codec != STI_CODEC_NONE || slices[i].len < SMALL_BATCH_BYTES)) {
+        if (rc == STI_OK &&
+            (partition->codec != STI_CODEC_NONE || slices[i].len < SMALL_BATCH_BYTES)) {
             rc = move_batch(arena, batches, &slices[i], err);
         }
     }

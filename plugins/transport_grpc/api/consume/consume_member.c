@@ -190,10 +190,11 @@ static struct rpc_route *route_begin(struct rpc_consume *consume, struct rpc_rou
 static void *response_of(struct rpc_route *route, const ProtobufCMessageDescriptor *type,
                          struct sti_err *err)
 {
-    const struct rpc_route_row *row = route->rows;
-    *err = row->err;
-    void *response = row->answered ? rpc_cursor_unpack(&route->arena, type, row->result) : NULL;
-    if (response == NULL && row->answered) {
+    const struct rpc_route_partition *partition = route->partitions;
+    *err = partition->err;
+    void *response =
+        partition->has_response ? rpc_cursor_unpack(&route->arena, type, partition->result) : NULL;
+    if (response == NULL && partition->has_response) {
         (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
     return response;

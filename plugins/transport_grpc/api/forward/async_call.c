@@ -79,7 +79,7 @@ void *rpc_job_new(struct rpc_call *rpc, size_t size, void (*step)(struct rpc_job
     pthread_mutex_lock(&rpc->mu);
     rpc->state = job;
     pthread_mutex_unlock(&rpc->mu);
-    rpc_park(rpc);
+    rpc_delayed_add(rpc);
     return job;
 }
 
@@ -194,7 +194,7 @@ void rpc_job_end(struct rpc_job *job, int code, const struct sti_err *err)
     rpc_stream_end(job->rpc, code, err);
 }
 
-void rpc_job_answer(struct rpc_job *job, struct rpc_builder *builder)
+void rpc_job_respond(struct rpc_job *job, struct rpc_builder *builder)
 {
     struct rpc_call *rpc = job->rpc;
     struct rpc_message *message = rpc_builder_finish(builder, rpc->arena.account);
@@ -203,8 +203,8 @@ void rpc_job_answer(struct rpc_job *job, struct rpc_builder *builder)
         return;
     }
     stop(job);
-    rpc_unpark(rpc);
-    rpc_answer(rpc, rpc_message_lend(message), message->count);
+    rpc_delayed_remove(rpc);
+    rpc_respond_slices(rpc, rpc_message_lend(message), message->count);
     rpc_message_unref(message);
     rpc_unref(rpc);
 }

@@ -56,6 +56,6 @@ int rpc_job_send(struct rpc_job *job, struct rpc_builder *builder, struct sti_er
 /* End the call with a status, or a unary call with a response. No subcall may be in progress, and
  * no further step runs. */
 void rpc_job_end(struct rpc_job *job, int code, const struct sti_err *err);
-void rpc_job_answer(struct rpc_job *job, struct rpc_builder *builder);
+void rpc_job_respond(struct rpc_job *job, struct rpc_builder *builder);
 
 #endif /* STREAMIT_GRPC_FORWARD_ASYNC_CALL_H */

@@ -68,34 +68,34 @@ static void position_advance(struct rpc_position *position, struct rpc_reading *
 static bool report(struct rpc_reader *reader, struct rpc_round *round, uint32_t index)
 {
     struct rpc_position *position = (struct rpc_position *)(void *)round->rows[index];
-    const struct rpc_route_row *row = &round->route->rows[index];
-    struct rpc_reading reading = {.route = round->route, .row = row};
+    const struct rpc_route_partition *partition = &round->route->partitions[index];
+    struct rpc_reading reading = {.route = round->route, .row = partition};
     position->round = NULL;
     if (!position->wanted) {
         return false;
     }
-    if (row->answered) {
-        reading.fields = rpc_route_fetched(row, &round->route->arena, &reading.records);
+    if (partition->has_response) {
+        reading.fields = rpc_route_fetched(partition, &round->route->arena, &reading.records);
     }
-    bool succeeded = row->err.code == STI_OK && reading.fields != NULL;
-    bool failed = row->err.code != STI_OK && row->err.code != STI_E_CANCELLED;
+    bool succeeded = partition->err.code == STI_OK && reading.fields != NULL;
+    bool failed = partition->err.code != STI_OK && partition->err.code != STI_E_CANCELLED;
     if (succeeded) {
         position->failure = STI_OK;
         position_advance(position, &reading);
     } else if (failed) {
-        uint64_t pause_ms = MAX(row->retry_after_ms, (uint32_t)RPC_RETRY_AFTER_MS);
+        uint64_t pause_ms = MAX(partition->retry_after_ms, (uint32_t)RPC_RETRY_AFTER_MS);
         uint64_t now_us = rpc_job_now_us(reader->job), first_us = round->route->failed_us;
         position->not_before_us = now_us + pause_ms * 1000;
         if (position->failure == STI_OK) {
             position->failing_since_us = first_us == 0 ? now_us : first_us;
         }
-        position->failure = row->err.code;
+        position->failure = partition->err.code;
     }
     list_push_back(&reader->idle, &position->node);
     if (succeeded || failed) {
         reader->on_result(reader, position, &reading);
     }
-    return reading.advanced || reading.first_epoch || row->err.code == STI_E_CANCELLED;
+    return reading.advanced || reading.first_epoch || partition->err.code == STI_E_CANCELLED;
 }
 
 bool rpc_reader_collect(struct rpc_reader *reader)
@@ -113,7 +113,7 @@ bool rpc_reader_collect(struct rpc_reader *reader)
             if (!progress) {
                 position->not_before_us = MAX(position->not_before_us, round->began_us + IDLE_US);
             } else if (position->wanted &&
-                       position->request.offset != round->route->rows[i].offset) {
+                       position->request.offset != round->route->partitions[i].offset) {
                 /* The first rows of a fetch get most of its bytes, so the partitions take turns. */
                 list_remove(&position->node);
                 list_push_back(&reader->idle, &position->node);

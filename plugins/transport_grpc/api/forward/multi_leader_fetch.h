@@ -28,7 +28,7 @@ static inline uint64_t rpc_position_failing_ms(const struct rpc_position *positi
 /* The result of a round for one partition. It is valid until `on_result` returns. */
 struct rpc_reading {
     const struct rpc_route *route;
-    const struct rpc_route_row *row;         /* has the error */
+    const struct rpc_route_partition *row;   /* has the error */
     const Streamit__V1__FetchResult *fields; /* without records; NULL if the row has no result */
     struct cursor records;                   /* the fields `records` or `batches`, as encoded */
     bool advanced;                           /* the position has moved */

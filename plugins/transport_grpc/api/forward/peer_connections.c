@@ -7,7 +7,7 @@
  * that the other node never stops reading, and a cancellation always has room. Then another link is
  * opened, until it is idle. Two pools limit the calls and the bytes of all links, and give each
  * client a share. A call has no timeout in the peer plugin, because it fills its link until the
- * other node has answered. That node gets the deadline.
+ * other node has responded. That node gets the deadline.
  *
  * A node that hangs keeps its connections. So the links to a fenced node are closed, which fails
  * their calls.
@@ -172,7 +172,7 @@ static void health_check(struct rpc_links *links)
     }
 }
 
-/* A node that is cut off from the others still answers pings, so a client that does not route would
+/* A node that is cut off from the others still responds to pings, so a client that does not route would
  * stay with it. A new connection lets a load balancer choose a node that is ready. */
 void rpc_links_dismiss_if_unready(struct rpc_call *rpc)
 {

@@ -4,7 +4,7 @@
  * partition travel in one part. None is sent again after a later one was appended, so their order
  * is kept. In a stream they travel one at a time, because none may follow one that has failed.
  *
- * A fetch waits at all of its leaders. When one has answered, the other parts are cancelled, and
+ * A fetch waits at all of its leaders. When one has responded, the other parts are cancelled, and
  * sent again without a wait. So no partition is starved by a faster node.
  */
 #include "route.h"
@@ -25,7 +25,7 @@ enum {
 struct part {
     struct rpc_subcall sub;
     struct list_node node;
-    struct rpc_route_row *rows, **end;
+    struct rpc_route_partition *rows, **end;
     bool hurried; /* it was cancelled, or sent without a wait */
 };
 
@@ -43,50 +43,51 @@ static bool is_misdirected(int code)
 }
 
 /* Let the row that a row holds follow it, or refuse all later rows of the partition. */
-static void held_release(struct rpc_route *route, const struct rpc_route_row *row)
+static void held_release(struct rpc_route *route, const struct rpc_route_partition *partition)
 {
-    if (row->held != NULL && row->appended) {
-        row->held->state = RPC_ROW_WAITING;
+    if (partition->held != NULL && partition->appended) {
+        partition->held->state = RPC_PARTITION_WAITING;
         route->waiting++;
     }
-    for (struct rpc_route_row *held = row->held; held != NULL && !row->appended;
+    for (struct rpc_route_partition *held = partition->held; held != NULL && !partition->appended;
          held = held->held) {
-        rpc_route_row_behind(held);
-        held->state = RPC_ROW_DONE;
+        rpc_route_partition_behind(held);
+        held->state = RPC_PARTITION_DONE;
     }
 }
 
-void rpc_route_row_behind(struct rpc_route_row *row)
+void rpc_route_partition_behind(struct rpc_route_partition *partition)
 {
-    (void)sti_err_set(&row->err, STI_E_PRECONDITION,
-                      "%.150s-%d: earlier records of this stream were not appended", row->name,
-                      (int)row->index);
-    row->err.traits = STI_TRAIT_RETRIABLE;
+    (void)sti_err_set(&partition->err, STI_E_PRECONDITION,
+                      "%.150s-%d: earlier records of this stream were not appended",
+                      partition->name, (int)partition->index);
+    partition->err.traits = STI_TRAIT_RETRIABLE;
 }
 
 /* End a row. A client that does not route gets no error that asks it to. */
-static void row_end(struct rpc_route *route, struct rpc_route_row *row)
+static void row_end(struct rpc_route *route, struct rpc_route_partition *partition)
 {
-    struct sti_err *err = &row->err;
-    bool doubtful = row->in_doubt && err->code != STI_OK && err->code != STI_E_IDEMPOTENT_REPLAY;
+    struct sti_err *err = &partition->err;
+    bool doubtful =
+        partition->in_doubt && err->code != STI_OK && err->code != STI_E_IDEMPOTENT_REPLAY;
     bool unreachable = is_misdirected(err->code) || err->code == STI_E_UNAVAILABLE ||
                        err->code == STI_E_CONNECTION_LOST;
-    row->state = RPC_ROW_DONE;
-    held_release(route, row);
+    partition->state = RPC_PARTITION_DONE;
+    held_release(route, partition);
     if (unreachable && (doubtful || err->code != STI_E_UNAVAILABLE)) {
         err->code = doubtful ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE;
         err->traits = sti_status_traits(err->code);
-        row->answered = false;
+        partition->has_response = false;
     } else if (doubtful && (err->traits & STI_TRAIT_INDEFINITE) == 0) {
         err->traits |= STI_TRAIT_INDEFINITE;
-        row->answered = false;
+        partition->has_response = false;
     }
 }
 
-void rpc_route_refuse(struct rpc_route *route, struct rpc_route_row *row)
+void rpc_route_refuse(struct rpc_route *route, struct rpc_route_partition *partition)
 {
     route->waiting--;
-    row_end(route, row);
+    row_end(route, partition);
 }
 
 /* Set the time of the next attempt, after a failure. */
@@ -98,52 +99,53 @@ static void pause_begin(struct rpc_route *route, uint64_t now_us)
 }
 
 /* True if another attempt may have another result, and can do no harm. */
-static bool may_retry(const struct rpc_route *route, const struct rpc_route_row *row)
+static bool may_retry(const struct rpc_route *route, const struct rpc_route_partition *partition)
 {
-    int code = row->err.code;
+    int code = partition->err.code;
     bool of_partition = route->target == RPC_TO_LEADERS || route->target == RPC_TO_LEADER;
     /* The leader may not have learned of a new topic yet. */
-    bool behind = of_partition && row->first->located == STI_OK &&
+    bool behind = of_partition && partition->first->located == STI_OK &&
                   (code == STI_E_UNKNOWN_TOPIC || code == STI_E_UNKNOWN_PARTITION);
     bool passes = is_misdirected(code) || code == STI_E_UNAVAILABLE ||
                   code == STI_E_CONNECTION_LOST || behind;
-    const struct rpc_route_row *appended = row->first->last_appended;
-    return passes && (row->repeatable || !row->in_doubt) && row->index >= 0 &&
-           (appended == NULL || appended <= row);
+    const struct rpc_route_partition *appended = partition->first->last_appended;
+    return passes && (partition->repeatable || !partition->in_doubt) && partition->index >= 0 &&
+           (appended == NULL || appended <= partition);
 }
 
 /* Decide what becomes of a row whose part has ended. */
-static void row_settle(struct rpc_route *route, const struct part *part, struct rpc_route_row *row,
-                       uint64_t now_us)
+static void row_settle(struct rpc_route *route, const struct part *part,
+                       struct rpc_route_partition *partition, uint64_t now_us)
 {
-    row->in_doubt =
-        row->in_doubt || (route->method->changes && (row->err.traits & STI_TRAIT_INDEFINITE) != 0);
-    if (part->hurried && row->err.code == STI_E_CANCELLED) {
-        sti_err_clear(&row->err);
+    partition->in_doubt =
+        partition->in_doubt ||
+        (route->method->changes && (partition->err.traits & STI_TRAIT_INDEFINITE) != 0);
+    if (part->hurried && partition->err.code == STI_E_CANCELLED) {
+        sti_err_clear(&partition->err);
         route->retry_us = now_us;
-    } else if (may_retry(route, row)) {
+    } else if (may_retry(route, partition)) {
         pause_begin(route, now_us);
     } else {
-        row_end(route, row);
+        row_end(route, partition);
         route->hurried = route->fetch_wait_ms > 0;
         return;
     }
-    row->state = RPC_ROW_WAITING;
-    row->answered = false;
+    partition->state = RPC_PARTITION_WAITING;
+    partition->has_response = false;
     route->waiting++;
 }
 
 /* Read the error of a partition's result, and whether its records were appended. These fields come
  * before any records. */
-static void result_read(const struct rpc_route *route, struct rpc_route_row *row)
+static void result_read(const struct rpc_route *route, struct rpc_route_partition *partition)
 {
-    struct cursor cur = row->result, error;
+    struct cursor cur = partition->result, error;
     uint32_t number, type;
     uint64_t base_offset = 0;
     bool good = true;
     while (good && rpc_read_key(&cur, &number, &type) && number <= RESULT_BASE_OFFSET) {
         if (number == RESULT_ERROR && (good = rpc_read_nested(&cur, &error))) {
-            rpc_error_read(error, &row->err, &row->retry_after_ms);
+            rpc_error_read(error, &partition->err, &partition->retry_after_ms);
         } else if (number == RESULT_BASE_OFFSET) {
             good = rpc_read_varint(&cur, &base_offset);
         } else {
@@ -151,10 +153,10 @@ static void result_read(const struct rpc_route *route, struct rpc_route_row *row
         }
     }
     /* A former leader may report an offset for records that its successor does not have. */
-    row->appended =
-        route->produce != NULL && (int64_t)base_offset >= 0 && !is_misdirected(row->err.code);
-    if (row->appended) {
-        row->first->last_appended = row;
+    partition->appended =
+        route->produce != NULL && (int64_t)base_offset >= 0 && !is_misdirected(partition->err.code);
+    if (partition->appended) {
+        partition->first->last_appended = partition;
     }
 }
 
@@ -165,29 +167,31 @@ static bool part_collect(struct rpc_route *route, struct part *part, uint64_t no
     struct cursor cur = outcome->response == NULL ? cursor_of_bytes(NULL, 0)
                                                   : rpc_message_cursor(outcome->response);
     bool needed = false;
-    for (struct rpc_route_row *row = part->rows; row != NULL; row = row->next) {
+    for (struct rpc_route_partition *partition = part->rows; partition != NULL;
+         partition = partition->next) {
         uint32_t number, type;
-        row->call_failed = outcome->response == NULL;
-        row->err = outcome->err;
-        row->retry_after_ms = outcome->retry_after_ms;
-        row->result = cur;
-        row->answered = !row->call_failed;
-        if (row->call_failed || route->target != RPC_TO_LEADERS) {
+        partition->call_failed = outcome->response == NULL;
+        partition->err = outcome->err;
+        partition->retry_after_ms = outcome->retry_after_ms;
+        partition->result = cur;
+        partition->has_response = !partition->call_failed;
+        if (partition->call_failed || route->target != RPC_TO_LEADERS) {
             continue;
         }
-        row->answered = rpc_read_key(&cur, &number, &type) &&
-                        number == rpc_route_result_field(route) &&
-                        rpc_read_nested(&cur, &row->result);
-        if (row->answered) {
-            result_read(route, row);
+        partition->has_response = rpc_read_key(&cur, &number, &type) &&
+                                  number == rpc_route_result_field(route) &&
+                                  rpc_read_nested(&cur, &partition->result);
+        if (partition->has_response) {
+            result_read(route, partition);
         } else {
-            (void)sti_err_set(&row->err, STI_E_INTERNAL,
+            (void)sti_err_set(&partition->err, STI_E_INTERNAL,
                               "the response of node %d lacks a partition", (int)part->sub.node_id);
         }
     }
-    for (struct rpc_route_row *row = part->rows; row != NULL; row = row->next) {
-        row_settle(route, part, row, now_us);
-        needed = needed || row->answered;
+    for (struct rpc_route_partition *partition = part->rows; partition != NULL;
+         partition = partition->next) {
+        row_settle(route, part, partition, now_us);
+        needed = needed || partition->has_response;
     }
     return needed;
 }
@@ -203,7 +207,8 @@ static bool awaits_new_topics(const struct rpc_route *route, uint64_t now_us)
 
 /* Find the node of a row. This node answers if it still does not know the row's partition after a
  * short wait. @return false if the row has no node now */
-static bool row_locate(struct rpc_route *route, struct rpc_route_row *row, uint64_t now_us)
+static bool row_locate(struct rpc_route *route, struct rpc_route_partition *partition,
+                       uint64_t now_us)
 {
     static const int32_t kinds[] = {[RPC_TO_LEADERS] = STI_LOCATE_PARTITION,
                                     [RPC_TO_LEADER] = STI_LOCATE_PARTITION,
@@ -212,34 +217,37 @@ static bool row_locate(struct rpc_route *route, struct rpc_route_row *row, uint6
                                     [RPC_TO_TRANSACTION] = STI_LOCATE_TRANSACTION,
                                     [RPC_TO_NAMED] = STI_LOCATE_NODE};
     const struct rpc_call *rpc = route->job->rpc;
-    struct rpc_route_row *first = row->first;
+    struct rpc_route_partition *first = partition->first;
     struct sti_location at = {.kind = kinds[route->target],
                               .request = &rpc->request,
-                              .name = row->name,
-                              .index = row->index};
+                              .name = partition->name,
+                              .index = partition->index};
     if (first->pass != route->pass) {
-        memcpy(at.topic_id, row->topic_id, sizeof at.topic_id);
+        memcpy(at.topic_id, partition->topic_id, sizeof at.topic_id);
         first->pass = route->pass;
         first->located = rpc->api->links == NULL || route->target == RPC_HERE
                              ? STI_E_NOT_FOUND
                              : rpc_locate(rpc->api, &at);
         first->node_id = first->located == STI_OK ? at.node_id : rpc->api->host->node->node_id;
     }
-    if (at.kind == STI_LOCATE_NODE && (first->located != STI_OK || first->node_id != row->index)) {
+    if (at.kind == STI_LOCATE_NODE &&
+        (first->located != STI_OK || first->node_id != partition->index)) {
         route->patience_ms = 0; /* the nodes that have answered may have taken over from it */
-        (void)sti_err_set(&row->err, STI_E_UNAVAILABLE, "node %d is down", (int)row->index);
+        (void)sti_err_set(&partition->err, STI_E_UNAVAILABLE, "node %d is down",
+                          (int)partition->index);
     } else if (first->located == STI_E_NOT_FOUND && at.kind == STI_LOCATE_PARTITION &&
-               row->index >= 0 && awaits_new_topics(route, now_us)) {
-        sti_err_clear(&row->err);
+               partition->index >= 0 && awaits_new_topics(route, now_us)) {
+        sti_err_clear(&partition->err);
     } else if (first->located == STI_E_UNAVAILABLE && at.kind == STI_LOCATE_PARTITION) {
-        (void)sti_err_set(&row->err, STI_E_UNAVAILABLE, "%.200s-%d has no leader now", row->name,
-                          (int)row->index);
+        (void)sti_err_set(&partition->err, STI_E_UNAVAILABLE, "%.200s-%d has no leader now",
+                          partition->name, (int)partition->index);
     } else if (first->located == STI_E_UNAVAILABLE) {
-        (void)sti_err_set(&row->err, STI_E_UNAVAILABLE, "%.200s has no coordinator now", row->name);
+        (void)sti_err_set(&partition->err, STI_E_UNAVAILABLE, "%.200s has no coordinator now",
+                          partition->name);
     } else {
         return true;
     }
-    row->call_failed = false;
+    partition->call_failed = false;
     return false;
 }
 
@@ -287,9 +295,9 @@ static void part_send(struct rpc_route *route, struct part *part)
     if (route->target == RPC_TO_LEADERS && route->method->handle == rpc_fetch_handle) {
         put_fetch_limits(route, &builder);
     }
-    for (const struct rpc_route_row *row = part->rows;
-         route->target == RPC_TO_LEADERS && row != NULL; row = row->next) {
-        rpc_put_bytes(&builder, route->row_field, row->request);
+    for (const struct rpc_route_partition *partition = part->rows;
+         route->target == RPC_TO_LEADERS && partition != NULL; partition = partition->next) {
+        rpc_put_bytes(&builder, route->partition_field, partition->request);
     }
     struct rpc_message *request = rpc_builder_finish(&builder, route->arena.account);
     part->hurried = route->hurried;
@@ -311,20 +319,21 @@ static void rows_send(struct rpc_route *route, uint64_t now_us)
     struct list parts = {0};
     uint32_t count = 0;
     route->pass++;
-    for (struct rpc_route_row *row = route->rows; row < route->rows + route->row_count; row++) {
-        if (row->state != RPC_ROW_WAITING || !row_locate(route, row, now_us)) {
+    for (struct rpc_route_partition *partition = route->partitions;
+         partition < route->partitions + route->partition_count; partition++) {
+        if (partition->state != RPC_PARTITION_WAITING || !row_locate(route, partition, now_us)) {
             continue;
         }
-        struct part *part = part_get(route, &parts, row->first->node_id);
+        struct part *part = part_get(route, &parts, partition->first->node_id);
         if (part == NULL) {
-            (void)sti_err_set(&row->err, STI_E_NO_MEMORY, "no memory for a request");
+            (void)sti_err_set(&partition->err, STI_E_NO_MEMORY, "no memory for a request");
             continue;
         }
         count += part->rows == NULL;
-        row->state = RPC_ROW_SENT;
-        row->next = NULL;
-        *part->end = row;
-        part->end = &row->next;
+        partition->state = RPC_PARTITION_SENT;
+        partition->next = NULL;
+        *part->end = partition;
+        part->end = &partition->next;
         route->waiting--;
     }
     route->parts_max = MAX(route->parts_max, count);
@@ -348,12 +357,13 @@ static void rows_give_up(struct rpc_route *route)
         !atomic_load(&route->job->rpc->api->draining)) {
         return;
     }
-    for (struct rpc_route_row *row = route->rows; row < route->rows + route->row_count; row++) {
-        if (row->state == RPC_ROW_WAITING && row->err.code == STI_OK) {
-            row->err = route->reason;
+    for (struct rpc_route_partition *partition = route->partitions;
+         partition < route->partitions + route->partition_count; partition++) {
+        if (partition->state == RPC_PARTITION_WAITING && partition->err.code == STI_OK) {
+            partition->err = route->reason;
         }
-        if (row->state == RPC_ROW_WAITING && row->err.code != STI_OK) {
-            rpc_route_refuse(route, row);
+        if (partition->state == RPC_PARTITION_WAITING && partition->err.code != STI_OK) {
+            rpc_route_refuse(route, partition);
         }
     }
 }

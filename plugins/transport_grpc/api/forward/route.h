@@ -1,6 +1,6 @@
 /* route.h -- takes a request to the nodes that serve it, and waits through a failover.
  *
- * A request is a list of *rows*: its partitions, or the nodes that must answer, or else the request
+ * A request is a list of *rows*: its partitions, or the nodes that must respond, or else the request
  * as a whole. The rows of one node form a *part*, which is one subcall. A row that meets the wrong
  * node, or none, is sent again after a pause. The results are joined in the order of the rows.
  */
@@ -15,7 +15,7 @@ enum {
     RPC_NEW_TOPIC_US = 250000 /* the wait for a topic that another node may just have created */
 };
 
-struct rpc_route_row {
+struct rpc_route_partition {
     const char *name; /* of the topic, group or transactional id; borrowed */
     uint8_t topic_id[16];
     int32_t index;         /* the partition, or the node */
@@ -24,19 +24,25 @@ struct rpc_route_row {
     struct cursor request; /* the fields of the partition */
     bool repeatable;       /* it may be sent again if its outcome is unknown */
     /* The outcome, once the route is done. */
-    bool answered;        /* `result` has the fields of its result, which may have an error */
+    bool has_response;    /* `result` has the fields of its result, which may have an error */
     struct cursor result; /* borrowed until the route is freed */
     struct sti_err err;
     uint32_t retry_after_ms;
     bool appended; /* of a produce request: the records are in the log */
     /* The rest belongs to the route. */
-    enum { RPC_ROW_WAITING, RPC_ROW_HELD, RPC_ROW_SENT, RPC_ROW_DONE } state;
-    bool in_doubt;               /* an attempt may have had an effect */
-    bool call_failed;            /* `err` is the error of its whole part */
-    struct rpc_route_row *next;  /* in its part */
-    struct rpc_route_row *held;  /* in a stream, the partition's next row waits for this one */
-    struct rpc_route_row *first; /* of the rows of the same partition; it has the next fields */
-    struct rpc_route_row *last_appended;
+    enum {
+        RPC_PARTITION_WAITING,
+        RPC_PARTITION_HELD,
+        RPC_PARTITION_SENT,
+        RPC_PARTITION_DONE
+    } state;
+    bool in_doubt;                    /* an attempt may have had an effect */
+    bool call_failed;                 /* `err` is the error of its whole part */
+    struct rpc_route_partition *next; /* in its part */
+    struct rpc_route_partition *held; /* in a stream, the partition's next row waits for this one */
+    struct rpc_route_partition
+        *first; /* of the rows of the same partition; it has the next fields */
+    struct rpc_route_partition *last_appended;
     uint32_t pass;   /* in which it was last located */
     int located;     /* the result of that */
     int32_t node_id; /* the node that it found */
@@ -50,14 +56,14 @@ struct rpc_route {
     uint64_t deadline_us; /* of the subcalls; UINT64_MAX: none */
     uint32_t patience_ms; /* how long to try again after the first failure */
     bool quick;           /* see struct rpc_subcall */
-    struct rpc_route_row *rows;
-    uint32_t row_count;
+    struct rpc_route_partition *partitions;
+    uint32_t partition_count;
     struct rpc_produce *produce; /* the decoded request, if it is a produce request */
     /* The rest belongs to the route. */
     enum rpc_target target;
     struct rpc_payload payload;
     struct rpc_message *head; /* the fields of the request other than its rows */
-    uint32_t row_field;
+    uint32_t partition_field;
     uint32_t fetch_bytes, fetch_wait_ms;
     struct list flying, ended; /* the parts; those without a response come first in `ended` */
     uint32_t waiting, pass, parts_max;
@@ -79,18 +85,19 @@ int rpc_route_request(struct rpc_route *route, ProtobufCMessage *request, struct
  * @return as rpc_produce_read */
 int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struct sti_err *err);
 /* Hash a partition of a row's topic, as for `key`. */
-uint64_t rpc_route_key(const struct rpc_route_row *row, int32_t partition);
+uint64_t rpc_route_key(const struct rpc_route_partition *row, int32_t partition);
 /* Decode the result of a row of Fetch, without its records.
  * @param records  out: the fields `records` or `batches` @return NULL if memory has run out */
-Streamit__V1__FetchResult *rpc_route_fetched(const struct rpc_route_row *row,
+Streamit__V1__FetchResult *rpc_route_fetched(const struct rpc_route_partition *partition,
                                              struct net_arena *arena, struct cursor *records);
 /* Append the result of a partition as the field `number`. */
-void rpc_route_put_result(const struct rpc_route *route, const struct rpc_route_row *row,
-                          struct rpc_builder *builder, uint32_t number);
+void rpc_route_put_result(const struct rpc_route *route,
+                          const struct rpc_route_partition *partition, struct rpc_builder *builder,
+                          uint32_t number);
 /* Append the response of a route that is done and has not failed. */
 void rpc_route_put_response(const struct rpc_route *route, struct rpc_builder *builder);
 /* Return the row whose error is that of the whole call, or NULL. The route must be done. */
-const struct rpc_route_row *rpc_route_failure(const struct rpc_route *route);
+const struct rpc_route_partition *rpc_route_failure(const struct rpc_route *route);
 /* The number of the field that has the results of the partitions. */
 uint32_t rpc_route_result_field(const struct rpc_route *route);
 
@@ -100,9 +107,9 @@ uint32_t rpc_route_result_field(const struct rpc_route *route);
  * is more to do. @return true if the route is done */
 bool rpc_route_step(struct rpc_route *route);
 /* Give a row of a stream the error for records behind a failure. */
-void rpc_route_row_behind(struct rpc_route_row *row);
+void rpc_route_partition_behind(struct rpc_route_partition *partition);
 /* End a waiting row with its `err`, before the first step. */
-void rpc_route_refuse(struct rpc_route *route, struct rpc_route_row *row);
+void rpc_route_refuse(struct rpc_route *route, struct rpc_route_partition *partition);
 /* Send nothing more, and cancel the subcalls that change nothing. Rows without another error get
  * `reason`. The route still needs steps until it is done. */
 void rpc_route_cancel(struct rpc_route *route, const struct sti_err *reason);

@@ -46,34 +46,36 @@ static int rows_new(struct rpc_route *route, size_t count, const ProtobufCMessag
                     struct sti_err *err)
 {
     struct rpc_builder builder = {.slices = NULL};
-    int rc = net_arena_reserve(&route->arena, count * (sizeof *route->rows + ROW_EXTRA_BYTES), err);
+    int rc = net_arena_reserve(&route->arena, count * (sizeof *route->partitions + ROW_EXTRA_BYTES),
+                               err);
     if (rc != STI_OK) {
         return rc;
     }
     rpc_put_fields(&builder, head);
     route->head = rpc_builder_finish(&builder, route->arena.account);
-    route->rows = net_arena_alloc(&route->arena, count, sizeof *route->rows);
-    if (route->head == NULL || route->rows == NULL) {
+    route->partitions = net_arena_alloc(&route->arena, count, sizeof *route->partitions);
+    if (route->head == NULL || route->partitions == NULL) {
         return no_memory(err);
     }
-    route->waiting = route->row_count = (uint32_t)count;
+    route->waiting = route->partition_count = (uint32_t)count;
     route->quick = route->quick && count <= QUICK_ROWS_MAX;
-    for (struct rpc_route_row *row = route->rows; row < route->rows + count; row++) {
-        row->name = "";
-        row->first = row;
-        row->repeatable = !route->method->changes || route->method->repeatable;
+    for (struct rpc_route_partition *partition = route->partitions;
+         partition < route->partitions + count; partition++) {
+        partition->name = "";
+        partition->first = partition;
+        partition->repeatable = !route->method->changes || route->method->repeatable;
     }
     return STI_OK;
 }
 
 static int by_key_and_place(const void *a, const void *b)
 {
-    const struct rpc_route_row *x = *(struct rpc_route_row *const *)a;
-    const struct rpc_route_row *y = *(struct rpc_route_row *const *)b;
+    const struct rpc_route_partition *x = *(struct rpc_route_partition *const *)a;
+    const struct rpc_route_partition *y = *(struct rpc_route_partition *const *)b;
     return x->key != y->key ? (x->key > y->key) - (x->key < y->key) : (x > y) - (x < y);
 }
 
-uint64_t rpc_route_key(const struct rpc_route_row *row, int32_t partition)
+uint64_t rpc_route_key(const struct rpc_route_partition *row, int32_t partition)
 {
     uint64_t topic = siphash_slot(0, row->topic_id, sizeof row->topic_id);
     return siphash_slot(topic + (uint32_t)partition, row->name, strlen(row->name));
@@ -82,21 +84,21 @@ uint64_t rpc_route_key(const struct rpc_route_row *row, int32_t partition)
 /* Let the rows of one partition point to the first of them. @param hold  each waits for the one before */
 static int rows_link(struct rpc_route *route, bool hold, struct sti_err *err)
 {
-    struct rpc_route_row **sorted =
-        (struct rpc_route_row **)net_arena_alloc(&route->arena, route->row_count, sizeof(void *));
+    struct rpc_route_partition **sorted = (struct rpc_route_partition **)net_arena_alloc(
+        &route->arena, route->partition_count, sizeof(void *));
     if (sorted == NULL) {
         return no_memory(err);
     }
-    for (uint32_t i = 0; i < route->row_count; i++) {
-        struct rpc_route_row *row = sorted[i] = &route->rows[i];
-        row->key = rpc_route_key(row, row->index);
+    for (uint32_t i = 0; i < route->partition_count; i++) {
+        struct rpc_route_partition *partition = sorted[i] = &route->partitions[i];
+        partition->key = rpc_route_key(partition, partition->index);
     }
-    qsort((void *)sorted, route->row_count, sizeof(void *), by_key_and_place);
-    for (uint32_t i = 1; i < route->row_count; i++) {
+    qsort((void *)sorted, route->partition_count, sizeof(void *), by_key_and_place);
+    for (uint32_t i = 1; i < route->partition_count; i++) {
         sorted[i]->first = sorted[i]->key == sorted[i - 1]->key ? sorted[i - 1]->first : sorted[i];
         if (hold && sorted[i]->first != sorted[i]) {
             sorted[i - 1]->held = sorted[i];
-            sorted[i]->state = RPC_ROW_HELD;
+            sorted[i]->state = RPC_PARTITION_HELD;
             route->waiting--;
         }
     }
@@ -105,10 +107,10 @@ static int rows_link(struct rpc_route *route, bool hold, struct sti_err *err)
 
 /* ---- Produce ---- */
 
-static bool has_producer_id(const struct rpc_produce_row *row)
+static bool has_producer_id(const struct rpc_produce_partition *partition)
 {
-    struct cursor batch = cursor_of_slices(row->row.slices, row->row.slice_count);
-    return row->has_producer ||
+    struct cursor batch = cursor_of_slices(partition->data.slices, partition->data.slice_count);
+    return partition->has_producer ||
            (cursor_copy(&batch, NULL, PRODUCER_ID_POS) && cursor_get8(&batch) < 0x80);
 }
 
@@ -139,19 +141,19 @@ int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struc
         transaction.epoch = call->transaction->epoch;
         head.transaction = &transaction;
     }
-    route->row_field = PRODUCE_PARTITIONS;
+    route->partition_field = PRODUCE_PARTITIONS;
     route->patience_ms = call->timeout_ms == 0 ? route->patience_ms : call->timeout_ms;
     if ((rc = rows_new(route, call->row_count, &head.base, err)) != STI_OK) {
         return rc;
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
-        const struct rpc_produce_row *from = &route->produce->rows[i];
-        struct rpc_route_row *row = &route->rows[i];
-        row->name = from->topic;
-        memcpy(row->topic_id, from->row.topic_id, sizeof row->topic_id);
-        row->index = from->row.partition;
-        row->request = from->body;
-        row->repeatable = call->transaction != NULL || has_producer_id(from);
+        const struct rpc_produce_partition *from = &route->produce->partitions[i];
+        struct rpc_route_partition *partition = &route->partitions[i];
+        partition->name = from->topic;
+        memcpy(partition->topic_id, from->data.topic_id, sizeof partition->topic_id);
+        partition->index = from->data.partition;
+        partition->request = from->body;
+        partition->repeatable = call->transaction != NULL || has_producer_id(from);
     }
     return rows_link(route, kind == RPC_PRODUCE_STREAMED, err);
 }
@@ -166,7 +168,7 @@ static void *field_of(ProtobufCMessage *message, const char *name)
     return field == NULL ? NULL : (char *)message + field->offset;
 }
 
-static void partition_read(ProtobufCMessage *message, struct rpc_route_row *row)
+static void partition_read(ProtobufCMessage *message, struct rpc_route_partition *row)
 {
     const ProtobufCBinaryData *id = field_of(message, "topic_id");
     const int64_t *offset = field_of(message, "offset");
@@ -189,7 +191,7 @@ static int partitions_read(struct rpc_route *route, ProtobufCMessage *request, s
     size_t *count_field = (size_t *)(void *)((char *)request + field->quantifier_offset);
     size_t count = *count_field;
     if (count == 0 || count > (size_t)route->job->rpc->api->conf->partitions_per_call_max) {
-        route->target = RPC_HERE; /* the handler has the answer to that */
+        route->target = RPC_HERE; /* the handler has the response to that */
         return rows_new(route, 1, request, err);
     }
     *count_field = 0;
@@ -200,10 +202,10 @@ static int partitions_read(struct rpc_route *route, ProtobufCMessage *request, s
         if (!rpc_pack(&route->arena, from[i], &packed)) {
             return no_memory(err);
         }
-        partition_read(from[i], &route->rows[i]);
-        route->rows[i].request = cursor_of_bytes(packed.data, (size_t)packed.len);
+        partition_read(from[i], &route->partitions[i]);
+        route->partitions[i].request = cursor_of_bytes(packed.data, (size_t)packed.len);
     }
-    route->row_field = field->id;
+    route->partition_field = field->id;
     if (request->descriptor == &streamit__v1__fetch_request__descriptor) {
         const Streamit__V1__FetchRequest *fetch =
             (const Streamit__V1__FetchRequest *)(void *)request;
@@ -273,7 +275,7 @@ static int nodes_read(struct rpc_route *route, ProtobufCMessage *request, struct
     }
     int rc = rows_new(route, ids.count, request, err);
     for (size_t i = 0; rc == STI_OK && i < ids.count; i++) {
-        route->rows[i].index = *(const int32_t *)ids.rows[i];
+        route->partitions[i].index = *(const int32_t *)ids.rows[i];
     }
     return rc;
 }
@@ -288,10 +290,10 @@ int rpc_route_request(struct rpc_route *route, ProtobufCMessage *request, struct
     }
     int rc = rows_new(route, 1, request, err);
     if (rc == STI_OK && route->target == RPC_TO_LEADER) {
-        partition_read(request, route->rows);
+        partition_read(request, route->partitions);
     } else if (rc == STI_OK) {
-        route->rows->name = subject_of(request);
-        route->target = route->rows->name[0] == '\0' ? RPC_HERE : route->target;
+        route->partitions->name = subject_of(request);
+        route->target = route->partitions->name[0] == '\0' ? RPC_HERE : route->target;
     }
     return rc;
 }
@@ -303,26 +305,28 @@ uint32_t rpc_route_result_field(const struct rpc_route *route)
     return route->method->handle == rpc_fetch_handle ? FETCH_RESULTS : 1;
 }
 
-void rpc_route_put_result(const struct rpc_route *route, const struct rpc_route_row *row,
-                          struct rpc_builder *builder, uint32_t number)
+void rpc_route_put_result(const struct rpc_route *route,
+                          const struct rpc_route_partition *partition, struct rpc_builder *builder,
+                          uint32_t number)
 {
     Streamit__V1__ProduceResult produced = STREAMIT__V1__PRODUCE_RESULT__INIT;
     Streamit__V1__FetchResult fetched = STREAMIT__V1__FETCH_RESULT__INIT;
     Streamit__V1__ListOffsetsResult listed = STREAMIT__V1__LIST_OFFSETS_RESULT__INIT;
-    if (row->answered) {
-        rpc_put_bytes(builder, number, row->result);
+    if (partition->has_response) {
+        rpc_put_bytes(builder, number, partition->result);
         return;
     }
-    Streamit__V1__Error *error = rpc_error_new(&builder->arena, row->err.code, &row->err);
+    Streamit__V1__Error *error =
+        rpc_error_new(&builder->arena, partition->err.code, &partition->err);
     builder->failed = builder->failed || error == NULL;
-    rpc_error_retry(error, row->retry_after_ms);
-    produced.topic = fetched.topic = listed.topic = (char *)row->name;
-    produced.partition = fetched.partition = listed.partition = row->index;
+    rpc_error_retry(error, partition->retry_after_ms);
+    produced.topic = fetched.topic = listed.topic = (char *)partition->name;
+    produced.partition = fetched.partition = listed.partition = partition->index;
     produced.error = fetched.error = listed.error = error;
     produced.leader_epoch = fetched.leader_epoch = listed.leader_epoch = -1;
     produced.base_offset = produced.log_start = produced.append_time_ms = -1;
     fetched.high_watermark = fetched.last_stable = fetched.log_start = -1;
-    fetched.next_offset = row->offset;
+    fetched.next_offset = partition->offset;
     listed.offset = listed.found_ms = -1;
     rpc_put_message(builder, number,
                     route->method->handle == rpc_produce_handle ? &produced.base
@@ -330,10 +334,10 @@ void rpc_route_put_result(const struct rpc_route *route, const struct rpc_route_
                                                                 : &listed.base);
 }
 
-Streamit__V1__FetchResult *rpc_route_fetched(const struct rpc_route_row *row,
+Streamit__V1__FetchResult *rpc_route_fetched(const struct rpc_route_partition *partition,
                                              struct net_arena *arena, struct cursor *records)
 {
-    struct cursor cur = *records = row->result, head = cur;
+    struct cursor cur = *records = partition->result, head = cur;
     uint32_t number, type;
     while (rpc_read_key(&cur, &number, &type) && number < FIRST_RECORDS_FIELD &&
            rpc_skip_field(&cur, type)) {
@@ -348,16 +352,17 @@ Streamit__V1__FetchResult *rpc_route_fetched(const struct rpc_route_row *row,
 static void put_fetched(const struct rpc_route *route, struct rpc_builder *builder)
 {
     uint64_t taken = 0, limit = route->fetch_bytes + route->fetch_bytes / UINT64_C(8);
-    for (const struct rpc_route_row *row = route->rows; row < route->rows + route->row_count;
-         row++) {
+    for (const struct rpc_route_partition *partition = route->partitions;
+         partition < route->partitions + route->partition_count; partition++) {
         struct cursor records = {.left = 0};
         Streamit__V1__FetchResult *result =
-            row->answered ? rpc_route_fetched(row, &builder->arena, &records) : NULL;
+            partition->has_response ? rpc_route_fetched(partition, &builder->arena, &records)
+                                    : NULL;
         if (result == NULL || records.left == 0 || taken == 0 || taken + records.left <= limit) {
             taken += records.left;
-            rpc_route_put_result(route, row, builder, FETCH_RESULTS);
+            rpc_route_put_result(route, partition, builder, FETCH_RESULTS);
         } else {
-            result->next_offset = row->offset;
+            result->next_offset = partition->offset;
             result->leader_epoch = -1;
             rpc_put_message(builder, FETCH_RESULTS, &result->base);
         }
@@ -370,12 +375,12 @@ void rpc_route_put_response(const struct rpc_route *route, struct rpc_builder *b
         put_fetched(route, builder);
         return;
     }
-    for (const struct rpc_route_row *row = route->rows; row < route->rows + route->row_count;
-         row++) {
+    for (const struct rpc_route_partition *partition = route->partitions;
+         partition < route->partitions + route->partition_count; partition++) {
         if (route->target == RPC_TO_LEADERS) {
-            rpc_route_put_result(route, row, builder, rpc_route_result_field(route));
+            rpc_route_put_result(route, partition, builder, rpc_route_result_field(route));
         } else { /* protobuf joins the lists of consecutive messages */
-            rpc_put_raw(builder, row->result);
+            rpc_put_raw(builder, partition->result);
         }
     }
     if (route->target == RPC_TO_ALL) { /* the last value of a field counts */
@@ -383,18 +388,19 @@ void rpc_route_put_response(const struct rpc_route *route, struct rpc_builder *b
     }
 }
 
-const struct rpc_route_row *rpc_route_failure(const struct rpc_route *route)
+const struct rpc_route_partition *rpc_route_failure(const struct rpc_route *route)
 {
-    const struct rpc_route_row *end = route->rows + route->row_count, *row = route->rows;
+    const struct rpc_route_partition *end = route->partitions + route->partition_count,
+                                     *row = route->partitions;
     if (route->target != RPC_TO_LEADERS) {
-        while (row < end && row->answered) {
+        while (row < end && row->has_response) {
             row++;
         }
         return row < end ? row : NULL;
     }
-    while (row < end && row->call_failed && row->err.code == route->rows->err.code &&
-           row->err.traits == route->rows->err.traits) {
+    while (row < end && row->call_failed && row->err.code == route->partitions->err.code &&
+           row->err.traits == route->partitions->err.traits) {
         row++;
     }
-    return row == end ? route->rows : NULL;
+    return row == end ? route->partitions : NULL;
 }

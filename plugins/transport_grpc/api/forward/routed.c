@@ -40,8 +40,9 @@ static bool unary_postpone(struct unary *call)
     struct rpc_call *rpc = call->job.rpc;
     uint64_t now_us = rpc_job_now_us(&call->job);
     bool unknown = false;
-    for (uint32_t i = 0; route->produce != NULL && i < route->row_count; i++) {
-        unknown = unknown || (route->produce->rows[i].by_key && route->rows[i].index < 0);
+    for (uint32_t i = 0; route->produce != NULL && i < route->partition_count; i++) {
+        unknown =
+            unknown || (route->produce->partitions[i].by_key && route->partitions[i].index < 0);
     }
     if (!unknown || now_us >= rpc->request.received_us + RPC_NEW_TOPIC_US) {
         return false;
@@ -76,7 +77,7 @@ static void unary_step(struct rpc_job *job)
     if (!rpc_route_step(route)) {
         return;
     }
-    const struct rpc_route_row *failure = rpc_route_failure(route);
+    const struct rpc_route_partition *failure = rpc_route_failure(route);
     if (rc != STI_OK && !route->method->changes) { /* the outcome of a change is always reported */
         rpc_job_end(job, rc, &err);
     } else if (failure != NULL) {
@@ -84,7 +85,7 @@ static void unary_step(struct rpc_job *job)
         rpc_job_end(job, failure->err.code, &failure->err);
     } else {
         rpc_route_put_response(route, &response);
-        rpc_job_answer(job, &response);
+        rpc_job_respond(job, &response);
     }
     rpc_route_free(route);
 }
@@ -129,10 +130,11 @@ static bool has_failure(const struct stream *stream, uint64_t key)
 }
 
 /* A row with `by_key` fails as partition -1 if it cannot be divided. That stops its whole topic. */
-static bool is_behind_failure(const struct stream *stream, const struct rpc_route_row *row)
+static bool is_behind_failure(const struct stream *stream,
+                              const struct rpc_route_partition *partition)
 {
-    return stream->failure_count > 0 &&
-           (has_failure(stream, row->key) || has_failure(stream, rpc_route_key(row, -1)));
+    return stream->failure_count > 0 && (has_failure(stream, partition->key) ||
+                                         has_failure(stream, rpc_route_key(partition, -1)));
 }
 
 /* Forget the failures that the client has read, and refuse the rows behind the others. */
@@ -145,10 +147,11 @@ static void refuse_behind_failures(struct stream *stream)
         kept += stream->failures[i].id > stream->last_answered;
     }
     stream->failure_count = kept;
-    for (struct rpc_route_row *row = route->rows; row < route->rows + route->row_count; row++) {
-        if (row->state == RPC_ROW_WAITING && is_behind_failure(stream, row)) {
-            rpc_route_row_behind(row);
-            rpc_route_refuse(route, row);
+    for (struct rpc_route_partition *partition = route->partitions;
+         partition < route->partitions + route->partition_count; partition++) {
+        if (partition->state == RPC_PARTITION_WAITING && is_behind_failure(stream, partition)) {
+            rpc_route_partition_behind(partition);
+            rpc_route_refuse(route, partition);
         }
     }
 }
@@ -159,9 +162,9 @@ static int remember_failures(struct stream *stream, struct sti_err *err)
     const struct rpc_route *route = stream->route;
     struct rpc_call *rpc = stream->job.rpc;
     size_t count = stream->failure_count;
-    for (const struct rpc_route_row *row = route->rows; row < route->rows + route->row_count;
-         row++) {
-        if (row->appended || is_behind_failure(stream, row)) {
+    for (const struct rpc_route_partition *partition = route->partitions;
+         partition < route->partitions + route->partition_count; partition++) {
+        if (partition->appended || is_behind_failure(stream, partition)) {
             continue;
         }
         if (count >= (size_t)rpc->api->conf->stream_partitions_max) {
@@ -171,7 +174,7 @@ static int remember_failures(struct stream *stream, struct sti_err *err)
                                count);
         }
         if (count == stream->failure_count) { /* the first new one */
-            size_t size = (count + route->row_count) * sizeof(struct failure);
+            size_t size = (count + route->partition_count) * sizeof(struct failure);
             struct failure *grown = realloc(stream->failures, size);
             if (grown == NULL) {
                 return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a stream");
@@ -179,7 +182,7 @@ static int remember_failures(struct stream *stream, struct sti_err *err)
             stream->failures = grown;
             net_arena_cover(&rpc->arena, size);
         }
-        stream->failures[count++] = (struct failure){row->key, stream->last_id};
+        stream->failures[count++] = (struct failure){partition->key, stream->last_id};
     }
     if (count > stream->failure_count) {
         stream->failure_count = count;
@@ -212,13 +215,13 @@ static int request_begin(struct stream *stream, struct sti_err *err)
     return STI_OK;
 }
 
-static int request_answer(struct stream *stream, struct sti_err *err)
+static int request_respond(struct stream *stream, struct sti_err *err)
 {
     struct rpc_route *route = stream->route;
     struct rpc_builder builder = {.slices = NULL};
     rpc_put_varint(&builder, RESULT_ID, stream->last_id);
-    for (uint32_t i = 0; i < route->row_count; i++) {
-        rpc_route_put_result(route, &route->rows[i], &builder, RESULT_PARTITIONS);
+    for (uint32_t i = 0; i < route->partition_count; i++) {
+        rpc_route_put_result(route, &route->partitions[i], &builder, RESULT_PARTITIONS);
     }
     struct rpc_message *result = rpc_builder_finish(&builder, route->arena.account);
     builder.failed = result == NULL;
@@ -254,7 +257,7 @@ static void stream_step(struct rpc_job *job)
             rpc_job_wake(job, false);
             return;
         }
-        if (stream->route != NULL && request_answer(stream, &err) != STI_OK) {
+        if (stream->route != NULL && request_respond(stream, &err) != STI_OK) {
             *end = err;
         }
         if (end->code != STI_OK || stream->half_closed) {

@@ -24,21 +24,21 @@ static void on_result(struct rpc_reader *reader, struct rpc_position *position,
                       const struct rpc_reading *reading)
 {
     struct stream *stream = STI_CONTAINER_OF(reader, struct stream, reader);
-    const struct rpc_route_row *row = reading->row;
+    const struct rpc_route_partition *partition = reading->row;
     /* A round gives up on a partition without a leader as soon as another one has a result. */
     bool awaits_leader =
-        row->err.code == STI_E_UNAVAILABLE &&
+        partition->err.code == STI_E_UNAVAILABLE &&
         rpc_position_failing_ms(position, rpc_job_now_us(&stream->job)) < RPC_PATIENCE_MS;
     if (awaits_leader ||
-        (row->err.code == STI_E_THROTTLED && row->retry_after_ms <= stream->wait_ms)) {
+        (partition->err.code == STI_E_THROTTLED && partition->retry_after_ms <= stream->wait_ms)) {
         return;
     }
-    if (row->err.code != STI_OK) {
+    if (partition->err.code != STI_OK) {
         rpc_reader_remove(position);
         stream->left--;
     }
-    if (row->err.code != STI_OK || reading->advanced || reading->first_epoch) {
-        rpc_route_put_result(reading->route, row, &stream->message, RESULTS);
+    if (partition->err.code != STI_OK || reading->advanced || reading->first_epoch) {
+        rpc_route_put_result(reading->route, partition, &stream->message, RESULTS);
     }
 }
 

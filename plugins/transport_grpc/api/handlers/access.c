@@ -26,7 +26,7 @@ static void on_login(struct sti_login *call)
     response.token = call->token.text;
     response.principal = call->token.principal;
     response.expires_in_ms = call->token.expires_in_ms;
-    rpc_reply(rpc, &response.base);
+    rpc_respond(rpc, &response.base);
     rpc_unref(rpc);
 }
 
@@ -125,7 +125,7 @@ static void on_done(struct sti_access *call)
         response.acls = (Streamit__V1__Acl **)access->list.rows;
         response.n_acls = access->list.count;
     }
-    rpc_reply(access->rpc, &response.base);
+    rpc_respond(access->rpc, &response.base);
     rpc_unref(access->rpc);
 }
 

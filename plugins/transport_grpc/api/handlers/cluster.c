@@ -110,7 +110,7 @@ static void on_described(void *arg, const struct sti_cluster_info *info)
     counts.moving = info->moving;
     response.partitions = &counts;
     self_fill(rpc, info, &response);
-    rpc_reply(rpc, &response.base);
+    rpc_respond(rpc, &response.base);
 }
 
 void rpc_describe_cluster_handle(struct rpc_call *rpc)
@@ -138,7 +138,7 @@ static void on_changed(struct sti_cluster_change *change)
     if (change->status == STI_OK) {
         Streamit__V1__ChangeClusterResponse response = STREAMIT__V1__CHANGE_CLUSTER_RESPONSE__INIT;
         response.changed = change->changed;
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     } else {
         rpc_finish(rpc, change->status, &change->err);
     }

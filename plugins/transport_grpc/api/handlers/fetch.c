@@ -1,6 +1,6 @@
 /* fetch.c -- Fetch: a long poll that ends with data, a timeout, a closed call, or a drain.
  *
- * A fetch that may wait is parked in its shard. It may be cancelled at the broker only after fetch
+ * A fetch that may wait is listed in its shard. It may be cancelled at the broker only after fetch
  * has returned and before `done` runs. rpc->mu ensures that: `done` takes it first, and
  * fetch_cancel is called under it. The lock is recursive, because the broker may run `done` inside
  * fetch_cancel.
@@ -106,7 +106,7 @@ static struct rpc_fetch *fetch_make(struct rpc_call *rpc, const Streamit__V1__Fe
             (request->partitions[i]->known_last_epoch_case != 0 && rows[i].last_epoch < 0);
     }
     fetch->rpc = rpc;
-    fetch->rows = rows;
+    fetch->partitions = rows;
     fetch->max_bytes = max_bytes;
     fetch->decode = request->decode != 0;
     bool files = rpc->wire->files && !fetch->decode;
@@ -386,7 +386,7 @@ int rpc_fetch_out(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_e
     struct sti_fetch_row *row = fetch->call.rows[message->count];
     struct rpc_fetch_out *out = &message->outs[message->count];
     Streamit__V1__FetchResult *result = &out->result;
-    *out = (struct rpc_fetch_out){.row = row,
+    *out = (struct rpc_fetch_out){.data = row,
                                   .decoded = fetch->decode,
                                   .records = sti_slice_borrow(NULL, 0),
                                   .last_epoch = -1};
@@ -466,7 +466,7 @@ void rpc_fetch_cancel(struct rpc_call *rpc)
     if (fetch != NULL) {
         drop_if_closed(fetch);
     }
-    if (fetch != NULL && rpc->with_broker && !fetch->answered) {
+    if (fetch != NULL && rpc->with_broker && !fetch->has_response) {
         rpc_broker(rpc->api)->fetch_cancel(rpc->api->broker.self, &fetch->call);
     }
 }
@@ -480,7 +480,7 @@ void rpc_fetch_drain(struct rpc_call *rpc)
 
 /* Encode and send the response. @return STI_OK, RPC_FOUND_LARGE, or the error with which the caller
  * finishes the call */
-static int answer(struct rpc_call *rpc, struct rpc_fetch *fetch, struct sti_err *err)
+static int respond(struct rpc_call *rpc, struct rpc_fetch *fetch, struct sti_err *err)
 {
     size_t slice_count = 0;
     struct sti_fetch *call = &fetch->call;
@@ -505,7 +505,7 @@ static int answer(struct rpc_call *rpc, struct rpc_fetch *fetch, struct sti_err 
         if (fetch->decode) {
             rpc_client_reduce_charge(rpc, net_slices_weight(slices, slice_count));
         }
-        rpc_answer(rpc, slices, slice_count);
+        rpc_respond_slices(rpc, slices, slice_count);
         return STI_OK;
     }
     return rc != STI_OK ? rc : sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
@@ -522,7 +522,7 @@ static void finish(struct rpc_fetch *fetch)
     } else {
         int rc = rpc_context_recheck(rpc, &err);
         if (rc == STI_OK) {
-            rc = answer(rpc, fetch, &err);
+            rc = respond(rpc, fetch, &err);
         }
         if (rc == RPC_FOUND_LARGE) {
             rpc_fetch_post(fetch); /* on_task again */
@@ -547,9 +547,9 @@ static void on_fetched(struct sti_fetch *call)
     struct rpc_fetch *fetch = call->user;
     struct rpc_call *rpc = fetch->rpc;
     pthread_mutex_lock(&rpc->mu);
-    fetch->answered = true;
+    fetch->has_response = true;
     pthread_mutex_unlock(&rpc->mu);
-    rpc_unpark(rpc);
+    rpc_delayed_remove(rpc);
     struct sti_err err;
     if (!rpc_fetch_needs_executor(fetch)) {
         finish(fetch);
@@ -571,7 +571,7 @@ static void fetch_begin(struct rpc_call *rpc, struct rpc_fetch *fetch)
     sti_err_clear(&err);
     int rc = STI_OK;
     if (fetch->call.max_wait_ms > 0) {
-        rpc_park(rpc);
+        rpc_delayed_add(rpc);
         rc = rpc_client_wait(rpc, &err);
     }
     rpc_ref(rpc); /* for the broker */
@@ -580,7 +580,7 @@ static void fetch_begin(struct rpc_call *rpc, struct rpc_fetch *fetch)
         rc = rpc_broker(api)->fetch(api->broker.self, &fetch->call, &err);
     }
     if (rc != STI_OK) {
-        rpc_unpark(rpc);
+        rpc_delayed_remove(rpc);
         rpc_finish(rpc, rc, &err);
         rpc_unref(rpc);
     } else {

@@ -17,7 +17,7 @@ struct rpc_fetch {
     struct sti_task task; /* first; decodes on the executor */
     struct rpc_call *rpc;
     struct sti_fetch call;
-    struct sti_fetch_row *rows;
+    struct sti_fetch_row *partitions;
     /* The message that is being built. It is interrupted at a row with a large batch. */
     struct rpc_fetch_message {
         struct net_arena arena;     /* FetchStream only */
@@ -28,11 +28,11 @@ struct rpc_fetch {
     } message;
     uint32_t max_bytes; /* of the request; see rpc_fetch_limit */
     bool decode;
-    bool answered; /* the broker's `done` has started. @locks rpc->mu */
-    bool queued;   /* the rows wait in rpc_fetch_post. @locks rpc->mu */
+    bool has_response; /* the broker's `done` has started. @locks rpc->mu */
+    bool queued;       /* the rows wait in rpc_fetch_post. @locks rpc->mu */
     /* FetchStream only */
     bool streamed;
-    uint32_t rows_left;       /* those in the watch; an error removes a row */
+    uint32_t partitions_left; /* those in the watch; an error removes a row */
     bool epochs_wanted;       /* the first message reports epochs that the client did not send */
     uint32_t wait_ms;         /* longest time without a message */
     uint32_t min_bytes;       /* of the request */
@@ -48,7 +48,7 @@ struct rpc_fetch {
 /* One row of a message. */
 struct rpc_fetch_out {
     Streamit__V1__FetchResult result; /* without batches, records and aborted transactions */
-    struct sti_fetch_row *row;        /* its slices are the batches */
+    struct sti_fetch_row *data;       /* its slices are the batches */
     bool decoded;
     struct sti_slice records; /* when decoded: field 14 as encoded */
     int32_t last_epoch;       /* epoch of the last returned batch; -1: none */

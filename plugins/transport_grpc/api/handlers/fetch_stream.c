@@ -8,7 +8,7 @@
  * THROTTLED the stream waits and retries by itself, unless the wait is longer than max_wait_ms; then
  * the client gets the error.
  *
- * The rows are in a watch of the broker. So a round has only the rows with news, and they take
+ * The rows are in a watch of the broker. So a round has only the rows with changes, and they take
  * turns: a partition with much data does not starve the others.
  *
  * An idle stream needs no input from its client, so it must not repeat quickly. After an empty
@@ -112,7 +112,7 @@ static void advance_rows(struct rpc_fetch *fetch, const struct rpc_fetch_out *ou
 {
     struct rpc_api *api = fetch->rpc->api;
     for (size_t i = 0; i < count; i++) {
-        struct sti_fetch_row *row = outs[i].row;
+        struct sti_fetch_row *row = outs[i].data;
         bool moved = row->offset != outs[i].result.next_offset;
         row->offset = outs[i].result.next_offset;
         if (row->diverging_offset >= 0) {
@@ -124,7 +124,7 @@ static void advance_rows(struct rpc_fetch *fetch, const struct rpc_fetch_out *ou
         }
         if (row->status != STI_OK) {
             rpc_broker(api)->watch_remove(api->broker.self, fetch->call.watch, row);
-            fetch->rows_left--;
+            fetch->partitions_left--;
         } else if (moved) { /* only a new row can fail */
             (void)rpc_broker(api)->watch_update(api->broker.self, fetch->call.watch, row);
         }
@@ -137,10 +137,10 @@ static size_t collect_updates(const struct rpc_fetch *fetch, struct rpc_fetch_ou
 {
     size_t n = 0;
     for (size_t i = 0; i < count; i++) {
-        if (outs[i].row->status != STI_OK || outs[i].row->slice_count > 0 ||
-            outs[i].row->diverging_offset >= 0 ||
-            (fetch->epochs_wanted && outs[i].row->last_epoch < 0 &&
-             outs[i].row->current_leader_epoch >= 0) ||
+        if (outs[i].data->status != STI_OK || outs[i].data->slice_count > 0 ||
+            outs[i].data->diverging_offset >= 0 ||
+            (fetch->epochs_wanted && outs[i].data->last_epoch < 0 &&
+             outs[i].data->current_leader_epoch >= 0) ||
             outs[i].records.len > 0) {
             updates[n++] = outs[i];
             outs[i].records = sti_slice_borrow(NULL, 0); /* moved */
@@ -199,7 +199,7 @@ static int check_errors(struct rpc_call *rpc, const struct rpc_fetch_message *me
 {
     size_t bytes = 0;
     for (size_t i = 0; i < message->count; i++) {
-        const struct sti_fetch_row *row = message->outs[i].row;
+        const struct sti_fetch_row *row = message->outs[i].data;
         bytes += row->status != STI_OK ? strlen(row->topic) + strlen(row->err.msg) : 0;
     }
     return bytes <= ERROR_BYTES_FREE ? STI_OK : net_arena_check(&rpc->arena, bytes, err);
@@ -207,8 +207,8 @@ static int check_errors(struct rpc_call *rpc, const struct rpc_fetch_message *me
 
 /* Send a filled message.
  * @param sent  out: false if there is nothing to send yet */
-static int answer(struct rpc_fetch *fetch, struct rpc_fetch_message *message, bool *sent,
-                  struct sti_err *err)
+static int respond(struct rpc_fetch *fetch, struct rpc_fetch_message *message, bool *sent,
+                   struct sti_err *err)
 {
     struct rpc_fetch_out *outs = message->outs;
     bool progress = false;
@@ -219,7 +219,7 @@ static int answer(struct rpc_fetch *fetch, struct rpc_fetch_message *message, bo
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
     for (size_t i = 0; i < count; i++) {
-        progress = progress || outs[i].result.next_offset != outs[i].row->offset;
+        progress = progress || outs[i].result.next_offset != outs[i].data->offset;
     }
     size_t n = collect_updates(fetch, outs, updates, count);
     *sent = n > 0 || (!progress && fetch->pause_ms == 0) ||
@@ -260,13 +260,13 @@ static void step(struct rpc_fetch *fetch)
         rpc_fetch_post(fetch); /* on_step_task again */
         return;
     }
-    struct rpc_fetch_message message = fetch->message; /* the next round may begin in `answer` */
+    struct rpc_fetch_message message = fetch->message; /* the next round may begin in `respond` */
     fetch->message = (struct rpc_fetch_message){.outs = NULL};
     if (rc == STI_OK) {
         rc = check_errors(rpc, &message, &err);
     }
     if (rc == STI_OK) {
-        rc = answer(fetch, &message, &sent, &err);
+        rc = respond(fetch, &message, &sent, &err);
     }
     rpc_fetch_out_free(message.outs, message.count);
     net_arena_fini(&message.arena);
@@ -290,7 +290,7 @@ static void on_fetched(struct sti_fetch *call)
     struct rpc_fetch *fetch = call->user;
     struct rpc_call *rpc = fetch->rpc;
     pthread_mutex_lock(&rpc->mu);
-    fetch->answered = true;
+    fetch->has_response = true;
     pthread_mutex_unlock(&rpc->mu);
     struct sti_err err;
     if (!rpc_fetch_needs_executor(fetch)) {
@@ -314,7 +314,7 @@ void rpc_fetch_stream_sent(struct rpc_call *rpc)
     pthread_mutex_unlock(&rpc->mu);
     if (rpc_context_continues(rpc, &err) != STI_OK) {
         rpc_stream_end(fetch->rpc, err.code, &err);
-    } else if (fetch->rows_left == 0) {
+    } else if (fetch->partitions_left == 0) {
         rpc_stream_end(fetch->rpc, STI_OK, NULL);
     } else if (fetch->pause_ms > 0) {
         begin_later(fetch);
@@ -332,7 +332,7 @@ static void begin(struct rpc_fetch *fetch)
     struct sti_err err;
     sti_err_clear(&err);
     pthread_mutex_lock(&rpc->mu);
-    fetch->answered = false;
+    fetch->has_response = false;
     rpc->with_broker = false;
     uint64_t round = ++fetch->round;
     pthread_mutex_unlock(&rpc->mu);
@@ -354,7 +354,7 @@ static void begin(struct rpc_fetch *fetch)
         rpc_stream_end(fetch->rpc, rc, &err);
     } else {
         pthread_mutex_lock(&rpc->mu);
-        if (fetch->round == round && !fetch->answered) {
+        if (fetch->round == round && !fetch->has_response) {
             rpc->with_broker = true;
             if (rpc->closed || atomic_load(&api->draining)) {
                 rpc_fetch_cancel(rpc);
@@ -396,10 +396,11 @@ static bool watch_rows(struct rpc_fetch *fetch)
     struct rpc_api *api = fetch->rpc->api;
     struct sti_watch *watch = rpc_broker(api)->watch_open(api->broker.self);
     fetch->call.watch = fetch->rpc->watch = watch;
-    fetch->rows_left = fetch->call.row_count;
+    fetch->partitions_left = fetch->call.row_count;
     bool ok = watch != NULL;
-    for (uint32_t i = 0; ok && i < fetch->rows_left; i++) {
-        ok = rpc_broker(api)->watch_update(api->broker.self, watch, &fetch->rows[i]) == STI_OK;
+    for (uint32_t i = 0; ok && i < fetch->partitions_left; i++) {
+        ok =
+            rpc_broker(api)->watch_update(api->broker.self, watch, &fetch->partitions[i]) == STI_OK;
     }
     return ok;
 }
@@ -424,7 +425,7 @@ void rpc_fetch_stream_handle(struct rpc_call *rpc)
         rpc_stream_end(rpc, sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a stream"), &err);
         return;
     }
-    rpc_park(rpc);
+    rpc_delayed_add(rpc);
     rpc->wire->open(rpc);
     begin(fetch);
 }

@@ -22,7 +22,7 @@ static void on_altered(struct sti_group_settings *call)
         call->status = call->err.code = STI_E_INVALID_ARGUMENT;
     }
     if (call->status == STI_OK) {
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     } else {
         rpc->retry_after_ms = call->retry_after_ms;
         rpc_finish(rpc, call->status, &call->err);

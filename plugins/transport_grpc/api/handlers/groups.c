@@ -1,6 +1,6 @@
 /* groups.c -- groups: PollAssignment, which waits, and the calls about offsets and groups.
  *
- * A waiting poll is parked like a fetch. If its call is closed, group_poll_cancel notifies the
+ * A waiting poll is delayed like a fetch. If its call is closed, group_poll_cancel notifies the
  * broker, and the member has a moment to poll again. A draining node fails all polls with
  * UNAVAILABLE, so that the members find the next coordinator. If only the listener ends, they get
  * `unchanged`, and their next poll reaches its successor.
@@ -309,7 +309,7 @@ struct waiting_member {
     bool answered; /* @locks rpc->mu */
 };
 
-static void poll_reply(struct rpc_call *rpc, const struct sti_group_poll *call)
+static void poll_respond(struct rpc_call *rpc, const struct sti_group_poll *call)
 {
     Streamit__V1__PollAssignmentResponse response = STREAMIT__V1__POLL_ASSIGNMENT_RESPONSE__INIT;
     struct sti_slice packed;
@@ -327,22 +327,22 @@ static void poll_reply(struct rpc_call *rpc, const struct sti_group_poll *call)
         response.n_assigned = 0;
     }
     if (response.assigned != NULL && rpc_pack(&rpc->arena, &response.base, &packed)) {
-        rpc_answer(rpc, &packed, 1);
+        rpc_respond_slices(rpc, &packed, 1);
     } else {
         rpc_no_memory(rpc);
     }
 }
 
-/* Answer a poll that a drain has cancelled. */
+/* Respond to a poll that a drain has cancelled. */
 static void poll_drained(struct rpc_call *rpc, const struct sti_group_poll *call)
 {
     const struct sti_host *host = rpc->api->host;
     struct sti_err err;
     if (host->node_state(host->ctx) == STI_NODE_READY && call->member_id[0] != '\0') {
-        poll_reply(rpc, &(struct sti_group_poll){.member = call->member_id,
-                                                 .member_epoch = call->member_epoch,
-                                                 .epoch = call->member_epoch,
-                                                 .unchanged = true});
+        poll_respond(rpc, &(struct sti_group_poll){.member = call->member_id,
+                                                   .member_epoch = call->member_epoch,
+                                                   .epoch = call->member_epoch,
+                                                   .unchanged = true});
     } else {
         fail(rpc, rpc_shutting_down(rpc->api, &err), &err, -1, 0);
     }
@@ -359,7 +359,7 @@ static void on_polled(struct sti_group_poll *call)
     member->answered = true;
     bool closed = rpc->closed;
     pthread_mutex_unlock(&rpc->mu);
-    rpc_unpark(rpc);
+    rpc_delayed_remove(rpc);
     if (closed) { /* the client is gone */
         rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
         if (call->status == STI_OK) {
@@ -370,7 +370,7 @@ static void on_polled(struct sti_group_poll *call)
     } else if (call->status != STI_OK) {
         fail(rpc, call->status, &call->err, call->leader_hint, call->retry_after_ms);
     } else {
-        poll_reply(rpc, call);
+        poll_respond(rpc, call);
     }
     rpc_unref(rpc);
 }
@@ -442,7 +442,7 @@ void rpc_poll_assignment_handle(struct rpc_call *rpc)
     struct waiting_member *member = member_new(rpc, request, &err);
     member_returns(rpc, request->group, request->member_id);
     int rc = member == NULL ? err.code : STI_OK;
-    rpc_park(rpc);
+    rpc_delayed_add(rpc);
     if (rc == STI_OK) {
         rc = rpc_client_wait(rpc, &err);
     }
@@ -451,7 +451,7 @@ void rpc_poll_assignment_handle(struct rpc_call *rpc)
         rc = broker->group_poll(api->broker.self, &member->call, &err);
     }
     if (rc != STI_OK) {
-        rpc_unpark(rpc);
+        rpc_delayed_remove(rpc);
         rpc_finish(rpc, rc, &err);
         rpc_unref(rpc);
     } else {
@@ -465,17 +465,17 @@ void rpc_poll_assignment_handle(struct rpc_call *rpc)
     rpc_unref(rpc);
 }
 
-/* ---- answers of the other calls ---- */
+/* ---- responses of the other calls ---- */
 
 /* CommitOffsetsResponse, FetchOffsetsResponse and ResetOffsetsResponse have the same one field. */
-static void reply_rows(struct rpc_call *rpc, uint32_t count,
-                       const struct sti_group_row *const *rows)
+static void respond_rows(struct rpc_call *rpc, uint32_t count,
+                         const struct sti_group_row *const *rows)
 {
     Streamit__V1__CommitOffsetsResponse response = STREAMIT__V1__COMMIT_OFFSETS_RESPONSE__INIT;
     response.n_partitions = count;
     response.partitions = rows_out(rpc, count, rows);
     if (response.partitions != NULL) {
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     } else {
         rpc_no_memory(rpc);
     }
@@ -502,7 +502,7 @@ static Streamit__V1__GroupType type_of(const struct sti_group_info *group)
                                           : STREAMIT__V1__GROUP_TYPE__GROUP_CONSUMER;
 }
 
-static void reply_list(struct rpc_call *rpc, const struct sti_group_call *call)
+static void respond_list(struct rpc_call *rpc, const struct sti_group_call *call)
 {
     Streamit__V1__ListGroupsResponse response = STREAMIT__V1__LIST_GROUPS_RESPONSE__INIT;
     Streamit__V1__GroupSummary *groups =
@@ -532,7 +532,7 @@ static void reply_list(struct rpc_call *rpc, const struct sti_group_call *call)
         response.groups[i] = &groups[i];
     }
     response.n_groups = call->group_count;
-    rpc_reply(rpc, &response.base);
+    rpc_respond(rpc, &response.base);
 }
 
 static bool members_out(struct rpc_call *rpc, const struct sti_group_info *from,
@@ -630,7 +630,7 @@ static bool waits_out(struct rpc_call *rpc, const struct sti_group_info *from,
     return true;
 }
 
-static void reply_description(struct rpc_call *rpc, const struct sti_group_info *from)
+static void respond_description(struct rpc_call *rpc, const struct sti_group_info *from)
 {
     Streamit__V1__DescribeGroupResponse response = STREAMIT__V1__DESCRIBE_GROUP_RESPONSE__INIT;
     response.group = (char *)from->name;
@@ -654,14 +654,14 @@ static void reply_description(struct rpc_call *rpc, const struct sti_group_info 
         rpc_finish(rpc, rc, &err);
     } else if (members_out(rpc, from, &response) && offsets_out(rpc, from, &response) &&
                waits_out(rpc, from, &response)) {
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     } else {
         rpc_no_memory(rpc);
     }
 }
 
 /* Describe a group that does not exist by its settings. Without any, the call fails. */
-static void reply_missing(struct rpc_call *rpc, const struct sti_group_call *call)
+static void respond_missing(struct rpc_call *rpc, const struct sti_group_call *call)
 {
     Streamit__V1__DescribeGroupResponse response = STREAMIT__V1__DESCRIBE_GROUP_RESPONSE__INIT;
     struct sti_err err;
@@ -673,7 +673,7 @@ static void reply_missing(struct rpc_call *rpc, const struct sti_group_call *cal
             response.config[i]->source == STREAMIT__V1__CONFIG_SOURCE__CONFIG_GROUP;
     }
     if (response.settings_only) {
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     } else if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
         rpc_finish(rpc, rc, &err);
     } else {
@@ -683,14 +683,14 @@ static void reply_missing(struct rpc_call *rpc, const struct sti_group_call *cal
 
 struct operation {
     struct sti_group_call call; /* first */
-    struct sti_task reply;
+    struct sti_task response;
 };
 
-static void on_reply_turn(struct sti_task *task)
+static void on_response_task(struct sti_task *task)
 {
-    const struct sti_group_call *call = &STI_CONTAINER_OF(task, struct operation, reply)->call;
+    const struct sti_group_call *call = &STI_CONTAINER_OF(task, struct operation, response)->call;
     struct rpc_call *rpc = call->user;
-    reply_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
+    respond_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
     rpc_unref(rpc);
 }
 
@@ -737,25 +737,25 @@ static void on_called(struct sti_group_call *call)
     /* The responses to LeaveGroup, DeleteGroup and DeleteOffsets have no fields. */
     Streamit__V1__LeaveGroupResponse empty = STREAMIT__V1__LEAVE_GROUP_RESPONSE__INIT;
     if (call->status == STI_E_NOT_FOUND && call->operation == STI_GROUP_DESCRIBE) {
-        reply_missing(rpc, call);
+        respond_missing(rpc, call);
     } else if (call->status != STI_OK) {
         fail(rpc, call->status, &call->err, call->leader_hint, call->retry_after_ms);
     } else if (call->operation == STI_GROUP_COMMIT || call->operation == STI_GROUP_OFFSETS) {
         if (call->row_count > INLINE_ROWS_MAX && keep_rows(rpc, call)) {
             struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
-            op->reply.run = on_reply_turn;
-            rpc_post(rpc, &op->reply);
+            op->response.run = on_response_task;
+            rpc_post(rpc, &op->response);
             return;
         }
-        reply_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
+        respond_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
     } else if (call->operation == STI_GROUP_RESET) {
-        reply_rows(rpc, call->groups[0]->row_count, call->groups[0]->rows);
+        respond_rows(rpc, call->groups[0]->row_count, call->groups[0]->rows);
     } else if (call->operation == STI_GROUP_LIST) {
-        reply_list(rpc, call);
+        respond_list(rpc, call);
     } else if (call->operation == STI_GROUP_DESCRIBE) {
-        reply_description(rpc, call->groups[0]);
+        respond_description(rpc, call->groups[0]);
     } else {
-        rpc_reply(rpc, &empty.base);
+        rpc_respond(rpc, &empty.base);
     }
     rpc_unref(rpc);
 }

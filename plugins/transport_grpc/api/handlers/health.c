@@ -63,7 +63,7 @@ void rpc_health_check_handle(struct rpc_call *rpc)
         Grpc__Health__V1__HealthCheckResponse response =
             GRPC__HEALTH__V1__HEALTH_CHECK_RESPONSE__INIT;
         response.status = current(rpc->api);
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     }
     rpc_unref(rpc);
 }

@@ -114,7 +114,7 @@ void rpc_find_leader_handle(struct rpc_call *rpc)
         response.node_id = node.node_id;
         response.host = host;
         response.leader_epoch = node.leader_epoch;
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     } else {
         rpc_finish(rpc, rc, &err);
     }

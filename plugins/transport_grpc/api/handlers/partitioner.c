@@ -81,17 +81,18 @@ static int key_partition(struct net_arena *arena, struct cursor record, int32_t 
 
 /* Choose the partition for the records without a key. A retry must get the same one on any node. */
 static int32_t keyless_partition(struct rpc_api *api, const struct rpc_produce *produce,
-                                 const struct rpc_produce_row *row, int32_t count)
+                                 const struct rpc_produce_partition *partition, int32_t count)
 {
     const struct sti_transaction *transaction = produce->call.transaction;
     uint8_t seed[16];
-    if (transaction == NULL && !row->has_producer) {
-        return (int32_t)(atomic_fetch_add(&api->keyless_rows, 1) % (uint32_t)count);
+    if (transaction == NULL && !partition->has_producer) {
+        return (int32_t)(atomic_fetch_add(&api->keyless_count, 1) % (uint32_t)count);
     }
-    store_le64(seed, (uint64_t)(transaction != NULL ? transaction->producer_id : row->producer_id));
+    store_le64(seed,
+               (uint64_t)(transaction != NULL ? transaction->producer_id : partition->producer_id));
     store_le32(seed + 8,
-               (uint32_t)(transaction != NULL ? transaction->epoch : row->producer_epoch));
-    store_le32(seed + 12, (uint32_t)row->sequence);
+               (uint32_t)(transaction != NULL ? transaction->epoch : partition->producer_epoch));
+    store_le32(seed + 12, (uint32_t)partition->sequence);
     return murmur2_partition(seed, sizeof seed, count);
 }
 
@@ -110,11 +111,14 @@ static struct share *share_get(struct split *split, int32_t partition)
 }
 
 static int split_init(struct split *split, struct net_arena *arena,
-                      const struct rpc_produce_row *row, uint32_t capacity, struct sti_err *err)
+                      const struct rpc_produce_partition *partition, uint32_t capacity,
+                      struct sti_err *err)
 {
     uint64_t per_share = sizeof(struct share) + 4 * sizeof(uint32_t) + FIELDS_BYTES_MAX;
-    int rc = net_arena_check(
-        arena, row->body.left + row->record_count * sizeof(uint32_t) + capacity * per_share, err);
+    int rc = net_arena_check(arena,
+                             partition->body.left + partition->record_count * sizeof(uint32_t) +
+                                 capacity * per_share,
+                             err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -123,7 +127,7 @@ static int split_init(struct split *split, struct net_arena *arena,
     }
     split->shares = net_arena_alloc(arena, capacity + 1u, sizeof *split->shares);
     split->slots = net_arena_alloc(arena, split->mask + 1, sizeof *split->slots);
-    split->share_of = net_arena_alloc(arena, row->record_count, sizeof *split->share_of);
+    split->share_of = net_arena_alloc(arena, partition->record_count, sizeof *split->share_of);
     return split->shares == NULL || split->slots == NULL || split->share_of == NULL ? no_memory(err)
                                                                                     : STI_OK;
 }
@@ -131,13 +135,13 @@ static int split_init(struct split *split, struct net_arena *arena,
 /* Find the shares of a row, at most `room`. If the topic is unknown or has too few partitions, all
  * records get the partition -1, and so the broker's error. */
 static int split_plan(struct split *split, struct rpc_call *rpc, struct net_arena *arena,
-                      const struct rpc_produce *produce, const struct rpc_produce_row *row,
+                      const struct rpc_produce *produce, const struct rpc_produce_partition *row,
                       uint32_t room, struct sti_err *err)
 {
     struct sti_location at = {
         .kind = STI_LOCATE_PARTITION, .request = &rpc->request, .name = row->topic, .index = -1};
     struct cursor cur = row->body, field, record;
-    memcpy(at.topic_id, row->row.topic_id, sizeof at.topic_id);
+    memcpy(at.topic_id, row->data.topic_id, sizeof at.topic_id);
     (void)rpc_locate(rpc->api, &at);
     int32_t count = row->partition_count == 0 ? at.partition_count : row->partition_count;
     count = count > at.partition_count ? 0 : count;
@@ -167,21 +171,22 @@ static int split_plan(struct split *split, struct rpc_call *rpc, struct net_aren
 
 /* Write the fields of a new row, and leave room for its records. @return false without memory */
 static bool share_begin(struct share *share, struct net_arena *arena,
-                        const struct rpc_produce_row *row)
+                        const struct rpc_produce_partition *partition)
 {
     static const uint8_t no_id[16];
     Streamit__V1__ProducePartition fields = STREAMIT__V1__PRODUCE_PARTITION__INIT;
     Streamit__V1__InitProducerResponse producer = STREAMIT__V1__INIT_PRODUCER_RESPONSE__INIT;
-    fields.topic = (char *)row->topic;
+    fields.topic = (char *)partition->topic;
     fields.partition = share->partition;
-    fields.topic_id.data = (uint8_t *)(uintptr_t)row->row.topic_id;
-    fields.topic_id.len = memcmp(row->row.topic_id, no_id, sizeof no_id) == 0 ? 0 : sizeof no_id;
-    fields.compression = (Streamit__V1__Compression)row->codec;
-    fields.sequence = row->sequence;
+    fields.topic_id.data = (uint8_t *)(uintptr_t)partition->data.topic_id;
+    fields.topic_id.len =
+        memcmp(partition->data.topic_id, no_id, sizeof no_id) == 0 ? 0 : sizeof no_id;
+    fields.compression = (Streamit__V1__Compression)partition->codec;
+    fields.sequence = partition->sequence;
     fields.sequence_gaps = true;
-    producer.producer_id = row->producer_id;
-    producer.producer_epoch = row->producer_epoch;
-    fields.producer = row->has_producer ? &producer : NULL;
+    producer.producer_id = partition->producer_id;
+    producer.producer_epoch = partition->producer_epoch;
+    fields.producer = partition->has_producer ? &producer : NULL;
     share->body = net_arena_alloc_raw(
         arena, streamit__v1__produce_partition__get_packed_size(&fields) + share->bytes);
     if (share->body != NULL) {
@@ -192,11 +197,12 @@ static bool share_begin(struct share *share, struct net_arena *arena,
 
 /* Copy the records of a row to its shares, and write a row for each. @return false without memory */
 static bool split_copy(const struct split *split, struct net_arena *arena,
-                       const struct rpc_produce_row *row, struct rpc_produce_row *out)
+                       const struct rpc_produce_partition *partition,
+                       struct rpc_produce_partition *out)
 {
-    struct cursor cur = row->body, field, record;
+    struct cursor cur = partition->body, field, record;
     for (uint32_t i = 0; i < split->count; i++) {
-        if (!share_begin(&split->shares[i], arena, row)) {
+        if (!share_begin(&split->shares[i], arena, partition)) {
             return false;
         }
     }
@@ -208,9 +214,9 @@ static bool split_copy(const struct split *split, struct net_arena *arena,
     }
     for (uint32_t i = 0; i < split->count; i++) {
         const struct share *share = &split->shares[i];
-        out[i] = *row;
-        out[i].row.partition = share->partition;
-        out[i].row.flags |= STI_PRODUCE_GAPS;
+        out[i] = *partition;
+        out[i].data.partition = share->partition;
+        out[i].data.flags |= STI_PRODUCE_GAPS;
         out[i].record_count = share->record_count;
         out[i].body = cursor_of_bytes(share->body, (size_t)(share->end - share->body));
     }
@@ -219,10 +225,11 @@ static bool split_copy(const struct split *split, struct net_arena *arena,
 
 static int by_topic_and_producer(const void *a, const void *b)
 {
-    const struct rpc_produce_row *x = *(const struct rpc_produce_row *const *)a;
-    const struct rpc_produce_row *y = *(const struct rpc_produce_row *const *)b;
+    const struct rpc_produce_partition *x = *(const struct rpc_produce_partition *const *)a;
+    const struct rpc_produce_partition *y = *(const struct rpc_produce_partition *const *)b;
     int order = strcmp(x->topic, y->topic);
-    order = order != 0 ? order : memcmp(x->row.topic_id, y->row.topic_id, sizeof x->row.topic_id);
+    order =
+        order != 0 ? order : memcmp(x->data.topic_id, y->data.topic_id, sizeof x->data.topic_id);
     return order != 0 ? order
                       : (x->producer_id > y->producer_id) - (x->producer_id < y->producer_id);
 }
@@ -231,24 +238,25 @@ static int by_topic_and_producer(const void *a, const void *b)
 static int sequences_check(struct net_arena *arena, const struct rpc_produce *produce,
                            struct sti_err *err)
 {
-    const struct rpc_produce_row **rows = (const struct rpc_produce_row **)net_arena_alloc(
-        arena, produce->call.row_count, sizeof(void *));
+    const struct rpc_produce_partition **rows =
+        (const struct rpc_produce_partition **)net_arena_alloc(arena, produce->call.row_count,
+                                                               sizeof(void *));
     size_t count = 0;
     if (rows == NULL) {
         return no_memory(err);
     }
-    for (const struct rpc_produce_row *row = produce->rows;
-         row < produce->rows + produce->call.row_count; row++) {
-        bool has_sequence = row->has_producer || produce->call.transaction != NULL;
-        if (row->by_key && row->partition_count < (has_sequence ? 1 : 0)) {
+    for (const struct rpc_produce_partition *partition = produce->partitions;
+         partition < produce->partitions + produce->call.row_count; partition++) {
+        bool has_sequence = partition->has_producer || produce->call.transaction != NULL;
+        if (partition->by_key && partition->partition_count < (has_sequence ? 1 : 0)) {
             return sti_err_set(
                 err, STI_E_INVALID_ARGUMENT,
                 "ProducePartition.partition_count: %d; `by_key` with `producer` or in a "
                 "transaction needs the number of the topic's partitions",
-                (int)row->partition_count);
+                (int)partition->partition_count);
         }
-        if (row->by_key && has_sequence) {
-            rows[count++] = row;
+        if (partition->by_key && has_sequence) {
+            rows[count++] = partition;
         }
     }
     qsort((void *)rows, count, sizeof(void *), by_topic_and_producer);
@@ -271,40 +279,41 @@ int rpc_produce_split(struct rpc_call *rpc, struct net_arena *arena, struct rpc_
     struct split *splits = net_arena_alloc(arena, before, sizeof *splits);
     int rc = splits == NULL ? no_memory(err) : sequences_check(arena, produce, err);
     for (uint32_t i = 0; rc == STI_OK && i < before; i++) {
-        if (produce->rows[i].by_key) {
-            rc = split_plan(&splits[i], rpc, arena, produce, &produce->rows[i], max - count + 1,
-                            err);
+        if (produce->partitions[i].by_key) {
+            rc = split_plan(&splits[i], rpc, arena, produce, &produce->partitions[i],
+                            max - count + 1, err);
             count += splits[i].count - 1;
         }
     }
     if (rc != STI_OK) {
         return rc;
     }
-    uint64_t row_bytes = sizeof(struct rpc_produce_row) + FIELDS_BYTES_MAX + STI_PRODUCE_ROW_COST;
+    uint64_t row_bytes =
+        sizeof(struct rpc_produce_partition) + FIELDS_BYTES_MAX + STI_PRODUCE_ROW_COST;
     if ((rc = net_arena_reserve(arena, produce->record_bytes + count * row_bytes, err)) != STI_OK) {
         return rc;
     }
-    struct rpc_produce_row *rows = net_arena_alloc(arena, count, sizeof *rows), *next = rows;
-    produce->row_pointers =
+    struct rpc_produce_partition *rows = net_arena_alloc(arena, count, sizeof *rows), *next = rows;
+    produce->partition_pointers =
         (struct sti_produce_row **)net_arena_alloc(arena, count, sizeof(void *));
-    if (rows == NULL || produce->row_pointers == NULL) {
+    if (rows == NULL || produce->partition_pointers == NULL) {
         return no_memory(err);
     }
     for (uint32_t i = 0; i < before; i++) {
-        if (!produce->rows[i].by_key) {
-            *next++ = produce->rows[i];
-        } else if (split_copy(&splits[i], arena, &produce->rows[i], next)) {
+        if (!produce->partitions[i].by_key) {
+            *next++ = produce->partitions[i];
+        } else if (split_copy(&splits[i], arena, &produce->partitions[i], next)) {
             next += splits[i].count;
         } else {
             return no_memory(err);
         }
     }
     for (uint32_t i = 0; i < count; i++) {
-        rows[i].row.topic = rows[i].topic;
-        produce->row_pointers[i] = &rows[i].row;
+        rows[i].data.topic = rows[i].topic;
+        produce->partition_pointers[i] = &rows[i].data;
     }
-    produce->rows = rows;
-    produce->call.rows = produce->row_pointers;
+    produce->partitions = rows;
+    produce->call.rows = produce->partition_pointers;
     produce->call.row_count = count;
     return STI_OK;
 }

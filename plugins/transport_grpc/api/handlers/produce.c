@@ -49,11 +49,11 @@ int rpc_produce_read(struct rpc_call *rpc, struct net_arena *arena, enum rpc_pro
         *out = NULL;
     }
     for (uint32_t i = 0; rc == STI_OK && i < (*out)->call.row_count; i++) {
-        const struct rpc_produce_row *row = &(*out)->rows[i];
+        const struct rpc_produce_partition *partition = &(*out)->partitions[i];
         (*out)->slow = (*out)->slow || (*out)->record_bytes > RPC_INLINE_BYTES ||
-                       (row->record_count > 0 && row->codec != STI_CODEC_NONE);
-        if (may_share && row->row.slice_count == 1) {
-            net_arena_share(arena, (struct sti_slice *)(uintptr_t)row->row.slices, spans);
+                       (partition->record_count > 0 && partition->codec != STI_CODEC_NONE);
+        if (may_share && partition->data.slice_count == 1) {
+            net_arena_share(arena, (struct sti_slice *)(uintptr_t)partition->data.slices, spans);
         }
     }
     return rc;
@@ -96,14 +96,14 @@ int rpc_produce_encode(struct rpc_call *rpc, struct net_arena *arena, struct rpc
     return rc;
 }
 
-static void on_answer_turn(struct sti_task *task)
+static void on_response_task(struct sti_task *task)
 {
-    struct rpc_produce *produce = STI_CONTAINER_OF(task, struct rpc_produce, turn.task);
+    struct rpc_produce *produce = STI_CONTAINER_OF(task, struct rpc_produce, fair_task.task);
     struct rpc_call *rpc = produce->rpc;
-    uint64_t owner = produce->turn.owner, began_us = rpc_work_begin(rpc);
-    produce->answer(&produce->call); /* it may free `produce` */
+    uint64_t owner = produce->fair_task.client_key, began_us = rpc_work_begin(rpc);
+    produce->respond(&produce->call); /* it may free `produce` */
     rpc_work_end(rpc, began_us);
-    fair_queue_leave(&rpc->api->turns, owner);
+    fair_queue_leave(&rpc->api->fair_queue, owner);
     rpc_unref(rpc);
 }
 
@@ -117,21 +117,21 @@ static void on_done(struct sti_produce *call)
         errors += call->rows[i]->status != STI_OK;
     }
     if (errors <= INLINE_ERRORS_MAX || call == submitting) {
-        produce->answer(call);
+        produce->respond(call);
         return;
     }
     rpc_ref(produce->rpc);
-    produce->turn =
-        (struct fair_task){.task.run = on_answer_turn, .owner = client_key_of(call->request)};
-    fair_queue_enter(&produce->rpc->api->turns, &produce->turn);
+    produce->fair_task = (struct fair_task){.task.run = on_response_task,
+                                            .client_key = client_key_of(call->request)};
+    fair_queue_enter(&produce->rpc->api->fair_queue, &produce->fair_task);
 }
 
 void rpc_produce_bind(struct rpc_call *rpc, struct rpc_produce *produce,
-                      const struct sti_request *request, void (*answer)(struct sti_produce *call),
+                      const struct sti_request *request, void (*respond)(struct sti_produce *call),
                       void *user)
 {
     produce->rpc = rpc;
-    produce->answer = answer;
+    produce->respond = respond;
     produce->call.request = request;
     produce->call.done = on_done;
     produce->call.user = user;
@@ -158,7 +158,7 @@ static bool result_fill(struct rpc_call *rpc, struct net_arena *arena,
     out->replicas_synced = row->replicas_synced;
     out->log_start = row->log_start;
     out->append_time_ms = row->append_time_ms;
-    bool plain = STI_CONTAINER_OF(row, const struct rpc_produce_row, row)->has_producer;
+    bool plain = STI_CONTAINER_OF(row, const struct rpc_produce_partition, data)->has_producer;
     if (row->status == STI_OK || (row->status == STI_E_IDEMPOTENT_REPLAY && plain)) {
         return true;
     }
@@ -227,7 +227,7 @@ static void on_produced(struct sti_produce *call)
     if (response.partitions == NULL) { /* the batches may be stored, so report an unknown outcome */
         rpc_finish(rpc, STI_E_INTERNAL, NULL);
     } else {
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     }
     rpc_unref(rpc);
 }

@@ -27,9 +27,9 @@ int rpc_produce_encode(struct rpc_call *rpc, struct net_arena *arena, struct rpc
  * has run out */
 Streamit__V1__ProduceResult **rpc_produce_results(struct rpc_call *rpc, struct net_arena *arena,
                                                   const struct sti_produce *call);
-/* Fill in the rest of the call. `answer` runs after its `done`, at once or on the executor. */
+/* Fill in the rest of the call. `respond` runs after its `done`, at once or on the executor. */
 void rpc_produce_bind(struct rpc_call *rpc, struct rpc_produce *produce,
-                      const struct sti_request *request, void (*answer)(struct sti_produce *call),
+                      const struct sti_request *request, void (*respond)(struct sti_produce *call),
                       void *user);
 /* Call the broker. @return as sti_broker.produce */
 int rpc_produce_submit(struct rpc_produce *produce, struct sti_err *err);

@@ -172,7 +172,7 @@ static void settle_unlock(struct stream *stream)
     }
     pthread_mutex_unlock(&rpc->mu);
     if (settled) {
-        rpc_unpark(rpc);
+        rpc_delayed_remove(rpc);
         rpc_unref(rpc);
     }
 }
@@ -230,12 +230,12 @@ void rpc_produce_stream_received(struct rpc_call *rpc)
     }
 }
 
-/* ---- answering ---- */
+/* ---- responding ---- */
 
 /* Encode the results of as many completed requests as fit into one message, and at least one.
  * @return false if memory has run out */
-static bool pack_answers(struct stream *stream, struct net_arena *arena, uint64_t through,
-                         size_t *count, struct sti_slice *out)
+static bool pack_responses(struct stream *stream, struct net_arena *arena, uint64_t through,
+                           size_t *count, struct sti_slice *out)
 {
     Streamit__V1__ProduceStreamResponse response = STREAMIT__V1__PRODUCE_STREAM_RESPONSE__INIT;
     Streamit__V1__ProduceStreamResult *results = net_arena_alloc(arena, *count, sizeof *results);
@@ -294,7 +294,7 @@ static void write_start(struct stream *stream)
     uint64_t through = !list_is_empty(&stream->open)
                            ? item_of(list_first(&stream->open))->produce->id - 1
                            : stream->last_id;
-    bool packed = pack_answers(stream, &arena, through, &count, &message);
+    bool packed = pack_responses(stream, &arena, through, &count, &message);
     if (!packed || rpc_send(rpc, &message, 1) != STI_OK) {
         /* End the stream: the client must not count a request as answered whose result it never
          * gets. */
@@ -603,7 +603,7 @@ void rpc_produce_stream_handle(struct rpc_call *rpc)
     }
     stream->rpc = rpc;
     rpc->state = stream;
-    rpc_park(rpc);
+    rpc_delayed_add(rpc);
     rpc->wire->open(rpc);
     pthread_mutex_lock(&rpc->mu);
     read_start(stream);

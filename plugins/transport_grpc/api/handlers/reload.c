@@ -41,7 +41,7 @@ static void on_done(struct sti_plugins_call *call)
         response.node_id = rpc->api->host->node->node_id;
         response.instances = (Streamit__V1__PluginInstance **)rows->rows;
         response.n_instances = rows->count;
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     }
     rpc_unref(rpc);
 }

@@ -1,7 +1,7 @@
 /* remote.c -- ListRemote, VerifyRemote and RestoreTopic: the calls that work on the object store.
  *
  * They can take minutes. The broker ends them when their request is cancelled. That happens when the
- * client leaves, and they are parked so that it also happens when the node drains.
+ * client leaves, and they are delayed so that it also happens when the node drains.
  */
 #include <string.h>
 
@@ -30,7 +30,7 @@ static void count_row(struct operation *op, const struct rpc_list *list,
         (void)sti_err_set(&op->err, STI_E_NO_MEMORY, "no memory for a response");
     } else if (!rpc->method->changes) {
         op->len += protobuf_c_message_get_packed_size(row);
-        (void)rpc_check_reply(rpc, op->len, &op->err);
+        (void)rpc_check_response(rpc, op->len, &op->err);
     }
     if (op->err.code != STI_OK && rpc->method->changes) {
         op->err.traits = STI_TRAIT_INDEFINITE;
@@ -95,7 +95,7 @@ static void on_done(struct sti_remote_call *call)
     struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
     struct rpc_call *rpc = call->user;
     Streamit__V1__RemoteResponse response = STREAMIT__V1__REMOTE_RESPONSE__INIT;
-    rpc_unpark(rpc);
+    rpc_delayed_remove(rpc);
     /* Name the cause, so that the client continues elsewhere. A restore may have had an effect. */
     if (op->err.code == STI_OK && call->status == STI_E_CANCELLED && !rpc->method->changes) {
         (void)rpc_context_continues(rpc, &op->err);
@@ -112,7 +112,7 @@ static void on_done(struct sti_remote_call *call)
         if (call->operation == STI_REMOTE_RESTORE && (call->flags & STI_REMOTE_DRY_RUN) == 0) {
             response.topic_id = (ProtobufCBinaryData){sizeof call->topic_id, call->topic_id};
         }
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     }
     rpc_unref(rpc);
 }
@@ -142,13 +142,13 @@ static void begin(struct rpc_call *rpc, const struct sti_remote_call *given,
         if (id_len != 0) {
             memcpy(op->call.id, id->data, id_len);
         }
-        rpc_park(rpc); /* first, so that a drain either finds the call or is seen here */
+        rpc_delayed_add(rpc); /* first, so that a drain either finds the call or is seen here */
         rc = atomic_load(&rpc->api->draining)
                  ? rpc_shutting_down(rpc->api, &err)
                  : broker->remote(rpc->api->broker.self, &op->call, &err);
     }
     if (rc != STI_OK) {
-        rpc_unpark(rpc);
+        rpc_delayed_remove(rpc);
         rpc_finish(rpc, rc, &err);
         rpc_unref(rpc);
     }

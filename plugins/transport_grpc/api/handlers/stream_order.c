@@ -104,7 +104,7 @@ int rpc_order_table_take(struct rpc_order_table *table, struct rpc_produce *prod
 {
     int rc = STI_OK;
     for (uint32_t i = 0; rc == STI_OK && i < produce->call.row_count; i++) {
-        struct sti_produce_row *row = &produce->rows[i].row;
+        struct sti_produce_row *row = &produce->partitions[i].data;
         uint64_t hash = row_hash(row);
         struct rpc_order *order = find(table, row, hash);
         if (order == NULL && (table->entries.count >= table->entries.bucket_count ||
@@ -132,7 +132,7 @@ int rpc_order_table_take(struct rpc_order_table *table, struct rpc_produce *prod
 void rpc_order_table_drop(struct rpc_produce *produce)
 {
     for (uint32_t i = 0; i < produce->call.row_count; i++) {
-        struct sti_produce_row *row = &produce->rows[i].row;
+        struct sti_produce_row *row = &produce->partitions[i].data;
         struct rpc_order *order = (struct rpc_order *)(void *)row->order;
         if (order == NULL) {
             continue;

@@ -35,7 +35,7 @@ static void on_offsets(struct sti_list_offsets *call)
     }
     response.n_partitions = call->row_count;
     if (complete) {
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     } else {
         rpc_no_memory(rpc);
     }
@@ -257,7 +257,7 @@ static void on_created(struct sti_topic_change *change)
         response.topic_id.len = sizeof change->topic_id;
         response.partitions = change->partition_count;
         response.replication = change->replication_factor;
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     }
     rpc_unref(rpc);
 }
@@ -290,7 +290,7 @@ static void on_altered(struct sti_topic_change *change)
     struct rpc_call *rpc = change->user;
     if (!change_failed(rpc, change)) {
         Streamit__V1__AlterTopicResponse response = STREAMIT__V1__ALTER_TOPIC_RESPONSE__INIT;
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     }
     rpc_unref(rpc);
 }
@@ -321,7 +321,7 @@ static void on_deleted(struct sti_topic_change *change)
     struct rpc_call *rpc = change->user;
     if (!change_failed(rpc, change)) {
         Streamit__V1__DeleteTopicResponse response = STREAMIT__V1__DELETE_TOPIC_RESPONSE__INIT;
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     }
     rpc_unref(rpc);
 }
@@ -474,7 +474,7 @@ static void list_topics(struct query *query)
         Streamit__V1__ListTopicsResponse response = STREAMIT__V1__LIST_TOPICS_RESPONSE__INIT;
         response.n_topics = g.count;
         response.topics = g.topics;
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     }
     rpc_unref(rpc);
 }
@@ -650,7 +650,7 @@ static void describe_topic(struct query *query)
         response.node_id = api->host->node->node_id;
         api->host->cluster_id(api->host->ctx, cluster_id);
         response.cluster_id = cluster_id;
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
     }
     rpc_unref(rpc);
 }

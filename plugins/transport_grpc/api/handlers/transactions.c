@@ -11,12 +11,12 @@ static void fail(struct rpc_call *rpc, int status, const struct sti_err *err)
 }
 
 /* EndTransactionResponse has the same fields as InitProducerResponse. */
-static void reply_producer(struct rpc_call *rpc, int64_t producer_id, int32_t epoch)
+static void respond_producer(struct rpc_call *rpc, int64_t producer_id, int32_t epoch)
 {
     Streamit__V1__InitProducerResponse response = STREAMIT__V1__INIT_PRODUCER_RESPONSE__INIT;
     response.producer_id = producer_id;
     response.producer_epoch = epoch;
-    rpc_reply(rpc, &response.base);
+    rpc_respond(rpc, &response.base);
 }
 
 /* ---- idempotent producers ---- */
@@ -29,7 +29,7 @@ static void on_id(struct sti_init_producer *call)
         fail(rpc, call->status, &call->err);
         return;
     }
-    reply_producer(rpc, call->producer_id, call->producer_epoch);
+    respond_producer(rpc, call->producer_id, call->producer_epoch);
     rpc_unref(rpc);
 }
 
@@ -76,7 +76,7 @@ static void count_row(struct operation *op, const ProtobufCMessage *row)
         return;
     }
     op->found_len += protobuf_c_message_get_packed_size(row);
-    (void)rpc_check_reply(op->rpc, op->found_len, &op->err);
+    (void)rpc_check_response(op->rpc, op->found_len, &op->err);
 }
 
 static bool has_topic(const struct sti_transaction_info *info, const char *topic)
@@ -154,7 +154,7 @@ static void visit_producer(struct sti_transaction_call *call, const struct sti_p
 
 /* ---- responses ---- */
 
-static void reply_list(struct operation *op)
+static void respond_list(struct operation *op)
 {
     struct rpc_call *rpc = op->rpc;
     Streamit__V1__ListTransactionsResponse response =
@@ -163,7 +163,7 @@ static void reply_list(struct operation *op)
     response.n_transactions = op->found.count;
     response.next_node = rpc_leader_hint(rpc, &rpc->arena, op->call.leader_hint);
     if (response.next_node != NULL) {
-        rpc_reply(rpc, &response.base);
+        rpc_respond(rpc, &response.base);
         return;
     }
     (void)sti_err_set(&op->err, STI_E_UNAVAILABLE,
@@ -171,7 +171,7 @@ static void reply_list(struct operation *op)
     rpc_finish(rpc, op->err.code, &op->err);
 }
 
-static void reply(struct operation *op)
+static void respond(struct operation *op)
 {
     Streamit__V1__DescribeTransactionResponse one =
         STREAMIT__V1__DESCRIBE_TRANSACTION_RESPONSE__INIT;
@@ -180,19 +180,19 @@ static void reply(struct operation *op)
     switch (op->call.operation) {
     case STI_TRANSACTION_INIT:
     case STI_TRANSACTION_END:
-        reply_producer(op->rpc, op->call.producer_id, op->call.epoch);
+        respond_producer(op->rpc, op->call.producer_id, op->call.epoch);
         break;
     case STI_TRANSACTION_LIST:
-        reply_list(op);
+        respond_list(op);
         break;
     case STI_TRANSACTION_PRODUCERS:
         producers.producers = (Streamit__V1__ProducerDescription **)op->found.rows;
         producers.n_producers = op->found.count;
-        rpc_reply(op->rpc, &producers.base);
+        rpc_respond(op->rpc, &producers.base);
         break;
     default: /* an abort finds nothing, and its response has no fields */
         one.transaction = op->found.count > 0 ? op->found.rows[0] : NULL;
-        rpc_reply(op->rpc, &one.base);
+        rpc_respond(op->rpc, &one.base);
     }
 }
 
@@ -209,7 +209,7 @@ static void on_called(struct sti_transaction_call *call)
     } else if (op->err.code != STI_OK) {
         rpc_finish(rpc, op->err.code, &op->err);
     } else {
-        reply(op);
+        respond(op);
     }
     rpc_unref(rpc);
 }

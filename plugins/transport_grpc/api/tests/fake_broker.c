@@ -231,7 +231,7 @@ static void waiter_due(struct sti_task *task)
     }
 }
 
-/* Every row of this watch always has news. */
+/* Every row of this watch always has changes. */
 struct sti_watch {
     uint32_t count;
     struct sti_fetch_row **rows, **results;
@@ -403,16 +403,16 @@ static void produce_row(struct fake_broker *fb, struct sti_produce_row *row)
     row->log_start = 0;
 }
 
-struct answer {
+struct response {
     struct sti_task task;
     struct sti_produce *call;
 };
 
-static void answer_run(struct sti_task *task)
+static void respond_run(struct sti_task *task)
 {
-    struct answer *answer = (struct answer *)(void *)task;
-    struct sti_produce *call = answer->call;
-    free(answer);
+    struct response *response = (struct response *)(void *)task;
+    struct sti_produce *call = response->call;
+    free(response);
     call->done(call);
 }
 
@@ -437,17 +437,17 @@ static int fake_produce(void *self, struct sti_produce *call, struct sti_err *er
     }
     pthread_mutex_unlock(&fb->mu);
     if (!hold) {
-        struct answer *answer = calloc(1, sizeof *answer);
-        if (answer == NULL) {
+        struct response *response = calloc(1, sizeof *response);
+        if (response == NULL) {
             abort();
         }
         waiters_wake(fb, NULL);
-        answer->call = call;
-        answer->task.run = answer_run;
+        response->call = call;
+        response->task.run = respond_run;
         if (call->acks == STI_ACKS_LEADER) { /* one kind is answered inline */
-            answer_run(&answer->task);
+            respond_run(&response->task);
         } else {
-            fb->host->post(fb->host->ctx, &answer->task);
+            fb->host->post(fb->host->ctx, &response->task);
         }
     }
     return STI_OK;

@@ -37,13 +37,13 @@ struct fake_broker *fake_broker_new(const struct sti_host *host);
 void fake_broker_free(struct fake_broker *fb);
 const struct sti_iface *fake_broker_iface(void);
 struct fake_broker_facts fake_broker_facts(struct fake_broker *fb);
-/* Answer the held produce calls. */
+/* Respond to the held produce calls. */
 void fake_broker_release(struct fake_broker *fb);
 /* Refuse the next row that is fetched with STI_E_THROTTLED. */
 void fake_broker_throttle(struct fake_broker *fb, uint32_t retry_after_ms);
 /* Have room for produce calls, or none: those that ask are then told when there is again. */
 void fake_broker_room(struct fake_broker *fb, bool room);
-/* Answer the members of groups that wait: see fake_groups.h. */
+/* Respond to the members of groups that wait: see fake_groups.h. */
 void fake_broker_regroup(struct fake_broker *fb);
 void fake_broker_topic(struct fake_broker *fb, const char *name, int32_t partitions);
 

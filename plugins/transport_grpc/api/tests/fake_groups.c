@@ -25,7 +25,7 @@ static const struct sti_group_row read[2] = {
      .lag_ms = -1}};
 static const struct sti_group_row *const read_pointers[2] = {&read[0], &read[1]};
 
-/* In a description, the leader of the second partition has not answered. */
+/* In a description, the leader of the second partition has not responded. */
 static const struct sti_group_row unanswered = {.struct_size = sizeof unanswered,
                                                 .partition = 1,
                                                 .topic = "orders",
@@ -106,7 +106,7 @@ int fake_groups_poll(struct fake_groups *g, struct sti_group_poll *call, struct 
 }
 
 /* Answer one member that waits, or with NULL any. @return false: there is none */
-static bool answer(struct fake_groups *g, struct sti_group_poll *wanted, int status)
+static bool respond(struct fake_groups *g, struct sti_group_poll *wanted, int status)
 {
     struct sti_group_poll *call = NULL;
     pthread_mutex_lock(&g->mu);
@@ -133,12 +133,12 @@ void fake_groups_cancel(struct fake_groups *g, struct sti_group_poll *call)
     pthread_mutex_lock(&g->mu);
     g->cancels++;
     pthread_mutex_unlock(&g->mu);
-    (void)answer(g, call, STI_E_CANCELLED);
+    (void)respond(g, call, STI_E_CANCELLED);
 }
 
 void fake_groups_change(struct fake_groups *g)
 {
-    while (answer(g, NULL, STI_OK)) {
+    while (respond(g, NULL, STI_OK)) {
     }
 }
 

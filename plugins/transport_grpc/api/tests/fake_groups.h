@@ -24,7 +24,7 @@ struct fake_groups {
 int fake_groups_poll(struct fake_groups *groups, struct sti_group_poll *call, struct sti_err *err);
 void fake_groups_cancel(struct fake_groups *groups, struct sti_group_poll *call);
 int fake_groups_call(struct fake_groups *groups, struct sti_group_call *call, struct sti_err *err);
-/* Answer every member that waits: nothing is new. */
+/* Respond to every member that waits: nothing is new. */
 void fake_groups_change(struct fake_groups *groups);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_TESTS_FAKE_GROUPS_H */

@@ -252,7 +252,7 @@ static void test_request_splits(void **state)
         assert_int_equal(call.status, GRPC_STATUS_OK);
         test_call_free(&call);
     }
-    /* Every cut: an answer, mostly a refusal. */
+    /* Every cut: a response, mostly a refusal. */
     for (size_t cut = 0; cut < len; cut++) {
         struct test_call call;
         test_call_run(&call, f->channel, API "Fetch", request, cut);
@@ -759,7 +759,7 @@ static void test_garbage_on_the_wire(void **state)
 {
     struct served *f = *state;
     grpc_status_code status;
-    uint8_t garbage[4096], answer[64];
+    uint8_t garbage[4096], response[64];
     for (size_t i = 0; i < sizeof garbage; i++) {
         garbage[i] = (uint8_t)(i * 131 + 7);
     }
@@ -775,7 +775,7 @@ static void test_garbage_on_the_wire(void **state)
         }
         (void)send(fd, garbage, sizeof garbage, MSG_NOSIGNAL);
         if (round < 2) { /* the last one stays open and silent */
-            while (recv(fd, answer, sizeof answer, 0) > 0) {
+            while (recv(fd, response, sizeof response, 0) > 0) {
             }
         }
         assert_int_equal(health(f, "", &status), 1);

@@ -88,10 +88,10 @@ static void unary(struct served *f, const char *path, grpc_slice *slices, size_t
     test_stream_open(&s, f->channel, path, 30000);
     assert_true(test_stream_send_slices(&s, slices, count));
     test_stream_half_close(&s);
-    grpc_byte_buffer *answer = test_stream_receive_buffer(&s);
-    assert_non_null(answer);
-    assert_true(grpc_byte_buffer_length(answer) >= len_min);
-    grpc_byte_buffer_destroy(answer);
+    grpc_byte_buffer *response = test_stream_receive_buffer(&s);
+    assert_non_null(response);
+    assert_true(grpc_byte_buffer_length(response) >= len_min);
+    grpc_byte_buffer_destroy(response);
     assert_int_equal(test_stream_end(&s, text, sizeof text), GRPC_STATUS_OK);
 }
 

@@ -44,17 +44,17 @@ static void slice_add(struct sti_fetch_row *row, size_t from, size_t len, bool o
 static void check_layout(const unsigned counts[ROWS], size_t size, bool owned)
 {
     static struct sti_fetch_row rows[ROWS];
-    struct sti_fetch_row *row_pointers[ROWS];
+    struct sti_fetch_row *partition_pointers[ROWS];
     struct rpc_fetch_out outs[ROWS];
     Streamit__V1__FetchResult full[ROWS];
     Streamit__V1__FetchResult *full_pointers[ROWS];
     Streamit__V1__FetchResponse response = STREAMIT__V1__FETCH_RESPONSE__INIT;
-    struct sti_fetch call = {.row_count = ROWS, .rows = row_pointers};
+    struct sti_fetch call = {.row_count = ROWS, .rows = partition_pointers};
     struct net_arena arena = {.blocks = NULL};
     for (unsigned r = 0; r < ROWS; r++) {
         memset(&rows[r], 0, sizeof rows[r]);
-        row_pointers[r] = &rows[r];
-        outs[r] = (struct rpc_fetch_out){.row = &rows[r], .records = {.fd = -1}};
+        partition_pointers[r] = &rows[r];
+        outs[r] = (struct rpc_fetch_out){.data = &rows[r], .records = {.fd = -1}};
         Streamit__V1__FetchResult *result = &outs[r].result;
         streamit__v1__fetch_result__init(result);
         result->topic = (char *)(r == 1 ? "" : "orders");
@@ -113,7 +113,7 @@ static void test_in_place(void **state)
 {
     struct sti_fetch_row row;
     struct rpc_fetch_out out = {
-        .row = &row, .result = STREAMIT__V1__FETCH_RESULT__INIT, .records = {.fd = -1}};
+        .data = &row, .result = STREAMIT__V1__FETCH_RESULT__INIT, .records = {.fd = -1}};
     struct net_arena arena = {.blocks = NULL};
     size_t count;
     (void)state;

@@ -1,5 +1,5 @@
 /* test_memory.c -- what calls hold is charged to their client, and given back when it is not
- * needed. The transport is the test itself. It never sends an answer, like one whose client does
+ * needed. The transport is the test itself. It never sends a response, like one whose client does
  * not read.
  */
 #include <sched.h>
@@ -25,7 +25,7 @@ struct call {
     struct rpc_call rpc; /* first */
     atomic_int code;     /* the gRPC status; -1: not finished */
     char text[320];
-    uint64_t answer_bytes;
+    uint64_t response_bytes;
 };
 
 static const struct rpc_conf conf = {.host = "127.0.0.1",
@@ -65,7 +65,7 @@ static bool wire_later(struct rpc_call *rpc)
 
 static int wire_send(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
 {
-    ((struct call *)(void *)rpc)->answer_bytes = sti_slices_len(slices, count);
+    ((struct call *)(void *)rpc)->response_bytes = sti_slices_len(slices, count);
     for (size_t i = 0; i < count; i++) {
         sti_slice_release(&slices[i]);
     }
@@ -193,7 +193,7 @@ static void test_unread_answers_keep_no_rows(void **state)
     ADD("\x7a\x06\x0a\x01u\x7a\x01x", ROWS); /* to an unknown topic */
     struct call *call = start("10.0.0.1:1", "Produce");
     assert_int_equal(atomic_load(&call->code), RPC_GRPC_OK);
-    assert_in_range(rpc_memory_bytes(api), call->answer_bytes, call->answer_bytes + 4096);
+    assert_in_range(rpc_memory_bytes(api), call->response_bytes, call->response_bytes + 4096);
     flood("Produce");
 }
 
@@ -414,10 +414,10 @@ static void test_a_fetch_of_a_large_batch_waits_in_another_queue(void **state)
             waits = !list_is_empty(&large.waiting);
             pthread_mutex_unlock(&large.mu);
         }
-        wait_for_running(&api->turns, 0);
+        wait_for_running(&api->fair_queue, 0);
         fair_queue_leave(&large, 0);
         wait_for_running(&large, 0);
-        assert_true(call->answer_bytes > STI_BATCH_SMALL_MAX / 256);
+        assert_true(call->response_bytes > STI_BATCH_SMALL_MAX / 256);
     }
 }
 
@@ -437,11 +437,11 @@ static void test_errors_of_a_stream_must_fit_into_the_share(void **state)
     struct call *call = start("10.0.0.1:1", "FetchStream");
     pool_force(call->rpc.arena.account, SHARE);
     for (int i = 0; i < ROWS; i++) {
-        ((struct rpc_fetch *)call->rpc.state)->rows[i].offset = 1; /* out of range */
+        ((struct rpc_fetch *)call->rpc.state)->partitions[i].offset = 1; /* out of range */
     }
     rpc_fetch_drain(&call->rpc); /* ends the wait */
     pool_give(call->rpc.arena.account, SHARE);
-    assert_int_equal(call->answer_bytes, 0);
+    assert_int_equal(call->response_bytes, 0);
     assert_int_equal(atomic_load(&call->code), RPC_GRPC_RESOURCE_EXHAUSTED);
 }
 
@@ -526,9 +526,9 @@ static void do_nothing(struct sti_task *task)
 
 static bool a_turn_waits(void)
 {
-    pthread_mutex_lock(&api->turns.mu);
-    bool waits = !list_is_empty(&api->turns.waiting);
-    pthread_mutex_unlock(&api->turns.mu);
+    pthread_mutex_lock(&api->fair_queue.mu);
+    bool waits = !list_is_empty(&api->fair_queue.waiting);
+    pthread_mutex_unlock(&api->fair_queue.mu);
     return waits;
 }
 
@@ -537,9 +537,9 @@ static void occupy(struct fair_queue *turns, bool take)
 {
     static struct fair_task held[FAIR_SLOTS_MAX];
     uint64_t owner = client_key_of(&(struct sti_request){.principal = "", .peer = "10.0.0.1:1"});
-    for (uint32_t i = 0; i < MIN(turns->per_owner_max, turns->max - 1); i++) {
+    for (uint32_t i = 0; i < MIN(turns->per_client_max, turns->max - 1); i++) {
         if (take) {
-            held[i] = (struct fair_task){.task.run = do_nothing, .owner = owner};
+            held[i] = (struct fair_task){.task.run = do_nothing, .client_key = owner};
             fair_queue_enter(turns, &held[i]);
         } else {
             fair_queue_leave(turns, owner);
@@ -558,7 +558,7 @@ static void test_cancelled_fetch_keeps_no_rows_while_it_waits(void **state)
     occupy(&large, true);
     for (int streamed = 0; streamed < 2; streamed++) {
         struct call *call = start("10.0.0.1:1", streamed ? "FetchStream" : "Fetch");
-        wait_for_running(&api->turns, 0);
+        wait_for_running(&api->fair_queue, 0);
         assert_int_equal(fake_broker_facts(fb).slices_out, 1);
         rpc_closed(&call->rpc);
         assert_int_equal(fake_broker_facts(fb).slices_out, 0);
@@ -571,12 +571,12 @@ static void test_queries_end_when_their_caller_has_gone(void **state)
     (void)state;
     ADD("\x0a\x01t", 1);
     for (int lists = 0; lists < 2; lists++) {
-        occupy(&api->turns, true);
+        occupy(&api->fair_queue, true);
         struct call *gone = start("10.0.0.1:1", lists ? "ListTopics" : "DescribeTopic");
         struct call *open = start("10.0.0.1:1", lists ? "ListTopics" : "DescribeTopic");
         rpc_closed(&gone->rpc);
-        occupy(&api->turns, false);
-        wait_for_running(&api->turns, 0);
+        occupy(&api->fair_queue, false);
+        wait_for_running(&api->fair_queue, 0);
         assert_int_equal(atomic_load(&gone->code), RPC_GRPC_CANCELLED);
         assert_int_equal(atomic_load(&open->code), RPC_GRPC_OK);
     }
@@ -604,13 +604,13 @@ static void test_many_fields_are_decoded_in_a_turn(void **state)
     (void)state;
     ADD("\x08\x01\x7a\x09\x0a\x04hold\x7a\x01x", 1); /* 1 is the id or acks */
     ADD("\x40\x00", RPC_PARSE_INLINE_BYTES / 2);
-    occupy(&api->turns, true);
+    occupy(&api->fair_queue, true);
     (void)start("10.0.0.1:1", "Produce");
     (void)start("10.0.0.1:1", "ProduceStream");
     uint64_t produces = fake_broker_facts(fb).produces;
-    occupy(&api->turns, false);
+    occupy(&api->fair_queue, false);
     assert_int_equal(produces, 0);
-    wait_for_running(&api->turns, 0);
+    wait_for_running(&api->fair_queue, 0);
     assert_int_equal(fake_broker_facts(fb).held, 2);
 }
 
@@ -671,14 +671,14 @@ static void test_unread_answer_does_not_outlive_its_token(void **state)
 static void test_throttled_stream_repeats_in_turns(void **state)
 {
     (void)state;
-    occupy(&api->turns, true);
+    occupy(&api->fair_queue, true);
     ADD("\x08\xe0\xa7\x12\x2a\x0b\x0a\x09throttled", 1); /* wait for 300 s */
     (void)start("10.0.0.1:1", "FetchStream");
     while (!a_turn_waits() && fake_broker_facts(fb).fetches == 1) {
         (void)sched_yield();
     }
     uint64_t fetches = fake_broker_facts(fb).fetches;
-    occupy(&api->turns, false);
+    occupy(&api->fair_queue, false);
     assert_int_equal(fetches, 1);
     while (fake_broker_facts(fb).fetches == 1) {
         (void)sched_yield();
@@ -756,7 +756,7 @@ static void test_followers_keep_no_message_that_loses_its_charge(void **state)
         assert_int_equal(rpc_produce_read(&(struct rpc_call){.api = api}, &arena, RPC_PRODUCE_UNARY,
                                           &payload, &produce, NULL),
                          STI_OK);
-        assert_ptr_equal(produce->rows[0].row.slices[0].owner, by_services ? NULL : &owner);
+        assert_ptr_equal(produce->partitions[0].data.slices[0].owner, by_services ? NULL : &owner);
         net_arena_fini(&arena);
     }
     pool_close(account);

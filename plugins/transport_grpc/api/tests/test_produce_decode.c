@@ -227,7 +227,7 @@ static void test_unknown_and_repeated(void **state)
     net_arena_fini(&arena);
 }
 
-/* Whatever happens to the bytes: an answer, in bounds. What both accept they read alike. */
+/* Whatever happens to the bytes: a response, in bounds. What both accept they read alike. */
 static void test_mutations(void **state)
 {
     uint8_t bytes[BYTES_MAX], mutated[BYTES_MAX];

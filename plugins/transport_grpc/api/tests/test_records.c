@@ -1,5 +1,5 @@
 /* Records in and out: what is encoded from a request is what a fetch decodes, for every codec and
- * every way in which memory is scattered; damage is told, and what lies before it handed out. */
+ * every way in which memory is scattered; corruption is told, and what lies before it handed out. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -105,11 +105,11 @@ static size_t encode(int codec, size_t piece, int64_t base, uint8_t *out)
     }
     assert_int_equal(rpc_produce_decode(&arena, RPC_PRODUCE_UNARY, spans, count, 1, &produce, &err),
                      STI_OK);
-    assert_int_equal(produce->rows[0].record_count, RECORDS);
+    assert_int_equal(produce->partitions[0].record_count, RECORDS);
     assert_int_equal(rpc_records_encode(&arena, produce, BYTES_MAX, 1234, &batches, &copied, &err),
                      STI_OK);
     assert_true(copied > 0);
-    const struct sti_produce_row *row = &produce->rows[0].row;
+    const struct sti_produce_row *row = &produce->partitions[0].data;
     struct sti_batch_header header;
     assert_int_equal(row->slice_count, 1);
     assert_int_equal(sti_batch_check(row->slices, 1,
@@ -190,7 +190,7 @@ static void test_limits(void **state)
     }
 }
 
-/* Each byte of the second of three batches damaged: told, and never mistaken. */
+/* Each byte of the second of three batches corrupt: told, and never mistaken. */
 static void test_damage(void **state)
 {
     static uint8_t batches[3 * BYTES_MAX];

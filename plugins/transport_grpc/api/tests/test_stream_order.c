@@ -15,7 +15,7 @@ enum { ROWS = 3 };
 
 struct request {
     struct rpc_produce produce;
-    struct rpc_produce_row rows[ROWS];
+    struct rpc_produce_partition rows[ROWS];
 };
 
 static struct request *request_new(uint64_t id, uint64_t answered, const char *topic,
@@ -25,12 +25,12 @@ static struct request *request_new(uint64_t id, uint64_t answered, const char *t
     assert_non_null(r);
     r->produce.id = id;
     r->produce.answered = answered;
-    r->produce.rows = r->rows;
+    r->produce.partitions = r->rows;
     r->produce.call.row_count = ROWS;
     for (int32_t i = 0; i < ROWS; i++) {
         (void)snprintf(r->rows[i].topic, sizeof r->rows[i].topic, "%s", topic);
-        r->rows[i].row.topic = r->rows[i].topic;
-        r->rows[i].row.partition = first_partition + i;
+        r->rows[i].data.topic = r->rows[i].topic;
+        r->rows[i].data.partition = first_partition + i;
     }
     return r;
 }
@@ -39,18 +39,18 @@ static struct request *request_new(uint64_t id, uint64_t answered, const char *t
 static void done(struct request *r, int failed)
 {
     for (int i = 0; i < ROWS; i++) {
-        r->rows[i].row.base_offset = i == failed ? -1 : 0;
+        r->rows[i].data.base_offset = i == failed ? -1 : 0;
     }
     rpc_order_table_drop(&r->produce);
-    assert_null(r->rows[0].row.order);
+    assert_null(r->rows[0].data.order);
     free(r);
 }
 
 /* The numbers of one row. */
 static void check_numbers(const struct request *r, int i, int32_t epoch, int32_t sequence)
 {
-    assert_int_equal(r->rows[i].row.order_epoch, epoch);
-    assert_int_equal(r->rows[i].row.order_sequence, sequence);
+    assert_int_equal(r->rows[i].data.order_epoch, epoch);
+    assert_int_equal(r->rows[i].data.order_sequence, sequence);
 }
 
 static void test_keys(void **state)
@@ -61,16 +61,16 @@ static void test_keys(void **state)
     struct request *a = request_new(1, 0, "a", 0), *b = request_new(2, 0, "b", 0);
     struct request *again = request_new(3, 0, "a", 1);
     struct request *by_id = request_new(4, 0, "", 0), *other_id = request_new(5, 0, "", 0);
-    memset(other_id->rows[0].row.topic_id, 7, 16);
+    memset(other_id->rows[0].data.topic_id, 7, 16);
     assert_int_equal(rpc_order_table_take(&orders, &a->produce, 100, &err), STI_OK);
     assert_int_equal(rpc_order_table_take(&orders, &b->produce, 100, &err), STI_OK);
     assert_int_equal(rpc_order_table_take(&orders, &again->produce, 100, &err), STI_OK);
     assert_int_equal(rpc_order_table_take(&orders, &by_id->produce, 100, &err), STI_OK);
     assert_int_equal(rpc_order_table_take(&orders, &other_id->produce, 100, &err), STI_OK);
-    assert_ptr_equal(a->rows[1].row.order, again->rows[0].row.order);
-    assert_ptr_not_equal(a->rows[0].row.order, b->rows[0].row.order);
-    assert_ptr_not_equal(by_id->rows[0].row.order, other_id->rows[0].row.order);
-    assert_ptr_equal(by_id->rows[1].row.order, other_id->rows[1].row.order);
+    assert_ptr_equal(a->rows[1].data.order, again->rows[0].data.order);
+    assert_ptr_not_equal(a->rows[0].data.order, b->rows[0].data.order);
+    assert_ptr_not_equal(by_id->rows[0].data.order, other_id->rows[0].data.order);
+    assert_ptr_equal(by_id->rows[1].data.order, other_id->rows[1].data.order);
     assert_int_equal(orders.entries.count, 3 + 3 + 1 + 3 + 1);
     check_numbers(a, 1, 0, 0);
     check_numbers(again, 0, 0, 1);
@@ -161,7 +161,7 @@ static void test_limit(void **state)
     struct request *more = request_new(100, 0, "t", 98);
     assert_int_equal(rpc_order_table_take(&orders, &more->produce, 99, &err),
                      STI_E_RESOURCE_EXHAUSTED);
-    assert_null(more->rows[0].row.order); /* which exists, and was let go */
+    assert_null(more->rows[0].data.order); /* which exists, and was let go */
     assert_non_null(strstr(err.msg, "99"));
     done(held[0], -1);
     assert_int_equal(rpc_order_table_take(&orders, &more->produce, 99, &err), STI_OK);

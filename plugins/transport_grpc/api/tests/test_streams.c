@@ -1,4 +1,4 @@
-/* The streams of records, with a broker that holds back its answers or has no room. */
+/* The streams of records, with a broker that holds back its responses or has no room. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

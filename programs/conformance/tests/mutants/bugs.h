@@ -56,7 +56,7 @@ enum bug {
     BUG_never_syncs,       /* nothing is ever synced */
     BUG_sync_not_awaited,  /* the synced end is published before the sync has ended */
 
-    BUG_peer_answer_short,        /* the last slice of an answer is missing */
+    BUG_peer_answer_short,        /* the last slice of a response is missing */
     BUG_peer_cancel_ignored,      /* a cancelled call continues */
     BUG_peer_cluster_ignored,     /* a node of another cluster is accepted */
     BUG_peer_done_after_hang_up,  /* `done` of a cancelled call comes late */

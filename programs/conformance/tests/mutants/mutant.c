@@ -88,7 +88,7 @@ static void on_failed(void *ctx, const struct sti_err *err)
     }
 }
 
-static void on_damaged(void *ctx, const struct sti_err *err)
+static void on_corruption(void *ctx, const struct sti_err *err)
 {
     struct sti_storage_partition *part = ctx;
     if (part->events.damaged != NULL) {
@@ -100,7 +100,7 @@ static const struct sti_storage_events own_events = {.struct_size = sizeof own_e
                                                      .recovered = on_recovered,
                                                      .synced = on_synced,
                                                      .failed = on_failed,
-                                                     .damaged = on_damaged};
+                                                     .damaged = on_corruption};
 
 /* ---- open and close ------------------------------------------------------------------------- */
 

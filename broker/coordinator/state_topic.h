@@ -1,18 +1,18 @@
-/* journal.h -- an internal topic as the journal of a coordinator: its care, replay and writes. */
-#ifndef STREAMIT_BROKER_COORDINATOR_JOURNAL_H
-#define STREAMIT_BROKER_COORDINATOR_JOURNAL_H
+/* state_topic.h -- an internal topic as the state topic of a coordinator: its care, replay and writes. */
+#ifndef STREAMIT_BROKER_COORDINATOR_STATE_TOPIC_H
+#define STREAMIT_BROKER_COORDINATOR_STATE_TOPIC_H
 
 #include "broker/partition/partition.h"
 #include "lib/limits/fair_queue.h"
 
 enum {
-    BROKER_JOURNAL_WAIT_US = 5000,       /* the pause before a load is tried again */
-    BROKER_JOURNAL_BATCH_BYTES = 1 << 20 /* a batch is closed when it exceeds this size */
+    STATE_TOPIC_WAIT_US = 5000,       /* the pause before a load is tried again */
+    STATE_TOPIC_BATCH_BYTES = 1 << 20 /* a batch is closed when it exceeds this size */
 };
 
 /* ---- topic.c: any thread --------------------------------------------------------------------- */
 
-struct broker_journal_topic {
+struct state_topic {
     struct broker *broker;
     const char *name;
     const char *condition; /* the health condition for a topic that is in memory */
@@ -20,25 +20,25 @@ struct broker_journal_topic {
     /* The earliest time to create the topic. BROKER_NEVER during an attempt, which owns the next field. */
     _Atomic uint64_t create_us;
     bool minimal_config; /* the storage has refused the full topic configuration */
-    struct broker_ticker maintenance;
+    struct broker_periodic_task maintenance;
     struct broker_proposal proposal; /* in use while `proposing` is set */
     _Atomic bool proposing;
 };
 
 /* The lifecycle of a zeroed struct; the strings are static. In a cluster, the topic gets more
  * replicas between start and stop. */
-void broker_journal_topic_init(struct broker_journal_topic *journal, struct broker *broker,
-                               const char *name, int32_t partitions, const char *condition);
-void broker_journal_topic_start(struct broker_journal_topic *journal);
-void broker_journal_topic_stop(struct broker_journal_topic *journal);
-void broker_journal_topic_fini(struct broker_journal_topic *journal);
+void state_topic_init(struct state_topic *state_topic, struct broker *broker, const char *name,
+                      int32_t partitions, const char *condition);
+void state_topic_start(struct state_topic *state_topic);
+void state_topic_stop(struct state_topic *state_topic);
+void state_topic_fini(struct state_topic *state_topic);
 /* Find the partition for a key, and its leader. If the topic is missing, start to create it.
  * @return STI_OK, STI_E_UNAVAILABLE */
-int broker_journal_find(struct broker_journal_topic *journal, const char *key, int32_t *index,
-                        int32_t *leader, struct sti_err *err);
+int state_topic_find(struct state_topic *state_topic, const char *key, int32_t *index,
+                     int32_t *leader, struct sti_err *err);
 /* Return the coordinator with the next higher node id, or else the lowest; -1 if it is not known.
  * Clients follow this ring to list everything, so they need no permission to describe the cluster. */
-int32_t broker_journal_next_node(const struct broker_journal_topic *journal);
+int32_t state_topic_next_node(const struct state_topic *state_topic);
 
 /* ---- replay.c: on the strand of the coordinator ------------------------------------------------ */
 
@@ -61,8 +61,8 @@ struct coordinator_replay {
 
 /* Return a partition with a reference if this node leads it and it is online, else NULL.
  * @param epoch  out: its leader epoch */
-struct broker_partition *broker_journal_led(const struct broker_journal_topic *journal,
-                                            int32_t index, int32_t *epoch);
+struct broker_partition *state_topic_led(const struct state_topic *state_topic, int32_t index,
+                                         int32_t *epoch);
 /* Start to replay the log. No write of the coordinator may be in progress.
  * @return false if that must wait: for the high watermark, or for the end of a cancelled replay */
 bool coordinator_replay_start(struct coordinator_replay *replay, struct broker_partition *part);
@@ -72,7 +72,7 @@ void coordinator_replay_cancel(struct coordinator_replay *replay);
 /* ---- writer.c: on the strand of the coordinator ---------------------------------------------- */
 
 /* Writes one batch at a time, with acks=quorum. The caller resets and fills `builder`. */
-struct broker_journal_writer {
+struct state_topic_writer {
     struct sti_batch_builder *builder; /* the end of a write may replace it */
     bool busy;                         /* a write is in progress; `builder` must not change */
     int status; /* the result of the last write. After an error the batch may still be stored */
@@ -81,51 +81,51 @@ struct broker_journal_writer {
     struct sti_slice slices[2];
     struct sti_strand *strand;
     struct sti_task task;
-    void (*done)(struct broker_journal_writer *writer);
+    void (*done)(struct state_topic_writer *writer);
     void (*task_end)(struct sti_strand *strand); /* runs after `done`, which may free the writer */
     /* The appending thread and the completion both set this; the later one handles the result. */
     _Atomic int handoff;
 };
 
 /* A part of coordinator_writer_init. `done` runs on the strand. @return false if out of memory */
-bool broker_journal_writer_init(struct broker_journal_writer *writer, struct sti_strand *strand,
-                                void (*done)(struct broker_journal_writer *writer));
-void broker_journal_writer_fini(struct broker_journal_writer *writer);
+bool state_topic_writer_init(struct state_topic_writer *writer, struct sti_strand *strand,
+                             void (*done)(struct state_topic_writer *writer));
+void state_topic_writer_fini(struct state_topic_writer *writer);
 /* Append the records of the builder.
  * @param transaction, request  NULL, or the transaction of the batch and its client, borrowed until
  *     the write ends. Such a batch may wait for seconds for the coordinator of the transaction, so it
  *     needs a writer of its own. broker_transaction_outcome tells later what became of it.
  * @return true if the write has already ended, or there are no records; `done` then does not run */
-bool broker_journal_write(struct broker_journal_writer *writer, struct broker_partition *part,
-                          const struct sti_transaction *transaction,
-                          const struct sti_request *request);
+bool state_topic_write(struct state_topic_writer *writer, struct broker_partition *part,
+                       const struct sti_transaction *transaction,
+                       const struct sti_request *request);
 /* End the write in progress with STI_E_TIMED_OUT. A batch without offsets will not get any.
  * @return true if the write has ended now; `done` then does not run */
-bool broker_journal_cancel(struct broker_journal_writer *writer);
+bool state_topic_cancel(struct state_topic_writer *writer);
 /* True if the batch that is being filled may take another entry. */
-static inline bool broker_journal_has_room(const struct broker_journal_writer *writer)
+static inline bool state_topic_has_room(const struct state_topic_writer *writer)
 {
-    return sti_batch_builder_len(writer->builder) <= BROKER_JOURNAL_BATCH_BYTES;
+    return sti_batch_builder_len(writer->builder) <= STATE_TOPIC_BATCH_BYTES;
 }
 /* True if the only write of a writer has put its batch into the log, whatever its status is. */
-static inline bool broker_journal_is_appended(const struct broker_journal_writer *writer)
+static inline bool state_topic_is_appended(const struct state_topic_writer *writer)
 {
     return writer->batch.stamps.written != 0;
 }
 
 /* ---- call_queue.c --------------------------------------------------------------------------------- */
 
-enum { BROKER_JOURNAL_LANES = 512 };
+enum { STATE_TOPIC_SUBQUEUES = 512 };
 
 /* A tick of a coordinator visits all its entries. So with many of them, close deadlines share a tick.
  * @return the shortest time until the next one */
-static inline uint64_t broker_journal_tick_gap_us(uint64_t entries)
+static inline uint64_t state_topic_tick_gap_us(uint64_t entries)
 {
     return entries > 256 ? 20000 : 2;
 }
 
 /* The calls of one client that wait for a strand. @locks queue->mu */
-struct broker_journal_lane {
+struct state_topic_subqueue {
     struct sti_task *first, *last;
     struct list_node node; /* in `waiting`, unless it has no calls */
     uint64_t served_us;    /* no waiting call has arrived before this time */
@@ -134,18 +134,17 @@ struct broker_journal_lane {
 };
 
 /* The calls that wait for the strand of a coordinator. */
-struct broker_journal_queue {
+struct state_topic_queue {
     const struct sti_host *host;
     struct broker *broker;
     struct sti_strand *strand;
-    void (*call_ended)(
-        struct broker_journal_queue *queue);         /* after each call, in its measured time */
-    void (*ran)(struct broker_journal_queue *queue); /* at the end of `task` */
-    _Atomic bool busy;                               /* the strand must not end */
-    _Atomic uint64_t owners[BROKER_JOURNAL_LANES];   /* of the lanes: see client_key_slot */
-    pthread_mutex_t *mu;                             /* protects the fields from here to `posted` */
-    struct broker_journal_lane lanes[BROKER_JOURNAL_LANES];
-    struct list waiting;       /* lanes, in the order of their turns */
+    void (*call_ended)(struct state_topic_queue *queue); /* after each call, in its measured time */
+    void (*ran)(struct state_topic_queue *queue);        /* at the end of `task` */
+    _Atomic bool busy;                                   /* the strand must not end */
+    _Atomic uint64_t owners[STATE_TOPIC_SUBQUEUES];      /* of the subqueues: see client_key_slot */
+    pthread_mutex_t *mu; /* protects the fields from here to `posted` */
+    struct state_topic_subqueue subqueues[STATE_TOPIC_SUBQUEUES];
+    struct list waiting;       /* subqueues, in the order of their turns */
     uint32_t count;            /* the number of calls */
     bool posted;               /* `task` is posted or running */
     struct sti_task task;      /* runs the calls */
@@ -153,23 +152,23 @@ struct broker_journal_queue {
 };
 
 /* Initialize a zeroed queue and its strand. The caller sets the two callbacks. */
-void broker_journal_queue_init(struct broker_journal_queue *queue, struct broker *broker,
-                               struct sti_strand *strand, pthread_mutex_t *mu);
+void state_topic_queue_init(struct state_topic_queue *queue, struct broker *broker,
+                            struct sti_strand *strand, pthread_mutex_t *mu);
 /* Run the task of a call on the strand. Clients take turns, and the
  * calls of each keep their order. @thread any @locks queue->mu held */
-void broker_journal_enqueue(struct broker_journal_queue *queue, const struct sti_request *request,
-                            struct sti_task *task);
-/* Like broker_journal_enqueue, but on this thread unless the client has waiting calls. `ran` is not always called.
+void state_topic_enqueue(struct state_topic_queue *queue, const struct sti_request *request,
+                         struct sti_task *task);
+/* Like state_topic_enqueue, but on this thread unless the client has waiting calls. `ran` is not always called.
  * @return false if the strand is busy; the task is then not queued
  * @thread any @locks none */
-bool broker_journal_try_run(struct broker_journal_queue *queue, const struct sti_request *request,
-                            struct sti_task *task);
+bool state_topic_try_run(struct state_topic_queue *queue, const struct sti_request *request,
+                         struct sti_task *task);
 /* Count the time of the running task for the quota of a client. A task calls this when it begins. In
- * broker_journal_try_run it has no effect, because the transport measures that thread. */
-void broker_journal_measure(struct broker_journal_queue *queue, const struct sti_request *request);
+ * state_topic_try_run it has no effect, because the transport measures that thread. */
+void state_topic_measure(struct state_topic_queue *queue, const struct sti_request *request);
 /* True if a call of an owner that has arrived before `at_us` may still be waiting.
  * @thread any @locks none */
-bool broker_journal_is_behind(struct broker_journal_queue *queue, uint64_t owner, uint64_t at_us);
+bool state_topic_is_behind(struct state_topic_queue *queue, uint64_t owner, uint64_t at_us);
 
 /* ---- write_queue.c: on the strand of the coordinator --------------------------------------------- */
 
@@ -177,19 +176,19 @@ bool broker_journal_is_behind(struct broker_journal_queue *queue, uint64_t owner
  * `broker` and `topic`, and zeroes the other fields. */
 struct broker_backlog {
     struct broker *broker;
-    _Atomic uint64_t owners[BROKER_JOURNAL_LANES]; /* of the lanes: see client_key_slot */
-    struct broker_backlog_lane {
+    _Atomic uint64_t owners[STATE_TOPIC_SUBQUEUES]; /* of the subqueues: see client_key_slot */
+    struct broker_backlog_subqueue {
         struct list entries;
         struct list_node node;
         uint64_t pos;    /* where its last entry has ended */
         uint64_t excess; /* the bytes that it has added to a long log */
         bool warned;     /* about `excess` */
-    } lanes[BROKER_JOURNAL_LANES];
-    struct list due, resting; /* the lanes before and after their turn in this batch */
+    } subqueues[STATE_TOPIC_SUBQUEUES];
+    struct list due, resting; /* the subqueues before and after their turn in this batch */
     uint64_t start, end;      /* the range of this batch */
-    const struct broker_backlog_lane *last; /* the last one that has written */
-    uint64_t shared_us;                     /* turns are short until this time */
-    bool is_long;                           /* see broker_backlog_watch */
+    const struct broker_backlog_subqueue *last; /* the last one that has written */
+    uint64_t shared_us;                         /* turns are short until this time */
+    bool is_long;                               /* see broker_backlog_watch */
     int64_t compacted;  /* the end of the compacted part when `excess` was reset */
     uint64_t excess_us; /* the time of the next reset */
     const char *topic;  /* of the watched partition */
@@ -246,4 +245,4 @@ static inline bool broker_caller_admit(struct broker_caller *caller,
     return false;
 }
 
-#endif /* STREAMIT_BROKER_COORDINATOR_JOURNAL_H */
+#endif /* STREAMIT_BROKER_COORDINATOR_STATE_TOPIC_H */

@@ -1,5 +1,5 @@
-/* journal.c -- writes and replays the records of the journal, and manages its files. */
-#include "journal.h"
+/* raft_log.c -- writes and replays the records of the Raft log, and manages its files. */
+#include "raft_log.h"
 
 #include <inttypes.h>
 #include <raft.h>
@@ -138,13 +138,13 @@ static const char *load_record(struct quorum_stored *stored, const uint8_t *reco
 }
 
 /* Remember the membership and vote for the next file, and the highest entry index of this file. */
-static void track_record(struct quorum_journal *journal, const uint8_t *record, size_t len)
+static void track_record(struct quorum_log *raft_log, const uint8_t *record, size_t len)
 {
     if (record[0] == RECORD_MEMBER || record[0] == RECORD_VOTE) {
-        (void)load_record(&journal->head, record, len);
+        (void)load_record(&raft_log->head, record, len);
     } else if (record[0] == RECORD_ENTRY) {
 
-        struct quorum_log_file *file = &journal->files[journal->file_count - 1];
+        struct quorum_log_file *file = &raft_log->files[raft_log->file_count - 1];
         uint64_t index = load_be64(record + 2);
         file->last = MAX(file->last, index);
     }
@@ -152,8 +152,8 @@ static void track_record(struct quorum_journal *journal, const uint8_t *record, 
 
 /* ---- writing -------------------------------------------------------------------------------- */
 
-static int write_all(struct quorum_journal *journal, struct quorum_records *records,
-                     bool *uncertain, struct sti_err *err)
+static int write_all(struct quorum_log *raft_log, struct quorum_records *records, bool *uncertain,
+                     struct sti_err *err)
 {
     struct metalog_command commands[METALOG_GROUP_COUNT_MAX];
     while (records->written < records->bytes.len) {
@@ -170,12 +170,12 @@ static int write_all(struct quorum_journal *journal, struct quorum_records *reco
             bytes += len;
             taken += 4 + len;
         }
-        int rc = metalog_log_append(&journal->log, commands, count, uncertain, err);
+        int rc = metalog_log_append(&raft_log->log, commands, count, uncertain, err);
         if (rc != STI_OK) {
             return rc;
         }
         for (size_t i = 0; i < count; i++) {
-            track_record(journal, commands[i].data, commands[i].len);
+            track_record(raft_log, commands[i].data, commands[i].len);
         }
         STI_ASSERT(records->written + taken <= records->bytes.len);
         records->written += taken;
@@ -183,86 +183,85 @@ static int write_all(struct quorum_journal *journal, struct quorum_records *reco
     return STI_OK;
 }
 
-int quorum_journal_write(struct quorum_journal *journal, struct quorum_records *records,
-                         bool *uncertain, struct sti_err *err)
+int quorum_log_write(struct quorum_log *raft_log, struct quorum_records *records, bool *uncertain,
+                     struct sti_err *err)
 {
     int rc = STI_OK;
     *uncertain = false;
-    if (journal->log.end_index == journal->log.base && journal->head.raft_id != 0) {
+    if (raft_log->log.end_index == raft_log->log.base && raft_log->head.raft_id != 0) {
         struct quorum_records head = {.bytes = QUORUM_BUFFER};
-        record_member(&head, journal->head.cluster_id, journal->head.raft_id);
-        quorum_record_vote(&head, journal->head.term, journal->head.vote);
-        rc = write_all(journal, &head, uncertain, err);
+        record_member(&head, raft_log->head.cluster_id, raft_log->head.raft_id);
+        quorum_record_vote(&head, raft_log->head.term, raft_log->head.vote);
+        rc = write_all(raft_log, &head, uncertain, err);
         quorum_buffer_fini(&head.bytes);
     }
-    return rc == STI_OK ? write_all(journal, records, uncertain, err) : rc;
+    return rc == STI_OK ? write_all(raft_log, records, uncertain, err) : rc;
 }
 
-static int files_add(struct quorum_journal *journal, uint64_t base, struct sti_err *err)
+static int files_add(struct quorum_log *raft_log, uint64_t base, struct sti_err *err)
 {
-    if (journal->file_count == journal->file_capacity) {
-        size_t capacity = 2 * journal->file_capacity + 8;
-        struct quorum_log_file *files = realloc(journal->files, capacity * sizeof *files);
+    if (raft_log->file_count == raft_log->file_capacity) {
+        size_t capacity = 2 * raft_log->file_capacity + 8;
+        struct quorum_log_file *files = realloc(raft_log->files, capacity * sizeof *files);
         if (files == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s",
-                               metalog_path_tail(journal->path));
+                               metalog_path_tail(raft_log->path));
         }
-        journal->files = files;
-        journal->file_capacity = capacity;
+        raft_log->files = files;
+        raft_log->file_capacity = capacity;
     }
-    journal->files[journal->file_count++] = (struct quorum_log_file){.base = base};
+    raft_log->files[raft_log->file_count++] = (struct quorum_log_file){.base = base};
     return STI_OK;
 }
 
 /* Write a record that discards all entries. @param next  the index of the next entry */
-static int reset(struct quorum_journal *journal, uint64_t next, bool *uncertain,
-                 struct sti_err *err)
+static int reset(struct quorum_log *raft_log, uint64_t next, bool *uncertain, struct sti_err *err)
 {
     struct quorum_records records = {.bytes = QUORUM_BUFFER};
     record_reset(&records, next);
-    int rc = quorum_journal_write(journal, &records, uncertain, err);
+    int rc = quorum_log_write(raft_log, &records, uncertain, err);
     quorum_buffer_fini(&records.bytes);
     return rc;
 }
 
 /* Start a new log file, unless the current one is empty. Write the membership and vote into it. */
-static int roll(struct quorum_journal *journal, bool *uncertain, struct sti_err *err)
+static int roll(struct quorum_log *raft_log, bool *uncertain, struct sti_err *err)
 {
     struct quorum_records none = {.bytes = QUORUM_BUFFER};
     struct metalog_log log;
-    uint64_t base = journal->log.end_index;
-    if (base > journal->log.base) {
-        int rc = metalog_log_create(&log, journal->dir_fd, journal->path, base,
-                                    journal->reserve_bytes, uncertain, err);
+    uint64_t base = raft_log->log.end_index;
+    if (base > raft_log->log.base) {
+        int rc = metalog_log_create(&log, raft_log->dir_fd, raft_log->path, base,
+                                    raft_log->reserve_bytes, uncertain, err);
         if (rc == STI_OK) {
-            rc = files_add(journal, base, err);
+            rc = files_add(raft_log, base, err);
         }
         if (rc != STI_OK) {
             return rc;
         }
         STI_CRASH_POINT("metadata.roll.after_create");
-        metalog_log_release_reserve(&journal->log);
-        metalog_log_close(&journal->log);
-        journal->log = log;
+        metalog_log_release_reserve(&raft_log->log);
+        metalog_log_close(&raft_log->log);
+        raft_log->log = log;
     }
-    return quorum_journal_write(journal, &none, uncertain, err);
+    return quorum_log_write(raft_log, &none, uncertain, err);
 }
 
-int quorum_journal_begin(struct quorum_journal *journal, const char *cluster_id, uint64_t raft_id,
-                         bool keep_entries, struct quorum_records *records,
-                         struct quorum_stored *stored, bool *uncertain, struct sti_err *err)
+int quorum_log_begin(struct quorum_log *raft_log, const char *cluster_id, uint64_t raft_id,
+                     bool keep_entries, struct quorum_records *records,
+                     struct quorum_stored *stored, bool *uncertain, struct sti_err *err)
 {
     struct quorum_records all = {.bytes = QUORUM_BUFFER};
     int rc = STI_OK;
     *uncertain = false;
-    if (journal->log.fd < 0) {
-        rc = metalog_folder_sync_parent(journal->path, err);
+    if (raft_log->log.fd < 0) {
+        rc = metalog_folder_sync_parent(raft_log->path, err);
         if (rc == STI_OK) {
-            rc = metalog_log_create(&journal->log, journal->dir_fd, journal->path, 0,
-                                    journal->reserve_bytes, uncertain, err);
+            rc = metalog_log_create(&raft_log->log, raft_log->dir_fd, raft_log->path, 0,
+                                    raft_log->reserve_bytes, uncertain, err);
         }
         if (rc == STI_OK) {
-            rc = files_add(journal, 0, err);
+            rc = files_add(raft_log, 0, err);
         }
     }
     if (rc != STI_OK) {
@@ -274,7 +273,7 @@ int quorum_journal_begin(struct quorum_journal *journal, const char *cluster_id,
         quorum_stored_fini(stored);
     }
     buffer_put(&all.bytes, records->bytes.data, records->bytes.len);
-    rc = quorum_journal_write(journal, &all, uncertain, err);
+    rc = quorum_log_write(raft_log, &all, uncertain, err);
     for (struct cursor in = cursor_of_bytes(all.bytes.data, all.bytes.len); in.left > 0;) {
         size_t len = cursor_get32(&in);
         (void)load_record(stored, cursor_get_bytes(&in, len), len);
@@ -286,63 +285,63 @@ int quorum_journal_begin(struct quorum_journal *journal, const char *cluster_id,
 /* ---- snapshots ------------------------------------------------------------------------------ */
 
 /* Delete older snapshots, and the logs before entry `keep`. The next call retries any failure. */
-static void delete_old_files(struct quorum_journal *journal, uint64_t snapshot_index, uint64_t keep)
+static void delete_old_files(struct quorum_log *raft_log, uint64_t snapshot_index, uint64_t keep)
 {
     struct metalog_listing listing;
     char name[32];
     size_t deleted = 0;
-    if (metalog_folder_list(journal->dir_fd, journal->path, &listing, NULL) == STI_OK) {
+    if (metalog_folder_list(raft_log->dir_fd, raft_log->path, &listing, NULL) == STI_OK) {
         for (size_t i = 0; i < listing.snapshots.count; i++) {
             if (listing.snapshots.items[i] < snapshot_index) {
                 metalog_snapshot_name(name, listing.snapshots.items[i]);
-                (void)unlinkat(journal->dir_fd, name, 0);
+                (void)unlinkat(raft_log->dir_fd, name, 0);
             }
         }
         metalog_listing_fini(&listing);
     }
-    while (deleted + 1 < journal->file_count &&
-           (keep == 0 || journal->files[deleted].last < keep)) {
-        metalog_log_name(name, journal->files[deleted].base);
-        if (unlinkat(journal->dir_fd, name, 0) != 0) {
+    while (deleted + 1 < raft_log->file_count &&
+           (keep == 0 || raft_log->files[deleted].last < keep)) {
+        metalog_log_name(name, raft_log->files[deleted].base);
+        if (unlinkat(raft_log->dir_fd, name, 0) != 0) {
             break;
         }
         deleted++;
     }
-    journal->file_count -= deleted;
-    memmove(journal->files, journal->files + deleted, journal->file_count * sizeof *journal->files);
+    raft_log->file_count -= deleted;
+    memmove(raft_log->files, raft_log->files + deleted,
+            raft_log->file_count * sizeof *raft_log->files);
 }
 
-int quorum_journal_snapshot(struct quorum_journal *journal, uint64_t index, uint64_t keep,
-                            metalog_fill_fn *fill, void *fill_ctx, bool *uncertain,
-                            struct sti_err *err)
+int quorum_log_snapshot(struct quorum_log *raft_log, uint64_t index, uint64_t keep,
+                        metalog_fill_fn *fill, void *fill_ctx, bool *uncertain, struct sti_err *err)
 {
     *uncertain = false;
-    int rc = metalog_snapshot_write(journal->dir_fd, journal->path, index, fill, fill_ctx,
-                                    &journal->snapshot_len, err);
+    int rc = metalog_snapshot_write(raft_log->dir_fd, raft_log->path, index, fill, fill_ctx,
+                                    &raft_log->snapshot_len, err);
     STI_CRASH_POINT("metadata.roll.before_new_log");
     if (rc == STI_OK) {
-        rc = roll(journal, uncertain, err);
+        rc = roll(raft_log, uncertain, err);
     }
     if (rc == STI_OK && keep == 0) {
-        rc = reset(journal, index + 1, uncertain, err);
+        rc = reset(raft_log, index + 1, uncertain, err);
     }
     if (rc == STI_OK) {
-        delete_old_files(journal, index, keep);
+        delete_old_files(raft_log, index, keep);
     }
     return rc;
 }
 
-int quorum_journal_read_snapshot(const struct quorum_journal *journal, uint64_t *index,
-                                 uint8_t **file, uint64_t *len, struct sti_err *err)
+int quorum_log_read_snapshot(const struct quorum_log *raft_log, uint64_t *index, uint8_t **file,
+                             uint64_t *len, struct sti_err *err)
 {
     struct metalog_listing listing;
     *index = 0;
     *file = NULL;
     *len = 0;
-    int rc = metalog_folder_list(journal->dir_fd, journal->path, &listing, err);
+    int rc = metalog_folder_list(raft_log->dir_fd, raft_log->path, &listing, err);
     if (rc == STI_OK && listing.snapshots.count > 0) {
         *index = listing.snapshots.items[listing.snapshots.count - 1];
-        rc = metalog_snapshot_read(journal->dir_fd, journal->path, *index, file, len, err);
+        rc = metalog_snapshot_read(raft_log->dir_fd, raft_log->path, *index, file, len, err);
     }
     metalog_listing_fini(&listing);
     return rc;
@@ -351,7 +350,7 @@ int quorum_journal_read_snapshot(const struct quorum_journal *journal, uint64_t 
 /* ---- opening -------------------------------------------------------------------------------- */
 
 struct replay {
-    struct quorum_journal *journal;
+    struct quorum_log *raft_log;
     struct quorum_stored *stored;
 };
 
@@ -362,18 +361,18 @@ static int replay_record(void *arg, uint64_t index, const void *record, size_t l
     const char *problem = len == 0 ? "a record is empty" : load_record(replay->stored, record, len);
     if (problem != NULL) {
         return sti_err_set(err, STI_E_DATA_LOSS, "%s: record %" PRIu64 ": %s",
-                           metalog_path_tail(replay->journal->log.path), index, problem);
+                           metalog_path_tail(replay->raft_log->log.path), index, problem);
     }
-    track_record(replay->journal, record, len);
+    track_record(replay->raft_log, record, len);
     return STI_OK;
 }
 
-static int replay_files(struct quorum_journal *journal, const struct metalog_indexes *logs,
+static int replay_files(struct quorum_log *raft_log, const struct metalog_indexes *logs,
                         struct quorum_stored *stored, struct sti_err *err)
 {
-    struct replay replay = {.journal = journal, .stored = stored};
+    struct replay replay = {.raft_log = raft_log, .stored = stored};
     for (size_t i = 0; i < logs->count; i++) {
-        struct metalog_log *log = &journal->log;
+        struct metalog_log *log = &raft_log->log;
         int rc = i > 0 && log->end_index != logs->items[i]
                      ? sti_err_set(err, STI_E_DATA_LOSS,
                                    "%s: position %" PRIu64 ": ends with record %" PRIu64
@@ -383,11 +382,11 @@ static int replay_files(struct quorum_journal *journal, const struct metalog_ind
                      : STI_OK;
         metalog_log_close(log);
         if (rc == STI_OK) {
-            rc = files_add(journal, logs->items[i], err);
+            rc = files_add(raft_log, logs->items[i], err);
         }
         if (rc == STI_OK) {
-            rc = metalog_log_open(log, journal->dir_fd, journal->path, logs->items[i],
-                                  journal->reserve_bytes, err);
+            rc = metalog_log_open(log, raft_log->dir_fd, raft_log->path, logs->items[i],
+                                  raft_log->reserve_bytes, err);
         }
         if (rc == STI_OK) {
             rc = metalog_log_replay(log, 0, replay_record, &replay, err);
@@ -396,21 +395,21 @@ static int replay_files(struct quorum_journal *journal, const struct metalog_ind
             return rc;
         }
     }
-    return logs->count == 0 ? STI_OK : metalog_log_recover_tail(&journal->log, err);
+    return logs->count == 0 ? STI_OK : metalog_log_recover_tail(&raft_log->log, err);
 }
 
 /* Check that the entries continue the snapshot. Drop them if the snapshot has replaced them, which
  * happens after a crash between storing a leader's snapshot and resetting the log.
  * @param dropped  out: entries were dropped, and the caller must record that */
-static int reconcile_with_snapshot(const struct quorum_journal *journal,
-                                   struct quorum_stored *stored, bool *dropped, struct sti_err *err)
+static int reconcile_with_snapshot(const struct quorum_log *raft_log, struct quorum_stored *stored,
+                                   bool *dropped, struct sti_err *err)
 {
     uint64_t at = stored->snapshot_index, first = stored->first, last = first + stored->count - 1;
     *dropped = false;
     if (stored->count > 0 && first > at + 1) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "%s: entries %" PRIu64 " to %" PRIu64 " are missing",
-                           metalog_path_tail(journal->path), at + 1, first - 1);
+                           metalog_path_tail(raft_log->path), at + 1, first - 1);
     }
     if (at > 0 && stored->count > 0 &&
         (last < at || (first <= at && stored->entries[at - first].term != stored->snapshot_term))) {
@@ -420,73 +419,73 @@ static int reconcile_with_snapshot(const struct quorum_journal *journal,
     return STI_OK;
 }
 
-static int recover(struct quorum_journal *journal, const struct metalog_indexes *logs,
+static int recover(struct quorum_log *raft_log, const struct metalog_indexes *logs,
                    struct quorum_stored *stored, struct sti_err *err)
 {
     struct quorum_records none = {.bytes = QUORUM_BUFFER};
     bool dropped = false, uncertain;
-    int rc = quorum_journal_read_snapshot(journal, &stored->snapshot_index, &stored->snapshot,
-                                          &stored->snapshot_len, err);
+    int rc = quorum_log_read_snapshot(raft_log, &stored->snapshot_index, &stored->snapshot,
+                                      &stored->snapshot_len, err);
     if (rc == STI_OK && stored->snapshot != NULL) {
         struct cursor in =
             cursor_of_bytes(stored->snapshot + METALOG_SNAPSHOT_HEADER_LEN,
                             (size_t)stored->snapshot_len - METALOG_SNAPSHOT_HEADER_LEN);
         stored->snapshot_term = cursor_get64(&in);
-        journal->snapshot_len = stored->snapshot_len;
+        raft_log->snapshot_len = stored->snapshot_len;
     }
     if (rc == STI_OK) {
-        rc = replay_files(journal, logs, stored, err);
+        rc = replay_files(raft_log, logs, stored, err);
     }
     if (rc == STI_OK && stored->raft_id == 0 && stored->snapshot != NULL) {
         rc = sti_err_set(err, STI_E_DATA_LOSS, "%s: there is a snapshot, but no log",
-                         metalog_path_tail(journal->path));
+                         metalog_path_tail(raft_log->path));
     }
     if (rc == STI_OK) {
-        rc = reconcile_with_snapshot(journal, stored, &dropped, err);
+        rc = reconcile_with_snapshot(raft_log, stored, &dropped, err);
     }
     if (rc != STI_OK || stored->raft_id == 0) {
         return rc;
     }
     /* If a crash has left the last file empty, either write restores its membership and vote. */
-    return dropped ? reset(journal, stored->snapshot_index + 1, &uncertain, err)
-                   : quorum_journal_write(journal, &none, &uncertain, err);
+    return dropped ? reset(raft_log, stored->snapshot_index + 1, &uncertain, err)
+                   : quorum_log_write(raft_log, &none, &uncertain, err);
 }
 
-int quorum_journal_open(struct quorum_journal *journal, const char *data_dir, const char *instance,
-                        uint64_t reserve_bytes, struct quorum_stored *stored, struct sti_err *err)
+int quorum_log_open(struct quorum_log *raft_log, const char *data_dir, const char *instance,
+                    uint64_t reserve_bytes, struct quorum_stored *stored, struct sti_err *err)
 {
     struct metalog_listing listing = {0};
     *stored = (struct quorum_stored){.bytes = QUORUM_BUFFER};
-    *journal = (struct quorum_journal){.dir_fd = -1,
-                                       .log = {.fd = -1},
-                                       .reserve_bytes = reserve_bytes,
-                                       .path = metalog_path_join(data_dir, instance)};
-    if (journal->path == NULL) {
+    *raft_log = (struct quorum_log){.dir_fd = -1,
+                                    .log = {.fd = -1},
+                                    .reserve_bytes = reserve_bytes,
+                                    .path = metalog_path_join(data_dir, instance)};
+    if (raft_log->path == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", instance);
     }
-    int rc = metalog_folder_open(journal->path, &journal->dir_fd, err);
+    int rc = metalog_folder_open(raft_log->path, &raft_log->dir_fd, err);
     if (rc == STI_OK) {
-        rc = metalog_folder_list(journal->dir_fd, journal->path, &listing, err);
+        rc = metalog_folder_list(raft_log->dir_fd, raft_log->path, &listing, err);
     }
     if (rc == STI_OK) {
-        rc = recover(journal, &listing.logs, stored, err);
+        rc = recover(raft_log, &listing.logs, stored, err);
     }
     metalog_listing_fini(&listing);
     if (rc != STI_OK) {
         quorum_stored_fini(stored);
-        quorum_journal_close(journal);
+        quorum_log_close(raft_log);
     }
     return rc;
 }
 
-void quorum_journal_close(struct quorum_journal *journal)
+void quorum_log_close(struct quorum_log *raft_log)
 {
-    metalog_log_close(&journal->log);
-    if (journal->dir_fd >= 0) {
-        (void)close(journal->dir_fd);
+    metalog_log_close(&raft_log->log);
+    if (raft_log->dir_fd >= 0) {
+        (void)close(raft_log->dir_fd);
     }
-    free(journal->path);
-    free(journal->files);
-    quorum_stored_fini(&journal->head);
-    *journal = (struct quorum_journal){.dir_fd = -1, .log = {.fd = -1}};
+    free(raft_log->path);
+    free(raft_log->files);
+    quorum_stored_fini(&raft_log->head);
+    *raft_log = (struct quorum_log){.dir_fd = -1, .log = {.fd = -1}};
 }

@@ -1,4 +1,4 @@
-/* test_journal.c -- the journal recovers its state after a crash at any system call, and reports
+/* test_raft_log.c -- the Raft log recovers its state after a crash at any system call, and reports
  * corruption as an error. */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -11,7 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../journal.h"
+#include "../raft_log.h"
 #include "lib/metadata_log/tests/faults.h"
 #include "lib/metadata_log/tests/model.h"
 #include "test_host.h"
@@ -28,13 +28,13 @@ struct story {
     uint64_t snapshot, snapshot_term;
 };
 
-static struct quorum_journal journal;
+static struct quorum_log raft_log;
 static char *dir;
 
-static int open_journal(struct quorum_stored *stored, struct sti_err *err)
+static int open_raft_log(struct quorum_stored *stored, struct sti_err *err)
 {
     sti_err_clear(err);
-    return quorum_journal_open(&journal, dir, "raft", RESERVE, stored, err);
+    return quorum_log_open(&raft_log, dir, "raft", RESERVE, stored, err);
 }
 
 static int fill(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
@@ -73,7 +73,7 @@ static int write_some(struct story *s, unsigned step)
         next.terms[i] = next.term;
         next.last = i;
     }
-    int rc = quorum_journal_write(&journal, &records, &uncertain, NULL);
+    int rc = quorum_log_write(&raft_log, &records, &uncertain, NULL);
     quorum_buffer_fini(&records.bytes);
     if (rc == STI_OK) {
         *s = next;
@@ -88,8 +88,8 @@ static int take_snapshot(struct story *s, bool installed)
     next.snapshot = installed ? s->last + 10 : s->last - 1;
     next.snapshot_term = installed ? s->term : s->terms[next.snapshot];
     uint64_t keep = installed || next.snapshot < 5 ? 1 : next.snapshot - 4;
-    int rc = quorum_journal_snapshot(&journal, next.snapshot, installed ? 0 : keep, fill, &next,
-                                     &uncertain, NULL);
+    int rc = quorum_log_snapshot(&raft_log, next.snapshot, installed ? 0 : keep, fill, &next,
+                                 &uncertain, NULL);
     if (installed) {
         next.first = next.snapshot + 1;
         next.last = next.snapshot;
@@ -100,7 +100,7 @@ static int take_snapshot(struct story *s, bool installed)
     return rc;
 }
 
-/* A life of the journal, until a call fails or it has ended. @return true: it has become a member
+/* A life of the Raft log, until a call fails or it has ended. @return true: it has become a member
  */
 static bool live(struct story *s)
 {
@@ -108,13 +108,13 @@ static bool live(struct story *s)
     struct quorum_stored stored;
     bool uncertain;
     *s = (struct story){.term = 1, .first = 1, .last = 1, .terms = {0, 1}};
-    int rc = open_journal(&stored, &(struct sti_err){0});
+    int rc = open_raft_log(&stored, &(struct sti_err){0});
     if (rc != STI_OK) {
         return false;
     }
     quorum_record_vote(&records, 1, 0);
     put_entry(&records, 1, 1);
-    rc = quorum_journal_begin(&journal, cluster_id, 77, false, &records, &stored, &uncertain, NULL);
+    rc = quorum_log_begin(&raft_log, cluster_id, 77, false, &records, &stored, &uncertain, NULL);
     quorum_buffer_fini(&records.bytes);
     quorum_stored_fini(&stored);
     bool begun = rc == STI_OK;
@@ -156,7 +156,7 @@ static void begin(void)
 
 static void end(void)
 {
-    quorum_journal_close(&journal);
+    quorum_log_close(&raft_log);
     fault_reset();
     test_dir_remove(dir);
 }
@@ -179,9 +179,9 @@ static void test_every_last_call(void **state)
             changes = fault_changes();
             at = 0;
         }
-        quorum_journal_close(&journal);
+        quorum_log_close(&raft_log);
         fault_reset();
-        assert_int_equal(open_journal(&stored, &err), STI_OK);
+        assert_int_equal(open_raft_log(&stored, &err), STI_OK);
         if (begun) {
             check(&s, &stored);
         }
@@ -203,7 +203,7 @@ static void flip(const struct story *s, const char *name, size_t stride)
         struct sti_err err;
         file[at] ^= 0x10;
         model_store(path, name, file, len);
-        int rc = open_journal(&stored, &err);
+        int rc = open_raft_log(&stored, &err);
         if (rc == STI_OK) {
             check(s, &stored);
             quorum_stored_fini(&stored);
@@ -211,7 +211,7 @@ static void flip(const struct story *s, const char *name, size_t stride)
             assert_true(rc == STI_E_DATA_LOSS || rc == STI_E_UNSUPPORTED);
             assert_non_null(strstr(err.msg, "raft"));
         }
-        quorum_journal_close(&journal);
+        quorum_log_close(&raft_log);
         file[at] ^= 0x10;
         model_store(path, name, file, len);
     }
@@ -225,8 +225,8 @@ static void test_damage(void **state)
     char name[32];
     begin();
     assert_true(live(&s));
-    uint64_t base = journal.log.base;
-    quorum_journal_close(&journal);
+    uint64_t base = raft_log.log.base;
+    quorum_log_close(&raft_log);
     metalog_log_name(name, base);
     flip(&s, name, 97);
     metalog_snapshot_name(name, s.snapshot);
@@ -250,13 +250,13 @@ static void test_full_disk(void **state)
     }
     fault_set(FAULT_FALLOCATE, 1, -1, 28);
     fault_set(FAULT_PWRITE, 2, 1, 28);
-    assert_int_equal(quorum_journal_write(&journal, &records, &uncertain, &err), STI_E_DISK_FULL);
+    assert_int_equal(quorum_log_write(&raft_log, &records, &uncertain, &err), STI_E_DISK_FULL);
     assert_false(uncertain);
     fault_reset();
-    assert_int_equal(quorum_journal_write(&journal, &records, &uncertain, &err), STI_OK);
+    assert_int_equal(quorum_log_write(&raft_log, &records, &uncertain, &err), STI_OK);
     quorum_buffer_fini(&records.bytes);
-    quorum_journal_close(&journal);
-    assert_int_equal(open_journal(&stored, &err), STI_OK);
+    quorum_log_close(&raft_log);
+    assert_int_equal(open_raft_log(&stored, &err), STI_OK);
     assert_int_equal(stored.first + stored.count - 1, s.last + 600);
     quorum_stored_fini(&stored);
     end();

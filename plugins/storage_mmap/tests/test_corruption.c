@@ -1,4 +1,4 @@
-/* test_damage.c -- corrupts every kind of byte in every file of a partition.
+/* test_corruption.c -- corrupts every kind of byte in every file of a partition.
  *
  * Bytes are flipped, truncated or deleted at the start, in the middle and at the end; after a clean
  * close and after a kill; with and without a reboot; and under each flush policy. The rules are
@@ -814,7 +814,7 @@ static void test_an_earlier_build(void **unused)
     assert_int_equal(open_k(&part, &state), STI_OK);
     assert_int_equal(state.written_end, base_of(1) + RECORDS);
     close_k(part);
-    /* What was synced before an orderly stop and is gone is damage, and no unfinished tail. */
+    /* What was synced before an orderly stop and is gone is corruption, and no unfinished tail. */
     prepare(CLEAN);
     old_recovery_point(END, "clean 1 2 3 -1 -1");
     spoil(SEGMENTS - 1, batches_of(SEGMENTS - 1) - 1);

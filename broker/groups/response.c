@@ -1,4 +1,4 @@
-/* reply.c -- completes the polls and the other group calls of clients. */
+/* response.c -- completes the polls and the other group calls of clients. */
 #include "broker/groups/admission.h"
 
 #include <stdlib.h>
@@ -49,7 +49,7 @@ void group_poll_end(struct group_shard *shard, struct group_member *member, int 
     group_poll_complete(shard->broker, call, status, err);
 }
 
-/* Answer the waiting poll of a member with its complete assignment. */
+/* Respond to the waiting poll of a member with its complete assignment. */
 static void send_assignment(struct group_shard *shard, const struct consumer_group *group,
                             struct group_member *member)
 {
@@ -130,7 +130,7 @@ static bool gets_recreated_topic(const struct consumer_group *group,
     return false;
 }
 
-/* Answer a heartbeat if its changes are stored. An assignment that is not stored yet is left to
+/* Respond to a heartbeat if its changes are stored. An assignment that is not stored yet is left to
  * the next one. */
 static void notify_heartbeat(struct group_shard *shard, const struct consumer_group *group,
                              struct group_member *member)
@@ -174,7 +174,7 @@ void group_notify_member(struct group_shard *shard, const struct consumer_group 
     }
 }
 
-uint64_t group_answer_due(const struct sti_request *request, uint64_t now_us, uint64_t wait_us)
+uint64_t group_response_due(const struct sti_request *request, uint64_t now_us, uint64_t wait_us)
 {
     uint64_t deadline = broker_deadline_us(request);
     return now_us + wait_us <= deadline ? now_us + wait_us
